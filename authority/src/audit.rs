@@ -12,6 +12,7 @@ use crate::{
     federation::Change,
     id::{RequestId, Revision},
     levels::{AUDIT, AUDIT_ACTORS},
+    party::PartyCommand,
     spiffe::Name,
 };
 
@@ -137,6 +138,7 @@ impl Command {
             Self::RemoveDatacenter { .. } => "datacenter.remove",
             Self::RevokeDatacenter { .. } => "datacenter.revoke",
             Self::Dismiss(_) => "warning.dismiss",
+            Self::Party(PartyCommand::Dismiss(_)) => "party.dismiss",
             Self::ConfirmMesh(_) => "mesh.confirm",
             Self::Crl(CrlCommand::Unsubscribe(_)) => "crl-subscriber.remove",
             Self::Promote { .. } => "primary.promote",
@@ -205,6 +207,7 @@ impl Command {
             | Self::RecordPodBundle(_)
             | Self::AnnounceStanding { .. }
             | Self::AnnounceProxies(_)
+            | Self::Party(PartyCommand::Report(_) | PartyCommand::Disconnect(_))
             | Self::Crl(_)
             | Self::AnnounceReader { .. }
             | Self::AnnounceRefreshHint { .. }

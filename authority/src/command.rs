@@ -33,6 +33,7 @@ use crate::{
     member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
     mesh::{MeshConfirmation, ProxyAnnouncement},
     partners::BundleHost,
+    party::PartyCommand,
     restore::RestoreChunk,
     revocation::Revocation,
     root::{Ca, CrossCert, NewRoot, SealedKey},
@@ -595,4 +596,5 @@ pub enum Command {
     /// Like [`Self::PutServiceNames`], with a common name.
     AssignNames(NameAssignment),
     Acme(AcmeCommand),
+    Party(PartyCommand),
 }

@@ -127,7 +127,7 @@ pub struct CrlReport {
     pub issuers: BTreeMap<KeyId, KeyId>,
     /// Whether certificates from a Consul cluster that the datacenter has imported may be in use.
     pub has_consul_certificates: bool,
-    /// The signers whose CRL every subscriber of the datacenter has loaded. Empty without subscribers.
+    /// The signers whose CRL every awaited subscriber of the datacenter has loaded. Empty without subscribers.
     pub delivered: BTreeSet<KeyId>,
     /// The prepared roots under which every reachable server has an issuer that may sign.
     pub ready_roots: BTreeSet<KeyId>,

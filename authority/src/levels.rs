@@ -175,6 +175,8 @@ const FIFTH: FeatureLevel = FeatureLevel(5);
 pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
 /// A promoted secondary resumes the lost primary's unfinished responses to compromised servers.
 pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
+/// The state records which roots each agent and program has loaded, and whether it is connected.
+pub const LOADED_TRUST: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -338,6 +340,7 @@ impl Command {
             Self::CreateAgentTokenForNode(..) => SOCKET_WORKLOADS,
             Self::RecordLeaf(..) | Self::AssignNames(_) => COMMON_NAMES,
             Self::Acme(_) => ACME,
+            Self::Party(_) => LOADED_TRUST,
         }
     }
 }
@@ -427,6 +430,7 @@ impl StateRecord {
             Self::ProvenNode(..) => SOCKET_WORKLOADS,
             Self::LeafNames(..) | Self::AssignedNames(_) => COMMON_NAMES,
             Self::Acme(_) => ACME,
+            Self::Party(_) | Self::KeyRemoval(..) => LOADED_TRUST,
         }
     }
 }

@@ -32,6 +32,7 @@ pub mod mesh;
 pub mod outcome;
 pub mod parameters;
 pub mod partners;
+pub mod party;
 pub mod plan;
 pub mod redacted;
 pub mod restore;

@@ -19,3 +19,4 @@ pub mod server_ca;
 pub mod sign;
 pub mod sign_crl;
 pub mod upgrade;
+pub mod waits;

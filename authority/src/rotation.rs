@@ -218,7 +218,7 @@ pub struct TaintedRoot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootStanding {
     pub root: KeyId,
-    /// Whether every reachable agent in the datacenter has the root in its trust bundle.
+    /// Whether the datacenter's verifiers are ready for the root's next step: its activation, or its early removal.
     pub is_acknowledged: bool,
     /// Whether every reachable server in the datacenter has an issuer under the root.
     pub has_issuers: bool,

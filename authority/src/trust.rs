@@ -59,8 +59,7 @@ pub struct JwtKey {
     pub signs_until: Timestamp,
     /// When the key stops being published. Set by `State::apply`.
     pub not_after: Timestamp,
-    /// The datacenters that have not yet confirmed that they publish the key. The key cannot sign until this is empty.
-    /// Set by `State::apply`.
+    /// The datacenters that have not yet confirmed that they publish the key. Set by `State::apply`.
     pub unconfirmed: BTreeSet<Name>,
     /// The revision that created the record.
     pub created: Revision,
@@ -80,11 +79,6 @@ impl JwtKey {
     /// Returns the fixed-size key under which the JWT signing key with this ID is replicated.
     pub fn key_of(id: &KeyId) -> Uuid {
         key_of(b"carrack jwt key v1\0", &id.0)
-    }
-
-    /// Returns whether the key may sign: every datacenter publishes it, and its signing period is not over.
-    pub fn can_sign(&self, now: Timestamp) -> bool {
-        self.unconfirmed.is_empty() && now < self.signs_until
     }
 }
 

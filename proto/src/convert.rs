@@ -4,4 +4,5 @@
 pub mod agent;
 pub mod crl;
 pub mod envoy;
+pub mod party;
 pub mod wan;

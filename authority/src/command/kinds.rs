@@ -171,6 +171,7 @@ impl Command {
             | Self::RestoreRootKey { .. }
             | Self::AnnounceProxies(_)
             | Self::ConfirmMesh(_)
+            | Self::Party(_)
             | Self::NoteFlows(_) => true,
             Self::Acme(command) => !matches!(command, AcmeCommand::ResealKey { .. }),
             Self::Crl(command) => !matches!(command, CrlCommand::ReleaseIssuers(_)),

@@ -38,6 +38,12 @@ impl SubscriberId {
         Some(Name::parse("service", parts.next()?).ok()?.within(&namespace))
     }
 
+    /// Returns the agent of a subscriber that has one.
+    pub fn agent(&self) -> Option<Name> {
+        let (node, _) = self.0.strip_prefix(AGENT_PREFIX)?.split_once('/')?;
+        Name::parse("node name", node).ok()
+    }
+
     pub const fn is_allowed_byte(byte: u8) -> bool {
         byte.is_ascii_alphanumeric() || matches!(byte, b'/' | b':' | b'.' | b'_' | b'-' | b'%')
     }

@@ -9,13 +9,13 @@ use super::{
     chain::{ChainLink, EMPTY_HEAD, fingerprint},
     index::{Fingerprints, PageIndex},
     pages::{Pages, page_of},
-    record::{Grant, Holder, Issuance, IssuanceRecord},
+    record::{Grant, Holder, Issuance, IssuanceRecord, Keeper},
 };
 use crate::{
     acl::namespace::NamespaceCounts,
     id::{Digest, KeyId, Serial},
     mesh::MeshKind,
-    spiffe::Identity,
+    spiffe::{Identity, Name},
     time::Timestamp,
     x509::leaf_name::LeafName,
 };
@@ -91,6 +91,8 @@ pub struct IssuanceLog {
     /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
     current: Fingerprints,
     counts: OrdMap<KeyId, IssuerCounts>,
+    /// The latest expiry among the leaves that each agent holds.
+    agent_expiries: OrdMap<Name, Timestamp>,
     /// The sequence numbers of the records whose leaves are revoked.
     revoked: OrdSet<u64>,
     /// The sequence numbers of the records of Linkerd and Istio proxies.
@@ -121,6 +123,7 @@ impl IssuanceLog {
             by_end: OrdSet::new(),
             current: Fingerprints::default(),
             counts: OrdMap::new(),
+            agent_expiries: OrdMap::new(),
             revoked: OrdSet::new(),
             proxies: OrdSet::new(),
             names: OrdMap::new(),
@@ -252,6 +255,11 @@ impl IssuanceLog {
         counts.unexpired += 1;
         counts.current += u64::from(is_current);
         counts.last_not_after = counts.last_not_after.max(issuance.not_after);
+        if let Keeper::Agent(agent) = &issuance.holder.keeper
+            && self.last_expiry_of_agent(agent) < issuance.not_after
+        {
+            self.agent_expiries.insert(agent.clone(), issuance.not_after);
+        }
         let (end, first_end) = (issuance.not_after, self.records.earliest_expiry(page));
         self.records.push(record);
         if first_end.is_none_or(|first_end| end < first_end) {
@@ -299,6 +307,11 @@ impl IssuanceLog {
     fn forget(&mut self, sequence: u64) {
         let Some(IssuanceRecord { issuance, superseded_by, .. }) = self.records.remove(sequence) else { return };
         self.names.remove(&sequence);
+        if let Keeper::Agent(agent) = &issuance.holder.keeper
+            && self.last_expiry_of_agent(agent) == issuance.not_after
+        {
+            self.agent_expiries.remove(agent);
+        }
         if let Some(mesh) = issuance.mesh() {
             self.proxies.remove(&(mesh, sequence));
         }
@@ -482,6 +495,11 @@ impl IssuanceLog {
     pub fn for_issuer(&self, issuer: KeyId) -> impl Iterator<Item = &IssuanceRecord> {
         let records = self.by_issuer.pages_of(&issuer).flat_map(|page| self.records.page(page));
         records.filter(move |record| record.issuance.issuer == issuer)
+    }
+
+    /// Returns the expiry of the last leaf that an agent holds, or zero if all have expired.
+    pub fn last_expiry_of_agent(&self, agent: &Name) -> Timestamp {
+        self.agent_expiries.get(agent).copied().unwrap_or_default()
     }
 
     /// Returns the counts of an issuer's remaining leaves.

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use super::waits::Urgency;
 use crate::{
     State,
     partners::PARTNER_WAIT_INTERVALS,
@@ -23,7 +24,13 @@ pub fn partner_wait(
     own_hint: Option<Duration>,
 ) -> Option<Duration> {
     let hint = state.roots().longest_refresh_hint().max(own_hint)?;
-    let active = state.roots().mesh().active().filter(|active| !is_urgent(state, cause, active))?;
+    let active = state.roots().mesh().active()?;
+
+    let is_exempt = matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid);
+    if is_exempt || Urgency::new(state, since) == Urgency::Emergency {
+        return None;
+    }
+
     // No leaf outlives its root, so half of the remaining lifetime is reserved for renewing the leaves.
     let wait = hint.saturating_mul(PARTNER_WAIT_INTERVALS).min(active.made.not_after.since(since) / 2);
     (!wait.is_zero()).then_some(wait)
@@ -43,15 +50,4 @@ pub(super) fn wait_ends_at(
     }
     let since = polling.restarted.filter(|(id, _)| *id == rotation.id).map_or(root.phase_since, |(_, at)| at);
     partner_wait(state, rotation.cause, since, own_hint).map(|wait| since.plus(wait))
-}
-
-/// Returns whether the active root must be replaced immediately, even if that cuts off a federated trust domain.
-fn is_urgent(state: &State, cause: RotationCause, active: &Root) -> bool {
-    let id = active.made.id;
-    matches!(cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
-        || state.roots().tainted(&id).is_some()
-        || state.roots().revoked_root_behind(state.cluster(), &id).is_some()
-        || state.revocation().revoked_issuers().all().any(|revoked| revoked.root == id)
-        // The response to a compromised server cannot start its own rotation until this one has finished.
-        || state.revocation().compromised_servers().next().is_some()
 }

@@ -14,6 +14,7 @@ mod import;
 mod issuance;
 mod members;
 mod namespace_deletion;
+mod parties;
 mod promotion;
 pub(super) mod reattachment;
 mod recovery;
@@ -153,9 +154,7 @@ impl State {
             Command::CreateAgentTokenForNode(token, node) => {
                 self.cluster.create_agent_token_for_node(change, &self.access, token, node)
             }
-            Command::AdmitAgent { secret, node, public_key } => {
-                self.cluster.admit_agent(change, secret, node, *public_key)
-            }
+            Command::AdmitAgent { secret, node, public_key } => self.admit_agent(change, secret, node, *public_key),
             Command::RemoveAgent { node, expected } => self.remove_agent(change, node, *expected),
             Command::PutIntention { expected, intention } => {
                 self.access.put_intention(change, &self.cluster, &self.federation, *expected, intention)
@@ -272,13 +271,17 @@ impl State {
             Command::Supersede { datacenter, cluster } => {
                 self.cluster.supersede(change, &self.federation, datacenter, cluster)
             }
-            Command::DismissLostServers => Ok(self.recovery.dismiss_lost_servers(change)),
+            Command::DismissLostServers => {
+                self.roots.remove_former_primaries(change);
+                Ok(self.recovery.dismiss_lost_servers(change))
+            }
             Command::AnnounceProxies(announcement) => {
                 self.roots.announce_proxies(change, &self.cluster, &self.federation, announcement)
             }
             Command::ConfirmMesh(confirmation) => self.roots.confirm_mesh(change, &self.cluster, confirmation),
             Command::Acme(command) => self.apply_acme_command(change, proposer, command),
             Command::Crl(command) => self.apply_crl_command(change, command),
+            Command::Party(command) => self.apply_party_command(change, proposer, command),
             Command::EndHandbackHold => Ok(self.recovery.end_handback_hold(change)),
             Command::RestoreRootKey { root, key } => self.restore_root_key(change, root, key),
             Command::ActivateJoinSecret { fingerprint } => self.cluster.activate_join_secret(change, fingerprint),

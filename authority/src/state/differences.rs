@@ -34,6 +34,7 @@ pub(super) enum Subject {
     RootWarnings,
     CrossSignatures,
     Agents,
+    Parties,
     CrlSubscribers,
     RevokedIssuers,
     Issuers,

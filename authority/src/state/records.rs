@@ -43,6 +43,7 @@ use crate::{
     mesh::{MeshTrust, ProxyReport},
     outcome::WatchKey,
     partners::PartnerPolling,
+    party::{KeyRemoval, PartyRecord},
     restore::StagedChunk,
     revocation::{Revocation, RevokedIssuer},
     root::{Ca, NewRoot, Root},
@@ -250,6 +251,8 @@ pub enum StateRecord {
     /// Like [`Self::ServiceNames`], with a common name.
     AssignedNames(Arc<AssignedNames>),
     Acme(AcmeRecord),
+    Party(Arc<PartyRecord>),
+    KeyRemoval(KeyId, KeyRemoval),
 }
 
 impl StateRecord {

@@ -21,6 +21,7 @@ mod fences;
 mod inherited;
 mod lifecycle;
 mod meshes;
+mod parties;
 mod partners;
 mod progress;
 mod providers;
@@ -49,6 +50,7 @@ use crate::{
     id::{KeyId, NodeId},
     mesh::{MeshTrust, ProxyReport},
     partners::PartnerPolling,
+    party::Parties,
     root::{NewRoot, RootSet},
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
     spiffe::Name,
@@ -78,6 +80,7 @@ pub struct RootsState {
     /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
     pending_activation: Option<PendingActivation>,
     acknowledgements: OrdMap<NodeId, Acknowledgement>,
+    parties: Parties,
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
     standings: OrdMap<Name, Arc<ReportedStanding>>,
     /// The latest report of each other datacenter's proxy certificates. Set only in the primary.

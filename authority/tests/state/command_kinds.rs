@@ -1,7 +1,9 @@
 //! Lists every kind of command. A new variant does not compile until it is listed here, and the coverage test then
 //! fails until the generator produces a command of that kind that is accepted.
 
-use carrack_authority::{Command, acme::AcmeCommand, crl::CrlCommand, exposure::Dismissal, import::ImportStep};
+use carrack_authority::{
+    Command, acme::AcmeCommand, crl::CrlCommand, exposure::Dismissal, import::ImportStep, party::PartyCommand,
+};
 
 /// Derives an exhaustive match and the list of required kinds from the same patterns, so that they cannot differ.
 macro_rules! command_kinds {
@@ -142,4 +144,7 @@ command_kinds! {
     Command::Acme(AcmeCommand::CreateOrder(..)),
     Command::Acme(AcmeCommand::Finalize(..)),
     Command::Acme(AcmeCommand::Revoke { .. }),
+    Command::Party(PartyCommand::Report(..)),
+    Command::Party(PartyCommand::Disconnect(..)),
+    Command::Party(PartyCommand::Dismiss(..)),
 }

@@ -11,8 +11,9 @@ use carrack_authority::{
     id::{NodeId, Revision},
     issuance::Issuance,
     plan::{
-        crl::{CrlWait, MissingDeliveries, RENEWED_ISSUER_WAIT, Release, own_report, releases, start_gap},
-        rotate::{RotationBlocker, rotate},
+        crl::{own_report, start_gap},
+        rotate::rotate,
+        waits::{Detail, Presence, Release, Wait, WaitKind, Waits, waits},
     },
     rotation::{ACK_TIMEOUT, RotationCause, RotationRequest},
     time::Timestamp,
@@ -68,12 +69,17 @@ fn can_sign(state: &State, issuer: &str) -> bool {
 }
 
 fn release_after(state: &State, wait: Duration) -> Option<Release> {
-    releases(state, state.now().plus(wait), NONE_ABSENT).pop().map(|(_, release)| release)
+    Waits::new(state, state.now().plus(wait), &Presence::default()).releases().pop().map(|(_, release)| release)
 }
 
-fn rotation_wait(state: &State, after: Duration) -> Option<CrlWait> {
-    let mut waits = rotate(state, state.now().plus(after), NONE_ABSENT, None).waits.into_iter();
-    waits.find_map(|it| if let RotationBlocker::Crls(wait) = it { Some(wait) } else { None })
+fn rotation_wait(state: &State, after: Duration) -> Option<Wait> {
+    let mut waits = rotate(state, state.now().plus(after), &Presence::default()).waits.into_iter();
+    waits.find(|wait| matches!(wait.kind, WaitKind::RootCrl | WaitKind::RotationCrls))
+}
+
+fn cut_off_subscribers(state: &State) -> Option<String> {
+    let mut waits = waits(state, state.now(), &Presence::default()).into_iter();
+    waits.find(|wait| wait.kind == WaitKind::CrlMissing).map(|wait| wait.parties.to_string())
 }
 
 fn prepare_rotation(state: &mut State, cause: RotationCause) {
@@ -121,12 +127,13 @@ fn the_old_issuer_signs_until_the_subscribers_have_the_crl_of_the_renewed_one() 
     let mut state = with_crls(START.plus(DAY * 250));
     load(&mut state);
     issuer_under(&mut state, "root 1", "issuer b");
-    assert_eq!(release_after(&state, RENEWED_ISSUER_WAIT), None, "the deadline starts with the CRL");
+    assert_eq!(release_after(&state, DAY), None, "the deadline starts with the CRL");
     publish(&mut state, "root 1", "issuer b", 1);
     assert!(can_sign(&state, "issuer a") && !can_sign(&state, "issuer b"));
-    assert_eq!(release_after(&state, RENEWED_ISSUER_WAIT - HOUR), None);
-    assert_eq!(release_after(&state, RENEWED_ISSUER_WAIT), Some(Release::DeadlinePassed));
-    assert_eq!(releases(&state, state.now(), &[NodeId(1)].into()), [(key_id("issuer b"), Release::NoOtherIssuer)]);
+    assert_eq!(release_after(&state, DAY - HOUR), None);
+    assert_eq!(release_after(&state, DAY), Some(Release::DeadlinePassed));
+    let presence = Presence { absent_servers: [NodeId(1)].into(), ..Presence::default() };
+    assert_eq!(Waits::new(&state, state.now(), &presence).releases(), [(key_id("issuer b"), Release::NoOtherIssuer)]);
 
     load(&mut state);
     assert_eq!(release_after(&state, Duration::ZERO), Some(Release::Delivered));
@@ -151,23 +158,24 @@ fn a_rotation_has_a_deadline_for_subscribers_but_none_for_the_crl_of_its_root() 
 
     load(&mut state);
     prepare_rotation(&mut state, RotationCause::Operator);
-    assert_eq!(rotation_wait(&state, ACK_TIMEOUT), Some(CrlWait::Root(CrlGap::Root(key_id("root 2")))));
+    assert_eq!(rotation_wait(&state, ACK_TIMEOUT).unwrap().detail, Detail::CrlGap(CrlGap::Root(key_id("root 2"))));
     publish(&mut state, "root 2", "root 2", 1);
-    assert!(rotation_wait(&state, ACK_TIMEOUT - HOUR).unwrap().to_string().contains("agent/host/nginx"));
+    assert!(rotation_wait(&state, ACK_TIMEOUT - HOUR).unwrap().parties.to_string().contains("agent/host/nginx"));
     assert_eq!(rotation_wait(&state, ACK_TIMEOUT), None);
 }
 
 #[test]
-fn a_compromise_response_does_not_wait_and_names_the_subscribers_that_it_cuts_off() {
+fn a_compromise_response_waits_briefly_and_names_the_subscribers_that_it_cuts_off() {
     let mut state = with_crls(START);
     load(&mut state);
     prepare_rotation(&mut state, RotationCause::Compromise);
-    assert_eq!(rotation_wait(&state, Duration::ZERO), None);
-    assert_eq!(MissingDeliveries::of_signing_issuers(&state).describe(), None);
+    assert!(rotation_wait(&state, Duration::from_secs(29)).is_some());
+    assert_eq!(rotation_wait(&state, Duration::from_secs(30)), None);
+    assert_eq!(cut_off_subscribers(&state), None);
     let command = activate(&state, "root 2");
     done(&mut state, command);
     assert!(can_sign(&state, "issuer b"));
-    assert_eq!(MissingDeliveries::of_signing_issuers(&state).describe().as_deref(), Some("agent/host/nginx"));
+    assert_eq!(cut_off_subscribers(&state).as_deref(), Some("agent/host/nginx"));
 }
 
 #[test]

@@ -50,4 +50,5 @@ mod traffic;
 mod transcript;
 mod trust;
 mod unused_tokens;
+mod waits;
 mod world;

@@ -8,7 +8,10 @@ use carrack_authority::{
     issuance::{Grant, Holder, Issuance, Keeper, Review},
     login::{AuthMethod, KUBERNETES},
     mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount},
-    plan::rotate::{RotationBlocker, drained_compromised_roots, prune, rotate},
+    plan::{
+        rotate::{drained_compromised_roots, prune, rotate},
+        waits::{Detail, Presence},
+    },
     rotation::{CLOCK_SKEW, RotationCause, RotationControl, RotationRequest},
     spiffe::Identity,
 };
@@ -62,8 +65,8 @@ fn prepare(state: &mut State, number: u32, cause: RotationCause, is_cross_signed
 }
 
 fn awaited(state: &State) -> Vec<OutdatedMesh> {
-    let waits = rotate(state, state.now(), &BTreeSet::new(), None).waits.into_iter();
-    waits.filter_map(|it| if let RotationBlocker::Mesh(mesh) = it { Some(mesh) } else { None }).collect()
+    let waits = rotate(state, state.now(), &Presence::default()).waits.into_iter();
+    waits.filter_map(|it| if let Detail::Mesh(mesh) = it.detail { Some(mesh) } else { None }).collect()
 }
 
 fn control(state: &mut State, control: RotationControl) {
@@ -87,7 +90,7 @@ fn only_the_second_rotation_waits_for_both_meshes() {
     issue(&mut state, MeshKind::Istio, "c", "issuer 2");
     prepare(&mut state, 3, RotationCause::Schedule, true);
     assert_eq!(awaited(&state), [OLD_ANCHORS, istio(1)]);
-    assert!(rotate(&state, START.plus(DAY * 2), &BTreeSet::new(), None).step.is_some(), "all certificates expire");
+    assert!(rotate(&state, START.plus(DAY * 2), &Presence::default()).step.is_some(), "all certificates expire");
     control(&mut state, RotationControl::Resume);
     assert_eq!(state.roots().linkerd_anchors(), Some(["root 1", "root 2", "root 3"].map(key_id).into()));
     issue(&mut state, MeshKind::Istio, "b", "issuer 2");
@@ -134,7 +137,7 @@ fn a_compromise_response_waits_for_no_proxy() {
     let activation = activate(&state, "root 2");
     done(&mut state, activation);
     assert_eq!(state.cut_off_meshes(START, START), [OLD_ANCHORS, istio(1)]);
-    assert_eq!(drained_compromised_roots(&state), (vec![key_id("root 1")], false));
+    assert_eq!(drained_compromised_roots(&state, START), (vec![key_id("root 1")], false));
 }
 
 #[test]

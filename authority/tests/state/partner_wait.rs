@@ -8,7 +8,8 @@ use carrack_authority::{
     partners::{BundleHost, REFRESH_HINT_MAX},
     plan::{
         partner_wait::partner_wait,
-        rotate::{RotationBlocker, RotationStep, rotate},
+        rotate::{RotationStep, rotate},
+        waits::Presence,
     },
     rotation::{RotationCause, RotationControl},
     time::Timestamp,
@@ -43,7 +44,7 @@ fn start_ready_rotation(state: &mut State) {
 }
 
 fn wait_until(state: &State) -> Option<Timestamp> {
-    rotate(state, state.now(), &BTreeSet::new(), None).partner_wait_until()
+    rotate(state, state.now(), &Presence::default()).partner_wait_until()
 }
 
 fn control(state: &State, control: RotationControl) -> Command {
@@ -55,9 +56,11 @@ fn a_recorded_hint_delays_activation_on_any_leader_and_survives_a_snapshot() {
     let mut state = polled();
     start_ready_rotation(&mut state);
     let state = State::from_records(state.to_records()).unwrap();
-    let (until, plan) = (START.plus(WAIT), |now, own_hint| rotate(&state, now, &BTreeSet::new(), own_hint));
+    let (until, plan) = (START.plus(WAIT), |now, own_hint| {
+        rotate(&state, now, &Presence { refresh_hint: own_hint, ..Presence::default() })
+    });
     let early = plan(until.minus(Duration::from_millis(1)), None);
-    assert_eq!((early.step, early.waits), (None, vec![RotationBlocker::Partners { until }]));
+    assert_eq!((early.partner_wait_until(), early.step, early.waits.len()), (Some(until), None, 1));
     assert!(matches!(plan(until, None).step, Some(RotationStep::Activate { .. })));
     assert_eq!(plan(START, Some(HINT / 2)).partner_wait_until(), Some(until), "the longest hint applies");
 }
@@ -68,7 +71,10 @@ fn at_level_2_the_leaders_own_setting_applies_and_nothing_is_recorded() {
     raise_to(&mut state, FeatureLevel(2));
     start_ready_rotation(&mut state);
     assert_eq!(wait_until(&state), None);
-    assert_eq!(rotate(&state, START, &BTreeSet::new(), Some(HINT)).partner_wait_until(), Some(START.plus(WAIT)));
+    assert_eq!(
+        rotate(&state, START, &Presence { refresh_hint: Some(HINT), ..Presence::default() }).partner_wait_until(),
+        Some(START.plus(WAIT))
+    );
     assert_eq!(state.refresh_hint_update(BundleHost::Server(NodeId(1)), Some(HINT)), None);
     let skip = control(&state, RotationControl::SkipPartnerWait);
     assert!(refused(&mut state, skip).contains("feature level 3"));
@@ -120,7 +126,7 @@ fn skipping_applies_to_one_rotation_and_keeps_its_other_waits() {
     prepare(&mut state);
     let skip = control(&state, RotationControl::SkipPartnerWait);
     done(&mut state, skip);
-    let next = rotate(&state, START, &BTreeSet::new(), Some(HINT));
+    let next = rotate(&state, START, &Presence { refresh_hint: Some(HINT), ..Presence::default() });
     assert_eq!((next.partner_wait_until(), next.step, next.waits.len()), (None, None, 2));
     let rotation = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation });

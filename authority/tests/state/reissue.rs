@@ -99,7 +99,7 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     raise(&mut raised);
     let refusal = refused(&mut raised, Command::RollBack { rotation: id });
     assert!(refusal.contains("the root's key was compromised"), "{refusal}");
-    assert_eq!(drained_compromised_roots(&state), (vec![], true), "a leaf in use is under it");
+    assert_eq!(drained_compromised_roots(&state, START), (vec![], true), "a leaf in use is under it");
     let forget = |is_forced| Command::RevokeRoot { root: key_id("root 1"), reason: String::new(), is_forced };
     assert!(refused(&mut state, forget(false)).contains("has 1 certificate in use"));
     // The same service has another one.
@@ -107,10 +107,10 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     let next = Issuance { issuer, ..issuance(1, "service", START) };
     assert!(matches!(propose(&mut state, START, Command::RecordIssuance(next)), Outcome::Recorded { .. }));
     assert_eq!(
-        drained_compromised_roots(&state),
+        drained_compromised_roots(&state, START),
         (vec![key_id("root 1")], false),
         "although the one before has not ended"
     );
     done(&mut state, forget(false));
-    assert_eq!((state.roots().mesh().bundle().len(), drained_compromised_roots(&state)), (1, (vec![], false)));
+    assert_eq!((state.roots().mesh().bundle().len(), drained_compromised_roots(&state, START)), (1, (vec![], false)));
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use carrack_authority::{
     Command, State,
     federation::{CaTable, Change, Cursor, EmergencyControls, Table, TableUpdate, next_update},
-    plan::rotate::{RotationBlocker, rotate},
+    plan::{rotate::rotate, waits::Presence},
     root::Root,
     rotation::FORGOTTEN_ACTIVATIONS_MAX,
 };
@@ -88,7 +88,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     }
     acknowledge(&mut copy);
     issuer_under(&mut copy, "another root", "another issuer");
-    assert_eq!(rotate(&copy, copy.now(), &BTreeSet::new(), None).waits, Vec::<RotationBlocker>::new());
+    assert_eq!(rotate(&copy, copy.now(), &Presence::default()).waits, []);
     let command = activate(&copy, "another root");
     done(&mut copy, command);
     assert_eq!(phases(&copy), [("active", 5), ("retired", 1)]);

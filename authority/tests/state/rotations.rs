@@ -2,8 +2,6 @@
 
 mod secondary;
 
-use std::collections::BTreeSet;
-
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     agent::LaggingAgents,
@@ -11,9 +9,9 @@ use carrack_authority::{
     id::{NodeId, Revision},
     issuer::SignedIssuer,
     member::ServerCertificate,
-    plan::rotate::{
-        LocalPrerequisite, RemotePrerequisite, RotationBlocker, RotationStep, activation_blockers, due_rotation, prune,
-        ready_activation, rotate,
+    plan::{
+        rotate::{RotationStep, blocking_waits, due_rotation, prune, ready_activation, rotate},
+        waits::{Detail, Presence, RemotePrerequisite, Wait, WaitKind},
     },
     root::{Ca, NewRoot, RootPhase},
     rotation::{
@@ -30,8 +28,10 @@ use crate::{
     world::*,
 };
 
-fn nobody() -> BTreeSet<NodeId> {
-    BTreeSet::new()
+/// Returns the kind of each blocking wait, with the servers that it names.
+fn awaited_servers(state: &State) -> Vec<(WaitKind, Detail)> {
+    let waits = blocking_waits(state, state.now(), &Presence::default());
+    waits.into_iter().map(|wait| (wait.kind, wait.detail)).collect()
 }
 
 pub(crate) fn done(state: &mut State, command: Command) {
@@ -67,7 +67,7 @@ pub(crate) fn prepare(state: &mut State) {
 
 /// What the plan would do now, as a command where it needs nobody else's key.
 pub(crate) fn planned(state: &State) -> Option<Command> {
-    Some(match rotate(state, state.now(), &nobody(), None).step? {
+    Some(match rotate(state, state.now(), &Presence::default()).step? {
         RotationStep::GenerateRoot { .. } => publish_rotation_root(state, "root 2"),
         RotationStep::CrossSign { .. } => bridge_to(state, "root 2"),
         RotationStep::Activate { root, expected, expected_active } => {
@@ -149,7 +149,10 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
 #[test]
 fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
     let mut state = issuing();
-    assert_eq!(rotate(&state, state.now(), &nobody(), None), carrack_authority::plan::rotate::RotationPlan::default());
+    assert_eq!(
+        rotate(&state, state.now(), &Presence::default()),
+        carrack_authority::plan::rotate::RotationPlan::default()
+    );
     done(&mut state, start_rotation("root 1"));
     let mut steps = Vec::new();
     while let Some(command) = planned(&state) {
@@ -157,17 +160,15 @@ fn the_plan_waits_for_evidence_and_goes_through_to_the_end() {
         done(&mut state, command);
     }
     assert_eq!(steps, ["PublishRotationRoot", "CrossSignRoot"]);
-    let waits = rotate(&state, state.now(), &nobody(), None).waits;
-    let servers = vec![name("a")];
-    let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
-    assert_eq!(waits, [agents, LocalPrerequisite::Issuers { servers: servers.clone() }].map(RotationBlocker::Local));
-    acknowledge(&mut state);
+    let servers = Detail::Servers(vec![name("a")]);
     assert_eq!(
-        rotate(&state, state.now(), &nobody(), None).waits,
-        [RotationBlocker::Local(LocalPrerequisite::Issuers { servers })]
+        awaited_servers(&state),
+        [WaitKind::RootReceipt, WaitKind::ServerIssuers].map(|kind| (kind, servers.clone()))
     );
+    acknowledge(&mut state);
+    assert_eq!(awaited_servers(&state), [(WaitKind::ServerIssuers, servers)]);
     issuer_under(&mut state, "root 2", "issuer 2");
-    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(RotationStep::Activate { .. })));
+    assert!(matches!(rotate(&state, state.now(), &Presence::default()).step, Some(RotationStep::Activate { .. })));
     while let Some(command) = planned(&state) {
         done(&mut state, command);
     }
@@ -190,15 +191,18 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     prepare(&mut state);
     acknowledge(&mut state);
     issuer_under(&mut state, "root 2", "issuer 2");
-    let waits = rotate(&state, state.now(), &nobody(), None).waits;
+    let waits = rotate(&state, state.now(), &Presence::default()).waits;
     assert_eq!(waits.len(), 2, "{waits:?}");
-    assert!(rotate(&state, state.now(), &[node].into(), None).waits.is_empty());
+    assert!(
+        rotate(&state, state.now(), &Presence { absent_servers: [node].into(), ..Presence::default() })
+            .waits
+            .is_empty()
+    );
     let rotation = state.roots().rotation().unwrap().id;
     done(&mut state, Command::ControlRotation { rotation, control: RotationControl::Force });
-    let waits = rotate(&state, state.now(), &nobody(), None).waits;
     assert_eq!(
-        waits,
-        [RotationBlocker::Local(LocalPrerequisite::Issuers { servers: vec![name("b")] })],
+        awaited_servers(&state),
+        [(WaitKind::ServerIssuers, Detail::Servers(vec![name("b")]))],
         "without an issuer it could not issue"
     );
 }
@@ -217,8 +221,8 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     prepare(&mut state);
     acknowledge(&mut state);
     issuer_under(&mut state, "root 2", "issuer 2");
-    let lacks = |state: &State| match &*rotate(state, state.now(), &nobody(), None).waits {
-        [RotationBlocker::Datacenter { lacks, .. }] => Some(*lacks),
+    let lacks = |state: &State| match &*rotate(state, state.now(), &Presence::default()).waits {
+        [Wait { detail: Detail::Datacenter { lacks, .. }, .. }] => Some(*lacks),
         [] => None,
         waits => panic!("{waits:?}"),
     };
@@ -233,7 +237,7 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     done(&mut state, told);
     assert_eq!(lacks(&state), Some(RemotePrerequisite::Issuers));
     let late = state.now().plus(DAY);
-    assert!(rotate(&state, late, &nobody(), None).waits.contains(&RotationBlocker::Decision));
+    assert!(rotate(&state, late, &Presence::default()).needs_decision());
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
     assert_eq!(lacks(&state), None);
@@ -242,7 +246,7 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     assert_eq!(lacks(&state), Some(RemotePrerequisite::Activation));
     let unheard = state.now().plus(carrack_authority::rotation::UNREACHABLE_AFTER);
     assert!(
-        matches!(rotate(&state, unheard, &nobody(), None).step, Some(RotationStep::Finish { .. })),
+        matches!(rotate(&state, unheard, &Presence::default()).step, Some(RotationStep::Finish { .. })),
         "it cannot be reached"
     );
     let told = standing(9, |_| {}, &state);
@@ -462,11 +466,11 @@ fn a_rotation_gives_up_waiting_for_those_who_are_slow_to_follow() {
     }
     let told = standing(1, |_| {}, &state);
     done(&mut state, told);
-    assert_eq!(rotate(&state, state.now(), &nobody(), None).step, None);
+    assert_eq!(rotate(&state, state.now(), &Presence::default()).step, None);
     let late = state.now().plus(DAY);
     let told = standing(1, |it| it.lagging = 1, &state);
     assert_eq!(propose(&mut state, late, told), Outcome::Done);
-    assert!(matches!(rotate(&state, late, &nobody(), None).step, Some(RotationStep::Finish { .. })));
+    assert!(matches!(rotate(&state, late, &Presence::default()).step, Some(RotationStep::Finish { .. })));
 }
 
 #[test]
@@ -492,7 +496,7 @@ fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
     assert!(refused(&mut state, begin(RootSource::Supplied(stranger))).contains("recipients of the sealed key"));
     done(&mut state, begin(RootSource::Supplied(own())));
     assert_eq!(phases(&state), [("active", 1), ("prepared", 0)]);
-    assert!(matches!(rotate(&state, state.now(), &nobody(), None).step, Some(RotationStep::CrossSign { .. })));
+    assert!(matches!(rotate(&state, state.now(), &Presence::default()).step, Some(RotationStep::CrossSign { .. })));
 }
 
 /// Lets a secondary hear all of the primary's roots.

@@ -6,6 +6,7 @@ use carrack_authority::{
     id::{FeatureLevel, NodeId, Revision},
     key::{Der, KeyKind, PublicKey},
     levels::readers::Reader,
+    plan::waits::{Presence, WaitKind, WaitState, jwt_signing_key, waits},
     trust::{
         ALL_BUNDLES_BYTES_MAX, BUNDLE_BYTES_MAX, FederatedBundle, JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD,
         JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX, LEVEL_2_BUNDLE_BYTES_MAX,
@@ -48,7 +49,9 @@ fn a_key_signs_once_every_datacenter_publishes_it() {
     let (mut primary, mut dc2) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, publish("dc2", 1, "b"));
-    let signs = |state: &State, key: &str| state.issuance().jwt_key(&key_id(key)).map(|it| it.can_sign(state.now()));
+    let signs = |state: &State, key: &str| {
+        state.issuance().jwt_key(&key_id(key)).map(|it| jwt_signing_key([&**it], state.now()).is_some())
+    };
     assert_eq!((signs(&primary, "a"), signs(&dc2, "a")), (Some(false), None));
     while follow(&primary, &mut dc2, Table::Policies) {}
     let waiting = dc2.issuance().jwt_keys_to_confirm(dc2.cluster());
@@ -120,7 +123,7 @@ fn a_datacenter_that_is_gone_keeps_no_key_waiting() {
     let (mut primary, _) = federated();
     done(&mut primary, publish("dc1", 1, "a"));
     done(&mut primary, Command::RemoveDatacenter { name: name("dc2") });
-    assert!(primary.issuance().jwt_key(&key_id("a")).unwrap().can_sign(primary.now()));
+    assert!(primary.issuance().jwt_key(&key_id("a")).unwrap().unconfirmed.is_empty());
 }
 
 #[test]
@@ -211,4 +214,23 @@ fn a_repeated_request_does_not_publish_a_revoked_key_again() {
     done(&mut state, Command::DeleteJwtKey { key: key_id("a") });
     let refusal = refused(&mut state, publish("dc1", 1, "a")).to_string();
     assert!(refusal.contains("has been revoked") && state.issuance().jwt_key(&key_id("a")).is_none(), "{refusal}");
+}
+
+#[test]
+fn an_unconfirmed_key_signs_once_its_predecessor_has_stopped() {
+    let mut state = begun();
+    done(&mut state, publish("dc1", 1, "first"));
+    admit_dc2(&mut state);
+    assert_eq!(propose(&mut state, START.plus(HOUR), publish("dc1", 1, "next")), carrack_authority::Outcome::Done);
+
+    let observe = |now| {
+        let key = jwt_signing_key(state.issuance().jwt_keys().map(|key| &**key), now).unwrap();
+        let wait =
+            waits(&state, now, &Presence::default()).into_iter().find(|wait| wait.kind == WaitKind::JwtKey).unwrap();
+
+        assert_eq!(wait.parties.named, ["datacenter/dc2"]);
+        (key.public_key.id, wait.state)
+    };
+    assert_eq!(observe(START.plus(DAY * 6)), (key_id("first"), WaitState::Blocking));
+    assert_eq!(observe(START.plus(DAY * 7)), (key_id("next"), WaitState::Harmful));
 }

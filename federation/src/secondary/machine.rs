@@ -14,6 +14,7 @@ use carrack_authority::{
     issuer::SignedIssuer,
     key::Der,
     plan::sign::{SignIssuer, requested_issuers},
+    plan::waits::{Presence, Waits},
     rotation::{STANDING_REPORT_INTERVAL, Standing},
     time::Timestamp,
     x509::{
@@ -43,6 +44,8 @@ const SYNC_RECORD_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Interval for reporting the leaf counts under retired roots while those counts change.
 const COUNTS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// Interval between checks while a local wait blocks a root, because no event signals its deadline.
+const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -206,7 +209,9 @@ pub struct SecondaryMachine {
     signing: BTreeMap<NodeId, PendingIssuer>,
     announcing: ReportSender<Announcement>,
     standing: ReportSender<Standing>,
-    absent: BTreeSet<NodeId>,
+    presence: Presence,
+    /// The cluster time of the latest observation.
+    cluster_time: Timestamp,
     /// This datacenter's feature level at the time when the replication streams were opened.
     level: FeatureLevel,
     /// The sequence number of the latest root activation that this datacenter has applied.
@@ -220,8 +225,9 @@ impl SecondaryMachine {
     }
 
     /// Updates the set of local servers that have not responded for a while.
-    pub fn set_absent(&mut self, absent: BTreeSet<NodeId>) {
-        self.absent = absent;
+    pub fn observe(&mut self, absent: BTreeSet<NodeId>, cluster_time: Timestamp) {
+        self.presence.absent_servers = absent;
+        self.cluster_time = cluster_time;
     }
 
     /// Handles an input and returns the resulting actions.
@@ -261,7 +267,12 @@ impl SecondaryMachine {
         }
         self.poll_announcement(state, now, &mut verdict);
         self.poll_issuer_requests(state, now, &mut verdict);
-        self.poll_status_report(state.own_standing(|node| self.absent.contains(&node)), now, &mut verdict);
+
+        let progress = Waits::new(state, self.cluster_time.max(state.now()), &self.presence).progress_report();
+        if progress.roots.len() > 1 && progress.roots.iter().any(|root| !root.is_acknowledged) {
+            wake(&mut verdict, now + DEADLINE_CHECK_INTERVAL);
+        }
+        self.poll_status_report(progress, now, &mut verdict);
         verdict
     }
 

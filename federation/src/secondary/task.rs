@@ -51,7 +51,7 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch
     let mut machine = SecondaryMachine::default();
     loop {
         let state = log.state();
-        machine.set_absent(log.absent_servers());
+        machine.observe(log.absent_servers(), log.cluster_time());
         let verdict = machine.poll(&state, Instant::now());
         let mut wake_at = driver.perform(&state, verdict);
         publish(&status, &machine);
@@ -62,7 +62,7 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch
                 Some(input) = received.recv() => {
                     let Some(input) = driver.filter_stale(input) else { continue };
                     let state = log.state();
-                    machine.set_absent(log.absent_servers());
+                    machine.observe(log.absent_servers(), log.cluster_time());
                     let verdict = machine.handle_input(&state, log.cluster_time(), Instant::now(), input);
                     wake_at = driver.perform(&state, verdict);
                     publish(&status, &machine);

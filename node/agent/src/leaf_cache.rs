@@ -3,13 +3,14 @@
 //! token's leaf to another token.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
 };
 
 use carrack_authority::{
-    acl::AccessorId, backoff::Backoff, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name, time::Timestamp,
+    acl::AccessorId, backoff::Backoff, id::KeyId, issuance::BACKDATING, plan::renew::renew_at, spiffe::Name,
+    time::Timestamp,
 };
 use carrack_base::{
     log,
@@ -175,6 +176,11 @@ impl LeafCache {
             Some(CachedLeafInfo { service, token, renew_at: plan.renew_at, leaf, failures, is_told: told.is_some() })
         });
         listed.collect()
+    }
+
+    /// Returns the roots of the cached leaves.
+    pub fn roots(&self) -> BTreeSet<KeyId> {
+        self.lock().slots.values().filter_map(|(_, slot)| Some(slot.leaf.borrow().as_ref()?.root)).collect()
     }
 
     /// Returns the number of cached leaves.

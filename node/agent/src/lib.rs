@@ -16,3 +16,4 @@ pub mod remote_leaf_source;
 pub mod server_connection;
 pub mod state_cache;
 pub mod traffic_report;
+pub mod trust_report;

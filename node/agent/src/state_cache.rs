@@ -23,12 +23,16 @@ use carrack_authority::{
     id::{Digest, KeyId, Revision, Serial},
     intention::IntentionsBySource,
     key::Der,
+    party::LoadedTrust,
     root::Root,
     spiffe::Name,
     stable_text::ACL_NOT_FOUND,
     time::Timestamp,
 };
-use carrack_base::{crl_subscriptions::CrlSubscriptions, leaf_files::LeafFileProblems, telemetry::labels::TopicKind};
+use carrack_base::{
+    crl_subscriptions::CrlSubscriptions, leaf_files::LeafFileProblems, loaded_trust::Programs,
+    telemetry::labels::TopicKind,
+};
 use carrack_ports::WallClock;
 use carrack_proto::convert::agent::{BundleUpdate, TokenPermissions};
 use tokio::{
@@ -188,6 +192,9 @@ pub struct StateCache {
     /// Problems with the certificate files that this agent writes.
     files: Arc<LeafFileProblems>,
     crls: CrlSubscriptions,
+    programs: Programs,
+    /// The latest report for the servers. `None` until the first trust bundle has arrived.
+    trust_report: watch::Sender<Option<LoadedTrust>>,
     clock: Arc<dyn WallClock>,
 }
 
@@ -206,12 +213,28 @@ impl StateCache {
             servers_time: ServersTime::default(),
             files: Arc::default(),
             crls: CrlSubscriptions::default(),
+            programs: Programs::default(),
+            trust_report: watch::Sender::new(None),
             clock,
         }
     }
 
     pub fn bundle(&self) -> Option<Arc<CachedBundle>> {
         self.bundle.borrow().clone()
+    }
+
+    /// Returns the programs that read this agent's certificate files.
+    pub const fn programs(&self) -> &Programs {
+        &self.programs
+    }
+
+    pub(crate) const fn trust_report(&self) -> &watch::Sender<Option<LoadedTrust>> {
+        &self.trust_report
+    }
+
+    /// Returns whether the agent subscribes to the intentions of any service.
+    pub(crate) fn has_intentions(&self) -> bool {
+        self.lock().slots.keys().any(|topic| matches!(topic, Topic::Destination(_)))
     }
 
     /// Subscribes to updates of the trust bundle.

@@ -77,6 +77,8 @@ pub struct Config {
     pub halt_staleness_max: Option<Duration>,
     /// The rate at which the datacenter renews the leaves under a retired root.
     pub renewals_per_second: u64,
+    /// How long an agent may be disconnected before the leader removes it. `None` means no limit.
+    pub agent_remove_after: Option<Duration>,
     /// How a secondary treats ACL tokens while the primary is unreachable.
     pub acl: AclSettings,
     /// The action for connections that no intention matches. If `None`, the ACL default policy applies.

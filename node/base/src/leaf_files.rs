@@ -23,7 +23,7 @@ pub use self::{
     permissions::{FileAccess, FileAccessError, Mode, Owner, group_name, user_name},
     pkcs12::Pkcs12Error,
     reload_hook::{CommandLine, ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal},
-    renewal::{LeafFeed, LeafFileUpdateError, LeafFileWriter},
+    renewal::{LeafFeed, LeafFileUpdateError, LeafFileWriter, RELOAD_DURATION, RELOAD_INTERVAL_MIN},
 };
 
 /// Settings for one service's certificate files: their location, permissions and reload hook.
@@ -44,6 +44,11 @@ pub struct LeafFileSettings {
 }
 
 impl LeafFileSettings {
+    /// Returns the name under which the servers know the program. The directory must exist.
+    pub fn program_name(&self) -> String {
+        format!("files:{}", self.directory.canonicalize().as_ref().unwrap_or(&self.directory).display())
+    }
+
     /// Rejects CRLs for a service whose certificate file is itself named `crl.pem`.
     pub fn check_file_names(&self) -> Result<(), FilesError> {
         if self.writes_crls && leaf_file(&self.service) == CRLS { Err(FilesError::CrlFileTaken) } else { Ok(()) }

@@ -15,6 +15,7 @@ pub mod json_body;
 pub mod jwt;
 pub mod keys;
 pub mod leaf_files;
+pub mod loaded_trust;
 pub mod local_sockets;
 pub mod log;
 pub mod log_limiter;

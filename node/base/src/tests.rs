@@ -1,3 +1,4 @@
 //! Test support that the `carrack` crate shares.
 
 pub(crate) mod manual_tables;
+mod waits_table;

@@ -7,5 +7,6 @@ mod roots;
 mod rotation;
 mod status;
 mod trust;
+mod waits;
 
-pub use self::{certificates::*, crl::*, revocation::*, roots::*, rotation::*, status::*, trust::*};
+pub use self::{certificates::*, crl::*, revocation::*, roots::*, rotation::*, status::*, trust::*, waits::*};

@@ -16,6 +16,7 @@ pub enum WarningCode {
     ZeroLeafTtl,
     AcmeSetup,
     AcmeTrustAnchors,
+    DisconnectedParties,
     #[serde(other)]
     Other,
 }

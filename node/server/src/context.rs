@@ -12,6 +12,7 @@ use std::{
 use carrack_authority::{
     id::NodeId,
     intention::DefaultPolicy,
+    plan::waits::Presence,
     spiffe::{Name, TrustDomain},
     time::Timestamp,
 };
@@ -33,7 +34,8 @@ use uuid::Uuid;
 use crate::{
     acme::AcmeService,
     agent_feed::{
-        connections::ConnectedAgents, overdue_agents::OverdueAgents, shared_messages::SharedMessages, topics::Topics,
+        connections::ConnectedAgents, overdue_agents::OverdueAgents, party_reports::PartyReports,
+        shared_messages::SharedMessages, topics::Topics,
     },
     audit::AuditLog,
     backup::Backups,
@@ -116,6 +118,8 @@ pub struct ServerContext {
     pub denied_requests: DenialHistory,
     /// The agents that have a stream open to this server.
     pub agents: Arc<ConnectedAgents>,
+    /// The agents and programs that report their loaded roots to this server.
+    pub parties: PartyReports,
     /// Becomes `true` when the server shuts down, which ends long-running requests and streams.
     pub stopped: watch::Receiver<bool>,
     /// How long a secondary accepts global tokens after its last contact with the primary. `None` means no limit.
@@ -159,6 +163,11 @@ impl ServerContext {
     /// Returns the current cluster time.
     pub fn now(&self) -> Timestamp {
         self.replica.cluster_time()
+    }
+
+    /// Returns this server's inputs for [`carrack_authority::plan::waits`].
+    pub fn wait_presence(&self) -> Presence {
+        self.presence.observe(&self.replica, self.polled_refresh_hint)
     }
 
     /// Returns the reports that other servers and datacenters have sent to this server.

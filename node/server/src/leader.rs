@@ -13,6 +13,7 @@ pub mod pod_signer;
 pub mod provider_health;
 pub mod prune;
 pub mod publish_server_ca;
+pub mod remove_agents;
 pub mod reviewer_tokens;
 pub mod rotate;
 pub mod seal;

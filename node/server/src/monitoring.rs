@@ -6,3 +6,4 @@ pub mod meshes;
 pub mod metrics_task;
 pub mod reports;
 pub mod supplied_certificates;
+pub(crate) mod waits;

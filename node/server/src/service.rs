@@ -12,6 +12,7 @@ pub mod import;
 pub mod intention;
 pub mod leaf_revocation;
 pub mod login;
+pub mod parties;
 pub mod restore;
 pub mod rotation;
 pub mod status;

@@ -7,6 +7,7 @@ pub(crate) mod config_file;
 mod confirm_mesh;
 pub(super) mod confirmation;
 mod crl;
+mod dismiss;
 pub(crate) mod export;
 mod recovery_key;
 pub(super) mod restore_key;
@@ -21,7 +22,7 @@ use std::path::PathBuf;
 
 use carrack_authority::x509::pem::CERTIFICATE;
 use carrack_client::{
-    ca::{DismissalRequest, HaltRequest, IssuerRevocationRequest},
+    ca::{HaltRequest, IssuerRevocationRequest},
     endpoints,
 };
 use clap::{ArgGroup, Subcommand};
@@ -32,6 +33,7 @@ use self::{
     config::{change_configuration, parse_change, plan_changes, read_changes, show_configuration},
     confirm_mesh::ConfirmMeshArguments,
     confirmation::{Change, Confirmation},
+    dismiss::DismissArguments,
     restore_key::RestoreKeyArguments,
     rotation::RotateArguments,
     rotation_watch::ProbeArguments,
@@ -174,16 +176,9 @@ pub enum CaCommand {
     },
     /// List revoked issuers
     Revoked,
-    /// Stop `carrack status` from reporting a removed datacenter, or a warning about a root. Nothing is revoked
-    #[command(group = ArgGroup::new("what").required(true).args(["root", "datacenter"]))]
-    Dismiss {
-        /// ID of the root, as shown by `carrack status`
-        #[arg(long, value_name = "ID")]
-        root: Option<String>,
-        /// Name of a removed datacenter whose keys are destroyed
-        #[arg(long, value_name = "NAME")]
-        datacenter: Option<String>,
-    },
+    /// Stop `carrack status` from reporting a party that does not respond, a removed datacenter, or a warning about a
+    /// root. Nothing is revoked
+    Dismiss(DismissArguments),
     /// After a recovery or a promotion, confirm that the lost servers cannot return. `carrack status` stops reporting
     /// them, and the leader stops dialing their addresses
     DismissLostServers,
@@ -247,19 +242,7 @@ impl CaCommand {
             Self::Revoke { datacenter: Some(name), reason, .. } => {
                 revoke::revoke_datacenter(name, reason, client, output).await
             }
-            Self::Dismiss { root, datacenter } => {
-                let body = DismissalRequest { root_id: root.clone(), datacenter: datacenter.clone() };
-                client.send(endpoints::DISMISS_WARNING.with_body(&body)).await?;
-                if output.format() == Format::Json {
-                    return output.json(&json!({ "Dismissed": true }));
-                }
-                output.line(if root.is_some() {
-                    "Dismissed the warnings about the root's history. Nothing was revoked, and `carrack status` \
-                     still reports any other problem with this root, such as a revoked issuer."
-                } else {
-                    "Dismissed: `carrack status` does not report it. Nothing was revoked."
-                })
-            }
+            Self::Dismiss(arguments) => arguments.run(client, output).await,
             Self::Revoke { root: Some(root), reason, force, .. } => {
                 revoke::revoke_root(root, reason, *force, client, output).await
             }

@@ -58,7 +58,7 @@ fn id_arguments(command: &mut Command) -> Vec<(Kind, Option<&mut String>)> {
             vec![(Kind::BindingRule, Some(id))]
         }
         Command::Ca(CaCommand::Taint { root, .. }) => vec![(Kind::Root, Some(root))],
-        Command::Ca(CaCommand::Dismiss { root, .. }) => vec![(Kind::Root, root.as_mut())],
+        Command::Ca(CaCommand::Dismiss(arguments)) => vec![(Kind::Root, arguments.root.as_mut())],
         Command::Ca(CaCommand::Revoke { root, issuer, .. }) => {
             vec![(Kind::Root, root.as_mut()), (Kind::Issuer, issuer.as_mut())]
         }

@@ -20,6 +20,7 @@ use carrack_agent::{
     server_connection::ServerLink,
     state_cache::StateCache,
     traffic_report::report,
+    trust_report::report_loaded_trust,
 };
 use carrack_api::{
     http::{agent_api, agent_api::AgentApiState, serve},
@@ -272,6 +273,7 @@ impl Agent {
                     leaves.run_renewals(),
                     own.run(),
                     report_crl_subscribers(&link, &state_cache),
+                    report_loaded_trust(&state_cache, &leaves),
                     detect_suspension(&link, &state_cache),
                     watch_bundles(&state_cache, &leaves, &directory, &identity, contacts),
                     watch_revocations(&state_cache, &leaves),
@@ -325,7 +327,8 @@ impl Agent {
             let troubles = self.api_state.state_cache.file_errors().clone();
             let (clock, entropy) = (ports.wall_clock.clone(), ports.entropy.clone());
             let crls = self.api_state.state_cache.crls().clone();
-            let kept = LeafFileWriter { settings: files, troubles, crls, clock, entropy };
+            let programs = self.api_state.state_cache.programs().clone();
+            let kept = LeafFileWriter { settings: files, troubles, crls, programs, clock, entropy };
             tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { kept.run_forever(&mut feed).await }));
         }
     }

@@ -414,6 +414,7 @@ impl ServerBuilder {
             silence: PeerHealth::default(),
             halt_seen: HaltTimer::default(),
             overdue_agents: OverdueAgents::default(),
+            parties: Default::default(),
             backups: Backups::new(self.ports.workers.clone()),
             audit: opened.audit.clone(),
             has_caught_up: AtomicBool::new(false),

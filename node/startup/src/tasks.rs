@@ -9,6 +9,7 @@ use carrack_server::{
     agent_feed::{
         acknowledge::acknowledge_bundles,
         connections::announce_agents,
+        party_reports::record_parties,
         shared_messages::{self, SharedMessages},
         traffic::record_flows,
     },
@@ -45,6 +46,7 @@ use carrack_server::{
         provider_health::ProviderHealthTask,
         prune::PruneTask,
         publish_server_ca::PublishServerCaTask,
+        remove_agents::RemoveAgentsTask,
         reviewer_tokens::ReviewerTokensTask,
         rotate::RotateTask,
         seal::SealTask,
@@ -103,6 +105,9 @@ impl ServerBuilder {
             BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
         );
         all.push(Arc::new(JwtKeyTask::new(context.clone())));
+        if let Some(remove_after) = self.config.agent_remove_after {
+            all.push(Arc::new(RemoveAgentsTask { context: context.clone(), remove_after }));
+        }
         all.extend(carrack_server::crl::tasks(context, self.keys.clone()));
         all.push(Arc::new(FenceTask::new(context.clone())));
         all.push(Arc::new(SecondPrimaryTask(context.clone())));
@@ -262,6 +267,7 @@ pub(super) fn start_streams(
     tasks.spawn(replicate_from_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
     tasks.spawn(shared_messages::publish_shared_messages(context.clone(), reports.told, stopped.clone()));
     tasks.spawn(acknowledge_bundles(context.clone(), is_first));
+    tasks.spawn(record_parties(context.clone()));
     tasks.spawn(announce_agents(replica.clone(), context.agents.clone(), stopped.clone()));
     tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));
     tasks.spawn(context.topics.clone().run(stopped.clone()));

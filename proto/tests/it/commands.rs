@@ -14,6 +14,7 @@ mod import;
 mod intentions;
 mod join_secrets;
 mod later;
+mod parties;
 mod pod_certificates;
 mod post_quantum;
 mod rotations;

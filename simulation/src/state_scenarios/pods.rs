@@ -9,7 +9,10 @@ use carrack_authority::{
     id::Revision,
     issuance::{Grant, Keeper, ServiceAccount},
     login::{AuthMethod, KUBERNETES, PodBundle},
-    plan::rotate::{RotationStep, rotate},
+    plan::{
+        rotate::{RotationStep, rotate},
+        waits::{Presence, Waits},
+    },
     root::Root,
 };
 use rand::RngExt;
@@ -79,10 +82,11 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
             primary.apply(now, Command::AcknowledgeBundle { node, bundle, lagging: LaggingAgents::default() })?;
             primary.add_issuer(random, now, next)?;
         }
-        let plan = rotate(&primary.state, now, &BTreeSet::new(), None);
+        let plan = rotate(&primary.state, now, &Presence::default());
         let activates = matches!(plan.step, Some(RotationStep::Activate { .. }));
         // A secondary would send this value to the primary, to report that it is ready for the new root.
-        let reports_ready = primary.state.own_standing(|_| false).for_root(&next).is_some_and(|it| it.is_acknowledged);
+        let report = Waits::new(&primary.state, now, &Presence::default()).progress_report();
+        let reports_ready = report.for_root(&next).is_some_and(|it| it.is_acknowledged);
         ensure([activates, reports_ready] == [stored.contains(&next); 2], "rotation_waits_for_pod_bundle", || {
             format!("step {step}: expected the new root to be ready exactly when the pod bundle has it; {plan:?}")
         })?;

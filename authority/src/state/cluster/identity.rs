@@ -52,7 +52,7 @@ impl ClusterState {
         }
     }
 
-    pub(in crate::state) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
+    pub(crate) fn is_own_datacenter(&self, datacenter: &Name) -> bool {
         self.identity.as_ref().is_some_and(|cluster| cluster.datacenter == *datacenter)
     }
 

@@ -10,6 +10,7 @@ use crate::{
     levels::{EXPOSURE, RECOVERY_RECIPIENTS},
     member::{FIRST_NODE_MAX, RECIPIENT_BYTES_MAX},
     outcome::{Outcome, Rejection},
+    party::PartyId,
     root::recovery_recipients,
     state::{
         ApplyContext, State, check,
@@ -37,6 +38,7 @@ impl State {
         // A timestamp in the future would make a report look fresh until cluster time reached it.
         self.federation.clamp_sync_times(target);
         self.roots.clamp_report_times(target);
+        self.roots.clamp_party_times(target);
         self.roots.restart_partner_wait(change);
         Ok(Outcome::Done)
     }
@@ -84,6 +86,10 @@ impl State {
             self.roots.start_recording_exposure(&self.cluster, &self.revisions, former);
             let removals = self.unrecorded_removals();
             self.revocation.start_recording_removals(change, removals);
+        }
+
+        for agent in self.cluster.agents() {
+            self.roots.add_party(change, &self.cluster, PartyId::Agent(agent.node.clone()), Timestamp::EPOCH);
         }
 
         // The primary omitted the records that this datacenter could not read at its old feature level.

@@ -7,6 +7,7 @@ use crate::{
     id::KeyId,
     issuer::IssuerPhase,
     outcome::{Outcome, Rejection, WatchKey},
+    party::PartyId,
     plan::crl::{knows_datacenters, start_gap},
     root::Ca,
     state::{ApplyContext, State},
@@ -28,7 +29,10 @@ impl State {
                     self.revocation.put_crl_subscriber(change, subscriber);
                 }
             }
-            CrlCommand::Unsubscribe(id) => self.revocation.remove_crl_subscriber(change, id)?,
+            CrlCommand::Unsubscribe(id) => {
+                self.revocation.remove_crl_subscriber(change, id)?;
+                self.roots.remove_party(change, &PartyId::Program(id.clone()));
+            }
             CrlCommand::ReleaseIssuers(issuers) => self.release_issuers(change, issuers),
         }
         Ok(Outcome::Done)

@@ -28,5 +28,6 @@ impl State {
         self.recovery.expire_takeover(change, &self.cluster, &self.federation, &self.roots);
         self.revocation.expire_tombstones(change);
         self.access.expire_acme(change);
+        self.roots.expire_parties(change);
     }
 }

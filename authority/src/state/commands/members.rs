@@ -5,11 +5,25 @@ use crate::{
     member::Member,
     outcome::{Outcome, Rejection},
     partners::BundleHost,
+    party::PartyId,
     spiffe::Name,
     state::{ApplyContext, State, check},
+    time::Timestamp,
 };
 
 impl State {
+    pub(super) fn admit_agent(
+        &mut self,
+        change: &mut ApplyContext,
+        secret: &Digest,
+        node: &Name,
+        public_key: Digest,
+    ) -> Result<Outcome, Rejection> {
+        let outcome = self.cluster.admit_agent(change, secret, node, public_key)?;
+        self.roots.add_party(change, &self.cluster, PartyId::Agent(node.clone()), Timestamp::EPOCH);
+        Ok(outcome)
+    }
+
     pub(super) fn remove_agent(
         &mut self,
         change: &mut ApplyContext,
@@ -20,6 +34,7 @@ impl State {
         check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
 
         self.revocation.remove_crl_subscribers_of(change, node);
+        self.roots.remove_party(change, &PartyId::Agent(node.clone()));
         self.cluster.delete_agent(change, &agent);
         Ok(Outcome::Done)
     }
@@ -77,6 +92,7 @@ impl State {
         self.issuance.retire_own_jwt_keys(change, &self.cluster, member.node);
 
         self.roots.remove_acknowledgement(change, member.node);
+        self.roots.remove_party(change, &PartyId::Server(member.name.clone()));
         self.roots.remove_refresh_hint(&BundleHost::Server(member.node));
     }
 }

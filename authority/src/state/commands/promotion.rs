@@ -6,6 +6,7 @@ use crate::{
     federation::Table,
     id::KeyId,
     outcome::{Outcome, Rejection},
+    party::PartyId,
     root::{Root, SealedKey},
     state::{ApplyContext, State, check, cluster::recipients::check_sealed_key},
     takeover::LostServers,
@@ -53,6 +54,10 @@ impl State {
 
         self.promote_parts(change, root_key);
         self.remove_datacenter(change, &former.name)?;
+
+        // The former primary's workloads may still run, until their certificates expire.
+        let last_expiry = change.now.plus(self.roots.leaf_ttl());
+        self.roots.add_party(change, &self.cluster, PartyId::Datacenter(former.name.clone()), last_expiry);
 
         let lost = LostServers::Primary(former.name.clone(), former.cluster);
         self.begin_takeover(change, lost, former.wan_addresses.clone(), position);

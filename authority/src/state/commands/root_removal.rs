@@ -62,6 +62,7 @@ impl State {
         }
 
         self.roots.remove_mesh_root(change, id);
+        self.roots.record_key_removal(change, &self.cluster, *id);
         self.issuance.remove_issuers_under(change, id);
         self.issuance.remove_remote_issuers_under(change, id);
         self.revocation.announce_crl_withdrawal(change);

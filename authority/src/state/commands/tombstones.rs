@@ -19,6 +19,7 @@ impl State {
         match subject {
             Withdrawn::Root(_) => self.roots.note_revoked_root(change, &self.cluster),
             Withdrawn::RootKey(key) => self.roots.adopt_ban(key),
+            Withdrawn::JwtKey(key) => self.roots.record_key_removal(change, &self.cluster, key),
             _ => {}
         }
         true

@@ -54,6 +54,11 @@ impl IssuanceState {
         count(under_root.filter(|record| self.issuances.is_in_use(record)), Timestamp::EPOCH)
     }
 
+    /// Returns whether this datacenter has leaves in use under a root, other than those of mesh proxies.
+    pub(crate) fn has_renewable_leaves(&self, cluster: &ClusterState, root: &KeyId) -> bool {
+        self.leaves_under(cluster, root).in_use > self.proxies_in_use(root)
+    }
+
     pub(in crate::state) fn proxies_in_use(&self, root: &KeyId) -> u64 {
         self.proxies_under(root, MeshKind::Linkerd).count + self.proxies_under(root, MeshKind::Istio).count
     }

@@ -88,6 +88,7 @@ impl State {
             | Command::SetRotationPeriod { .. }
             | Command::AnnounceStanding { .. }
             | Command::AnnounceProxies(_)
+            | Command::Party(_)
             | Command::ConfirmMesh(_)
             | Command::Crl(_)
             | Command::AnnounceReader { .. }

@@ -15,7 +15,7 @@ use crate::{
 
 impl State {
     /// Returns whether the rotation activates its root even if that cuts off a mesh.
-    pub fn is_emergency(&self, rotation: &Rotation) -> bool {
+    pub fn overrides_meshes(&self, rotation: &Rotation) -> bool {
         rotation.is_forced
             || matches!(rotation.cause, RotationCause::Compromise | RotationCause::NotYetValid)
             || self.is_active_root_unusable()
@@ -29,7 +29,7 @@ impl State {
     /// Returns whether the rotation has published its root, and waits for an operator to update Linkerd's anchors.
     pub fn is_paused_for_linkerd(&self, rotation: &Rotation, now: Timestamp) -> bool {
         rotation.root.is_some()
-            && !self.is_emergency(rotation)
+            && !self.overrides_meshes(rotation)
             && self.meshes_behind_rotation(rotation, now).iter().any(|mesh| mesh.kind() == MeshKind::Linkerd)
     }
 
@@ -91,14 +91,18 @@ impl State {
         let Some(anchors) = self.roots.linkerd_anchors() else {
             return self.roots.has_banned_key_outside_bundle().then(BTreeSet::new);
         };
-        let is_revoked = |id: &KeyId| {
+        let revoked: BTreeSet<_> = anchors.iter().flat_map(|anchor| self.revoked_roots_behind(anchor)).collect();
+        Some(revoked).filter(|revoked| !revoked.is_empty())
+    }
+
+    /// Returns the revoked roots outside the trust bundle that a verifier accepts because it trusts `anchor`.
+    pub(crate) fn revoked_roots_behind(&self, anchor: &KeyId) -> impl Iterator<Item = KeyId> + use<'_> {
+        self.roots.trusted_through(&self.cluster, anchor).into_iter().filter(|id| {
             let is_banned = self.revocation.was_root_revoked(id)
                 || self.roots.is_root_revoked(id)
                 || self.roots.is_root_key_banned(id);
             is_banned && self.roots.mesh().find(id).is_none()
-        };
-        let trusted = anchors.iter().flat_map(|anchor| self.roots.trusted_through(&self.cluster, anchor));
-        Some(BTreeSet::from_iter(trusted.filter(is_revoked))).filter(|revoked| !revoked.is_empty())
+        })
     }
 
     /// Counts the Istio certificates in use whose trust bundle has a root that was revoked later.

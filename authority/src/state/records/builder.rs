@@ -112,6 +112,8 @@ impl State {
             | StateRecord::CrossSignature(_)
             | StateRecord::RootWarning(..)
             | StateRecord::MeshTrust(_)
+            | StateRecord::Party(_)
+            | StateRecord::KeyRemoval(..)
             | StateRecord::ProxyReport(..) => self.roots.load_record(&self.cluster, &self.federation, record),
 
             StateRecord::Issuer(_)

@@ -96,6 +96,8 @@ pub(in crate::state) enum Section {
     Crls,
     ProvenNodes,
     Acme,
+    Parties,
+    KeyRemovals,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

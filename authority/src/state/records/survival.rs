@@ -83,6 +83,8 @@ impl StateRecord {
             | Self::FormerTakeover(_)
             | Self::AwaitedHandback(_)
             | Self::MeshTrust(_)
+            | Self::Party(_)
+            | Self::KeyRemoval(..)
             | Self::HandbackHold => (false, true, false, Derived),
             // CRLs travel in both directions through their own exchange (`crl::sync`), not in a table or a handback.
             Self::Crl(_) => (false, true, false, Derived),

@@ -11,6 +11,7 @@ use crate::{
     mesh::MeshTrust,
     outcome::WatchKey,
     partners::BundleHost,
+    party::{PartyConnection, PartyId},
     root::{BUILTIN, Ca, NewRoot, Root, RootPhase, SealedKey},
     state::{ApplyContext, ClusterState, commands::reattachment::Reattachment},
 };
@@ -29,11 +30,12 @@ impl RootsState {
             standings,
             proxy_reports,
             bundle_version,
+            parties,
+            config,
             // Agents and other datacenters recognize the recovered datacenter by this key.
             succession_key: _,
             // The mesh CA continues from the backup, until a handback or the primary supplies a later state.
             mesh: _,
-            config: _,
             written_config: _,
             outside_providers: _,
             requested_root: _,
@@ -58,6 +60,15 @@ impl RootsState {
         // The secondaries' reports are outdated.
         standings.clear();
         proxy_reports.clear();
+
+        // The lost servers may have issued certificates that the backup lacks.
+        let last_expiry = change.now.plus(config.config.leaf_ttl);
+        parties.update_all(|party| {
+            if matches!(party.connection, PartyConnection::Connected(_)) {
+                party.connection = PartyConnection::Disconnected(change.now);
+                party.expires_at = party.expires_at.max(last_expiry);
+            }
+        });
 
         // Partners may have seen a later sequence number, so the next update must increase it.
         if let Some(version) = bundle_version {
@@ -106,6 +117,7 @@ impl RootsState {
             former_server_roots: _,
             succession_key: _,
             acknowledgements: _,
+            parties: _,
             mesh_trust: _,
             partner_polling: _,
             bundle_version: _,
@@ -165,6 +177,7 @@ impl RootsState {
             former_server_roots: _,
             succession_key: _,
             acknowledgements: _,
+            parties: _,
             bundle_version: _,
             fences: _,
             unlogged_roots: _,
@@ -198,6 +211,7 @@ impl RootsState {
         let Self {
             standings,
             proxy_reports,
+            parties,
             // The call below deletes the datacenter's refresh hint.
             partner_polling: _,
             // The datacenter's issuers stay trusted, so their summaries are still needed.
@@ -227,6 +241,7 @@ impl RootsState {
         } = self;
 
         proxy_reports.remove(&removed.name);
+        parties.remove(&PartyId::Datacenter(removed.name.clone()));
         if standings.remove(&removed.name).is_some() {
             change.touch(WatchKey::Rotation);
         }
@@ -236,6 +251,8 @@ impl RootsState {
 
     pub(in crate::state) fn on_delete_namespace(&mut self) {
         let Self {
+            // The namespace's programs keep their roots, and their records expire with their certificates.
+            parties: _,
             // All namespaces share the roots.
             mesh: _,
             server: _,

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
+
 use super::RootsState;
 use crate::{
     agent::Acknowledgement,
@@ -36,6 +38,7 @@ impl RootsState {
             rotation_period,
             pending_activation,
             acknowledgements,
+            parties,
             standings,
             proxy_reports,
             mesh_trust,
@@ -86,6 +89,11 @@ impl RootsState {
         sections.add(
             Section::ProxyReports,
             proxy_reports.iter().map(|(name, record)| StateRecord::ProxyReport(name.clone(), record.clone())),
+        );
+        sections.add(Section::Parties, parties.by_id.values().cloned().map(StateRecord::Party));
+        sections.add(
+            Section::KeyRemovals,
+            parties.key_removals.iter().map(|(key, removal)| StateRecord::KeyRemoval(*key, *removal)),
         );
     }
 
@@ -163,6 +171,10 @@ impl RootsState {
             }
             StateRecord::ProxyReport(name, report) => {
                 ensure_unique("the proxy report of a datacenter", self.proxy_reports.insert(name, report))
+            }
+            StateRecord::Party(party) => ensure_unique("a party", self.parties.put(party)),
+            StateRecord::KeyRemoval(key, removal) => {
+                ensure_unique("the removal of a key", self.parties.key_removals.insert(key, removal))
             }
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
@@ -260,6 +272,16 @@ impl RootsState {
             both.map(|part| part.succession_key.clone()),
             StateRecord::SuccessionKey,
         );
+
+        // A dismissal is the only change to a party that an operator makes.
+        for change in self.parties.by_id.diff(&after.parties.by_id) {
+            if let DiffItem::Update { old: (_, old), new: (_, new) } = change
+                && new.is_dismissed
+                && !old.is_dismissed
+            {
+                differences.value(Subject::Parties, [Some(old.clone()), Some(new.clone())], StateRecord::Party);
+            }
+        }
 
         for (id, provider) in after.outside_providers.iter() {
             let versions = [self.outside_providers.get(id).cloned(), Some(provider.clone())];

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use carrack_authority::{
     Command, State,
     agent::{AgentToken, LAGGING_NAMED_MAX, LaggingAgents, ProvenNode},
+    crl::subscriber::SubscriberId,
     id::Revision,
     levels::readers::Reader,
+    party::{PARTIES_PER_COMMAND_MAX, PartyCommand, PartyDisconnection, PartyId, PartyReport},
     time::Timestamp,
 };
 
@@ -26,7 +28,7 @@ impl Chooser<'_> {
         self.spoil(&mut expires_at, &[Timestamp(0), Timestamp(u64::MAX)]);
 
         let token = AgentToken { secret, node: node.clone(), expires_at, consumed: None, created: Revision(0) };
-        match self.below(9) {
+        match self.below(12) {
             0 => Command::CreateAgentToken(token),
             1..3 => {
                 let proven =
@@ -39,8 +41,26 @@ impl Chooser<'_> {
                 node,
             },
             7 => Command::AnnounceReader { reader: Reader::Agent(public_key), reads: self.level_max },
+            8..11 => self.party_command(state, PartyId::Agent(node)),
             _ => self.acknowledgement(state),
         }
+    }
+
+    fn party_command(&mut self, state: &State, agent: PartyId) -> Command {
+        let program = PartyId::Program(SubscriberId::for_service(&name("web"), "nginx"));
+        let mut ids = vec![agent.clone(), program, PartyId::Datacenter(name("dc1"))];
+        self.spoil(&mut ids, &[vec![agent; PARTIES_PER_COMMAND_MAX + 1]]);
+
+        let server = self.any_node(state);
+        let expires_at = self.now.plus(HOUR);
+        let report = |id| PartyReport { id, trust: state.roots().current_trust().into(), expires_at };
+        let disconnect = |id| PartyDisconnection { id, server, last_contact: Revision(state.index()) };
+
+        Command::Party(match self.below(3) {
+            0 => PartyCommand::Report(ids.into_iter().map(report).collect()),
+            1 => PartyCommand::Disconnect(ids.into_iter().map(disconnect).collect()),
+            _ => PartyCommand::Dismiss(ids),
+        })
     }
 
     pub(super) fn acknowledgement(&mut self, state: &State) -> Command {

@@ -11,16 +11,17 @@ fn a_secondary_flips_when_its_own_agents_and_servers_can_and_not_before() {
     rotate_to(&mut primary, "root 2", "issuer 2");
     hear(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
-    assert_eq!(ready_activation(&secondary, &nobody()), None);
+    assert_eq!(ready_activation(&secondary, START, &Presence::default()), None);
     let servers: Vec<_> = secondary.cluster().members().map(|member| member.name.clone()).collect();
-    let agents = LocalPrerequisite::Agents { servers: servers.clone(), lagging: 0, named: Vec::new() };
-    assert_eq!(activation_blockers(&secondary, &nobody()), [agents, LocalPrerequisite::Issuers { servers }]);
+    let expected =
+        [WaitKind::RootReceipt, WaitKind::ServerIssuers].map(|kind| (kind, Detail::Servers(servers.clone())));
+    assert_eq!(awaited_servers(&secondary), expected);
     let restored = State::from_records(secondary.to_records()).unwrap();
     assert_eq!(restored.roots().pending_activation(), secondary.roots().pending_activation());
     acknowledge(&mut secondary);
     issuer_under(&mut secondary, "root 2", "own issuer");
-    assert_eq!(ready_activation(&secondary, &nobody()), Some(2));
-    assert_eq!(activation_blockers(&secondary, &nobody()), []);
+    assert_eq!(ready_activation(&secondary, START, &Presence::default()), Some(2));
+    assert_eq!(awaited_servers(&secondary), []);
     assert!(refused(&mut secondary, Command::FollowActivation { activation: 3 }).contains("pending root activation"));
     done(&mut secondary, Command::FollowActivation { activation: 2 });
     done(&mut secondary, Command::FollowActivation { activation: 2 });

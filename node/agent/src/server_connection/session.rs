@@ -13,6 +13,7 @@ use carrack_proto::{
     convert::{
         agent::{bundle_from_wire, intentions_from_wire, permissions_from_wire, revoked_from_wire},
         crl::crl_from_wire,
+        party::loaded_trust_to_wire,
     },
 };
 use futures::{Stream, StreamExt};
@@ -39,6 +40,8 @@ impl Session<'_> {
         state_cache.resubscribe_all();
         let asks = self.asks.clone();
         let mut has_requested_crls = false;
+        let mut trust_reports = state_cache.trust_report().subscribe();
+        trust_reports.mark_changed();
         let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
         loop {
             while self.outgoing.is_empty()
@@ -64,6 +67,11 @@ impl Session<'_> {
                 response = next_response(&mut told, heard_at + STREAM_IDLE_TIMEOUT) => {
                     heard_at = Instant::now();
                     self.handle_response(response?)?;
+                }
+                Ok(()) = trust_reports.changed() => {
+                    let report = trust_reports.borrow_and_update().as_ref().map(loaded_trust_to_wire);
+                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Ask::LoadedTrust(_)));
+                    self.outgoing.extend(report.map(follow_request::Ask::LoadedTrust));
                 }
                 place = asks.reserve(), if is_asking => {
                     let place = place.map_err(|_| Status::unavailable("the server closed the stream"))?;

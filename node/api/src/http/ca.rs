@@ -8,6 +8,7 @@ pub(crate) mod issuance_log;
 pub(crate) mod jwt_svids;
 pub(crate) mod leaf_revocations;
 pub(crate) mod leaves;
+pub(crate) mod parties;
 pub(crate) mod recovery_key;
 pub(crate) mod revoked_issuers;
 pub(crate) mod root_export;

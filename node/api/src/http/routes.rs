@@ -26,7 +26,7 @@ pub use super::request::context::{NamespaceUse, Route, ServerRead};
 use super::{
     acl::{bootstrap, permission_checks, policies, replication, roles, templated_policies, token_secrets, tokens},
     ca::{
-        acme_credentials, configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves,
+        acme_credentials, configuration, crls, dns_names, issuance_log, jwt_svids, leaf_revocations, leaves, parties,
         recovery_key, revoked_issuers, root_export, roots, rotation, sign, trust_bundles,
     },
     embedded_agent, import,
@@ -388,6 +388,8 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&DISMISS_WARNING, OperatorWrite, service!(exposure::dismiss => true))
             .audited("warning.dismiss")
             .primary_fallback(),
+        route(&DISMISS_PARTIES, OperatorWrite, parties::dismiss).audited("party.dismiss"),
+        route(&REPORT_PROGRAM, ServiceWrite, parties::report_program).audited_if_denied("party.report"),
         route(&CONFIRM_MESH, OperatorWrite, service!(meshes::confirm)).audited("mesh.confirm").primary_fallback(),
         route(&ROTATE_SERVER_CA, OperatorWrite, service!(server_ca::rotate)).audited("root.rotate-server-ca"),
         route(&SCHEDULE_ROTATION, OperatorWrite, service!(rotations::schedule => true))

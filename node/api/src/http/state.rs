@@ -8,7 +8,10 @@ use std::{
 use carrack_agent::leaf_cache::LeafCache;
 use carrack_authority::{WatchKey, root::Ca};
 use carrack_raft::WATCHERS_MAX;
-use carrack_server::{context::ServerContext, issuance::local_leaf_source::LocalLeafSource};
+use carrack_server::{
+    context::ServerContext,
+    issuance::{held_leaves::report_held_leaves, local_leaf_source::LocalLeafSource},
+};
 use tokio::{
     sync::Semaphore,
     time::{Instant, sleep_until},
@@ -90,7 +93,11 @@ impl ApiState {
 
     /// Renews the certificates that are cached for local clients. Runs until the future is dropped.
     pub async fn keep_leaves_fresh(&self) {
-        tokio::join!(self.leaves.run_renewals(), self.recheck_leaves_on_change());
+        tokio::join!(
+            self.leaves.run_renewals(),
+            self.recheck_leaves_on_change(),
+            report_held_leaves(&self.context, &self.leaves)
+        );
     }
 
     /// Rechecks the cached certificates whenever the roots, revocations or names change. A certificate is renewed early

@@ -287,6 +287,8 @@ keys! {
     "ca.halt_staleness_max", "halt-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps issuing after losing contact with the primary, which may have halted \
          issuance in the meantime";
+    "agent.remove_after", "agent-remove-after", "DURATION|unlimited", "unlimited":
+        "How long an agent may be disconnected before the leader removes it; a removed agent must join again";
     "acl.token_staleness_max", "token-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps accepting global ACL tokens after losing contact with the primary";
     "acl.initial_management_token_file", "initial-management-token-file", "FILE", "":

@@ -85,6 +85,7 @@ impl Config {
             "ca.csr_max_concurrent" => number(self.ca.csr_max_concurrent.into()),
             "ca.renewals_per_second" => number(self.renewals_per_second),
             "ca.halt_staleness_max" => bound(self.halt_staleness_max),
+            "agent.remove_after" => bound(self.agent_remove_after),
             "acl.token_staleness_max" => bound(self.acl.token_staleness_max),
             "backup.directory" => self.backup.directory.as_ref().and_then(|path| text(&path.display())),
             "ui.disabled" => Some(toml::Value::Boolean(self.is_ui_disabled)),

@@ -84,6 +84,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
     let renewals_per_second = reader.number("ca.renewals_per_second", 1, CSR_LIMIT_MAX.into());
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
+    let agent_remove_after = optional_limit(reader, "agent.remove_after", "an agent needs time to restart");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
     let default_intention_policy = default_intention_policy(reader);
     let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
@@ -106,6 +107,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         ca: ca?,
         halt_staleness_max: halt_staleness_max?,
         renewals_per_second: renewals_per_second?,
+        agent_remove_after: agent_remove_after?,
         acl: AclSettings { token_staleness_max: token_staleness_max? },
         default_intention_policy,
         linkerd: linkerd?,
@@ -376,15 +378,19 @@ fn server_address(text: &str) -> Result<HostPort, String> {
 /// Reads how long a secondary may rely on data from its last contact with the primary. Returns `Some(None)` for no
 /// limit.
 fn staleness_max(reader: &mut Reader, name: &'static str) -> Option<Option<Duration>> {
+    optional_limit(reader, name, "a secondary datacenter records its contact with the primary only periodically")
+}
+
+/// Reads a duration that can be unlimited. `reason` explains its minimum.
+fn optional_limit(reader: &mut Reader, name: &'static str, reason: &str) -> Option<Option<Duration>> {
     if reader.text(name).is_none_or(|text| text == UNLIMITED) {
         return Some(None);
     }
     let most = reader.duration(name)?;
     if most < STALENESS_MIN {
-        let why = "the duration is too short, because a secondary datacenter records its contact with the primary only \
-         periodically";
+        let why = format!("the duration is too short, because {reason}");
         let remedy = format!("use at least {}, or {UNLIMITED}", duration::format(STALENESS_MIN));
-        reader.add_problem(name, why, &remedy);
+        reader.add_problem(name, &why, &remedy);
     }
     Some(Some(most))
 }

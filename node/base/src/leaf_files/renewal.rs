@@ -5,6 +5,7 @@ use std::{convert::Infallible, error::Error, future::pending, path::Path, sync::
 
 use carrack_authority::{
     backoff::Backoff,
+    key::Der,
     time::Timestamp,
     x509::{CertificateFacts, pem},
 };
@@ -17,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::{
     LeafFileSettings,
-    contents::{CRLS, LeafFileContents, leaf_file},
+    contents::{CHAIN, CRLS, LeafFileContents, ROOTS, leaf_file},
     crl_file::crl_file,
     directory::{FilesError, ManagedDirectory},
     errors::{LeafFileProblemKind, LeafFileProblems},
@@ -27,6 +28,7 @@ use crate::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions},
     input_file::read_text_blocking,
     jitter::up_to_half,
+    loaded_trust::{Program, ProgramTrust, Programs},
     log,
 };
 
@@ -40,9 +42,9 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 const RELOAD_BACKOFF: Backoff = Backoff::new(Duration::from_secs(60), Duration::from_secs(3600));
 /// Minimum interval between two runs of the reload hook. The files themselves are updated immediately. HAProxy misses a
 /// signal that arrives while it is still reloading.
-const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
+pub const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 /// The time that a program gets to load its files after the hook, because a signal only starts the reload.
-const RELOAD_DURATION: Duration = Duration::from_secs(2);
+pub const RELOAD_DURATION: Duration = Duration::from_secs(2);
 /// How long new CRLs wait at startup, so that they are written together with the first certificate.
 const FIRST_LEAF_WAIT: Duration = Duration::from_secs(5);
 /// Maximum size of the PKCS#12 password file.
@@ -81,6 +83,7 @@ pub struct LeafFileWriter {
     /// The shared list in which this writer records its errors, so that the process can report them in its status.
     pub troubles: Arc<LeafFileProblems>,
     pub crls: CrlSubscriptions,
+    pub programs: Programs,
     pub clock: Arc<dyn WallClock>,
     /// Randomness for retry jitter.
     pub entropy: Arc<dyn Entropy>,
@@ -93,6 +96,7 @@ struct Output {
     /// Signals each update of the files.
     updates: watch::Sender<()>,
     subscription: Option<CrlSubscription>,
+    program: Program,
 }
 
 impl LeafFileWriter {
@@ -130,11 +134,15 @@ impl LeafFileWriter {
         self.settings.check_file_names()?;
         let path = &self.settings.directory;
         let directory = ManagedDirectory::open(path, &self.settings.access)?;
-        let subscription = self.settings.writes_crls.then(|| {
-            let name = format!("files:{}", path.canonicalize().as_ref().unwrap_or(path).display());
-            self.crls.subscribe(&name, path.join(CRLS).exists())
-        });
-        Ok(Output { files: Mutex::new((directory, None)), updates: watch::Sender::new(()), subscription })
+
+        let subscribe = || self.crls.subscribe(&self.settings.program_name(), path.join(CRLS).exists());
+        let subscription = self.settings.writes_crls.then(subscribe);
+
+        let chain = self.existing_certificates(CHAIN).unwrap_or_default();
+        let on_disk = self.existing_certificates(ROOTS).map(|roots| ProgramTrust::read(&roots, &chain));
+        let program = self.programs.register(on_disk);
+
+        Ok(Output { files: Mutex::new((directory, None)), updates: watch::Sender::new(()), subscription, program })
     }
 
     async fn renew_leaf<F: LeafFeed>(
@@ -203,6 +211,7 @@ impl LeafFileWriter {
             directory.replace_files(&files)?;
         }
         *written_crls = crls;
+        output.program.record_written(ProgramTrust::read(&contents.roots, &contents.chain));
         output.updates.send_replace(());
         Ok(())
     }
@@ -247,7 +256,7 @@ impl LeafFileWriter {
         Ok(Some(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())))
     }
 
-    /// After each update, runs the reload hook, removes the previous files, and acknowledges the CRLs.
+    /// After each update, runs the reload hook, removes the previous files, and acknowledges the new ones.
     async fn reload(&self, output: &Output, mut updates: watch::Receiver<()>) -> Infallible {
         let (mut retry_at, mut backoff) = (None, RELOAD_BACKOFF);
         loop {
@@ -255,7 +264,8 @@ impl LeafFileWriter {
                 Ok(()) = updates.changed() => backoff.reset(),
                 () = sleep_until(retry_at.unwrap_or_else(Instant::now)), if retry_at.is_some() => {}
             }
-            let crls = {
+
+            let (crls, trust) = {
                 let (directory, crls) = &*output.files.lock().await;
                 updates.mark_unchanged();
                 retry_at = self.run_reload_hook(&mut backoff).await;
@@ -264,13 +274,20 @@ impl LeafFileWriter {
                     let place = self.settings.directory.display();
                     log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {place}");
                 }
-                crls.clone()
+                (crls.clone(), output.program.written())
             };
+
             sleep(RELOAD_DURATION).await;
             if let (Some(subscription), Some(crls), None) = (&output.subscription, crls, retry_at) {
                 subscription.acknowledge(&crls);
             }
-            sleep(RELOAD_INTERVAL_MIN - RELOAD_DURATION).await;
+            if let (Some(trust), None) = (trust, retry_at) {
+                output.program.record_loaded(trust);
+            }
+
+            if self.settings.telling.is_some() {
+                sleep(RELOAD_INTERVAL_MIN - RELOAD_DURATION).await;
+            }
         }
     }
 
@@ -307,11 +324,15 @@ impl LeafFileWriter {
     }
 
     /// Returns the expiry time of the certificate that is already on disk, for example from an earlier run.
-    fn existing_leaf_expiry(&self) -> Option<Timestamp> {
-        let path = self.settings.directory.join(leaf_file(&self.settings.service));
-        let text = read_text_blocking(&path, pem::PEM_BYTES_MAX).ok()?;
-        let certificates = pem::decode_certificates(&text).ok()?;
+    pub fn existing_leaf_expiry(&self) -> Option<Timestamp> {
+        let certificates = self.existing_certificates(&leaf_file(&self.settings.service))?;
         CertificateFacts::read(certificates.first()?.as_bytes()).ok().map(|facts| facts.not_after)
+    }
+
+    /// Returns `None` if the file is missing or damaged.
+    fn existing_certificates(&self, file: &str) -> Option<Vec<Der>> {
+        let text = read_text_blocking(&self.settings.directory.join(file), pem::PEM_BYTES_MAX).ok()?;
+        pem::decode_certificates(&text).ok()
     }
 }
 

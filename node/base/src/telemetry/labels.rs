@@ -273,6 +273,13 @@ pub(super) struct ServiceLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct WaitLabels {
+    pub(super) change: &'static str,
+    pub(super) party: &'static str,
+    pub(super) harm: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct DatacenterLabels {
     pub(super) datacenter: String,
 }

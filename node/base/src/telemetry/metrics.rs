@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{id::NodeId, time::Timestamp};
+use carrack_authority::{id::NodeId, plan::waits::Wait, time::Timestamp};
 use prometheus_client::{
     encoding::text::encode,
     metrics::{
@@ -32,7 +32,7 @@ use super::{
     expiry::WatchedCertificate,
     labels::{
         CertificateLabels, DatacenterLabels, IssuanceOutcome, NodeLabels, OutcomeLabels, Port, PortAndReasonLabels,
-        PortLabels, Queue, QueueLabels, RaftRole, ReasonLabels, RoleLabels, ServiceLabels, TableLabels,
+        PortLabels, Queue, QueueLabels, RaftRole, ReasonLabels, RoleLabels, ServiceLabels, TableLabels, WaitLabels,
     },
 };
 
@@ -63,6 +63,8 @@ pub struct Metrics {
     halted: Gauge,
     silent_datacenters: Family<DatacenterLabels, Gauge>,
     overdue_agents: Gauge,
+    waiting_parties: Family<WaitLabels, Gauge>,
+    wait_seconds: Family<WaitLabels, Gauge>,
     overdue_acme_certificates: Family<ServiceLabels, Gauge>,
     log_time_ahead: Gauge,
     followed_revision: Family<TableLabels, Gauge>,
@@ -200,6 +202,8 @@ impl Metrics {
             halted: Gauge::default(),
             silent_datacenters: Family::default(),
             overdue_agents: Gauge::default(),
+            waiting_parties: Family::default(),
+            wait_seconds: Family::default(),
             overdue_acme_certificates: Family::default(),
             log_time_ahead: Gauge::default(),
             followed_revision: Family::default(),
@@ -288,6 +292,10 @@ impl Metrics {
         let help =
             "Agents that have not renewed their own certificate in time, so their workloads' certificates will expire";
         registry.register("overdue_agents", help, self.overdue_agents.clone());
+        let help = "Parties that have not caught up with a change of trust, counted once for each open wait";
+        registry.register("waiting_parties", help, self.waiting_parties.clone());
+        let help = "Age of the oldest open wait on a change of trust";
+        registry.register("wait_seconds", help, self.wait_seconds.clone());
         let help = "ACME certificates in use that are past 80 % of their lifetime, for up to 100 services";
         registry.register("overdue_acme_certificates", help, self.overdue_acme_certificates.clone());
         let help = "Seconds by which cluster time is ahead of the clocks of a majority of the servers";
@@ -428,6 +436,21 @@ impl Metrics {
     /// Sets the number of agents that have stopped renewing certificates.
     pub fn set_overdue_agents(&self, count: usize) {
         self.overdue_agents.set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    pub fn set_waits(&self, waits: &[Wait], now: Timestamp) {
+        self.waiting_parties.clear();
+        self.wait_seconds.clear();
+
+        for wait in waits {
+            let rule = wait.kind.rule();
+            let labels =
+                WaitLabels { change: rule.change, party: wait.parties.kind.as_str(), harm: rule.harm.as_str() };
+            self.waiting_parties.get_or_create(&labels).inc_by(signed(wait.parties.count));
+
+            let oldest = self.wait_seconds.get_or_create(&labels);
+            oldest.set(oldest.get().max(signed(now.since(wait.since).as_secs())));
+        }
     }
 
     pub fn set_overdue_acme_certificates(&self, counts: impl IntoIterator<Item = (String, i64)>) {

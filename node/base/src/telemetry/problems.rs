@@ -301,6 +301,19 @@ problems! {
         "A verifier has not loaded the current CRLs. It may accept revoked certificates, and new issuers wait for it.",
         "Start its agent, or fix its reload hook. If it no longer enforces CRLs, run `carrack ca crl-subscribers --remove \
          ID` in its datacenter. See [CRLs](../guides/crls.md).";
+    PartyAcceptsRevoked = "party_accepts_revoked", Critical, Datacenter, "1m":
+        "An agent, a program or the workloads of a former primary still trust a revoked root, or have missed a \
+         revocation.",
+        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` in \
+         its datacenter. See [parties that do not respond](waits.md).";
+    PartyRejectsValid = "party_rejects_valid", Warning, Datacenter, "1m":
+        "An agent, a program or the workloads of a former primary lack a new root, and reject its certificates.",
+        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` in \
+         its datacenter. See [parties that do not respond](waits.md).";
+    JwtKeyUnpublished = "jwt_key_unpublished", Warning, Datacenter, "5m":
+        "A datacenter lacks a key that signs JWT-SVIDs, or a secondary cannot publish its next keys.",
+        "Restore the connection between the datacenters. Remove a lost secondary with `carrack federation remove`, or \
+         [replace a lost primary](recovery.md#the-primary-datacenter-is-lost).";
     AnonymousPrivileged = "anonymous_privileged", Critical, Datacenter, "0s":
         "Requests without a token have `acl:write` or `operator:write`.",
         "Remove the policies and roles of the anonymous token. `carrack audit list --action token.update` shows who \

@@ -57,6 +57,9 @@ pub struct RotationPlan {
     pub former_root_company_signed: bool,
     /// The responding server's `ca.renewals_per_second`. Older releases omit this field.
     pub renewals_per_second: Option<u64>,
+    /// The programs and CRL subscribers that the activation would wait for. Older releases omit this field.
+    #[serde(default)]
+    pub waits: Vec<super::OpenWait>,
     #[serde(flatten)]
     pub warnings: Warnings,
 }

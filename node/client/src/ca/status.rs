@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use carrack_authority::stable_text::FORCE_ACTIVATE;
+use carrack_authority::{plan::waits, stable_text::FORCE_ACTIVATE};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::{OpenWait, OpenWaitState};
 
 /// The `Phase` of a rotation that is generating its root.
 pub const PHASE_GENERATING: &str = "making the root";
@@ -111,10 +113,33 @@ impl CaStatus {
         (self.retired_roots().fold(0, add), self.roots.iter().fold(0, add))
     }
 
-    /// Returns whether no rotation is in progress and no agent has a certificate under a retired root.
+    /// Returns whether no rotation is in progress, and no connected holder is about to renew a certificate under a
+    /// retired root.
     pub fn is_rotation_complete(&self) -> bool {
         let unattended = self.roots.iter().map(|root| root.unattended_leaves).fold(0, u64::saturating_add);
-        self.rotation.is_none() && self.drain_counts().0 <= unattended.saturating_add(self.pod_certificates())
+        let awaited = self.awaited_counts().map(|count| count.current).fold(0, u64::saturating_add);
+
+        self.rotation.is_none() && awaited <= unattended.saturating_add(self.pod_certificates())
+    }
+
+    /// Returns the counts under the retired roots, except those of the datacenters that the server does not wait for.
+    fn awaited_counts(&self) -> impl Iterator<Item = &LeafCounts> {
+        let skipped = self.open_waits.iter().filter(|wait| {
+            wait.kind == waits::WaitKind::Renewal.rule().name && wait.state == OpenWaitState::NotBlocking
+        });
+        let skipped: BTreeSet<_> =
+            skipped.flat_map(|wait| &wait.parties).filter_map(|party| party.strip_prefix("datacenter/")).collect();
+
+        self.retired_roots().flat_map(|root| &root.leaves).filter(move |count| !skipped.contains(&*count.datacenter))
+    }
+
+    /// Returns the open waits that neither the rotation nor a root lists as its own.
+    pub fn other_waits(&self) -> impl Iterator<Item = &OpenWait> {
+        let mut listed: BTreeSet<&String> = self.roots.iter().flat_map(|root| &root.waits).collect();
+        listed.extend(self.rotation.iter().flat_map(|rotation| &rotation.waits));
+        listed.extend(self.following.iter().flat_map(|pending| &pending.waits));
+
+        self.open_waits.iter().filter(move |wait| !listed.contains(&wait.message))
     }
 
     /// Returns the number of certificates under retired roots that a kubelet or a mesh proxy renews on its own schedule.
@@ -128,9 +153,9 @@ impl CaStatus {
         self.last_rolled_back.as_ref().filter(|it| self.last_rotation.as_ref().is_none_or(|last| last.id < it.id))
     }
 
-    /// Returns the other datacenters that still use certificates under a retired root.
+    /// Returns the other reachable datacenters that still use certificates under a retired root.
     pub fn draining_datacenters(&self) -> BTreeSet<String> {
-        let counts = self.retired_roots().flat_map(|root| &root.leaves).filter(|count| count.current > 0);
+        let counts = self.awaited_counts().filter(|count| count.current > 0);
         counts.map(|count| count.datacenter.clone()).filter(|name| *name != self.datacenter).collect()
     }
 }
@@ -197,6 +222,8 @@ pub struct CaStatus {
     pub linkerd_anchors: Option<Vec<String>>,
     /// The roots of this datacenter's server CA.
     pub server_roots: Vec<ServerRootEntry>,
+    /// Every open wait of this datacenter on a change of trust. Older releases omit this field.
+    pub open_waits: Vec<OpenWait>,
     /// The current cluster time.
     pub log_time: String,
 }
@@ -316,20 +343,19 @@ pub struct CaRoot {
     pub waits: Vec<String>,
     /// Up to 16 of the certificates that no agent renews.
     pub unattended: Vec<UnattendedEntry>,
-    /// For a retired root, the number of this datacenter's certificates that are in use and that no agent renews. It is
-    /// 0 while more than 1,000 certificates are in use under the root.
+    /// For a retired root, the number of this datacenter's certificates that are in use and that no connected agent
+    /// or server renews.
     pub unattended_leaves: u64,
-    /// Up to 16 agents and servers that have yet to renew a certificate. It has the same limit as `UnattendedLeaves`.
+    /// Up to 16 connected agents and servers that have yet to renew a certificate.
     pub awaited_holders: Vec<String>,
-    /// For a retired root, the number of this datacenter's pod certificates in use. `UnattendedLeaves` and its limit
-    /// exclude them.
+    /// For a retired root, the number of this datacenter's pod certificates in use. `UnattendedLeaves` excludes
+    /// them.
     pub pod_certificates: u64,
     /// When the last of the `PodCertificates` is due for renewal.
     pub last_pod_refresh_at: Option<String>,
-    /// The number of this datacenter's Linkerd proxy certificates in use. `UnattendedLeaves` and its limit exclude
-    /// them.
+    /// The number of this datacenter's Linkerd proxy certificates in use. `UnattendedLeaves` excludes them.
     pub linkerd_certificates: u64,
-    /// The number of this datacenter's Istio proxy certificates in use. `UnattendedLeaves` and its limit exclude them.
+    /// The number of this datacenter's Istio proxy certificates in use. `UnattendedLeaves` excludes them.
     pub istio_certificates: u64,
 }
 
@@ -341,11 +367,12 @@ pub struct UnattendedEntry {
     pub serial_number: String,
     pub slot: String,
     pub not_after: String,
-    /// Whether an agent held the certificate for a login that has since been replaced, for example after the agent
-    /// restarted.
+    /// Whether the holder no longer renews the certificate, because it has restarted or lost the token.
     pub abandoned: bool,
     /// The agent or server that held the certificate, if it has been removed.
     pub removed_holder: Option<String>,
+    /// The agent or server that holds the certificate, if it is disconnected.
+    pub disconnected_holder: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]

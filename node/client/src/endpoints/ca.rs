@@ -101,6 +101,10 @@ endpoints! {
         -> DatacenterRevocationResponse;
     /// Stops reporting a removed datacenter, or a warning about a root.
     DISMISS_WARNING: PUT "/v1/carrack/ca/dismissal" (DismissalRequest) -> bool;
+    /// Stops awaiting and reporting parties of this datacenter until they reconnect.
+    DISMISS_PARTIES: PUT "/v1/carrack/ca/parties/dismiss" (PartyDismissalRequest) -> PartyDismissalResponse;
+    /// Records the roots that a program of a service has loaded. The program counts as connected for 15 seconds.
+    REPORT_PROGRAM: PUT "/v1/carrack/ca/parties/program/{service}" (ProgramReportRequest) -> bool;
     /// Lists the revoked issuers.
     LIST_REVOKED_ISSUERS: GET "/v1/carrack/issuer-revocations" () -> Vec<RevokedIssuerEntry>, BLOCKING;
     /// Revokes an issuer of any datacenter. Its leaves are revoked too, and its server generates a new issuer.

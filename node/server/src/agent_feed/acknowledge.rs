@@ -6,6 +6,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{Digest, Revision},
     levels::AGENT_BUNDLE_QUERIES,
+    party::PartyId,
     plan::acknowledge::{AcknowledgeStep, AgentsView, ObservedAgent, acknowledge, awaits_every_agent},
     root::Ca,
     spiffe::Name,
@@ -99,6 +100,7 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
         let (has, known_for) = (Revision::default(), Duration::MAX);
         agents.extend(missing.into_iter().map(|node| ObservedAgent { node, has, known_for }));
     }
+    agents.retain(|agent| agent.has >= newest || !is_dismissed(&state, &agent.node));
     agents.sort_by(|one, other| one.node.cmp(&other.node));
     agents.dedup_by(|later, earlier| later.node == earlier.node);
     let seen = AgentsView {
@@ -145,6 +147,7 @@ async fn agents_without_bundle(context: &ServerContext, state: &State, memory: &
     let bundle = memory.newest.0;
     let is_unknown = |key: &Digest| !memory.holders.contains(key) && !context.agents.has_bundle(key, bundle);
     let mut unknown = Vec::from_iter(state.cluster().agents().filter(|agent| is_unknown(&agent.public_key)));
+    unknown.retain(|agent| !is_dismissed(state, &agent.node));
     if state.cluster().supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= memory.query_at {
         for agents in unknown.chunks(ANNOUNCED_MAX) {
             let bundle_holders = agents.iter().map(|agent| agent.public_key.0.to_vec().into()).collect();
@@ -158,6 +161,10 @@ async fn agents_without_bundle(context: &ServerContext, state: &State, memory: &
         }
     }
     unknown.into_iter().map(|agent| agent.node.clone()).collect()
+}
+
+fn is_dismissed(state: &State, agent: &Name) -> bool {
+    state.roots().parties().is_dismissed(&PartyId::Agent(agent.clone()))
 }
 
 async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration) {

@@ -198,6 +198,7 @@ fn membership(record: &StateRecord, _: &State) -> Option<Object> {
         StateRecord::Crl(CrlStateRecord::Subscriber(it)) => {
             (format!("crl-subscriber/{}", it.id), json!({ "ExpiresAt": it.expires_at.to_string() }))
         }
+        StateRecord::Party(party) => (party.id.to_string(), json!({ "Dismissed": party.is_dismissed })),
         StateRecord::Agent(it) => {
             (format!("agent/{}", it.node), json!({ "PublicKeySHA256": it.public_key.to_string() }))
         }

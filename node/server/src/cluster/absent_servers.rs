@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::id::NodeId;
+use carrack_authority::{id::NodeId, plan::waits::Presence};
 use carrack_raft::Replica;
 use tokio::time::Instant;
 
@@ -23,23 +23,35 @@ pub struct ServerPresence {
 }
 
 impl ServerPresence {
-    /// Returns the servers that have not responded for [`ABSENT_AFTER`]. The set is empty unless this server has been
-    /// the leader for at least that long, because it cannot know otherwise.
-    pub fn absent(&self, replica: &Replica) -> BTreeSet<NodeId> {
-        let status = replica.status();
-        let (leadership, now) = (&status.leadership, Instant::now());
+    pub fn observe(&self, replica: &Replica, refresh_hint: Option<Duration>) -> Presence {
+        Presence { absent_servers: self.absent(replica), leader: replica.status().leadership.leader, refresh_hint }
+    }
+
+    /// Returns whether this server has been the leader for a minute.
+    pub fn is_established_leader(&self, replica: &Replica) -> bool {
+        let leadership = replica.status().leadership;
         let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);
         if !leadership.is_ready_leader() {
             *leads = None;
-            return BTreeSet::new();
+            return false;
         }
+
         let since = match *leads {
             Some((term, since)) if term == leadership.term => since,
-            _ => leads.insert((leadership.term, now)).1,
+            _ => leads.insert((leadership.term, Instant::now())).1,
         };
-        if now.duration_since(since) < ABSENT_AFTER {
+        since.elapsed() >= ABSENT_AFTER
+    }
+
+    /// Returns the servers that have not responded for [`ABSENT_AFTER`]. The set is empty unless this server has been
+    /// the leader for at least that long, because it cannot know otherwise.
+    pub fn absent(&self, replica: &Replica) -> BTreeSet<NodeId> {
+        if !self.is_established_leader(replica) {
             return BTreeSet::new();
         }
+
+        let status = replica.status();
+        let leadership = &status.leadership;
         let state = &replica.state().state;
         let others = state.cluster().members().map(|member| member.node).filter(|node| *node != leadership.node);
         let answered = |node: &NodeId| status.replication.get(node).and_then(|replication| replication.answered);

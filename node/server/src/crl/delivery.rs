@@ -7,8 +7,9 @@ use carrack_authority::{
     crl::{CrlCommand, DatacenterCrlReport},
     id::{KeyId, Revision},
     plan::{
-        crl::{MissingDeliveries, Release, own_report, releases},
+        crl::own_report,
         renew::RECHECK_INTERVAL,
+        waits::{Release, Waits, time_to_next_deadline},
     },
     root::Ca,
 };
@@ -54,15 +55,19 @@ impl Task for DeliveryTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let (state, replica) = (&observed.state, &self.0.replica);
-            let (now, absent) = (self.0.now(), self.0.presence.absent(replica));
-            let released = releases(state, now, &absent);
+            let now = self.0.now();
+            let presence = self.0.wait_presence();
+            let waits = Waits::new(state, now, &presence);
+
+            let released = waits.releases();
             if !released.is_empty() {
                 let issuers = released.iter().map(|(issuer, _)| *issuer).collect();
                 commit(replica, Command::Crl(CrlCommand::ReleaseIssuers(issuers))).await?;
-                released.iter().for_each(|(issuer, release)| log_release(state, issuer, *release));
+                released.iter().for_each(|(issuer, release)| log_release(state, &waits, issuer, *release));
                 return Ok(Step::Acted);
             }
-            let (datacenter, report) = (self.0.identity.datacenter.clone(), own_report(state, now, &absent));
+            let (datacenter, report) =
+                (self.0.identity.datacenter.clone(), own_report(state, now, &presence.absent_servers));
             if state.federation().datacenters().next().is_some()
                 && state.revocation().crls().report_of(&datacenter) != Some(&report)
             {
@@ -71,7 +76,7 @@ impl Task for DeliveryTask {
             }
             sleep(STEP_INTERVAL_MIN).await;
             Ok(Step::Idle(if state.revocation().has_crl_subscribers(state.cluster()) {
-                POLL_INTERVAL
+                time_to_next_deadline(&waits.of_new_issuers(), now, POLL_INTERVAL)
             } else {
                 RECHECK_INTERVAL
             }))
@@ -80,13 +85,14 @@ impl Task for DeliveryTask {
     }
 }
 
-fn log_release(state: &State, issuer: &KeyId, release: Release) {
+fn log_release(state: &State, waits: &Waits<'_>, issuer: &KeyId, release: Release) {
     let reason = match release {
         Release::Delivered => return,
         Release::NoOtherIssuer => "no other issuer can sign",
         Release::DeadlinePassed => "the deadline has passed",
     };
-    let late = state.issuance().issuer(issuer).and_then(|it| MissingDeliveries::under_root(state, &it.root).describe());
+    let late = state.issuance().issuer(issuer).map(|issuer| waits.subscribers_without_root(&issuer.root));
+    let late = late.filter(|late| late.count > 0).map(|late| late.to_string());
     log::warn!(%issuer, reason, late, "a new issuer signs without waiting; CRL subscribers reject its certificates \
         until they have loaded its CRL");
 }

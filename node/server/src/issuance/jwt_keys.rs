@@ -1,5 +1,5 @@
-//! This server's signing keys for JWT-SVIDs. A private key never leaves the server, and is used only after every
-//! datacenter has published its public key. A request publishes a key only if the background task has not done so yet.
+//! This server's signing keys for JWT-SVIDs. A private key never leaves the server. A request publishes a key only if
+//! the background task has not done so yet.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use carrack_authority::{
     Command, State, WatchKey,
     id::{KeyId, NodeId},
     key::{KeyKind, Signer},
-    plan::jwt_key::is_jwt_key_due,
+    plan::{jwt_key::is_jwt_key_due, waits::jwt_signing_key},
     spiffe::Name,
     time::Timestamp,
     tombstone::Withdrawn,
@@ -60,8 +60,7 @@ impl JwtKeys {
         self.kind
     }
 
-    /// Returns a signer whose public key every datacenter has published. If there is none yet, waits a few seconds for
-    /// one.
+    /// Returns the signer to use now. If there is none yet, waits a few seconds for one.
     pub async fn signer(&self) -> Result<Arc<dyn Signer>, String> {
         let deadline = Instant::now() + PUBLISH_TIMEOUT;
         if let Some(signer) = self.current() {
@@ -80,7 +79,7 @@ impl JwtKeys {
             }
             let state = self.replica.state().state.clone();
             if !self.wait_for_change(&state, deadline).await {
-                return Err(self.not_ready_reason(&state));
+                return self.current().ok_or_else(|| self.not_ready_reason(&state));
             }
         }
     }
@@ -97,17 +96,13 @@ impl JwtKeys {
         })
     }
 
-    /// Returns the signer to use now. If two keys are usable, picks the older one, so that verifiers have as long as
-    /// possible to fetch the newer one.
     fn current(&self) -> Option<Arc<dyn Signer>> {
-        let (applied, now) = (self.replica.state(), self.replica.cluster_time());
-        let own = applied
-            .state
-            .issuance()
-            .jwt_keys()
-            .filter(|key| self.is_own(key) && is_in_signing_period(key, now) && key.can_sign(now));
-        let held = own.filter_map(|key| Some((key.signs_until, self.load_signer(&key.public_key.id)?)));
-        held.min_by_key(|(signs_until, _)| *signs_until).map(|(_, signer)| signer)
+        let applied = self.replica.state();
+        let now = self.replica.cluster_time();
+
+        let own = applied.state.issuance().jwt_keys().filter(|key| self.is_own(key) && is_in_signing_period(key, now));
+        let held = own.filter(|key| self.load_signer(&key.public_key.id).is_some());
+        self.load_signer(&jwt_signing_key(held.map(Arc::as_ref), now)?.public_key.id)
     }
 
     /// Returns the signer for `id`, if this server has the private key.
@@ -204,7 +199,7 @@ impl JwtKeys {
             self.published_key(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
         match waiting.filter(|waiting| !waiting.is_empty()) {
             Some(waiting) => format!(
-                "this server's JWT signing key cannot be used until every datacenter has published it; still \
+                "this server's JWT signing key waits up to 30 s until every datacenter has published it; still \
                  waiting for {}: see `carrack federation show`",
                 waiting.join(", ")
             ),

@@ -59,6 +59,12 @@ impl ListenerLeaf {
         Self { shown: Arc::default(), slot, about, identity, kept: Mutex::default() }
     }
 
+    /// Returns the root of the current leaf.
+    pub(super) fn root(&self, state: &State) -> Option<KeyId> {
+        let schedule = (*self.kept.lock().unwrap_or_else(PoisonError::into_inner))?;
+        Some(state.issuance().issuer(&schedule.issuer)?.root)
+    }
+
     /// Creates the bundle endpoint's leaf, which has this server's own SPIFFE ID.
     pub fn for_bundle_endpoint() -> Self {
         Self::new("bundle", "certificate of the SPIFFE bundle endpoint", |context| {

@@ -82,7 +82,7 @@ impl Task for PruneTask {
                     log::warn!(%root, %revoked, "tainted a root that has cross-signed a revoked root");
                 }
             }
-            let (drained, is_draining) = drained_compromised_roots(&observed.state);
+            let (drained, is_draining) = drained_compromised_roots(&observed.state, self.replica.cluster_time());
             for root in &drained {
                 let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
                 let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;

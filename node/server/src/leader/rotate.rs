@@ -9,8 +9,8 @@ use carrack_authority::{
     id::{KeyId, Revision},
     key::KeyKind,
     plan::{
-        crl::MissingDeliveries,
         rotate::{RotationStep, due_rotation, ready_activation, rotate},
+        waits::{Presence, Waits, time_to_next_deadline},
     },
     root::Ca,
     rotation::RotationRequest,
@@ -70,8 +70,11 @@ impl Task for RotateTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let (state, absent) = (&observed.state, self.presence.absent(&self.replica));
-            if let Some(activation) = ready_activation(state, &absent) {
+            let state = &observed.state;
+            let now = self.replica.cluster_time();
+            let presence = self.presence.observe(&self.replica, self.polled_refresh_hint);
+
+            if let Some(activation) = ready_activation(state, now, &presence) {
                 propose(&self.replica, Command::FollowActivation { activation }).await?;
                 log::info!(
                     activation,
@@ -79,7 +82,7 @@ impl Task for RotateTask {
                 );
                 return Ok(Step::Acted);
             }
-            let now = self.replica.cluster_time();
+
             if let Some(request) = due_rotation(state, now) {
                 self.check_can_cross_sign(state, &request)?;
                 let why = request.cause.as_str();
@@ -87,11 +90,11 @@ impl Task for RotateTask {
                 log::info!(why, "starting an automatic root rotation");
                 return Ok(Step::Acted);
             }
-            let next = rotate(state, now, &absent, self.polled_refresh_hint);
-            let remaining = next.partner_wait_until().map_or(Duration::MAX, |until| until.since(now));
+
+            let next = rotate(state, now, &presence);
             match next.step {
                 Some(step) => self.execute_step(state, step).await.map(|()| Step::Acted),
-                None => Ok(Step::Idle(remaining.min(PRESENCE_POLL_INTERVAL))),
+                None => Ok(Step::Idle(time_to_next_deadline(&next.waits, now, PRESENCE_POLL_INTERVAL))),
             }
         }
         .boxed()
@@ -130,8 +133,10 @@ impl RotateTask {
                 let command = Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active };
                 propose(&self.replica, command).await?;
                 log::info!(%root, "activated the new root; leaves are now issued under it");
-                if let Some(subscribers) = MissingDeliveries::under_root(state, &root).describe() {
-                    log::warn!(subscribers, "CRL subscribers reject new certificates until they load the new CRLs");
+
+                let subscribers = Waits::new(state, state.now(), &Presence::default()).subscribers_without_root(&root);
+                if subscribers.count > 0 {
+                    log::warn!(%subscribers, "CRL subscribers reject new certificates until they load the new CRLs");
                 }
                 Ok(())
             }

@@ -13,8 +13,8 @@ use carrack_authority::{
     mesh::OutdatedMesh,
     plan::{
         compromise::{CompromiseBlocker, CompromiseStep, respond, respond_to_datacenter},
-        crl::CrlWait,
-        rotate::{LocalPrerequisite, RotationBlocker, RotationPlan, replaces_cross_signer, rotate},
+        rotate::{RotationPlan, replaces_cross_signer, rotate},
+        waits::{Detail, Presence, Wait, WaitKind, WaitState},
     },
     root::{Root, RootPhase},
     rotation::{Rotation, RotationCause},
@@ -23,7 +23,7 @@ use carrack_authority::{
     x509::supplied::is_generated,
 };
 
-use super::{meshes, reports::lock};
+use super::{meshes, reports::lock, waits::descriptions::describe};
 use crate::{context::ServerContext, leader::rotate::ROTATE};
 
 /// A rotation without progress for this long is stalled. Restarting a server delays a healthy rotation by up to two
@@ -224,7 +224,7 @@ pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String>
 pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (RotationPlan, Timestamp) {
     let now = context.replica.cluster_time();
     let absent: BTreeSet<NodeId> = context.silence.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
-    let next = rotate(state, now, &absent, context.polled_refresh_hint);
+    let next = rotate(state, now, &Presence { absent_servers: absent, ..context.wait_presence() });
     let mut held_at = lock(&context.reports().rotation_held_at);
     if is_waiting_intentionally(&next.waits) {
         *held_at = now;
@@ -232,10 +232,10 @@ pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (Rotat
     (next, *held_at)
 }
 
-fn is_waiting_intentionally(waits: &[RotationBlocker]) -> bool {
-    waits.iter().any(|waits| {
-        matches!(waits, RotationBlocker::Paused | RotationBlocker::Partners { .. } | RotationBlocker::Mesh(_))
-            || matches!(waits, RotationBlocker::Crls(CrlWait::Root(CrlGap::RootNotValidYet { .. })))
+fn is_waiting_intentionally(waits: &[Wait]) -> bool {
+    waits.iter().any(|wait| {
+        matches!(wait.kind, WaitKind::Pause | WaitKind::Partners | WaitKind::Mesh)
+            || matches!(wait.detail, Detail::CrlGap(CrlGap::RootNotValidYet { .. }))
     })
 }
 
@@ -259,7 +259,7 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
     // A stolen issuer key stays usable while the rotation waits for a mesh.
     let has_revoked_issuer = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
     for blocker in next.waits.iter().filter(|_| has_revoked_issuer) {
-        if let RotationBlocker::Mesh(mesh) = blocker {
+        if let Detail::Mesh(mesh) = &blocker.detail {
             let wait = meshes::describe_wait(mesh);
             return Some(format!("root rotation {} replaces the root of a revoked issuer, but {wait}", rotation.id));
         }
@@ -272,7 +272,7 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
 
 fn stall_reason(
     rotation: &Rotation,
-    waits: &[RotationBlocker],
+    waits: &[Wait],
     error: Option<String>,
     is_compromise: bool,
     (progress_at, now): (Timestamp, Timestamp),
@@ -287,46 +287,25 @@ fn stall_reason(
     let is_automatic =
         !matches!(rotation.cause, RotationCause::Operator | RotationCause::Configuration | RotationCause::RollBack);
     for blocker in waits.iter().filter(|_| is_automatic) {
-        if let RotationBlocker::Mesh(linkerd @ OutdatedMesh::Linkerd { .. }) = blocker {
+        if let Detail::Mesh(linkerd @ OutdatedMesh::Linkerd { .. }) = &blocker.detail {
             return Some(meshes::describe_wait(linkerd));
         }
     }
-    if waits.contains(&RotationBlocker::Paused) {
+    if waits.iter().any(|wait| wait.kind == WaitKind::Pause) {
         return is_compromise.then(|| {
             "the rotation is paused although a server is compromised. Continue it with `carrack ca resume`".into()
         });
     }
-    if !waits.contains(&RotationBlocker::Decision)
+    if waits.iter().all(|wait| wait.state != WaitState::NeedsDecision)
         && (is_waiting_intentionally(waits) || now.since(progress_at) < STALLED_AFTER)
     {
         return None;
     }
-    let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
-    let causes = waits.iter().filter_map(|waits| match waits {
-        RotationBlocker::Local(LocalPrerequisite::Agents { servers, .. }) => {
-            Some(format!("; the agents connected to {} do not have the new root", list(servers)))
-        }
-        RotationBlocker::Local(LocalPrerequisite::Issuers { servers }) => {
-            Some(format!("; there is no issuer under the new root on {}", list(servers)))
-        }
-        RotationBlocker::Local(LocalPrerequisite::PodBundles { methods }) => {
-            Some(format!("; the ClusterTrustBundle of the auth method {} does not have the new root", list(methods)))
-        }
-        RotationBlocker::Datacenter { name, lacks, .. } => Some(format!("; datacenter {name} {lacks}")),
-        RotationBlocker::Crls(wait) => Some(format!("; {wait}")),
-        RotationBlocker::Paused
-        | RotationBlocker::Decision
-        | RotationBlocker::Partners { .. }
-        | RotationBlocker::Mesh(_) => None,
-    });
-    let can_force = waits.iter().any(|it| {
-        matches!(
-            it,
-            RotationBlocker::Datacenter { .. }
-                | RotationBlocker::Crls(CrlWait::Subscribers { .. })
-                | RotationBlocker::Local(LocalPrerequisite::Agents { .. } | LocalPrerequisite::PodBundles { .. })
-        )
-    });
+
+    let causes = waits.iter().filter(|wait| !matches!(wait.kind, WaitKind::Partners | WaitKind::Mesh));
+    let can_force = causes.clone().any(|wait| !matches!(wait.kind, WaitKind::ServerIssuers | WaitKind::RootCrl));
+    let causes = causes.map(|wait| format!("; {}", describe(wait, now)));
+
     let force = if can_force { " stop waiting with `carrack ca rotate --force-activate`," } else { "" };
     Some(format!(
         "the rotation has made no progress since {progress_at}{}. Fix the cause (see `carrack ca status` on the \
@@ -337,16 +316,15 @@ fn stall_reason(
 
 #[cfg(test)]
 mod tests {
-    use carrack_authority::{id::Revision, plan::rotate::RemotePrerequisite, rotation::ACK_TIMEOUT};
+    use carrack_authority::{
+        id::Revision,
+        plan::waits::{PartyKind, PartyList, RemotePrerequisite},
+        rotation::ACK_TIMEOUT,
+    };
 
     use super::*;
 
-    fn reason(
-        waits: &[RotationBlocker],
-        error: Option<&str>,
-        is_compromise: bool,
-        idle_seconds: u64,
-    ) -> Option<String> {
+    fn reason(waits: &[Wait], error: Option<&str>, is_compromise: bool, idle_seconds: u64) -> Option<String> {
         let rotation = Rotation {
             id: Revision(7),
             cause: RotationCause::Operator,
@@ -365,19 +343,27 @@ mod tests {
         stall_reason(&rotation, waits, error.map(Into::into), is_compromise, times)
     }
 
+    fn wait(kind: WaitKind, state: WaitState, detail: Detail) -> Wait {
+        let parties = PartyList::new(PartyKind::Datacenter, ["datacenter/dc2"]);
+        Wait { kind, key: None, parties, since: Timestamp::EPOCH, deadline: None, state, detail }
+    }
+
     #[test]
     fn a_rotation_is_stalled_by_a_failing_step_or_a_long_wait_but_not_by_a_deliberate_wait() {
         let name = Name::parse("datacenter", "dc2").unwrap();
-        let behind =
-            [RotationBlocker::Datacenter { name, heard_at: None, lacks: RemotePrerequisite::Root, has_active: true }];
+        let detail = Detail::Datacenter { name, last_report: None, lacks: RemotePrerequisite::Root, has_active: true };
+        let behind = [wait(WaitKind::SecondaryReady, WaitState::Blocking, detail.clone())];
+        let overdue = || wait(WaitKind::SecondaryReady, WaitState::NeedsDecision, detail.clone());
+        let blocking = |kind| wait(kind, WaitState::Blocking, Detail::None);
+
         assert_eq!(reason(&behind, None, false, 299), None);
         let stalled = reason(&behind, None, false, 300).unwrap();
         assert!(stalled.contains("datacenter dc2 does not have the new root"), "{stalled}");
         assert!(stalled.contains("--force-activate") && stalled.contains("ca rollback 7"), "{stalled}");
-        assert!(reason(&[RotationBlocker::Decision], None, false, 1).is_some());
+        assert!(reason(&[overdue()], None, false, 1).is_some());
         assert!(reason(&[], Some("Vault is sealed"), false, 0).unwrap().contains("Vault is sealed"));
-        assert_eq!(reason(&[RotationBlocker::Partners { until: Timestamp::EPOCH }], None, false, 9000), None);
-        assert_eq!(reason(&[RotationBlocker::Decision, RotationBlocker::Paused], None, false, 9000), None);
-        assert!(reason(&[RotationBlocker::Paused], None, true, 0).unwrap().contains("carrack ca resume"));
+        assert_eq!(reason(&[blocking(WaitKind::Partners)], None, false, 9000), None);
+        assert_eq!(reason(&[overdue(), blocking(WaitKind::Pause)], None, false, 9000), None);
+        assert!(reason(&[blocking(WaitKind::Pause)], None, true, 0).unwrap().contains("carrack ca resume"));
     }
 }

@@ -106,7 +106,7 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
     let mut problems =
         Vec::from_iter(current.iter().map(|mesh| format!("a mesh is cut off: {}", describe_cut_off(mesh))));
     let imminent = match state.roots().rotation().filter(|rotation| rotation.activated_at.is_none()) {
-        Some(rotation) if state.is_emergency(rotation) => state.meshes_behind_rotation(rotation, now),
+        Some(rotation) if state.overrides_meshes(rotation) => state.meshes_behind_rotation(rotation, now),
         None if state.is_active_root_unusable() => state.meshes_without(&[], now),
         _ => Vec::new(),
     };

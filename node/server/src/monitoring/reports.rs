@@ -33,7 +33,7 @@ use self::{
     settings::{Scope, SettingValues},
     workers::WorkerProblems,
 };
-use super::{alerts, meshes, supplied_certificates};
+use super::{alerts, meshes, supplied_certificates, waits};
 use crate::{
     cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
     leader::rotate::ROTATE,
@@ -337,11 +337,12 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         report.meshes_with_revoked_root = meshes::revoked_root_problems(state, now);
     } else {
         report.post_quantum = Some(post_quantum::readiness(context, state, post_quantum::REPORTED_RECORDS_MAX));
+        waits::add_to_report(context, state, &mut report);
     }
     report
 }
 
-fn shorten(text: &str) -> String {
+pub(super) fn shorten(text: &str) -> String {
     text.chars().take(TEXT_CHARACTERS_MAX).collect()
 }
 
@@ -359,6 +360,9 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
         readiness.outdated_agents = readiness.outdated_agents.as_deref().map(shorten);
         readiness.consumers =
             readiness.consumers.iter().take(post_quantum::CONSUMER_KINDS_MAX).map(|it| shorten(it)).collect();
+    }
+    for problems in [&mut report.parties_accepting_revoked, &mut report.parties_rejecting_valid] {
+        *problems = problems.iter().take(waits::REPORTED_PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }
     report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
     for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {

@@ -3,23 +3,26 @@
 
 mod descriptions;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     State,
-    acl::AccessorId,
     compromise::CompromisedServer,
-    id::{KeyId, NodeId},
-    issuance::{Grant, IssuanceRecord, Keeper},
-    login::UNIX,
+    id::KeyId,
+    issuance::{Grant, Issuance, IssuanceRecord, Keeper},
     member::Member,
     mesh::{MeshKind, OutdatedMesh},
-    plan::rotate::{activation_blockers, rotate, schedule_blocker},
+    party::PartyId,
+    plan::{
+        rotate::{blocking_waits, rotate, schedule_blocker},
+        waits::{Presence, Renewal, Waits, waits},
+    },
     root::{Root, RootPhase},
     rotation::{LastRotation, Rotation, RotationCause, Standing},
     spiffe::Name,
     time::{Timestamp, format_go_duration},
 };
+use carrack_base::telemetry::problems::{Problem, ProblemCode};
 use carrack_client::ca::{
     CaRoot, CaStatus, CompromisedEntry, CrossCertEntry, DatacenterProgress, LeafCounts, PendingActivationEntry,
     RotationEntry, RotationWait, ServerRootEntry, UnattendedEntry, WaitKind,
@@ -33,13 +36,10 @@ use crate::{
     context::ServerContext,
     issuance::service::halt_unknown_reason,
     leader::rotate::ROTATE,
-    monitoring::{alerts, meshes},
+    monitoring::{self, alerts, meshes, waits::descriptions::describe},
     service::ServiceError,
 };
 
-/// A retired root is scanned for certificates that no agent renews only if it has at most this many certificates in
-/// use.
-const UNATTENDED_SCAN_MAX: u64 = 1000;
 /// Maximum number of certificates that the status lists, per retired root, as not renewed by any agent.
 const UNATTENDED_LISTED_MAX: usize = 16;
 
@@ -53,8 +53,8 @@ struct RemainingLeaves {
 
 /// Returns the status of the CA as this server sees it.
 pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceError> {
-    let (absent, now) = (server.presence.absent(&server.replica), server.replica.cluster_time());
-    let mut status = status(state, now, &absent, server.polled_refresh_hint)?;
+    let now = server.now();
+    let mut status = status(state, now, &server.wait_presence())?;
     // Only the leader knows why a rotation step is failing.
     if let (Some(rotation), Some(message)) = (&mut status.rotation, server.troubles.error_for(ROTATE)) {
         rotation.waits.push(message.clone());
@@ -63,10 +63,15 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
     status.schedule_held = status.schedule_held.or_else(|| server.providers.schedule_blocker(state).map(Into::into));
     let roots = alerts::compromised_roots(server, state).into_iter().map(|root| root.problem);
     let others = exposure::problems(state).into_iter().chain(meshes::problems(server, state));
+    let others = others.chain(monitoring::waits::problems(server, state).into_iter().filter(is_party_problem));
     status.trust_problems = Some(roots.chain(others.map(|problem| problem.message)).collect());
     status.leader = remote_leader_name(server, state);
     status.halt_unknown = halt_unknown_reason(state, now, server.halt_staleness_max);
     Ok(status)
+}
+
+const fn is_party_problem(problem: &Problem) -> bool {
+    matches!(problem.code, ProblemCode::PartyAcceptsRevoked | ProblemCode::PartyRejectsValid)
 }
 
 /// Returns the leader's name, unless this server is the leader.
@@ -75,14 +80,9 @@ pub fn remote_leader_name(server: &ServerContext, state: &State) -> Option<Strin
     Some(state.cluster().member(leader).map_or_else(|| leader.to_string(), |member| member.name.to_string()))
 }
 
-fn status(
-    state: &State,
-    now: Timestamp,
-    absent: &BTreeSet<NodeId>,
-    own_hint: Option<Duration>,
-) -> Result<CaStatus, ServiceError> {
+fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus, ServiceError> {
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
-    let own = (cluster.datacenter.clone(), state.own_standing(|node| absent.contains(&node)));
+    let own = (cluster.datacenter.clone(), state.own_standing(|node| presence.absent_servers.contains(&node)));
     let others = state
         .federation()
         .datacenters()
@@ -94,17 +94,20 @@ fn status(
         halted: state.cluster().is_halted(),
         halt_unknown: None,
         activation: state.roots().mesh().activation(),
-        rotation: state
-            .roots()
-            .rotation()
-            .map(|rotation| current_rotation_entry(state, rotation, now, absent, own_hint)),
-        following: pending_activation(state, absent),
+        rotation: state.roots().rotation().map(|rotation| current_rotation_entry(state, rotation, now, presence)),
+        following: pending_activation(state, now, presence),
         leader: None,
         last_rotation: state.roots().last_rotation().map(|last| finished_rotation_entry(last)),
         last_rolled_back: state.roots().last_rolled_back().map(|taken| finished_rotation_entry(taken)),
         schedule_held: schedule_blocker(state).map(|blocker| descriptions::describe_schedule_block(blocker).into()),
         rotation_period: state.roots().rotation_period().map(format_go_duration),
-        roots: state.roots().mesh().bundle().iter().map(|root| root_entry(state, root, now, &reports)).collect(),
+        roots: state
+            .roots()
+            .mesh()
+            .bundle()
+            .iter()
+            .map(|root| root_entry(state, root, now, presence, &reports))
+            .collect(),
         datacenters: datacenters(state, &reports, now),
         compromised_servers: state
             .revocation()
@@ -121,6 +124,7 @@ fn status(
         .then(|| Some(state.roots().linkerd_anchors()?.iter().map(KeyId::to_string).collect()))
         .flatten(),
         server_roots: state.roots().server().bundle().iter().map(|root| server_root(state, root)).collect(),
+        open_waits: waits(state, now, presence).iter().map(|wait| monitoring::waits::entry(wait, now)).collect(),
         log_time: now.to_string(),
     })
 }
@@ -146,22 +150,16 @@ fn server_root(state: &State, root: &Root) -> ServerRootEntry {
     }
 }
 
-fn current_rotation_entry(
-    state: &State,
-    rotation: &Rotation,
-    now: Timestamp,
-    absent: &BTreeSet<NodeId>,
-    own_hint: Option<Duration>,
-) -> RotationEntry {
-    let next = rotate(state, now, absent, own_hint);
+fn current_rotation_entry(state: &State, rotation: &Rotation, now: Timestamp, presence: &Presence) -> RotationEntry {
+    let next = rotate(state, now, presence);
     let paused = rotation.is_paused || state.is_paused_for_linkerd(rotation, now);
     let phase = descriptions::phase(state, rotation, paused, &next);
-    let wait_details = Vec::from_iter(next.waits.iter().map(|blocker| descriptions::wait(blocker, rotation, now)));
+    let wait_details = descriptions::rotation_waits(&next.waits, rotation, now);
     let cut_off_if_forced =
         next.waits.iter().filter_map(|waits| descriptions::describe_forced_impact(waits, rotation)).collect();
     let partner_wait_until = next.partner_wait_until().map(|until| until.to_string());
     let outdated = state.meshes_behind_rotation(rotation, now);
-    let describe = if state.is_emergency(rotation) { meshes::describe_cut_off } else { meshes::describe_wait };
+    let describe = if state.overrides_meshes(rotation) { meshes::describe_cut_off } else { meshes::describe_wait };
     let istio = outdated.iter().find_map(|mesh| if let OutdatedMesh::Istio(it) = mesh { Some(it) } else { None });
     RotationEntry {
         paused,
@@ -177,9 +175,10 @@ fn current_rotation_entry(
     }
 }
 
-fn pending_activation(state: &State, absent: &BTreeSet<NodeId>) -> Option<PendingActivationEntry> {
+fn pending_activation(state: &State, now: Timestamp, presence: &Presence) -> Option<PendingActivationEntry> {
     let pending = state.roots().pending_activation()?;
-    let wait_details = Vec::from_iter(activation_blockers(state, absent).iter().map(descriptions::local_wait));
+    let wait_details =
+        Vec::from_iter(blocking_waits(state, now, presence).iter().map(|wait| descriptions::rotation_wait(wait, now)));
     let waits = wait_details.iter().map(|wait| wait.message.clone()).collect();
     Some(PendingActivationEntry { activation: pending.activation, root: pending.root.to_string(), waits, wait_details })
 }
@@ -209,7 +208,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
     }
 }
 
-fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Standing)]) -> CaRoot {
+fn root_entry(state: &State, root: &Root, now: Timestamp, presence: &Presence, reports: &[(Name, Standing)]) -> CaRoot {
     let id = root.made.id;
     let leaves = reports.iter().filter_map(|(name, report)| {
         let left = report.for_root(&id)?;
@@ -221,14 +220,17 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Stan
             last_not_after: last.map(|last| last.to_string()),
         })
     });
-    // Only the primary datacenter knows why a retired root cannot be pruned yet.
-    let knows_dependencies = root.phase == RootPhase::Retired && state.cluster().primary().is_none();
-    let depends = if knows_dependencies { state.root_dependencies(root, now) } else { Vec::new() };
+
+    let waits = Waits::new(state, now, presence);
+    let (pruning, remaining) = match root.phase {
+        RootPhase::Retired => (waits.of_pruning(root), remaining_leaves(state, &waits, id)),
+        RootPhase::Prepared | RootPhase::Active => Default::default(),
+    };
+
     let (pod_certificates, last_pod_refresh_at) = pod_certificates(state, root);
     let [linkerd_certificates, istio_certificates] =
         [MeshKind::Linkerd, MeshKind::Istio].map(|mesh| state.issuance().proxies_under(&id, mesh).count);
-    let of_pods = pod_certificates + linkerd_certificates + istio_certificates;
-    let remaining = remaining_leaves(state, root, of_pods);
+
     CaRoot {
         id: id.to_string(),
         phase: root.phase.as_str().into(),
@@ -245,7 +247,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, reports: &[(Name, Stan
         tainted: state.roots().tainted(&id).map(|tainted| tainted.reason.clone()),
         revoked_issuer_advice: revoked_issuer_advice(state, root),
         leaves: leaves.collect(),
-        waits: depends.iter().map(descriptions::describe_dependency).collect(),
+        waits: pruning.iter().map(|wait| describe(wait, now)).collect(),
         unattended: remaining.unattended,
         unattended_leaves: remaining.unattended_count,
         awaited_holders: remaining.awaited_holders,
@@ -267,54 +269,51 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 
-/// Returns nothing while more than `UNATTENDED_SCAN_MAX` certificates are in use, because agents are then still
-/// renewing theirs.
-fn remaining_leaves(state: &State, root: &Root, pods: u64) -> RemainingLeaves {
-    let current = || state.own_standing(|_| false).for_root(&root.made.id).map_or(0, |counts| counts.current);
-    if root.phase != RootPhase::Retired || !(1..=UNATTENDED_SCAN_MAX).contains(&current().saturating_sub(pods)) {
-        return RemainingLeaves::default();
-    }
-    let replaced = replaced_socket_logins(state);
-    let (mut remaining, mut awaited) = (RemainingLeaves::default(), BTreeSet::new());
-    for IssuanceRecord { issuance, .. } in state.issuance().in_use_under(root.made.id) {
-        let abandoned = matches!(&*issuance.grant, Grant::Token(token) if replaced.contains(token));
-        let removed_holder = match &issuance.holder.keeper {
-            Keeper::Agent(node) if state.cluster().agent(node).is_none() => Some(format!("agent {node}")),
-            Keeper::Server(node) if state.cluster().member(*node).is_none() => Some(format!("server {node}")),
-            _ => None,
-        };
-        match &issuance.holder.keeper {
-            keeper if abandoned || removed_holder.is_some() || matches!(keeper, Keeper::Login(_)) => {
+fn remaining_leaves(state: &State, waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
+    let renewals = waits.renewals(root);
+    let mut remaining = RemainingLeaves::default();
+    let mut awaited = BTreeSet::new();
+
+    for IssuanceRecord { issuance, .. } in state.issuance().in_use_under(root) {
+        match renewals.classify(issuance) {
+            Renewal::Pod => {}
+            Renewal::Awaited(holder) => {
+                awaited.insert(holder);
+            }
+            renewal => {
                 remaining.unattended_count += 1;
-                remaining.unattended.push(UnattendedEntry {
-                    identity: issuance.identity.to_string(),
-                    serial_number: issuance.serial.to_string(),
-                    slot: issuance.holder.slot.to_string(),
-                    not_after: issuance.not_after.to_string(),
-                    abandoned,
-                    removed_holder,
-                });
+                if remaining.unattended.len() < UNATTENDED_LISTED_MAX {
+                    remaining.unattended.push(unattended_entry(issuance, &renewal));
+                }
             }
-            Keeper::Agent(node) => drop(awaited.insert(format!("agent {node}"))),
-            Keeper::Server(node) => {
-                awaited.extend(state.cluster().member(*node).map(|it| format!("server {}", it.name)))
-            }
-            Keeper::Login(_) | Keeper::Pod(_) => {}
         }
     }
-    remaining.unattended.truncate(UNATTENDED_LISTED_MAX);
-    RemainingLeaves { awaited_holders: awaited.into_iter().take(UNATTENDED_LISTED_MAX).collect(), ..remaining }
+
+    remaining.awaited_holders = awaited.iter().take(UNATTENDED_LISTED_MAX).map(holder_name).collect();
+    remaining
 }
 
-/// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these
-/// tokens in memory, so after a restart it never renews their certificates. A token's description identifies the node
-/// and the program.
-fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
-    let is_unix = |name: &Name| state.access().logins().method(name).is_some_and(|method| method.kind == UNIX);
-    let mut logins: Vec<_> =
-        state.access().acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
-    logins.sort_by_key(|token| (&token.description, token.created));
-    logins.windows(2).filter(|pair| pair[0].description == pair[1].description).map(|pair| pair[0].accessor).collect()
+fn unattended_entry(leaf: &Issuance, renewal: &Renewal) -> UnattendedEntry {
+    let removed_holder = match (renewal, &leaf.holder.keeper) {
+        (Renewal::HolderRemoved, Keeper::Agent(node)) => Some(format!("agent {node}")),
+        (Renewal::HolderRemoved, Keeper::Server(node)) => Some(format!("server {node}")),
+        _ => None,
+    };
+
+    UnattendedEntry {
+        identity: leaf.identity.to_string(),
+        serial_number: leaf.serial.to_string(),
+        slot: leaf.holder.slot.to_string(),
+        not_after: leaf.not_after.to_string(),
+        abandoned: *renewal == Renewal::Abandoned,
+        removed_holder,
+        disconnected_holder: if let Renewal::Disconnected(holder) = renewal { Some(holder_name(holder)) } else { None },
+    }
+}
+
+/// Formats a holder as `agent NAME` or `server NAME`.
+fn holder_name(holder: &PartyId) -> String {
+    holder.to_string().replacen('/', " ", 1)
 }
 
 fn datacenters(state: &State, reports: &[(Name, Standing)], now: Timestamp) -> Vec<DatacenterProgress> {

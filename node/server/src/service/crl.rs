@@ -11,8 +11,9 @@ use carrack_authority::{
     error_text::counted,
     id::{KeyId, Revision, Serial},
     plan::{
-        crl::{MissingDeliveries, gap, start_gap},
+        crl::{gap, start_gap},
         sign_crl::{is_withdrawn, unlisted_revocations},
+        waits::{Presence, Waits},
     },
     time::Timestamp,
     x509::crl::CRL_ENTRIES_MAX,
@@ -157,22 +158,16 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
 /// Returns the warning for a compromise response that replaces the root.
 pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String> {
     state.revocation().has_crl_subscribers(state.cluster()).then(|| {
-        let late = late_subscribers(state, now).describe().map(|late| format!(" (already late: {late})"));
+        let late = Waits::new(state, now, &Presence::default()).of_late_subscribers();
         format!(
-            "the new root does not wait for the CRL subscribers, which reject new certificates until they have loaded \
-             its CRLs{}; `carrack status` names those that remain cut off",
-            late.unwrap_or_default()
+            "the new root waits at most 30 s for the CRL subscribers, and only for connected ones. The others reject new \
+             certificates until they have loaded its CRLs{}; `carrack status` names those that remain cut off",
+            late.map(|late| format!(" (already late: {})", late.parties)).unwrap_or_default()
         )
     })
 }
 
-fn late_subscribers(state: &State, now: Timestamp) -> MissingDeliveries {
-    let remote = state.revocation().subscribed_datacenters(state.cluster()).filter(|(_, report)| report.late.count > 0);
-    let remote = remote.map(|(name, report)| (name.clone(), report.late.clone())).collect();
-    MissingDeliveries { local: state.revocation().crls().late_subscribers(now), remote }
-}
-
-/// Returns the problems that affect CRL subscribers.
+/// Returns the problems with the set of CRLs.
 pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.revocation().has_crl_subscribers(state.cluster()) {
@@ -198,19 +193,5 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
         },
     )));
     problems.extend(Code::CrlIncomplete.each(untraced_revocations(state, now)));
-    let cut_off = MissingDeliveries::of_signing_issuers(state).describe();
-    problems.extend(Code::CrlSubscribersLate.each(cut_off.map(|names| {
-        format!(
-            "these CRL subscribers lack the CRL of an issuer that already signs, and reject its certificates: {names}"
-        )
-    })));
-    problems.extend(Code::CrlSubscribersLate.each(late_subscribers(state, now).describe().map(|names| {
-        format!(
-            "these CRL subscribers have not loaded the CRLs within {} s, so they may accept revoked certificates, and \
-             new issuers wait for them: {names}. Check their agents and reload hooks, or run `carrack ca \
-             crl-subscribers --remove ID` for one that no longer exists",
-            LATE_AFTER.as_secs()
-        )
-    })));
     problems
 }

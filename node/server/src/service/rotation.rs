@@ -35,7 +35,7 @@ use self::cross_signing::{probe_cross_signing, provider_accepts_next_root, will_
 use super::compromise::exposure::key_id;
 use crate::{
     acme,
-    monitoring::meshes::rotation_warnings,
+    monitoring::{meshes::rotation_warnings, waits},
     service::{ServiceError, Session},
 };
 
@@ -101,6 +101,9 @@ pub(super) fn review_next_root(
     let meshes = rotation_warnings(state, active.id, next, is_cross_signed, session.now());
     warnings.extend(meshes.into_iter().map(|message| Warning::new(WarningCode::MeshTrustAnchors, message)));
     warnings.extend(acme::monitoring::rotation_warning(state));
+
+    let planned = waits::planned(session.server(), state, is_cross_signed.then_some(active.id).as_slice());
+    warnings.extend(waits::warnings(&planned, session.now()));
     Ok(warnings)
 }
 
@@ -150,7 +153,12 @@ pub async fn plan(
     let request = wanted.request(state, &session.server().providers, session.now())?;
     let warnings = review_next_root(session, state, &request.wanted, request.is_cross_signed, Mode::Plan)?.into();
     let next_root = check_providers(session, state, &request, allows_self_signed).await?;
+
+    let cross_signer = request.is_cross_signed.then_some(request.expected_active);
+    let planned = waits::planned(session.server(), state, cross_signer.as_slice());
+
     Ok(RotationPlan {
+        waits: planned.iter().filter(|wait| wait.is_blocking()).map(|wait| waits::entry(wait, session.now())).collect(),
         former_root: request.expected_active.to_string(),
         is_cross_signed: request.is_cross_signed,
         partner_wait,

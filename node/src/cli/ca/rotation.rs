@@ -43,8 +43,8 @@ pub struct RotateArguments {
     /// Confirm that a self-signed root may replace a Vault intermediate that your company's CA signed
     #[arg(long, conflicts_with_all = ["force_activate", "server_ca"])]
     pub(crate) allow_self_signed: bool,
-    /// How long to wait for unreachable servers and agents to acknowledge the new root before an operator must decide
-    /// how to proceed
+    /// How long to wait for acknowledgements. After that, an operator must decide about missing datacenters and agents,
+    /// but late CRL subscribers no longer delay the activation
     #[arg(long, value_name = "DURATION")]
     ack_timeout: Option<String>,
     /// Activate the new root without waiting for servers and agents that do not have it yet

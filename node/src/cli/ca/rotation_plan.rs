@@ -39,7 +39,7 @@ pub(crate) async fn show(
         return output.json(&json!({
         "Status": status, "KeyType": key, "Servers": servers, "LeavesToReissue": in_use, "LeavesPerSecond": per_second,
         "PartnerWait": preview.partner_wait, "NextRoot": preview.next_root, "Warnings": warnings,
-        "WarningDetails": preview.warnings.details,
+        "WarningDetails": preview.warnings.details, "Waits": preview.waits,
     }));
     }
     let plan = Plan { status: &status, active: status.active_root(), key, servers, per_second, preview: &preview };
@@ -108,10 +108,9 @@ impl Plan<'_> {
         }
         .to_owned());
         lines.push(
-            "  3. Every connected agent receives the new root in its trust bundle, and its server reports this. No \
-             workload has to reload."
-                .into(),
+            "  3. Every connected agent receives the new root in its trust bundle, and its server reports this.".into(),
         );
+        lines.extend(self.preview.waits.iter().map(|wait| format!("     Before step 5, {}.", visible(&wait.message))));
         lines.extend(self.agentless_peer_warning());
         lines.push(format!(
             "  4. Each server ({servers} in this datacenter), also in every other datacenter, sends a CSR \

@@ -9,8 +9,8 @@ use carrack_authority::{
 use carrack_client::{
     Response,
     ca::{
-        CaRoot, CaStatus, CompromisedEntry, PendingActivationEntry, RotationEntry, ServerRootEntry, UnattendedEntry,
-        describe_phase,
+        CaRoot, CaStatus, CompromisedEntry, OpenWait, OpenWaitState, PendingActivationEntry, RotationEntry,
+        ServerRootEntry, UnattendedEntry, describe_phase,
     },
     endpoints,
 };
@@ -73,6 +73,20 @@ pub(crate) fn action_lines(status: &CaStatus) -> Vec<String> {
         .collect()
 }
 
+/// Formats the open waits that no other line shows, each with the command that ends it.
+pub(crate) fn wait_lines(status: &CaStatus) -> Vec<String> {
+    let is_action = |wait: &OpenWait| status.trust_problems.iter().flatten().any(|problem| *problem == wait.message);
+    status.other_waits().filter(|wait| !is_action(wait)).map(wait_line).collect()
+}
+
+fn wait_line(wait: &OpenWait) -> String {
+    let label = if wait.state == OpenWaitState::NotBlocking { "not waiting" } else { "waiting" };
+    let command = wait.command.as_ref().filter(|command| !wait.message.contains(*command));
+    let command = command.map(|command| format!(" (to end this: `{}`)", visible(command))).unwrap_or_default();
+
+    format!("  {label}: {}{command}", visible(&wait.message))
+}
+
 /// Merges in the manually requested certificates from another datacenter's status.
 fn add_unattended(status: &mut CaStatus, other: CaStatus) {
     for root in other.roots {
@@ -111,11 +125,18 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
                 visible(&leaf.not_after)
             );
         }
+        if let Some(holder) = &leaf.disconnected_holder {
+            return format!(
+                "  the disconnected {} holds a certificate for {identity}, which expires {}; start it, or revoke the \
+                 certificate with `carrack leaf revoke {serial}`",
+                visible(holder),
+                visible(&leaf.not_after)
+            );
+        }
         if leaf.abandoned {
             return format!(
-                "  an agent replaced its certificate for {identity} after a restart, and the old certificate \
-                 expires {}; revoke it with `carrack leaf revoke {serial}` so that the retired root can be \
-                 removed sooner",
+                "  the holder of a certificate for {identity} has restarted or lost its token, and no longer renews it. \
+                 It expires {}; if no program uses it, revoke it with `carrack leaf revoke {serial}`",
                 visible(&leaf.not_after)
             );
         }
@@ -266,6 +287,11 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
         .extend(status.rotation_period.iter().map(|period| describe_schedule(period, status.schedule_held.as_deref())));
     for root in &status.roots {
         lines.extend(root_lines(root, names));
+    }
+    let waits = wait_lines(status);
+    if !waits.is_empty() {
+        lines.push("\nOther parties that are behind:".into());
+        lines.extend(waits);
     }
     if let Some(anchors) = &status.linkerd_anchors {
         lines.push(format!("\nLinkerd's trust anchors: {}", visible(&anchors.join(", "))));

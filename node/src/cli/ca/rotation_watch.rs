@@ -17,7 +17,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::rotation_status::{action_lines, awaited_line, fetch_draining, name_format, unattended_lines};
+use super::rotation_status::{action_lines, awaited_line, fetch_draining, name_format, unattended_lines, wait_lines};
 use crate::cli::{
     access::namespace::scope::ServiceNameFormat,
     client::Client,
@@ -226,7 +226,8 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
         None if left > 0 && status.is_rotation_complete() => {
             let holders = if status.pod_certificates() > 0 { "pods and other holders" } else { "other holders" };
             format!(
-                "{ended}the agents' certificates are under the active root; {holders} have yet to renew {left} of {all}"
+                "{ended}the connected agents' certificates are under the active root; {holders} have yet to renew \
+                 {left} of {all}"
             )
         }
         None if left > 0 && rate > 0.0 => {
@@ -253,7 +254,12 @@ pub(crate) fn remaining_leaf_lines(status: &CaStatus, names: ServiceNameFormat) 
             visible(&root.id)
         )
     });
-    let advice = if status.is_rotation_complete() { action_lines(status) } else { Vec::new() };
+
+    let mut advice = Vec::new();
+    if status.is_rotation_complete() {
+        advice.extend(wait_lines(status));
+        advice.extend(action_lines(status));
+    }
     left.chain(status.roots.iter().flat_map(|root| unattended_lines(root, names))).chain(advice).collect()
 }
 

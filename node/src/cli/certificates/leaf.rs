@@ -7,6 +7,7 @@ mod enforcement;
 pub mod inspect;
 pub mod records;
 pub mod renewal;
+mod trust_report;
 
 use std::{
     fs::File,

@@ -47,6 +47,7 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     };
     let values = json!({
         "step": step(&ca), "datacenters": datacenters, "ca": ca, "primary_error": primary_error, "history": history,
+        "open_waits": Vec::from_iter(ca.other_waits()),
     });
     visit.render("rotation.html", values)
 }

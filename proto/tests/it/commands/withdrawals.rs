@@ -96,6 +96,7 @@ pub(crate) fn commands() -> Vec<Command> {
     let for_node = Command::CreateAgentTokenForNode(token, proven_node());
     all.into_iter()
         .chain(super::crls::commands())
+        .chain(super::parties::commands())
         .chain([for_node])
         .chain(super::common_names::commands())
         .chain(super::acme::commands())
@@ -163,6 +164,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into())))
         .chain(others)
         .chain(super::crls::records())
+        .chain(super::parties::records())
         .chain([StateRecord::ProvenNode(Digest([56; 32]), proven_node())])
         .chain(super::common_names::records())
         .chain(super::acme::records())

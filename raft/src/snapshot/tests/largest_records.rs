@@ -340,6 +340,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::PodBundle(..)
         | StateRecord::ProvenNode(..)
         | StateRecord::RootWarning(..)
+        | StateRecord::Party(..)
+        | StateRecord::KeyRemoval(..)
         | StateRecord::RevokedServer(..)
         | StateRecord::UnforwardedRevocation(..)
         | StateRecord::DueLogin(..)

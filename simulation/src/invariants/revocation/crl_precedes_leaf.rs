@@ -123,7 +123,7 @@ fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
     let is_urgent = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == old.made.id)
         || state.roots().revoked_root_behind(state.cluster(), &old.made.id).is_some();
     let wait = if is_urgent { rotation.ack_timeout.min(HOUR) } else { rotation.ack_timeout };
-    !state.is_emergency(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)
+    !state.overrides_meshes(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)
 }
 
 fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {

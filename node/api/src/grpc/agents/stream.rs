@@ -8,15 +8,18 @@ use carrack_authority::{
     acl::token::secret_digest,
     agent::Agent,
     id::{Digest, FeatureLevel, Revision},
+    levels::LOADED_TRUST,
     spiffe::Name,
 };
 use carrack_base::log;
-use carrack_proto::agent::{
-    FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe,
+use carrack_proto::{
+    agent::{FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe},
+    convert::party::loaded_trust_from_wire,
 };
 use carrack_server::{
     agent_feed::{
         connections::AgentPresence,
+        party_reports::AgentReporter,
         shared_messages::SharedMessages,
         topics::{Subscriptions, Topic, TopicValue},
     },
@@ -78,6 +81,7 @@ impl AgentStream {
             let mut stopped = self.context.stopped.clone();
             let mut bundle = BundleSubscription::default();
             let mut crls = CrlCursor::default();
+            let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
             let mut following = self.context.topics.register_stream();
             let mut look_ups = TokenLookups::new(self.look_ups.clone());
             let mut readable = ReadableDestinations::default();
@@ -100,6 +104,16 @@ impl AgentStream {
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasBundle(revision)) })) => {
                             let newest = self.context.replica.state().state.revisions().bundle_revision();
                             self.presence.record_bundle(Revision(revision), newest);
+                            if self.reads < LOADED_TRUST {
+                                reporter.report_receipt(Revision(revision));
+                            }
+                        }
+                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::LoadedTrust(trust)) })) => {
+                            let Some(trust) = loaded_trust_from_wire(&trust) else {
+                                yield Err(Status::invalid_argument("the agent reported invalid root IDs, or too many"));
+                                return;
+                            };
+                            reporter.report(trust);
                         }
                         Some(Ok(FollowRequest { ask: Some(follow_request::Ask::DisputedRoots(disputed)) })) => {
                             self.presence.record_disputed_roots(&disputed.roots);

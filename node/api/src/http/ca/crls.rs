@@ -93,10 +93,7 @@ pub(crate) async fn subscribe(request: RequestContext, body: CrlSubscriptionRequ
     if body.name.is_empty() {
         return Err(HttpError::BadRequest("Name is missing: choose one that identifies the verifier".into()));
     }
-    let expires_at =
-        OffsetDateTime::parse(&body.expires_at, &Rfc3339).map(Timestamp::from_date_time).map_err(|_| {
-            HttpError::BadRequest("ExpiresAt must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into())
-        })?;
+    let expires_at = parse_expiry(&body.expires_at)?;
     let service = request.service()?;
     request.committed_view().await?.state().access().check_namespace(service.namespace())?;
     let subscriber =
@@ -105,6 +102,12 @@ pub(crate) async fn subscribe(request: RequestContext, body: CrlSubscriptionRequ
     let commit = |command| async { Ok(session.propose(command).await?.index) };
     let revision = crl::subscribe(session.server(), subscriber, commit).await?;
     request.json(&CrlSubscriptionResponse { revision: revision.0 })
+}
+
+pub(super) fn parse_expiry(text: &str) -> Result<Timestamp, HttpError> {
+    OffsetDateTime::parse(text, &Rfc3339)
+        .map(Timestamp::from_date_time)
+        .map_err(|_| HttpError::BadRequest("ExpiresAt must be an RFC 3339 time, such as 2027-01-31T12:00:00Z".into()))
 }
 
 /// `GET /v1/carrack/crl/subscribers`

@@ -8,7 +8,7 @@ use axum::{
     extract::Request,
     http::{Method, StatusCode},
 };
-use carrack_authority::time::Timestamp;
+use carrack_authority::{plan::waits::waits, time::Timestamp};
 use carrack_base::telemetry::{
     labels::Queue,
     metrics::{AlertReading, Metrics},
@@ -105,6 +105,7 @@ fn update_gauges(request: &RequestContext) {
     let mut counted_at = api_state.problems_counted_at.lock().unwrap_or_else(PoisonError::into_inner);
     if counted_at.is_none_or(|time| time.elapsed() >= PROBLEM_COUNT_TTL) {
         metrics.set_problems(context.identity.datacenter.as_str(), &problems::list(context, &applied.state));
+        metrics.set_waits(&waits(&applied.state, context.now(), &context.wait_presence()), context.now());
         *counted_at = Some(Instant::now());
     }
 }

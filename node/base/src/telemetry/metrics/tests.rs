@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use carrack_authority::{
     intention::{ClientId, DecisionBasis},
+    plan::waits::{Detail, PartyKind, PartyList, WaitKind, WaitState},
     spiffe::Name,
 };
 
@@ -117,6 +118,16 @@ fn fill(metrics: &Metrics) {
     metrics.set_queue_depth(Queue::Signing, 0);
     metrics.set_problems("dc1", &[]);
     metrics.count_audit_record("changes");
+    let wait = Wait {
+        kind: WaitKind::RevokedRoot,
+        key: None,
+        parties: PartyList::new(PartyKind::Agent, ["agent/web"]),
+        since: Timestamp::EPOCH,
+        deadline: None,
+        state: WaitState::Harmful,
+        detail: Detail::None,
+    };
+    metrics.set_waits(&[wait], Timestamp::from_seconds(40));
     metrics.set_overdue_acme_certificates([("web".to_owned(), 1)]);
     metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::ZERO)].into_iter());
     metrics.watch_certificates(vec![WatchedCertificate {

@@ -38,7 +38,7 @@ const HALT_STALENESS: &str = "ca.halt_staleness_max";
 const ELECTIONS: &str = "followers can start needless elections";
 const LOGINS: &str = "the same proxy is accepted by one server and refused by another";
 
-const SHARED: [SharedSetting; 12] = [
+const SHARED: [SharedSetting; 13] = [
     SharedSetting {
         key: "default_intention_policy",
         scope: Scope::Federation,
@@ -74,6 +74,12 @@ const SHARED: [SharedSetting; 12] = [
         scope: Scope::Datacenter,
         effect: "an agent's renewal rate after a rotation depends on the server that it is connected to",
         value: |config| Some(config.renewals_per_second.to_string()),
+    },
+    SharedSetting {
+        key: "agent.remove_after",
+        scope: Scope::Datacenter,
+        effect: "the removal of disconnected agents depends on which server is the leader",
+        value: |config| Some(limit(config.agent_remove_after)),
     },
     SharedSetting {
         key: "istio.auth_method",

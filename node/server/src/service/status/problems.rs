@@ -28,7 +28,7 @@ use crate::{
         alerts, meshes,
         metrics_task::watched_certificates,
         reports::{self, settings},
-        supplied_certificates,
+        supplied_certificates, waits,
     },
     service::{
         compromise::exposure::{self, revoked_issuer_advice},
@@ -60,6 +60,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::RootCompromised.each(compromised));
     problems.extend(exposure::problems(state));
     problems.extend(crate::service::crl::problems(state, context.now()));
+    problems.extend(waits::problems(context, state));
     problems.extend(crate::acme::monitoring::problems(state, context.now()));
     problems.extend(meshes::problems(context, state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
@@ -104,7 +105,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::AgentFilesFailing.each(reports::agent_files_problems(context, state)));
     problems.extend(Code::ServerNotIssuing.each(reports::issuing_problems(context, state)));
     if awaits_every_agent(state) {
-        problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state)));
+        problems.extend(Code::AgentsLagging.each(takeover::missing_agents_problem(state, context.now())));
     } else {
         let lagging =
             state.cluster().members().filter_map(|member| lagging_agents_problem(state, member, context.now()));

@@ -2,9 +2,10 @@
 
 use carrack_authority::{
     State,
-    plan::rotate::agent_wait_ends_at,
+    plan::waits::{Presence, WaitKind, Waits},
     spiffe::Name,
     takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
+    time::Timestamp,
 };
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 
@@ -44,12 +45,15 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
 }
 
 /// Returns a problem if a rotation away from a lost key waits for agents.
-pub(super) fn missing_agents_problem(state: &State) -> Option<String> {
+pub(super) fn missing_agents_problem(state: &State, now: Timestamp) -> Option<String> {
     let reports = state.cluster().members().filter_map(|member| state.roots().acknowledgement(member.node));
     let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
     let more = missing.count.saturating_sub(missing.named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-    let bound = agent_wait_ends_at(state).map(|end| {
+
+    let waits = Waits::new(state, now, &Presence::default()).of_rotation();
+    let in_outage = waits.iter().find(|wait| wait.kind == WaitKind::RootReceiptInOutage);
+    let bound = in_outage.and_then(|wait| wait.deadline).map(|end| {
         format!(". No server can issue certificates, so the rotation continues without these agents at {end}")
     });
     Some(format!(

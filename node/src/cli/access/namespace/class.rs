@@ -146,7 +146,7 @@ impl NamespaceClass {
             | CaCommand::Import(_)
             | CaCommand::ConfirmMesh(_)
             | CaCommand::CrlSubscribers { .. }
-            | CaCommand::Dismiss { .. }
+            | CaCommand::Dismiss(_)
             | CaCommand::DismissLostServers
             | CaCommand::Halt
             | CaCommand::Unhalt

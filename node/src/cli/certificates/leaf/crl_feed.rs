@@ -10,7 +10,7 @@ use carrack_authority::{
     x509::pem,
 };
 use carrack_base::{
-    crl_subscriptions::{CrlSubscriptions, ReportError, SubscriberReport, escape_name},
+    crl_subscriptions::{CrlSubscriptions, ReportError, SubscriberReport},
     leaf_files::LeafFileWriter,
 };
 use carrack_client::{
@@ -22,7 +22,7 @@ use carrack_server::service::compromise::exposure::key_id;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::sleep;
 
-use super::LeafGetArgs;
+use super::{LeafGetArgs, trust_report::name_with_host};
 use crate::cli::{
     client::{BLOCKING_WAIT, Client},
     error::CliError,
@@ -42,9 +42,8 @@ pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client
 }
 
 async fn send_report(report: SubscriberReport, arguments: &LeafGetArgs, client: &Client) -> Result<Revision, CliError> {
-    let host = escape_name(&rustix::system::uname().nodename().to_string_lossy());
     let body = CrlSubscriptionRequest {
-        name: format!("{host}/{}", report.name),
+        name: name_with_host(&report.name),
         acknowledged: report.acknowledged.0,
         expires_at: report.expires_at.to_string(),
     };

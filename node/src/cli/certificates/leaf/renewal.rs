@@ -20,6 +20,7 @@ use carrack_base::{
         CommandLine, FileAccess, LeafFeed, LeafFileContents, LeafFileProblems, LeafFileSettings, LeafFileUpdateError,
         LeafFileWriter, Mode, Owner, ReloadHook, ReloadSignal, clone_key,
     },
+    loaded_trust::Programs,
     system::{SystemClock, SystemEntropy},
     telemetry::hardening::harden_process,
 };
@@ -31,7 +32,7 @@ use carrack_ports::{WallClock, error_chain::find_cause};
 use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::{LeafGetArgs, crl_feed};
+use super::{LeafGetArgs, crl_feed, trust_report};
 use crate::cli::{
     client::{BLOCKING_WAIT, Client},
     error::{CliError, is_scheme_mismatch},
@@ -96,8 +97,14 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     };
     let problems = Arc::<LeafFileProblems>::default();
     let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
-    let kept =
-        LeafFileWriter { settings, troubles: problems.clone(), crls: CrlSubscriptions::default(), clock, entropy };
+    let kept = LeafFileWriter {
+        settings,
+        troubles: problems.clone(),
+        crls: CrlSubscriptions::default(),
+        programs: Programs::default(),
+        clock,
+        entropy,
+    };
     let mut feed = ServerFeed {
         client,
         arguments,
@@ -111,6 +118,7 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     tokio::select! {
         error = kept.run(&mut feed) => return Err(convert_renewal_error(error)),
         () = crl_feed::run(&kept, arguments, client), if wanted.crl => {}
+        () = trust_report::run(&kept, arguments, client) => {}
         result = tokio::signal::ctrl_c() => result.map_err(setup)?,
         _ = terminate.recv() => {}
     }

@@ -1,0 +1,170 @@
+//! The parties that a change of trust has left behind. They block nothing, and `status` reports the harm to them.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::{PartyKind, PartyList, Wait, WaitKind, Waits};
+use crate::{
+    id::KeyId,
+    mesh::MeshKind,
+    party::{KeyRemoval, PartyId, PartyRecord},
+    root::{Root, RootPhase},
+    time::Timestamp,
+    tombstone::Withdrawn,
+};
+
+/// The time that a connected party gets to load a change before `status` reports it.
+const REPORTED_AFTER: Duration = Duration::from_secs(30);
+
+impl Waits<'_> {
+    /// Returns every wait that can be in the state `Harmful`.
+    pub fn of_outdated_parties(&self) -> Vec<Wait> {
+        let mut waits = self.for_revoked_roots();
+        waits.extend(self.for_missed_revocations());
+        waits.extend(self.for_missing_roots());
+
+        for root in self.state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Prepared) {
+            waits.extend(self.for_next_root(Some(root.made.id), &self.next_anchors(root), root.phase_since));
+        }
+
+        waits.extend(self.for_missing_crls());
+        waits.extend(self.of_late_subscribers());
+        waits.extend(self.for_outdated_meshes());
+        waits.extend(self.for_jwt_keys());
+        waits.extend(self.for_jwt_key_renewal());
+        waits
+    }
+
+    fn for_revoked_roots(&self) -> Vec<Wait> {
+        let revoked_behind = self.revoked_roots_by_anchor();
+        let removed_at = |root: &KeyId| self.state.roots().parties().key_removal(root).at;
+
+        let groups = self.verifiers_behind(|party| {
+            party.trust.trusted_by_any.iter().any(|anchor| revoked_behind.contains_key(anchor))
+        });
+
+        let waits = groups.iter().filter_map(|group| {
+            let anchors = group.iter().flat_map(|party| &party.trust.trusted_by_any);
+            // A party cannot drop an anchor before it has left the trust bundle.
+            let causes = anchors.filter_map(|anchor| {
+                let revoked = revoked_behind.get(anchor)?;
+                Some((removed_at(anchor).max(removed_at(revoked)), *revoked))
+            });
+
+            let (since, root) = causes.min()?;
+            Some(self.for_harmed(WaitKind::RevokedRoot, Some(root), group, since))
+        });
+        waits.collect()
+    }
+
+    /// Maps each former root that some party still trusts to a revoked root that it leads to.
+    fn revoked_roots_by_anchor(&self) -> BTreeMap<KeyId, KeyId> {
+        let roots = self.state.roots();
+
+        // A party can report any ID, so only the known ones are searched.
+        let mut known: BTreeSet<_> = self.state.revoked_keys().map(|(id, _)| id).collect();
+        known.extend(roots.cross_signatures().flat_map(|signature| [signature.root, signature.signed_by]));
+        known.retain(|id| roots.mesh().find(id).is_none());
+
+        let reported = roots.parties().all().flat_map(|party| &party.trust.trusted_by_any);
+        let anchors: BTreeSet<_> = reported.filter(|anchor| known.contains(anchor)).collect();
+
+        let first_revoked = |anchor: &KeyId| Some((*anchor, self.state.revoked_roots_behind(anchor).next()?));
+        anchors.into_iter().filter_map(first_revoked).collect()
+    }
+
+    /// The servers cannot distinguish a stopped agent from a partitioned one, which still authorizes connections.
+    fn for_missed_revocations(&self) -> Option<Wait> {
+        let leaves = self.state.revocation().revoked_leaves().all().filter(|leaf| leaf.until >= self.now);
+        let last_leaf = leaves.map(|leaf| KeyRemoval { revision: leaf.created, at: leaf.revoked_at }).max();
+
+        let tombstones = self.state.revocation().tombstones().except_tokens();
+        let jwt_keys = tombstones.filter_map(|tombstone| match &tombstone.subject {
+            Withdrawn::JwtKey(id) if tombstone.until >= self.now => Some(self.state.roots().parties().key_removal(id)),
+            _ => None,
+        });
+        let last_jwt_key = jwt_keys.max();
+
+        let missed_by = |party: &PartyRecord| {
+            let last = last_leaf.filter(|_| party.trust.authorizes).max(last_jwt_key);
+            last.filter(|removal| removal.revision > party.last_contact)
+        };
+        let groups = self.verifiers_behind(|party| {
+            matches!(party.id, PartyId::Agent(_)) && self.is_disconnected(party) && missed_by(party).is_some()
+        });
+
+        let agents = groups.first()?;
+        let since = agents.iter().filter_map(|party| missed_by(party)).min()?.at;
+        Some(self.for_harmed(WaitKind::MissedRevocation, None, agents, since))
+    }
+
+    /// Lists each party once, under the first root in use that it cannot verify.
+    fn for_missing_roots(&self) -> Vec<Wait> {
+        let mut waits = Vec::new();
+        let mut earlier: Vec<Vec<KeyId>> = Vec::new();
+
+        for root in self.state.roots().mesh().bundle().iter().filter(|root| self.is_in_use(root)) {
+            let anchors = self.state.roots().chain_anchors(root, self.now);
+            let groups = self.verifiers_behind(|party| {
+                !party.trust.verifies(&anchors) && earlier.iter().all(|anchors| party.trust.verifies(anchors))
+            });
+
+            for group in groups {
+                waits.push(self.for_harmed(WaitKind::RootMissing, Some(root.made.id), &group, root.phase_since));
+            }
+            earlier.push(anchors);
+        }
+        waits
+    }
+
+    fn is_in_use(&self, root: &Root) -> bool {
+        let roots = self.state.roots();
+        let id = root.made.id;
+
+        let mut reports = self.state.federation().datacenters().filter_map(|other| roots.standing_of(&other.name));
+        root.phase == RootPhase::Active
+            || roots.pending_activation().is_some_and(|pending| pending.root == id)
+            || self.state.issuance().has_renewable_leaves(self.state.cluster(), &id)
+            || reports.any(|report| report.standing.for_root(&id).is_some_and(|progress| progress.current > 0))
+    }
+
+    /// Announces the parties that an activation will cut off. That is a problem only for a whole datacenter.
+    pub(super) fn for_next_root(&self, key: Option<KeyId>, anchors: &[KeyId], since: Timestamp) -> Vec<Wait> {
+        let groups =
+            self.verifiers_behind(|party| party.disconnected_for(self.now).is_some() && !party.trust.verifies(anchors));
+
+        let waits = groups.iter().map(|group| {
+            let parties = self.summarize(group);
+            let is_datacenter = parties.kind == PartyKind::Datacenter;
+            self.open(WaitKind::NextRootMissing, key, parties, since).harmful_if(is_datacenter)
+        });
+        waits.collect()
+    }
+
+    /// Only the primary knows the trust of the meshes.
+    fn for_outdated_meshes(&self) -> Vec<Wait> {
+        let active = self.state.roots().mesh().active().filter(|_| self.state.cluster().primary().is_none());
+        let Some(active) = active else { return Vec::new() };
+
+        let cut_off = self.state.cut_off_meshes(self.now, self.now).into_iter();
+        let mut waits: Vec<_> = cut_off.map(|mesh| self.for_mesh(WaitKind::RootMissing, active, mesh)).collect();
+
+        let linkerd = self.state.revoked_linkerd_anchors(self.now).map(|_| MeshKind::Linkerd);
+        let istio = (self.state.istio_proxies_with_revoked_root(self.now).count > 0).then_some(MeshKind::Istio);
+        let meshes = PartyList::new(PartyKind::Mesh, linkerd.into_iter().chain(istio));
+        if meshes.count > 0 {
+            waits.push(self.open(WaitKind::RevokedRoot, None, meshes, active.phase_since));
+        }
+
+        waits.into_iter().map(|wait| wait.harmful_if(true)).collect()
+    }
+
+    fn for_harmed(&self, kind: WaitKind, key: Option<KeyId>, group: &[&PartyRecord], since: Timestamp) -> Wait {
+        let is_lasting =
+            self.now.since(since) >= REPORTED_AFTER || group.iter().any(|party| self.is_disconnected(party));
+
+        self.open(kind, key, self.summarize(group), since).harmful_if(is_lasting)
+    }
+}

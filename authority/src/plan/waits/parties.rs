@@ -1,0 +1,169 @@
+//! Selects the parties that a wait covers, and summarizes them as a count and a few names.
+
+use std::{fmt, time::Duration};
+
+use super::{Urgency, Waits};
+use crate::{
+    State,
+    agent::LAGGING_NAMED_MAX,
+    crl::subscriber::Subscriber,
+    parameters::Parameters,
+    party::{PartyId, PartyRecord},
+    spiffe::Name,
+    time::Timestamp,
+};
+
+/// The time that a party needs to move to another server. Even an emergency waits that long for it.
+const FAILOVER_GRACE: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PartyKind {
+    Agent,
+    Program,
+    CrlSubscriber,
+    Server,
+    Datacenter,
+    AuthMethod,
+    Mesh,
+    Partner,
+    Provider,
+    Operator,
+}
+
+impl PartyKind {
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Agent => "agent",
+            Self::Program => "program",
+            Self::CrlSubscriber => "crl_subscriber",
+            Self::Server => "server",
+            Self::Datacenter => "datacenter",
+            Self::AuthMethod => "auth_method",
+            Self::Mesh => "mesh",
+            Self::Partner => "partner",
+            Self::Provider => "provider",
+            Self::Operator => "operator",
+        }
+    }
+}
+
+impl From<&PartyId> for PartyKind {
+    fn from(id: &PartyId) -> Self {
+        match id {
+            PartyId::Agent(_) => Self::Agent,
+            PartyId::Server(_) => Self::Server,
+            PartyId::Program(_) => Self::Program,
+            PartyId::Datacenter(_) => Self::Datacenter,
+        }
+    }
+}
+
+/// A number of parties of one kind, and the IDs of the first few.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PartyList {
+    pub kind: PartyKind,
+    pub count: u64,
+    pub named: Vec<String>,
+    /// The expiry of the parties' last certificate, if they are listed only until then.
+    pub lease: Option<Timestamp>,
+}
+
+impl PartyList {
+    pub fn new(kind: PartyKind, ids: impl IntoIterator<Item: fmt::Display>) -> Self {
+        let mut ids = ids.into_iter().fuse();
+        let named: Vec<_> = ids.by_ref().take(LAGGING_NAMED_MAX).map(|id| id.to_string()).collect();
+        Self { kind, count: (named.len() + ids.count()) as u64, named, lease: None }
+    }
+
+    pub(super) fn from_datacenters<'a>(names: impl IntoIterator<Item = &'a Name>) -> Self {
+        Self::new(PartyKind::Datacenter, names.into_iter().cloned().map(PartyId::Datacenter))
+    }
+
+    pub(crate) fn append(&mut self, other: Self) {
+        self.count = self.count.saturating_add(other.count);
+        self.named.extend(other.named);
+        self.named.truncate(LAGGING_NAMED_MAX);
+    }
+}
+
+impl fmt::Display for PartyList {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.named.join(", "))?;
+
+        match self.count.saturating_sub(self.named.len() as u64) {
+            0 => Ok(()),
+            more => write!(f, " and {more} more"),
+        }
+    }
+}
+
+impl Urgency {
+    /// Returns whether a change waits for a party, because it is connected or may be about to reconnect.
+    pub(super) fn awaits(self, party: &PartyRecord, now: Timestamp) -> bool {
+        let grace = match (&party.id, self) {
+            // A server is recorded as disconnected only after it has been absent for a while.
+            (PartyId::Server(_) | PartyId::Datacenter(_), _) => Duration::ZERO,
+            (PartyId::Program(_), _) | (_, Self::Emergency) => FAILOVER_GRACE,
+            (PartyId::Agent(_), Self::Routine) => Parameters::current().disconnected_agent_grace.max(FAILOVER_GRACE),
+        };
+        !party.is_dismissed && party.disconnected_for(now).is_none_or(|duration| duration < grace)
+    }
+
+    /// Returns whether a new CRL waits for a subscriber. One whose connection is unknown counts as connected.
+    pub(crate) fn awaits_subscriber(self, state: &State, subscriber: &Subscriber, now: Timestamp) -> bool {
+        if self == Self::Routine {
+            return true;
+        }
+
+        let party = state.roots().parties().find(&PartyId::for_subscriber(&subscriber.id));
+        party.is_none_or(|party| self.awaits(party, now))
+    }
+}
+
+impl<'a> Waits<'a> {
+    pub(super) fn awaits(&self, party: &PartyRecord) -> bool {
+        self.urgency.awaits(party, self.now)
+    }
+
+    pub(super) fn is_disconnected(&self, party: &PartyRecord) -> bool {
+        !Urgency::Emergency.awaits(party, self.now)
+    }
+
+    /// Returns the parties that `is_behind` selects, in one group for each kind. Omits the dismissed parties, and the
+    /// disconnected ones whose certificates have expired.
+    pub(super) fn verifiers_behind(&self, is_behind: impl Fn(&PartyRecord) -> bool) -> Vec<Vec<&'a PartyRecord>> {
+        let is_verifier = |party: &PartyRecord| match &party.id {
+            PartyId::Agent(_) | PartyId::Program(_) => true,
+            // A server reads the roots from its replica.
+            PartyId::Server(_) => false,
+            // A former primary that has reattached reports its own parties.
+            PartyId::Datacenter(name) => self.state.federation().datacenter(name).is_none(),
+        };
+        let is_leased = |party: &PartyRecord| !self.is_disconnected(party) || self.lease(party) >= self.now;
+
+        let all = self.state.roots().parties().all();
+        let behind: Vec<_> = all
+            .filter(|party| !party.is_dismissed && is_verifier(party) && is_behind(party) && is_leased(party))
+            .collect();
+
+        let groups = behind.chunk_by(|one, other| PartyKind::from(&one.id) == PartyKind::from(&other.id));
+        groups.map(<[_]>::to_vec).collect()
+    }
+
+    /// Summarizes a group from [`Self::verifiers_behind`]. The disconnected parties are named first.
+    pub(super) fn summarize(&self, group: &[&PartyRecord]) -> PartyList {
+        let (disconnected, connected): (Vec<&PartyRecord>, Vec<_>) =
+            group.iter().partition(|party| self.is_disconnected(party));
+        let ids = disconnected.iter().chain(&connected).map(|party| &party.id);
+        let lease = disconnected.iter().map(|party| self.lease(party)).max();
+
+        PartyList { lease, ..PartyList::new(PartyKind::from(&group[0].id), ids) }
+    }
+
+    fn lease(&self, party: &PartyRecord) -> Timestamp {
+        match &party.id {
+            PartyId::Agent(name) => party.expires_at.max(self.state.issuance().log().last_expiry_of_agent(name)),
+            _ => party.expires_at,
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! The waits of a retired root: for the renewal of its certificates, and for its removal from the trust bundle.
+
+use std::{cell::OnceCell, collections::BTreeSet};
+
+use super::{Detail, PartyKind, PartyList, Urgency, Wait, WaitKind, WaitState, Waits};
+use crate::{
+    State,
+    acl::AccessorId,
+    id::KeyId,
+    issuance::{Grant, Issuance, Keeper},
+    levels::{LOADED_TRUST, readers::Reader},
+    login::UNIX,
+    party::PartyId,
+    root::{Root, RootPhase},
+    spiffe::Name,
+    state::RootDependency,
+    time::Timestamp,
+};
+
+/// Whether the holder of a certificate under a retired root replaces it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Renewal {
+    /// This connected agent or server is about to renew the certificate.
+    Awaited(PartyId),
+    Disconnected(PartyId),
+    /// The holder has restarted, or has lost the token for the certificate.
+    Abandoned,
+    HolderRemoved,
+    /// A client without an agent requested the certificate.
+    Manual,
+    /// A kubelet or a mesh proxy renews the certificate on its own schedule.
+    Pod,
+}
+
+/// Classifies the certificates under one retired root.
+pub struct Renewals<'a> {
+    waits: Waits<'a>,
+    root: KeyId,
+    replaced_logins: OnceCell<BTreeSet<AccessorId>>,
+}
+
+impl Renewals<'_> {
+    pub fn classify(&self, leaf: &Issuance) -> Renewal {
+        let Waits { state, now, presence, .. } = self.waits;
+
+        let holder = match &leaf.holder.keeper {
+            _ if leaf.mesh().is_some() => return Renewal::Pod,
+            Keeper::Pod(_) => return Renewal::Pod,
+            Keeper::Login(_) => return Renewal::Manual,
+            Keeper::Agent(name) => state.cluster().agent(name).map(|_| PartyId::Agent(name.clone())),
+            Keeper::Server(node) => state.cluster().member(*node).map(|server| PartyId::Server(server.name.clone())),
+        };
+        let Some(holder) = holder else { return Renewal::HolderRemoved };
+
+        let party = state.roots().parties().find(&holder);
+        let is_absent = matches!(&leaf.holder.keeper, Keeper::Server(node) if presence.absent_servers.contains(node));
+        if is_absent || party.is_some_and(|party| !Urgency::Routine.awaits(party, now)) {
+            return Renewal::Disconnected(holder);
+        }
+
+        let is_renewed = match (&*leaf.grant, party.and_then(|party| party.trust.renewed.as_ref())) {
+            (Grant::Agent(_), _) => true,
+            (_, Some(roots)) => roots.contains(&self.root),
+            (Grant::Token(token), None) => self.is_token_in_use(*token),
+            (_, None) => true,
+        };
+        if is_renewed { Renewal::Awaited(holder) } else { Renewal::Abandoned }
+    }
+
+    /// Decides for a holder of an older release, which does not report the certificates that it renews.
+    fn is_token_in_use(&self, token: AccessorId) -> bool {
+        let Waits { state, now, .. } = self.waits;
+
+        state.access().acl().token(token, now).is_some()
+            && !self.replaced_logins.get_or_init(|| replaced_socket_logins(state)).contains(&token)
+    }
+}
+
+impl<'a> Waits<'a> {
+    /// Returns the waits of all retired roots. It reads every certificate under them.
+    pub fn of_retired_roots(&self) -> Vec<Wait> {
+        let mut waits = Vec::new();
+
+        for root in self.state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
+            waits.extend(self.for_local_renewals(root));
+            waits.extend(self.for_remote_renewals(root));
+            waits.extend(self.of_early_removal(root));
+            waits.extend(self.of_pruning(root));
+        }
+        waits
+    }
+
+    pub const fn renewals(&self, root: KeyId) -> Renewals<'a> {
+        Renewals { waits: *self, root, replaced_logins: OnceCell::new() }
+    }
+
+    /// Returns the waits before the primary prunes a retired root.
+    pub fn of_pruning(&self, root: &Root) -> Vec<Wait> {
+        let cluster = self.state.cluster();
+        let Some(own) = cluster.identity().filter(|_| cluster.primary().is_none()) else { return Vec::new() };
+
+        let waits = self.state.root_dependencies(root, self.now).into_iter().map(|dependency| {
+            let (datacenter, deadline) = match &dependency {
+                RootDependency::Leaves { datacenter, until, .. } => (datacenter.as_ref(), Some(*until)),
+                RootDependency::NoFence { datacenter, until } => (Some(datacenter), Some(*until)),
+                RootDependency::Consul { until } => (None, *until),
+                RootDependency::NotRetired => (None, None),
+            };
+
+            let parties = PartyList::from_datacenters([datacenter.unwrap_or(&own.datacenter)]);
+            let wait = self.open(WaitKind::LeafExpiry, Some(root.made.id), parties, root.phase_since);
+            Wait { deadline, detail: Detail::Dependency(dependency), ..wait }
+        });
+        waits.collect()
+    }
+
+    /// Returns the waits before the leader removes a drained root whose superseded leaves have not expired.
+    pub fn of_early_removal(&self, root: &Root) -> Vec<Wait> {
+        if !self.is_removed_early(root) {
+            return Vec::new();
+        }
+
+        let mut waits = self.for_leaf_load(root);
+
+        // A secondary applies the deadline itself, and then acknowledges the root.
+        for secondary in self.state.federation().datacenters().filter(|other| self.is_reachable(&other.name)) {
+            let Some(report) = self.state.roots().standing_of(&secondary.name) else { continue };
+            let reports_loads =
+                self.state.cluster().level_of(&Reader::Datacenter(secondary.name.clone(), secondary.cluster))
+                    >= LOADED_TRUST;
+
+            if reports_loads
+                && report.standing.for_root(&root.made.id).is_some_and(|progress| !progress.is_acknowledged)
+            {
+                let parties = PartyList::from_datacenters([&secondary.name]);
+                waits.push(self.open(WaitKind::LeafLoad, Some(root.made.id), parties, report.heard_at));
+            }
+        }
+        waits
+    }
+
+    /// Returns whether a retired root is compromised or leads to a revoked root.
+    pub(crate) fn is_removed_early(&self, root: &Root) -> bool {
+        let roots = self.state.roots();
+
+        roots.tainted(&root.made.id).is_some_and(|tainted| tainted.is_compromised)
+            || roots.revoked_root_behind(self.state.cluster(), &root.made.id).is_some()
+    }
+
+    pub(super) fn for_leaf_load(&self, root: &Root) -> Vec<Wait> {
+        let id = root.made.id;
+        let groups = self.verifiers_behind(|party| party.trust.presented.contains(&id) && !self.is_disconnected(party));
+        if groups.is_empty() || self.state.issuance().has_renewable_leaves(self.state.cluster(), &id) {
+            return Vec::new();
+        }
+
+        let since = root.phase_since.max(self.last_renewal(&id).unwrap_or_default());
+        groups.iter().map(|group| self.open(WaitKind::LeafLoad, Some(id), self.summarize(group), since)).collect()
+    }
+
+    fn last_renewal(&self, root: &KeyId) -> Option<Timestamp> {
+        let log = self.state.issuance().log();
+        let issuers = self.state.issuance().issuers().filter(|issuer| issuer.root == *root);
+
+        let successors = issuers.flat_map(|issuer| log.for_issuer(issuer.id)).filter_map(|leaf| leaf.superseded_by);
+        log.before(successors.max()? + 1).next().map(|record| record.recorded_at)
+    }
+
+    fn for_local_renewals(&self, root: &Root) -> Vec<Wait> {
+        let renewals = self.renewals(root.made.id);
+        let mut holders = BTreeSet::new();
+        let mut deadline = None;
+
+        for leaf in self.state.issuance().in_use_under(root.made.id).map(|record| &record.issuance) {
+            if let Renewal::Awaited(holder) = renewals.classify(leaf) {
+                holders.insert(holder);
+                deadline = deadline.max(Some(leaf.not_after));
+            }
+        }
+
+        let lists = [PartyKind::Agent, PartyKind::Server]
+            .map(|kind| PartyList::new(kind, holders.iter().filter(|holder| PartyKind::from(*holder) == kind)));
+        let open =
+            |parties| Wait { deadline, ..self.open(WaitKind::Renewal, Some(root.made.id), parties, root.phase_since) };
+        lists.into_iter().filter(|parties| parties.count > 0).map(open).collect()
+    }
+
+    /// Lists the unreachable secondaries with certificates in use. A reachable one lists its own holders.
+    fn for_remote_renewals(&self, root: &Root) -> Vec<Wait> {
+        let unreachable = self.state.federation().datacenters().filter(|other| !self.is_reachable(&other.name));
+
+        let waits = unreachable.filter_map(|secondary| {
+            let report = self.state.roots().standing_of(&secondary.name)?;
+            let progress = report.standing.for_root(&root.made.id).filter(|progress| progress.current > 0)?;
+
+            let parties = PartyList::from_datacenters([&secondary.name]);
+            let wait = self.open(WaitKind::Renewal, Some(progress.root), parties, root.phase_since);
+            Some(Wait { state: WaitState::NotBlocking, ..wait })
+        });
+        waits.collect()
+    }
+}
+
+/// Returns the tokens that were replaced when a program logged in again at an agent's socket. An agent keeps these
+/// tokens in memory, so after a restart it never renews their certificates. A token's description identifies the node
+/// and the program.
+fn replaced_socket_logins(state: &State) -> BTreeSet<AccessorId> {
+    let is_unix = |name: &Name| state.access().logins().method(name).is_some_and(|method| method.kind == UNIX);
+    let mut logins: Vec<_> =
+        state.access().acl().tokens().filter(|token| token.auth_method.as_ref().is_some_and(is_unix)).collect();
+
+    logins.sort_by_key(|token| (&token.description, token.created));
+    logins.windows(2).filter(|pair| pair[0].description == pair[1].description).map(|pair| pair[0].accessor).collect()
+}

@@ -1,0 +1,166 @@
+//! Records which roots each party has loaded, and whether it is connected.
+
+use std::sync::Arc;
+
+use super::RootsState;
+use crate::{
+    id::{KeyId, NodeId},
+    levels::LOADED_TRUST,
+    outcome::{Rejection, WatchKey},
+    party::{
+        KeyRemoval, LoadedTrust, PROGRAMS_MAX, PROGRAMS_PER_NAMESPACE_MAX, PROGRAMS_PER_SERVICE_MAX, Parties,
+        PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport, REPORTED_ROOTS_MAX,
+    },
+    state::{ApplyContext, ClusterState, check, revocation::crl_subscribers::check_subscriber_id},
+    time::Timestamp,
+};
+
+impl RootsState {
+    pub const fn parties(&self) -> &Parties {
+        &self.parties
+    }
+
+    /// Returns the trust of a party that has loaded the current trust bundle.
+    pub fn current_trust(&self) -> LoadedTrust {
+        LoadedTrust::from_roots(self.mesh.roots.keys().copied().collect())
+    }
+
+    /// Returns whether recording a report that `server` has received would change the party's record.
+    pub fn is_new_party_report(&self, server: NodeId, report: &PartyReport) -> bool {
+        self.parties.find(&report.id).is_none_or(|party| {
+            party.connection != PartyConnection::Connected(server)
+                || party.trust != report.trust
+                || party.expires_at < report.expires_at
+        })
+    }
+
+    pub fn check_party_report(&self, cluster: &ClusterState, report: &PartyReport) -> Result<(), Rejection> {
+        check::at_most("roots in a party's report", report.trust.largest_set(), REPORTED_ROOTS_MAX)?;
+
+        match &report.id {
+            PartyId::Agent(name) if cluster.agent(name).is_some() => Ok(()),
+            PartyId::Server(name) if cluster.members().any(|member| member.name == *name) => Ok(()),
+            PartyId::Program(_) if self.parties.find(&report.id).is_some() => Ok(()),
+            PartyId::Program(id) if let Some(service) = id.service() => {
+                check_subscriber_id(id)?;
+
+                let namespace_prefix = format!("service/{}/", service.namespace());
+                let service_prefix = format!("{namespace_prefix}{}/", service.local());
+                let in_namespace = self.parties.count_programs_with_prefix(&namespace_prefix);
+                let of_service = self.parties.count_programs_with_prefix(&service_prefix);
+
+                check::has_capacity("programs without an agent", self.parties.count_expiring(), PROGRAMS_MAX)?;
+                check::has_capacity("programs of one namespace", in_namespace, PROGRAMS_PER_NAMESPACE_MAX)?;
+                check::has_capacity("programs of one service", of_service, PROGRAMS_PER_SERVICE_MAX)
+            }
+            _ => Err(check::not_found("the reporting party")),
+        }
+    }
+
+    /// Skips an invalid report, because one removed agent must not fail the reports of the others in its batch.
+    pub(in crate::state) fn record_party_report(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        server: NodeId,
+        report: &PartyReport,
+    ) {
+        if !self.is_new_party_report(server, report) || self.check_party_report(cluster, report).is_err() {
+            return;
+        }
+
+        let known_expiry = self.parties.find(&report.id).map_or(Timestamp::EPOCH, |party| party.expires_at);
+        let party = PartyRecord {
+            id: report.id.clone(),
+            trust: report.trust.clone(),
+            connection: PartyConnection::Connected(server),
+            last_contact: change.revision(),
+            expires_at: report.expires_at.max(known_expiry),
+            is_dismissed: false,
+        };
+        self.put_party(change, party);
+    }
+
+    pub(in crate::state) fn record_party_disconnection(
+        &mut self,
+        change: &mut ApplyContext,
+        lost: &PartyDisconnection,
+    ) {
+        let Some(party) = self.parties.find(&lost.id) else { return };
+
+        if party.connection == PartyConnection::Connected(lost.server) {
+            let connection = PartyConnection::Disconnected(change.now);
+            let last_contact = party.last_contact.max(lost.last_contact);
+            self.put_party(change, PartyRecord { connection, last_contact, ..party.clone() });
+        }
+    }
+
+    pub(in crate::state) fn dismiss_party(&mut self, change: &mut ApplyContext, id: &PartyId) {
+        if let Some(party) = self.parties.find(id).filter(|party| !party.is_dismissed) {
+            self.put_party(change, PartyRecord { is_dismissed: true, ..party.clone() });
+        }
+    }
+
+    /// Records a party that has not reported yet. It is assumed to have the current trust bundle.
+    pub(in crate::state) fn add_party(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        id: PartyId,
+        expires_at: Timestamp,
+    ) {
+        if !cluster.supports(LOADED_TRUST) || self.parties.find(&id).is_some() {
+            return;
+        }
+
+        let party = PartyRecord {
+            id,
+            trust: Arc::new(self.current_trust()),
+            connection: PartyConnection::Disconnected(change.now),
+            last_contact: change.revision(),
+            expires_at,
+            is_dismissed: false,
+        };
+        self.put_party(change, party);
+    }
+
+    pub(in crate::state) fn remove_party(&mut self, change: &mut ApplyContext, id: &PartyId) {
+        if self.parties.remove(id).is_some() {
+            change.touch(WatchKey::Acknowledgements);
+        }
+    }
+
+    pub(in crate::state) fn remove_former_primaries(&mut self, change: &mut ApplyContext) {
+        for party in self.parties.clone().all().filter(|party| matches!(party.id, PartyId::Datacenter(_))) {
+            self.remove_party(change, &party.id);
+        }
+    }
+
+    pub(in crate::state) fn expire_parties(&mut self, change: &ApplyContext) {
+        self.parties.expire(change.ended_by);
+    }
+
+    pub(in crate::state) fn record_key_removal(&mut self, change: &ApplyContext, cluster: &ClusterState, key: KeyId) {
+        if cluster.supports(LOADED_TRUST) {
+            self.parties.record_key_removal(key, KeyRemoval { revision: change.revision(), at: change.now });
+        }
+    }
+
+    /// Limits the recorded times to `now`, after cluster time was set back.
+    pub(in crate::state) fn clamp_party_times(&mut self, now: Timestamp) {
+        self.parties.update_all(|party| {
+            if let PartyConnection::Disconnected(since) = &mut party.connection {
+                *since = now.min(*since);
+            }
+        });
+
+        for (key, removal) in self.parties.key_removals.clone() {
+            self.parties.key_removals.insert(key, KeyRemoval { at: removal.at.min(now), ..removal });
+        }
+    }
+
+    fn put_party(&mut self, change: &mut ApplyContext, party: PartyRecord) {
+        self.parties.put(Arc::new(party));
+        change.touch(WatchKey::Acknowledgements);
+    }
+}

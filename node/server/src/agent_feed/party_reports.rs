@@ -1,0 +1,238 @@
+//! Collects the reports of the parties that are connected to this server, and commits the changes in batches.
+//!
+//! A party repeats its report every few seconds, and each report is proposed at most once. If a delayed command from
+//! another server overwrites the record, the party's next report corrects it.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use carrack_authority::{
+    Command, State,
+    agent::AGENTS_MAX,
+    id::{NodeId, Revision},
+    levels::LOADED_TRUST,
+    party::{
+        LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_MAX, PartyCommand, PartyConnection, PartyDisconnection, PartyId,
+        PartyReport, REPORT_INTERVAL, REPORT_TIMEOUT,
+    },
+    spiffe::Name,
+    time::Timestamp,
+};
+use carrack_base::log;
+use carrack_ports::error_chain::format_chain;
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{
+    context::ServerContext,
+    monitoring::reports::lock,
+    reconciler::{PROPOSE_TIMEOUT, StepError},
+};
+
+/// Minimum interval between two batches. A whole fleet reports a change at about the same time.
+const BATCH_INTERVAL: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The stream number of a party that reports without a stream.
+const NO_STREAM: u64 = 0;
+
+/// The latest report of one party.
+struct Received {
+    report: PartyReport,
+    /// The revision of this server's state when the report arrived.
+    revision: Revision,
+    stream: u64,
+    /// The party counts as disconnected from this time. `None` for an older agent, which repeats nothing.
+    expires_at: Option<Instant>,
+    is_proposed: bool,
+}
+
+/// The parties that report to this server.
+#[derive(Default)]
+pub struct PartyReports {
+    received: Mutex<BTreeMap<PartyId, Received>>,
+    last_stream: AtomicU64,
+    changed: Notify,
+}
+
+/// Accepts the report of a program without an agent, or of this server.
+pub fn receive(context: &ServerContext, report: PartyReport) {
+    store(context, report, NO_STREAM, Some(Instant::now() + REPORT_TIMEOUT));
+}
+
+fn store(context: &ServerContext, report: PartyReport, stream: u64, expires_at: Option<Instant>) {
+    let state = &context.replica.state().state;
+    let mut received = lock(&context.parties.received);
+
+    // The state would have no room for this program either.
+    let is_full = received.len() >= PROGRAMS_MAX + AGENTS_MAX && matches!(report.id, PartyId::Program(_));
+    if is_full && !received.contains_key(&report.id) {
+        return;
+    }
+
+    let is_changed = received.get(&report.id).is_none_or(|previous| previous.report != report);
+    let is_unrecorded = state.roots().is_new_party_report(context.identity.node, &report);
+    if state.cluster().supports(LOADED_TRUST) && (is_changed || is_unrecorded) {
+        context.parties.changed.notify_one();
+    }
+
+    let revision = Revision(state.index());
+    received.insert(report.id.clone(), Received { report, revision, stream, expires_at, is_proposed: false });
+}
+
+/// Accepts the reports on one agent's stream. Dropping it disconnects the agent, unless it has a newer stream.
+pub struct AgentReporter {
+    context: Arc<ServerContext>,
+    id: PartyId,
+    stream: u64,
+}
+
+impl AgentReporter {
+    pub fn new(context: Arc<ServerContext>, agent: Name) -> Self {
+        let stream = context.parties.last_stream.fetch_add(1, Ordering::Relaxed) + 1;
+        Self { context, id: PartyId::Agent(agent), stream }
+    }
+
+    pub fn report(&self, trust: LoadedTrust) {
+        self.store(trust, Some(Instant::now() + REPORT_TIMEOUT));
+    }
+
+    /// Counts an older agent's receipt of the trust bundle at `revision` as loaded.
+    pub fn report_receipt(&self, revision: Revision) {
+        let state = &self.context.replica.state().state;
+
+        if revision >= state.revisions().bundle_revision() {
+            self.store(state.roots().current_trust(), None);
+        }
+    }
+
+    fn store(&self, trust: LoadedTrust, expires_at: Option<Instant>) {
+        let report = PartyReport { id: self.id.clone(), trust: Arc::new(trust), expires_at: Timestamp::EPOCH };
+        store(&self.context, report, self.stream, expires_at);
+    }
+}
+
+impl Drop for AgentReporter {
+    fn drop(&mut self) {
+        let mut received = lock(&self.context.parties.received);
+
+        if let Some(latest) = received.get_mut(&self.id).filter(|latest| latest.stream == self.stream) {
+            latest.expires_at = Some(Instant::now());
+            self.context.parties.changed.notify_one();
+        }
+    }
+}
+
+/// Commits reports and disconnections until the server stops.
+pub async fn record_parties(context: Arc<ServerContext>) {
+    let mut stopped = context.stopped.clone();
+
+    let work = async {
+        loop {
+            // A timeout starts the periodic check for parties that have stopped reporting.
+            let _ = timeout(REPORT_INTERVAL, context.parties.changed.notified()).await;
+
+            while let Err(error) = commit_changes(&context).await {
+                log::debug!(error = %format_chain(&*error), "cannot record the reports of agents and programs; retrying");
+                lock(&context.parties.received).values_mut().for_each(|latest| latest.is_proposed = false);
+                sleep(RETRY_DELAY).await;
+            }
+            sleep(BATCH_INTERVAL).await;
+        }
+    };
+
+    tokio::select! {
+        () = work => {}
+        // An error means that the server was dropped, which also ends this task.
+        _ = stopped.wait_for(|stopped| *stopped) => {}
+    }
+}
+
+async fn commit_changes(context: &ServerContext) -> Result<(), StepError> {
+    let reports = take_reports(context, &context.replica.state().state);
+    for batch in reports.chunks(PARTIES_PER_COMMAND_MAX) {
+        commit(context, PartyCommand::Report(batch.to_vec())).await?;
+    }
+
+    let disconnections = take_disconnections(context, &context.replica.state().state);
+    for batch in disconnections.chunks(PARTIES_PER_COMMAND_MAX) {
+        commit(context, PartyCommand::Disconnect(batch.to_vec())).await?;
+    }
+    Ok(())
+}
+
+/// Returns the reports that would change the state, and marks all reports as proposed.
+fn take_reports(context: &ServerContext, state: &State) -> Vec<PartyReport> {
+    let own = context.identity.node;
+    if !state.cluster().supports(LOADED_TRUST) || state.cluster().member(own).is_none() {
+        return Vec::new();
+    }
+
+    let now = Instant::now();
+    let mut reports = Vec::new();
+
+    for latest in lock(&context.parties.received).values_mut() {
+        let recorded = state.roots().parties().find(&latest.report.id);
+
+        let is_due = match latest.expires_at {
+            // An older agent does not repeat its report, so its open stream must correct a wrong disconnection.
+            None => !latest.is_proposed || recorded.is_some_and(|party| party.disconnected_for(state.now()).is_some()),
+            Some(expires_at) if expires_at > now => !latest.is_proposed,
+            // The last report of a lost party counts, unless the party has reported elsewhere since.
+            Some(_) => {
+                !latest.is_proposed && recorded.is_none_or(|party| party.connection == PartyConnection::Connected(own))
+            }
+        };
+        latest.is_proposed = true;
+
+        if is_due && state.roots().is_new_party_report(own, &latest.report) {
+            reports.push(latest.report.clone());
+        }
+    }
+    reports
+}
+
+/// Forgets the parties that this server has lost, and returns those that are still recorded as connected. The leader
+/// adds the parties of absent and removed servers.
+fn take_disconnections(context: &ServerContext, state: &State) -> Vec<PartyDisconnection> {
+    let own = context.identity.node;
+    let absent = context.presence.absent(&context.replica);
+    let is_leader = context.replica.status().leadership.is_ready_leader();
+    let is_server_lost =
+        |server: NodeId| absent.contains(&server) || (is_leader && state.cluster().member(server).is_none());
+
+    let now = Instant::now();
+    let mut received = lock(&context.parties.received);
+    let lost: BTreeMap<_, _> =
+        received.extract_if(.., |_, latest| latest.expires_at.is_some_and(|expires_at| expires_at <= now)).collect();
+
+    let disconnections = state.roots().parties().all().filter_map(|party| {
+        let PartyConnection::Connected(server) = party.connection else { return None };
+
+        let is_lost = if server == own {
+            !received.contains_key(&party.id) && !matches!(party.id, PartyId::Server(_))
+        } else {
+            is_server_lost(server)
+        };
+        let last_contact = lost.get(&party.id).map(|latest| latest.revision).unwrap_or_default();
+        is_lost.then(|| PartyDisconnection { id: party.id.clone(), server, last_contact })
+    });
+    disconnections.collect()
+}
+
+/// Also waits until this server has applied the command, because the next batch is compared with its result.
+async fn commit(context: &ServerContext, command: PartyCommand) -> Result<(), StepError> {
+    let deadline = Instant::now() + PROPOSE_TIMEOUT;
+    let proposed = context.replica.propose(Command::Party(command), deadline).await?;
+    proposed.outcome.into_result()?;
+
+    context.replica.wait_index(proposed.index, deadline).await.ok_or("this server is lagging")?;
+    Ok(())
+}

@@ -1,0 +1,222 @@
+//! Describes each wait for an operator, with the command that ends it.
+
+use carrack_authority::{
+    crl::LATE_AFTER,
+    error_text::counted,
+    mesh::MeshKind,
+    plan::waits::{Detail, PartyKind, Wait, WaitKind, WaitState},
+    spiffe::Name,
+    stable_text::FORCE_ACTIVATE,
+    state::RootDependency,
+    time::{Timestamp, format_short_duration},
+};
+
+use crate::monitoring::meshes;
+
+pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
+    match &wait.detail {
+        Detail::Datacenter { name, last_report: Some(at), lacks, .. } => {
+            format!("datacenter {name} {lacks} (last report {} ago)", format_short_duration(now.since(*at)))
+        }
+        Detail::Datacenter { name, last_report: None, lacks, .. } => format!(
+            "datacenter {name} {lacks} (it has never reported its status; it may need to be reattached after a \
+             promotion, or its servers may run a release that does not support root rotation)"
+        ),
+        Detail::Servers(servers) => describe_servers(wait, &list(servers)),
+        Detail::Mesh(mesh) if wait.is_blocking() => meshes::describe_wait(mesh),
+        Detail::Mesh(mesh) => format!("a mesh is cut off: {}", meshes::describe_cut_off(mesh)),
+        Detail::CrlGap(gap) => format!("verifiers enforce CRLs, but {gap}"),
+        Detail::Dependency(dependency) => describe_dependency(dependency),
+        Detail::None => describe_harm(wait).unwrap_or_else(|| describe_step(wait)),
+    }
+}
+
+/// Describes a step that waits for the parties.
+fn describe_step(wait: &Wait) -> String {
+    let parties = &wait.parties;
+    let key = format_key(wait);
+    let deadline = format_deadline(wait);
+    let names = if parties.count == 0 { String::new() } else { format!("; waiting for {parties}") };
+
+    match wait.kind {
+        WaitKind::RootLoad => format!("the programs have until {deadline} to load the new root{names}"),
+        WaitKind::PodBundle => format!(
+            "Kubernetes has not stored the new root in the ClusterTrustBundle of the auth method {parties}; run \
+             `carrack status` to see why"
+        ),
+        WaitKind::Partners => format!("partners (federated trust domains) have until {deadline} to fetch the new root"),
+        WaitKind::RotationCrls => format!("the CRL subscribers have until {deadline} to load the new CRLs{names}"),
+        WaitKind::Pause => "the rotation is paused before activation: `carrack ca resume` continues it, `carrack ca \
+                            rollback` rolls it back"
+            .into(),
+        WaitKind::Renewal if wait.is_blocking() => format!("certificates under root {key} are being renewed{names}"),
+        WaitKind::Renewal => format!("{parties} is unreachable, and had certificates in use under root {key}"),
+        WaitKind::LeafLoad => format!(
+            "before root {key} is removed, the programs have until {deadline} to load their renewed certificates{names}"
+        ),
+        WaitKind::NewIssuerCrl | WaitKind::RenewedIssuerCrl => {
+            format!("the CRL subscribers have until {deadline} to load the CRL of the new issuer {key}{names}")
+        }
+        WaitKind::JwtKey => format!("{parties} has until {deadline} to publish the JWT-SVID key {key}"),
+        kind => format!("{}: {parties}", kind.rule().description),
+    }
+}
+
+/// Describes parties that a change has left behind. Returns `None` for any other wait.
+fn describe_harm(wait: &Wait) -> Option<String> {
+    let parties = &wait.parties;
+    let key = format_key(wait);
+
+    Some(match wait.kind {
+        _ if parties.kind == PartyKind::Mesh => format!("the proxies of {parties} still trust a revoked root"),
+        WaitKind::RevokedRoot => format!(
+            "the programs of {parties} still accept certificates under the revoked root {key}. {}",
+            remedy(wait)
+        ),
+        WaitKind::RootMissing => {
+            format!("the programs of {parties} lack root {key}, and reject its certificates. {}", remedy(wait))
+        }
+        WaitKind::NextRootMissing => format!(
+            "the programs of {parties} are disconnected and cannot verify the new root, so they will reject new \
+             certificates once it is active. {}",
+            remedy(wait)
+        ),
+        WaitKind::MissedRevocation => format!(
+            "a certificate or a JWT-SVID key was revoked after the last contact with {parties}, so it may still be \
+             accepted there. {}",
+            remedy(wait)
+        ),
+        WaitKind::CrlMissing => format!(
+            "these CRL subscribers lack the CRL of an issuer that already signs, and reject its certificates: {parties}"
+        ),
+        WaitKind::CrlLate => format!(
+            "these CRL subscribers have not loaded the CRLs within {} s, so they may accept revoked certificates, and \
+             new issuers wait for them: {parties}. Check their agents and reload hooks, or run `carrack ca \
+             crl-subscribers --remove ID` for one that no longer exists",
+            LATE_AFTER.as_secs()
+        ),
+        WaitKind::JwtKey if wait.state == WaitState::Harmful => format!(
+            "{parties} has not confirmed the JWT-SVID key {key}, so its verifiers may reject the JWT-SVIDs that this key \
+             signs. Restore its connection to the primary, or run `carrack federation remove` if it is lost"
+        ),
+        WaitKind::JwtKeyRenewal => format!(
+            "the primary ({parties}) is unreachable, so this datacenter cannot publish new JWT-SVID keys. From {}, not \
+             all of its servers can issue JWT-SVIDs. Restore the connection, or promote a secondary",
+            format_deadline(wait)
+        ),
+        _ => return None,
+    })
+}
+
+fn remedy(wait: &Wait) -> String {
+    let Some(lease) = wait.parties.lease else {
+        return "Check the reload hooks, and the log of the process that writes the files".into();
+    };
+
+    let restore = match wait.parties.kind {
+        PartyKind::Datacenter => "Reattach that former primary, or join its agents to another datacenter",
+        PartyKind::Program => "Start or reconnect each `carrack leaf get --renew`",
+        _ => "Start or reconnect each agent",
+    };
+    format!(
+        "{restore}. If the programs no longer run, run `{}`. The last certificate there expires at {}",
+        dismissal(wait),
+        lease.floor_to_second()
+    )
+}
+
+/// Returns a command that ends the wait without its parties.
+pub(super) fn command(wait: &Wait) -> Option<String> {
+    let arguments = match (wait.kind, &wait.detail) {
+        (WaitKind::ServerIssuers | WaitKind::JwtKeyRenewal, _) => return None,
+        (WaitKind::Pause, _) => "ca resume".into(),
+        (WaitKind::Partners, _) => "ca resume --skip-partner-wait".into(),
+        (_, Detail::Mesh(mesh)) if mesh.kind() == MeshKind::Linkerd => "ca confirm-mesh linkerd".into(),
+        (_, Detail::Mesh(_)) => "ca confirm-mesh istio".into(),
+        _ if wait.parties.kind == PartyKind::Mesh => "ca confirm-mesh MESH".into(),
+        (WaitKind::JwtKey, _) => "federation remove NAME".into(),
+        (WaitKind::LeafLoad | WaitKind::LeafExpiry | WaitKind::Renewal, _) => {
+            format!("ca revoke --root {} --force", wait.key?)
+        }
+        (WaitKind::NewIssuerCrl | WaitKind::RenewedIssuerCrl | WaitKind::CrlMissing | WaitKind::CrlLate, _) => {
+            "ca crl-subscribers --remove ID".into()
+        }
+        (WaitKind::NextRootMissing | WaitKind::RootMissing | WaitKind::RevokedRoot | WaitKind::MissedRevocation, _) => {
+            return Some(dismissal(wait));
+        }
+        _ => format!("ca rotate {FORCE_ACTIVATE}"),
+    };
+    Some(format!("carrack {arguments}"))
+}
+
+fn dismissal(wait: &Wait) -> String {
+    let id = if let [only] = wait.parties.named.as_slice() { only } else { "ID" };
+    format!("carrack ca dismiss --party {id}")
+}
+
+fn describe_servers(wait: &Wait, servers: &str) -> String {
+    match wait.parties.count {
+        _ if wait.kind == WaitKind::ServerIssuers => format!(
+            "there is no issuer certificate signed by the new root yet on {servers}; run `carrack status` to see why"
+        ),
+        // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
+        // connected before it restarted.
+        0 => format!(
+            "waiting for {servers} to report that all connected agents have the new root; a server that has just \
+             restarted waits until every registered agent has it, for at most one minute"
+        ),
+        lagging => format!(
+            "agents connected to {servers} do not have the new root yet ({lagging} lagging: {}); if an agent does not \
+             recover, stop it (the rotation skips it one minute later) or remove it with `carrack agent remove`",
+            wait.parties
+        ),
+    }
+}
+
+fn format_key(wait: &Wait) -> String {
+    wait.key.map(|key| key.to_string()).unwrap_or_default()
+}
+
+/// A rotation that is only planned has no `ack_timeout` yet.
+fn format_deadline(wait: &Wait) -> String {
+    wait.deadline.map_or_else(|| "--ack-timeout".into(), |deadline| deadline.floor_to_second().to_string())
+}
+
+/// Describes why a retired root is still in the trust bundle.
+fn describe_dependency(depends: &RootDependency) -> String {
+    match depends {
+        RootDependency::Leaves { datacenter, unexpired: 0, until } => {
+            format!(
+                "no recorded certificate{} is still valid; the root is kept until {until}, to allow for clock skew and \
+                 for certificates that are not in the issuance log",
+                in_datacenter(datacenter.as_ref())
+            )
+        }
+        RootDependency::Leaves { datacenter, unexpired, until } => {
+            let there = in_datacenter(datacenter.as_ref());
+            let verb = if *unexpired == 1 { "is" } else { "are" };
+            format!("{}{there} {verb} still valid; the root is kept until {until}", counted(*unexpired, "certificate"))
+        }
+        RootDependency::NoFence { datacenter, until } => format!(
+            "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until {until}, \
+             when no issuer of it can be valid any more, or remove the datacenter with `carrack federation remove \
+             {datacenter}`"
+        ),
+        RootDependency::Consul { until: None } => {
+            "Consul may still issue certificates under this root; run `carrack import finish` once it has stopped"
+                .into()
+        }
+        RootDependency::Consul { until: Some(until) } => {
+            format!("certificates from Consul may be valid until {}", until.floor_to_second())
+        }
+        RootDependency::NotRetired => "certificates are being issued, or will be issued, under this root".into(),
+    }
+}
+
+fn in_datacenter(datacenter: Option<&Name>) -> String {
+    datacenter.map_or_else(|| " in this datacenter".into(), |name| format!(" in datacenter {name}"))
+}
+
+fn list(names: &[Name]) -> String {
+    names.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

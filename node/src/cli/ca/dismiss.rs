@@ -1,0 +1,89 @@
+//! `carrack ca dismiss`: stops `carrack status` from reporting a warning or a party.
+
+use carrack_client::{
+    ca::{DismissalRequest, PartyDismissalRequest},
+    endpoints,
+};
+use clap::{ArgGroup, Args};
+use serde_json::json;
+
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
+
+#[derive(Args, Clone, Debug)]
+#[command(group = ArgGroup::new("what").required(true).args(["root", "datacenter", "party", "disconnected_for"]))]
+pub struct DismissArguments {
+    /// ID of the root, as shown by `carrack status`
+    #[arg(long, value_name = "ID")]
+    pub(crate) root: Option<String>,
+    /// Name of a removed datacenter whose keys are destroyed
+    #[arg(long, value_name = "NAME")]
+    datacenter: Option<String>,
+    /// A party of this datacenter, such as agent/web-1. Nothing waits for it until it reconnects. Can be repeated
+    #[arg(long, value_name = "ID")]
+    party: Vec<String>,
+    /// Dismiss every agent and program that has been disconnected for at least this long, such as 1h
+    #[arg(long, value_name = "DURATION")]
+    disconnected_for: Option<String>,
+    /// List the parties without dismissing them
+    #[arg(long, conflicts_with_all = ["root", "datacenter"])]
+    plan: bool,
+}
+
+impl DismissArguments {
+    pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        if self.root.is_some() || self.datacenter.is_some() {
+            self.dismiss_warning(client, output).await
+        } else {
+            self.dismiss_parties(client, output).await
+        }
+    }
+
+    async fn dismiss_warning(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let body = DismissalRequest { root_id: self.root.clone(), datacenter: self.datacenter.clone() };
+        client.send(endpoints::DISMISS_WARNING.with_body(&body)).await?;
+
+        if output.format() == Format::Json {
+            return output.json(&json!({ "Dismissed": true }));
+        }
+        output.line(if self.root.is_some() {
+            "Dismissed the warnings about the root's history. Nothing was revoked, and `carrack status` still reports \
+             any other problem with this root, such as a revoked issuer."
+        } else {
+            "Dismissed: `carrack status` does not report it. Nothing was revoked."
+        })
+    }
+
+    async fn dismiss_parties(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let body = PartyDismissalRequest {
+            parties: self.party.clone(),
+            disconnected_for: self.disconnected_for.as_ref().into(),
+            plan: self.plan,
+        };
+        let response = client.send(endpoints::DISMISS_PARTIES.with_body(&body)).await?;
+
+        if output.format() == Format::Json {
+            return output.json(&response);
+        }
+        if response.party_count == 0 {
+            return output.line("Nothing to dismiss: no other party has been disconnected for that long.");
+        }
+
+        output.line(if self.plan { "Without --plan, this dismisses:" } else { "Dismissed:" })?;
+        for party in &response.parties {
+            output.line(&format!("  {}", visible(party)))?;
+        }
+
+        let unlisted = response.party_count.saturating_sub(response.parties.len() as u64);
+        if unlisted > 0 {
+            output.line(&format!("  and {unlisted} more"))?;
+        }
+        output.line(
+            "A dismissed party is neither awaited nor reported until it reconnects. Nothing is revoked, and its \
+             programs keep the roots and CRLs that they have.",
+        )
+    }
+}

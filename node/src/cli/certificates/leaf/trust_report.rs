@@ -1,0 +1,61 @@
+//! `carrack leaf get --renew`: reports which roots the program has loaded, so that a rotation waits for its reload.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use carrack_authority::{id::KeyId, party::REPORT_INTERVAL};
+use carrack_base::{crl_subscriptions::escape_name, leaf_files::LeafFileWriter};
+use carrack_client::{ca::ProgramReportRequest, endpoints::REPORT_PROGRAM};
+use carrack_ports::error_chain::format_chain;
+use tokio::time::timeout;
+
+use super::LeafGetArgs;
+use crate::cli::{client::Client, error::CliError};
+
+/// Interval between reports while the servers refuse them, for example below feature level 5.
+const REFUSED_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Reports after each change and at a fixed interval, until the future is dropped.
+pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) {
+    let mut was_refused = false;
+
+    loop {
+        let change = writer.programs.next_change();
+        let error = send_report(writer, arguments, client).await.err();
+
+        // The renewal loop already logs that the server is unreachable.
+        let refusal = error.filter(|error| matches!(error, CliError::Refused { status: 400..429 | 501, .. }));
+        if let Some(error) = refusal.as_ref().filter(|_| !was_refused) {
+            let error = format_chain(error);
+            tracing::info!(%error, "the server does not track this program, so rotations do not wait for its reloads");
+        }
+        was_refused = refusal.is_some();
+
+        // The next report follows both a change and a timeout.
+        let _ = timeout(if was_refused { REFUSED_INTERVAL } else { REPORT_INTERVAL }, change).await;
+    }
+}
+
+async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) -> Result<(), CliError> {
+    let Some((trust, expires_at)) = writer.programs.combined_with(None).zip(writer.existing_leaf_expiry()) else {
+        return Ok(());
+    };
+
+    let format_ids = |roots: &BTreeSet<KeyId>| roots.iter().map(KeyId::to_string).collect();
+    let body = ProgramReportRequest {
+        name: name_with_host(&escape_name(&writer.settings.program_name())),
+        loaded_roots: format_ids(&trust.trusted_by_all),
+        trusted_roots: format_ids(&trust.trusted_by_any),
+        presented_roots: format_ids(&trust.presented),
+        expires_at: expires_at.to_string(),
+    };
+
+    let service = arguments.service.resolve(client).await?;
+    let request = REPORT_PROGRAM.with_body(&body).variable(service.local());
+    client.in_namespace(service.namespace()).send(request).await?;
+    Ok(())
+}
+
+/// Makes the escaped name of a program unique among the hosts of its service.
+pub(super) fn name_with_host(name: &str) -> String {
+    format!("{}/{name}", escape_name(&rustix::system::uname().nodename().to_string_lossy()))
+}
