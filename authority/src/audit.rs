@@ -141,7 +141,7 @@ impl Command {
             Self::Party(PartyCommand::Dismiss(_)) => "party.dismiss",
             Self::ConfirmMesh(_) => "mesh.confirm",
             Self::Crl(CrlCommand::Unsubscribe(_)) => "crl-subscriber.remove",
-            Self::Promote { .. } => "primary.promote",
+            Self::Promote { .. } | Self::PromotePaused => "primary.promote",
             Self::Reattach { .. } => "primary.reattach",
             Self::Supersede { .. } => "primary.supersede",
             Self::DismissLostServers => "takeover.dismiss",

@@ -597,4 +597,6 @@ pub enum Command {
     AssignNames(NameAssignment),
     Acme(AcmeCommand),
     Party(PartyCommand),
+    /// Like [`Self::Promote`] without a root key, but the rotation that replaces the root pauses before activation.
+    PromotePaused,
 }

@@ -177,6 +177,8 @@ pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
 pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 /// The state records which roots each agent and program has loaded, and whether it is connected.
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
+/// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
+pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -331,6 +333,7 @@ impl Command {
             Self::PutAnnotated { .. } | Self::SetTokenSecretKey { .. } => ANNOTATIONS,
             Self::Import(_) => IMPORT,
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
+            Self::PromotePaused => PAUSED_PROMOTION,
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,

@@ -156,6 +156,7 @@ impl Command {
             | Self::SetRecoveryRecipients { .. }
             | Self::SetSuccessionKey(_)
             | Self::Promote { .. }
+            | Self::PromotePaused
             | Self::Reattach { .. }
             | Self::ReattachDatacenter(_)
             | Self::MergeHandback { .. }

@@ -262,7 +262,8 @@ impl State {
             }
             Command::SetRecoveryRecipients { recipients } => self.set_recovery_recipients(change, recipients),
             Command::SetSuccessionKey(key) => self.roots.set_succession_key(change, &self.cluster, key.as_deref()),
-            Command::Promote { root_key } => self.promote(change, root_key.as_ref()),
+            Command::Promote { root_key } => self.promote(change, root_key.as_ref(), false),
+            Command::PromotePaused => self.promote(change, None, true),
             Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
             Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),
             Command::MergeHandback { datacenter, cluster, part } => {

@@ -104,6 +104,7 @@ command_kinds! {
     Command::SetRecoveryRecipients { .. },
     Command::SetSuccessionKey(..),
     Command::Promote { .. },
+    Command::PromotePaused,
     Command::Reattach { .. },
     Command::ReattachDatacenter(..),
     Command::MergeHandback { .. },

@@ -29,6 +29,7 @@ mod model;
 mod namespaces;
 mod own_issuers;
 mod partner_wait;
+mod paused_promotion;
 mod pins;
 mod promoted_compromise;
 mod reissue;

@@ -3,6 +3,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::warning::Warnings;
+
 /// The response of `PUT /v1/snapshot` and `POST /v1/carrack/snapshot/plan`.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
@@ -73,6 +75,11 @@ pub struct PromotionResponse {
     pub rotation: Option<u64>,
     /// The secondaries that must be reattached.
     pub reattach: Vec<String>,
+    /// Whether the rotation that replaces a lost root key pauses before it activates the new root.
+    #[serde(default)]
+    pub paused: bool,
+    #[serde(flatten)]
+    pub warnings: Warnings,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -89,4 +96,8 @@ pub struct PromotionRequest {
     pub plan: bool,
     /// The active root's key in PEM format.
     pub private_key: Option<String>,
+    /// The only value is `activate`, which pauses the rotation that replaces a lost root key before it activates the
+    /// new root. Needs feature level 5. Default: no pause.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pause_before: Option<String>,
 }

@@ -17,6 +17,7 @@ pub enum WarningCode {
     AcmeSetup,
     AcmeTrustAnchors,
     DisconnectedParties,
+    FormerPrimaryWorkloads,
     #[serde(other)]
     Other,
 }

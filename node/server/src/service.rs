@@ -13,6 +13,7 @@ pub mod intention;
 pub mod leaf_revocation;
 pub mod login;
 pub mod parties;
+pub mod promotion;
 pub mod restore;
 pub mod rotation;
 pub mod status;

@@ -80,6 +80,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     for _ in 0..2 {
         let response = run_json(&promoted, &["federation", "promote"]);
         assert!(response["Rotation"].is_u64() && response["Reattach"] == json!(["dc3"]), "{response}");
+        assert_eq!(response["WarningDetails"][0]["Code"], "former_primary_workloads");
         promoted.kill_all();
         promoted.servers[0].start(Start::Again);
         promoted.servers[0].wait_until_ready();
@@ -126,6 +127,29 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
 }
 
 #[test]
+fn a_paused_promotion_issues_under_the_old_root_until_the_operator_continues() {
+    for finish in [&["ca", "resume"][..], &["ca", "rotate", "--force-activate", "--yes"]] {
+        let mut old = Cluster::form(1);
+        let promoted = Cluster::form_secondary(1, "dc2", &old);
+        let old_root = roots(&old).remove(0);
+        old.kill_all();
+
+        let plan = promoted.carrack(&["federation", "promote", "--plan"]).expect_output();
+        assert!(plan.contains("dc1 will reject") && plan.contains("--pause-before activate"), "{plan}");
+
+        let response = run_json(&promoted, &["federation", "promote", "--pause-before", "activate"]);
+        assert!(response["Paused"] == true && response["Warnings"].is_null(), "{response}");
+
+        wait::until("the new root to be published", || wait::holds(roots(&promoted).len() == 2, String::new));
+        new_leaf(&client(&promoted), "web");
+        assert_eq!(roots(&promoted)[0], old_root);
+
+        promoted.carrack(finish).expect_output();
+        wait::until("the new root to be active", || wait::holds(roots(&promoted)[0] != old_root, String::new));
+    }
+}
+
+#[test]
 fn a_promotion_with_a_backup_keeps_the_root() {
     let operator = Operator::new();
     let mut old = operator.form(1);
@@ -133,6 +157,10 @@ fn a_promotion_with_a_backup_keeps_the_root() {
     let (root, backup) = (roots(&old), operator.save(&old, "dc1.snap"));
     old.kill_all();
     let key = operator.path("recovery.key");
+    let flags = ["--plan", "--pause-before=activate", "--snapshot", &backup, "--recovery-key", &key];
+    let plan = run_json(&promoted, &[&["federation", "promote"], &flags[..]].concat());
+    assert!(plan["Paused"] == false && plan["Warnings"].is_null(), "{plan}");
+
     let response = run_json(&promoted, &["federation", "promote", "--snapshot", &backup, "--recovery-key", &key]);
     assert!(response["HasRootKey"] == true && response["Rotation"].is_null(), "{response}");
     promoted.add("b");

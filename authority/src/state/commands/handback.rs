@@ -9,6 +9,7 @@ use crate::{
     exposure::{CROSS_SIGNATURES_MAX, RootWarning},
     federation::{CaTable, DatacenterInfo, EmergencyControls, Table},
     id::{KeyId, Revision},
+    levels::PAUSED_PROMOTION,
     outcome::{Outcome, Rejection, WatchKey},
     revocation::Revocation,
     root::{Ca, NewRoot, ROOTS_MAX, Root, RootPhase},
@@ -108,7 +109,16 @@ impl State {
             merged.cluster.set_halt(&mut merging, true);
         }
         if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.made.id)) {
-            merged.roots.rotate_if_key_is_lost(&mut merging, &merged.cluster, &merged.issuance, &active.made)?;
+            // A newer active root restarts the rotation, which must not undo the operator's pause.
+            let was_paused = self.roots.rotation().is_some_and(|rotation| rotation.is_paused);
+            let pauses = was_paused && self.cluster.supports(PAUSED_PROMOTION);
+            merged.roots.rotate_if_key_is_lost(
+                &mut merging,
+                &merged.cluster,
+                &merged.issuance,
+                &active.made,
+                pauses,
+            )?;
         }
         (*self, *change) = (merged, merging);
         Ok(Outcome::Done)

@@ -31,6 +31,7 @@ impl State {
         &mut self,
         change: &mut ApplyContext,
         root_key: Option<&(KeyId, SealedKey)>,
+        pauses_before_activation: bool,
     ) -> Result<Outcome, Rejection> {
         let root = self.root_after_promotion()?;
         if let Some((id, sealed)) = root_key {
@@ -66,7 +67,7 @@ impl State {
         if let Some(own) = self.cluster.identity().cloned() {
             self.resume_compromise_responses(change, &own.datacenter)?;
         }
-        self.roots.rotate_if_key_is_lost(change, &self.cluster, &self.issuance, &root.made)
+        self.roots.rotate_if_key_is_lost(change, &self.cluster, &self.issuance, &root.made, pauses_before_activation)
     }
 
     fn promote_parts(&mut self, change: &mut ApplyContext, root_key: Option<&(KeyId, SealedKey)>) {

@@ -97,6 +97,7 @@ impl State {
             | Command::SetRecoveryRecipients { .. }
             | Command::SetSuccessionKey(_)
             | Command::Promote { .. }
+            | Command::PromotePaused
             | Command::Reattach { .. }
             | Command::ReattachDatacenter(_)
             | Command::MergeHandback { .. }

@@ -85,6 +85,7 @@ impl RootsState {
         cluster: &ClusterState,
         issuance: &IssuanceState,
         original: &NewRoot,
+        pauses_before_activation: bool,
     ) -> Result<Outcome, Rejection> {
         let is_lost = self.mesh.active().is_some_and(|active| active.made.is_key_lost());
         if !is_lost
@@ -99,7 +100,7 @@ impl RootsState {
             expected_active: original.id,
             wanted: RootSource::Generated { provider: BUILTIN.into(), key_kind: original.key_kind },
             is_cross_signed: false,
-            pauses_before_activation: false,
+            pauses_before_activation,
             ack_timeout: ACK_TIMEOUT,
         };
         self.start_rotation(change, cluster, issuance, &request)

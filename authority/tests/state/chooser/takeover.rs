@@ -3,6 +3,7 @@
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
+    levels::PAUSED_PROMOTION,
     root::{Ca, SealedKey},
     takeover::RootKeyLocation,
 };
@@ -20,6 +21,7 @@ impl Chooser<'_> {
                 let key = self.of(&[sealed, RootKeyLocation::Provider("vault-1".into())]);
                 Command::RestoreRootKey { root: self.any_root(state, Ca::Mesh), key }
             }
+            5 if state.cluster().supports(PAUSED_PROMOTION) => Command::PromotePaused,
             4..6 => {
                 let root_key = self.once_in(2).then(|| (self.any_root(state, Ca::Mesh), self.sealed(state)));
                 Command::Promote { root_key }

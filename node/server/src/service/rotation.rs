@@ -208,17 +208,20 @@ struct ValidatedOptions {
     allows_self_signed: bool,
 }
 
+/// Returns whether a request's `PauseBefore` pauses the rotation before activation.
+pub fn parse_pause_before(step: Option<&str>) -> Result<bool, ServiceError> {
+    match step {
+        None => Ok(false),
+        Some("activate") => Ok(true),
+        Some(_) => Err(ServiceError::Invalid(
+            "PauseBefore is invalid: the only step that a rotation can pause before is `activate`".into(),
+        )),
+    }
+}
+
 impl ValidatedOptions {
     fn new(options: RotationOptions) -> Result<Self, ServiceError> {
-        let pauses_before_activation = match options.pause_before.as_deref() {
-            None => false,
-            Some("activate") => true,
-            Some(_) => {
-                return Err(ServiceError::Invalid(
-                    "PauseBefore is invalid: the only step that a rotation can pause before is `activate`".into(),
-                ));
-            }
-        };
+        let pauses_before_activation = parse_pause_before(options.pause_before.as_deref())?;
         Ok(Self {
             provider: options.provider,
             key_kind: parse_key_type(options.key_type)?,

@@ -38,6 +38,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::ReattachDatacenter(Box::new(AdmitDatacenter { secret: Digest([11; 32]), facts: facts() })),
         Command::Supersede { datacenter: name("dc2"), cluster: Uuid::from_u128(12) },
         Command::DismissLostServers,
+        Command::PromotePaused,
         Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::made()))),
     ];
     parts.into_iter().chain(others).collect()

@@ -1,14 +1,24 @@
 //! Promotes a secondary, and dismisses the lost servers of a takeover.
 
-use carrack_authority::{Command, State, federation::Table, spiffe::Name, takeover::LostServers};
+use carrack_authority::{
+    Command, State, federation::Table, levels::PAUSED_PROMOTION, spiffe::Name, takeover::LostServers,
+};
 use carrack_base::log;
-use carrack_client::backup::{PromotionRequest, PromotionResponse};
+use carrack_client::{
+    backup::{PromotionRequest, PromotionResponse},
+    warning::Warnings,
+};
 use carrack_federation::takeover::promotion::{
     Promotion, PromotionError, {self},
 };
 use carrack_server::{
     issuance::service::TOKEN_IS_STALE,
-    service::{ca_config::lost_keys, status::federation::last_contact},
+    service::{
+        ca_config::lost_keys,
+        promotion::{plan_warnings, warnings},
+        rotation::parse_pause_before,
+        status::federation::last_contact,
+    },
 };
 use zeroize::Zeroizing;
 
@@ -27,6 +37,12 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     if !is_local && state.is_stale(view.token()?, request.now(), context.token_staleness_max) {
         return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
     }
+
+    let requests_pause = parse_pause_before(body.pause_before.as_deref())?;
+    if requests_pause {
+        state.cluster().require(PAUSED_PROMOTION)?;
+    }
+
     if let Some(response) = promoted(&request, state) {
         return request.json(&response);
     }
@@ -38,10 +54,18 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     })?;
     let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
     let root_key = root_key.map(|sealed| (root.made.id, sealed));
+    let paused = requests_pause && root_key.is_none();
+
     if is_plan {
         let replicated_until =
             Table::ALL.iter().map(|table| state.federation().replication_progress(*table).heard_at).min();
         let others = state.federation().datacenters().filter(|other| !other.is_primary);
+        let warnings = if paused || root_key.is_some() {
+            Warnings::default()
+        } else {
+            plan_warnings(state, &primary.name, &root.made)
+        };
+
         let plan = PromotionResponse {
             datacenter: context.identity.datacenter.to_string(),
             former_primary: primary.name.to_string(),
@@ -54,10 +78,14 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             has_root_key: root_key.is_some(),
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
+            paused,
+            warnings,
         };
         return request.json(&plan);
     }
-    request.propose(Command::Promote { root_key }).await?;
+
+    let command = if paused { Command::PromotePaused } else { Command::Promote { root_key } };
+    request.propose(command).await?;
     let accessor = view.caller.accessor().map(log::display);
     log::warn!(accessor, former_primary = %primary.name, "an operator promoted this datacenter to primary");
     let response = promoted(&request, request.committed_view().await?.state());
@@ -83,6 +111,8 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
         has_root_key: !root.is_key_lost(),
         rotation: state.roots().rotation().map(|rotation| rotation.id.0),
         reattach: state.recovery().awaited_handbacks().map(Name::to_string).collect(),
+        paused: root.is_key_lost() && state.roots().rotation().is_some_and(|rotation| rotation.is_paused),
+        warnings: warnings(state, former_primary),
     })
 }
 

@@ -114,7 +114,8 @@ pub(crate) fn authorize(
         | Command::SetRecoveryRecipients { .. }
         | Command::SetTokenSecretKey { .. }
         | Command::Import(_)
-        | Command::Promote { .. } => {
+        | Command::Promote { .. }
+        | Command::PromotePaused => {
             require(RequiredPermission::Management)?;
         }
         Command::Crl(CrlCommand::Subscribe(subscriber)) => match subscriber.id.service() {

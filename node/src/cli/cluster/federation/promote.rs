@@ -40,11 +40,15 @@ pub struct PromoteArguments {
     /// Also copy the auth methods and binding rules from that backup, except for names that already exist here
     #[arg(long, requires = "snapshot")]
     auth_methods: bool,
+    /// If the root must be replaced, pause that rotation before this step until you run `carrack ca resume`. Use it
+    /// while workloads of the lost primary are still running
+    #[arg(long, value_name = "STEP", value_parser = ["activate"])]
+    pause_before: Option<String>,
 }
 
 impl PromoteArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let mut response = promote(true, None, client).await?;
+        let mut response = read_promotion(client).await?;
         let plan = response.value.clone();
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
         let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
@@ -55,7 +59,12 @@ impl PromoteArguments {
         }
         if !plan.promoted {
             let key = backup.as_ref().map(|backup| root_key(backup, &plan.root_id)).transpose()?;
-            response = promote(self.plan, key.flatten(), client).await?;
+            let request = PromotionRequest {
+                plan: self.plan,
+                private_key: key.flatten(),
+                pause_before: self.pause_before.clone(),
+            };
+            response = client.send(PROMOTE_DATACENTER.with_body(&request)).await?;
         }
         if let Some(backup) = &backup {
             if !response.has_root_key && !self.plan {
@@ -120,12 +129,9 @@ fn root_key(backup: &UnlockedBackup, id: &str) -> Result<Option<String>, CliErro
     Ok(restore_key::request(backup, id).ok_or_else(|| missing_key(backup, id))?.private_key)
 }
 
-async fn promote(
-    plan: bool,
-    private_key: Option<String>,
-    client: &Client,
-) -> Result<Response<PromotionResponse>, CliError> {
-    client.send(PROMOTE_DATACENTER.with_body(&PromotionRequest { plan, private_key })).await
+/// Returns the committed promotion, or a plan if there is none.
+async fn read_promotion(client: &Client) -> Result<Response<PromotionResponse>, CliError> {
+    client.send(PROMOTE_DATACENTER.with_body(&PromotionRequest { plan: true, ..PromotionRequest::default() })).await
 }
 
 /// Supplies the active root's key to the promoted datacenter, and returns the new description of the promotion.
@@ -142,7 +148,7 @@ async fn restore_key(
     if !restored? {
         return Err(missing_key(backup, &promotion.root_id));
     }
-    promote(true, None, client).await
+    read_promotion(client).await
 }
 
 fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
@@ -182,6 +188,17 @@ fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Ou
              promotion, `carrack status` shows whether you need to start that rotation."
         ),
     })?;
+
+    if response.paused && !has_root_key {
+        output.line(&format!(
+            "- The rotation pauses before it activates the new root. Run `carrack ca resume` once the workloads of \
+             {former_primary} have that root or have stopped."
+        ))?;
+    }
+    for warning in &response.warnings.messages {
+        output.line(&format!("- Warning: {warning}"))?;
+    }
+
     reattach.iter().try_for_each(|name| {
         output.line(&format!(
             "- Reattach {name}: run `carrack federation token --datacenter {name}` in {datacenter}, and restart one \
