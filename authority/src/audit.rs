@@ -133,6 +133,7 @@ impl Command {
             Self::CloseCompromise { .. } => "compromise.close",
             Self::AdmitAgent { .. } => "agent.join",
             Self::RemoveAgent { .. } => "agent.remove",
+            Self::Release { .. } => "certificate.release",
             Self::AdmitDatacenter(_) | Self::ReattachDatacenter(_) => "datacenter.join",
             Self::AnnounceDatacenter(_) => "datacenter.update",
             Self::RemoveDatacenter { .. } => "datacenter.remove",
@@ -200,6 +201,7 @@ impl Command {
             | Self::Acme(AcmeCommand::CreateOrder(_) | AcmeCommand::Finalize(_))
             | Self::RecordNamedIssuance { .. }
             | Self::RecordLeaf(..)
+            | Self::RecordPodLeaf(..)
             | Self::RequestServerCertificate { .. }
             | Self::RequestIssuer(_)
             | Self::AnnounceServersOf { .. }

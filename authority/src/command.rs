@@ -26,7 +26,7 @@ use crate::{
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     import::ImportStep,
     intention::{Intention, Party},
-    issuance::Issuance,
+    issuance::{Issuance, ServedPod},
     issuer::{IssuerRequest, SignedIssuer},
     levels::readers::Reader,
     login::{AuthMethod, BindingRule, LoginGrant, NewLogin, PodBundle},
@@ -599,4 +599,13 @@ pub enum Command {
     Party(PartyCommand),
     /// Like [`Self::Promote`] without a root key, but the rotation that replaces the root pauses before activation.
     PromotePaused,
+    /// Like [`Self::RecordLeaf`], for a leaf that a node's agent serves to a pod. Releases the pod's earlier leaves for
+    /// the same identity.
+    RecordPodLeaf(Issuance, BTreeSet<LeafName>, Arc<ServedPod>),
+    /// Deletes the login tokens of programs that have ended, and stops counting their leaves as in use. The leaves
+    /// stay valid.
+    Release {
+        logins: Vec<AccessorId>,
+        leaves: Vec<Serial>,
+    },
 }

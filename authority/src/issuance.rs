@@ -10,5 +10,5 @@ pub use chain::{EMPTY_HEAD, link};
 pub use log::{BadIssuance, IssuanceLog, IssuerCounts};
 pub use record::{
     BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance, IssuanceRecord, Keeper,
-    Review, SLOT_BYTES_MAX, ServiceAccount,
+    RELEASE_BATCH_MAX, Review, SLOT_BYTES_MAX, ServedPod, ServiceAccount,
 };

@@ -179,6 +179,8 @@ pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
 /// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
+/// A leaving agent logs out, and a leaf is no longer in use once its agent has left or its pod has ended.
+pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -334,6 +336,7 @@ impl Command {
             Self::Import(_) => IMPORT,
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
             Self::PromotePaused => PAUSED_PROMOTION,
+            Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
@@ -357,6 +360,7 @@ impl StateRecord {
     /// Returns the feature level that introduced this record variant.
     const fn since(&self) -> FeatureLevel {
         match self {
+            Self::Issuance(record) if record.is_released() => RELEASED_LEAVES,
             Self::Head(_)
             | Self::Cluster(_)
             | Self::Member(_)
@@ -426,6 +430,7 @@ impl StateRecord {
             | Self::ReplicatedIssuer(..) => EXPOSURE,
             Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
+            Self::LeafPod(..) => RELEASED_LEAVES,
             Self::Tombstone(_) => TOMBSTONES,
             Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
             Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,

@@ -212,3 +212,40 @@ fn a_binding_rule_selects_a_system_unit_but_not_a_users_unit_of_the_same_name() 
         cluster.carrack(&["acl", "binding-rule", "test", "--method=unix", "--attributes", "systemd.unit=web.service"]);
     assert!(test.expect_output().contains("web.service"));
 }
+
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn certificates_of_pods_outlive_a_leaving_agent_until_they_are_replaced_or_the_pod_ends() {
+    let host = Host::new();
+    let cluster = Cluster::form(1);
+    let kubernetes = PodCluster::start(&cluster).unwrap();
+    let [web, api] = ["web", "api"].map(|name| burstable(&kubernetes.create_pod(name, name, "n1").unwrap()));
+
+    let client = cluster.any().client().with_token(&cluster.token);
+    let in_use = |text: &str| client.read("/v1/carrack/leaves?usage=in-use").unwrap().to_string().matches(text).count();
+    let start_agent = |name: &str| {
+        let token = kubernetes.log_in_agent(&cluster, name, "agent", "n1").unwrap();
+        host.start_node_agent(&token, &burstable(AGENT_POD))
+    };
+
+    let mut first = start_agent("first");
+    first.kill();
+    first.flags.push("--leave-on-stop".into());
+    first.start(None);
+    host.expect_service(&web, "web");
+    host.expect_service(&api, "api");
+
+    assert!(first.stop());
+    assert!(!client.read("/v1/acl/tokens").unwrap().to_string().contains("pod.uid"));
+    assert_eq!(["agent first slot", "/svc/web", "/svc/api"].map(in_use), [2, 1, 1]);
+
+    let _second = start_agent("second");
+    host.expect_service(&web, "web");
+    assert_eq!(["agent first slot", "/svc/web", "/svc/api"].map(in_use), [1, 1, 1]);
+
+    // Only `web` still has a token.
+    kubernetes.kubectl("delete pod web api --force --grace-period=0").unwrap();
+    wait::until_within("the certificates to be released", LEADER_TIMEOUT, || {
+        wait::holds(in_use("/svc/") == 0, String::new)
+    });
+}

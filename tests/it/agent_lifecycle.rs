@@ -6,7 +6,7 @@ use std::{
     net::TcpStream,
 };
 
-use carrack_tests::{agent::Agent, cluster::Cluster, wait};
+use carrack_tests::{agent::Agent, cluster::Cluster, ports::free_address, proxy::Proxy, wait};
 use tempfile::TempDir;
 
 use crate::{
@@ -138,4 +138,47 @@ fn a_port_at_its_connection_limit_serves_health_checks_and_logs_the_limit() {
         let answer = fresh.send("GET", ROOTS, None)?;
         wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))
     });
+}
+
+#[test]
+fn a_leaving_agent_ends_only_its_own_logins_and_certificates() {
+    let cluster = Cluster::form(1);
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let selector = format!("--selector=unix.uid == {}", rustix::process::getuid().as_raw());
+    let rule = ["acl", "binding-rule", "create", "--method=unix", "--bind-type=service", "--bind-name=web", &selector];
+    cluster.carrack(&rule).expect_output();
+
+    let [(mut leaving, _first_proxy), _staying] = ["n1", "n2"].map(|node| {
+        let socket = directory.path().join(format!("{node}.sock"));
+        let mut agent = Agent::new(node, directory.path());
+        agent.flags = vec!["--leave-on-stop".into(), format!("--listen-socket={}", socket.display())];
+        agent.start(Some(&cluster.agent_token(node)));
+        agent.wait_until_ready();
+
+        let flags = ["--listen", &free_address().to_string(), "--to", &free_address().to_string()];
+        (agent, Proxy::start("web", &socket, &flags))
+    });
+
+    let client = cluster.any().client().with_token(&cluster.token);
+    let expect_count = |path: &str, text: &str, count: usize| {
+        wait::until(&format!("{count} times {text}"), || {
+            let listed = client.read(path)?.to_string();
+            wait::holds(listed.matches(text).count() == count, || listed)
+        });
+    };
+    let in_use = "/v1/carrack/leaves?usage=in-use";
+    expect_count(in_use, "/svc/web", 2);
+
+    // A restart does not end the use of the first certificate.
+    leaving.kill();
+    leaving.start(None);
+    leaving.wait_until_ready();
+    expect_count(in_use, "/svc/web", 3);
+    expect_leaf(&leaving.client().with_token(&cluster.token), "db");
+
+    assert!(leaving.stop(), "the agent did not exit successfully");
+    expect_count(in_use, "agent n1 slot", 0);
+    expect_count(in_use, "agent n2 slot", 2);
+    expect_count("/v1/acl/tokens", r#""AuthMethod":"unix""#, 1);
+    assert!(cluster.carrack(&["leaf", "list", "--service=db"]).expect_output().contains("released"));
 }

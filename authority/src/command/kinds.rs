@@ -36,7 +36,8 @@ impl Command {
         match self {
             Self::RecordIssuance(issuance)
             | Self::RecordNamedIssuance { issuance, .. }
-            | Self::RecordLeaf(issuance, _) => Some(issuance),
+            | Self::RecordLeaf(issuance, _)
+            | Self::RecordPodLeaf(issuance, ..) => Some(issuance),
             Self::Acme(AcmeCommand::Finalize(finalization)) => Some(&finalization.issuance),
             _ => None,
         }
@@ -46,7 +47,7 @@ impl Command {
     pub fn leaf(&self) -> Option<(&Issuance, BTreeSet<LeafName>)> {
         let names = match self {
             Self::RecordNamedIssuance { names, .. } => leaf_names(names),
-            Self::RecordLeaf(_, names) => names.clone(),
+            Self::RecordLeaf(_, names) | Self::RecordPodLeaf(_, names, _) => names.clone(),
             Self::Acme(AcmeCommand::Finalize(finalization)) => finalization.names.clone(),
             _ => BTreeSet::new(),
         };
@@ -141,6 +142,8 @@ impl Command {
             | Self::RecordNamedIssuance { .. }
             | Self::PutServiceNames { .. }
             | Self::RecordLeaf(..)
+            | Self::RecordPodLeaf(..)
+            | Self::Release { .. }
             | Self::AssignNames(_)
             | Self::PutExternalProvider { .. }
             | Self::PutRequestedRoot { .. }
@@ -205,6 +208,8 @@ impl Command {
             Self::RecordIssuance(_)
                 | Self::RecordNamedIssuance { .. }
                 | Self::RecordLeaf(..)
+                | Self::RecordPodLeaf(..)
+                | Self::Release { .. }
                 | Self::Acme(
                     AcmeCommand::CreateAccount(_) | AcmeCommand::UpdateAccount { .. } | AcmeCommand::CreateOrder(_)
                 )

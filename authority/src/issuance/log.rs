@@ -1,6 +1,8 @@
 //! Stores the head of the hash chain and the records of unexpired leaves, indexed by sequence number, serial number,
 //! identity, grant, issuer and holder.
 
+mod release;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::{OrdMap, OrdSet};
@@ -9,7 +11,7 @@ use super::{
     chain::{ChainLink, EMPTY_HEAD, fingerprint},
     index::{Fingerprints, PageIndex},
     pages::{Pages, page_of},
-    record::{Grant, Holder, Issuance, IssuanceRecord, Keeper},
+    record::{Grant, Holder, Issuance, IssuanceRecord, Keeper, RELEASED, ServedPod},
 };
 use crate::{
     acl::namespace::NamespaceCounts,
@@ -99,6 +101,9 @@ pub struct IssuanceLog {
     proxies: OrdSet<(MeshKind, u64)>,
     /// The DNS names of the leaves that have any, by sequence number.
     names: OrdMap<u64, Arc<BTreeSet<LeafName>>>,
+    /// The pods of the current leaves that node agents have served, by sequence number.
+    pods: OrdMap<u64, Arc<ServedPod>>,
+    by_pod: OrdSet<(Arc<ServedPod>, u64)>,
 }
 
 impl Default for IssuanceLog {
@@ -127,6 +132,8 @@ impl IssuanceLog {
             revoked: OrdSet::new(),
             proxies: OrdSet::new(),
             names: OrdMap::new(),
+            pods: OrdMap::new(),
+            by_pod: OrdSet::new(),
         }
     }
 
@@ -233,6 +240,7 @@ impl IssuanceLog {
     fn check_succession(&self, record: &IssuanceRecord, fingerprint: u64) -> Result<(), BadIssuance> {
         let sequence = record.sequence;
         let bad = match record.superseded_by {
+            Some(RELEASED) => None,
             Some(by) => Some(by).filter(|by| *by <= sequence || *by > self.length),
             None => self.current_sequence(fingerprint, &record.issuance.holder, &record.issuance.identity),
         };
@@ -312,6 +320,7 @@ impl IssuanceLog {
         {
             self.agent_expiries.remove(agent);
         }
+        self.forget_pod(sequence);
         if let Some(mesh) = issuance.mesh() {
             self.proxies.remove(&(mesh, sequence));
         }
@@ -354,6 +363,7 @@ impl IssuanceLog {
         let counts = self.counts.entry(record.issuance.issuer).or_default();
         counts.current = counts.current.saturating_sub(1);
         counts.revoked -= u64::from(self.revoked.contains(&former));
+        self.forget_pod(former);
     }
 
     /// Marks a leaf as revoked, so that draining and pruning no longer wait for it. Returns the leaf's issuer if the
@@ -394,7 +404,7 @@ impl IssuanceLog {
         self.revoked.iter().filter_map(|sequence| self.records.find(*sequence))
     }
 
-    /// Returns whether a leaf is presumed to be in use: it is neither superseded nor revoked.
+    /// Returns whether a leaf is presumed to be in use: it is not superseded, released or revoked.
     pub fn is_in_use(&self, record: &IssuanceRecord) -> bool {
         record.superseded_by.is_none() && !self.revoked.contains(&record.sequence)
     }

@@ -25,6 +25,22 @@ pub const ISSUANCES_MAX: usize = 5_000_000;
 /// Maximum number of unexpired leaves per token: 5 % of the datacenter's limit. A leaf is renewed twice within its
 /// lifetime, so 10,000 instances that share a token have about 30,000.
 pub const ISSUANCES_PER_TOKEN_MAX: u64 = 250_000;
+/// Maximum number of login tokens, and of leaves, in one `Command::Release`.
+pub const RELEASE_BATCH_MAX: usize = 1024;
+/// The value of `superseded_by` in the record of a released leaf. The stored format has no other field for it.
+pub(super) const RELEASED: u64 = u64::MAX;
+
+/// A pod that receives leaves from its node's agent. It can outlive that agent and its login token.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ServedPod {
+    /// The auth method of the pod's Kubernetes cluster.
+    pub method: Name,
+    /// The Kubernetes node.
+    pub node: String,
+    pub namespace: String,
+    pub name: String,
+    pub uid: String,
+}
 
 /// The result of an auth method's review of a workload's credentials.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -151,8 +167,21 @@ pub struct IssuanceRecord {
     pub index: u64,
     /// The head of the hash chain after this record.
     pub hash: Digest,
-    /// The sequence number of the leaf that superseded this one.
+    /// The sequence number of the leaf that superseded this one, or a marker if the leaf was released. `None` while the
+    /// leaf is current.
     pub superseded_by: Option<u64>,
+}
+
+impl IssuanceRecord {
+    /// Returns whether the leaf's use has ended without a renewal by the same holder.
+    pub const fn is_released(&self) -> bool {
+        matches!(self.superseded_by, Some(RELEASED))
+    }
+
+    /// Returns the sequence number of the leaf that superseded this one.
+    pub fn successor(&self) -> Option<u64> {
+        self.superseded_by.filter(|_| !self.is_released())
+    }
 }
 
 impl Issuance {

@@ -18,6 +18,7 @@ mod parties;
 mod promotion;
 pub(super) mod reattachment;
 mod recovery;
+mod release;
 mod replication;
 mod restore;
 mod revocation;
@@ -105,6 +106,10 @@ impl State {
                 self.record_issuance(change, proposer, issuance, &leaf_names(names))
             }
             Command::RecordLeaf(issuance, names) => self.record_issuance(change, proposer, issuance, names),
+            Command::RecordPodLeaf(issuance, names, pod) => {
+                self.record_pod_leaf(change, proposer, issuance, names, pod)
+            }
+            Command::Release { logins, leaves } => self.release(change, logins, leaves),
             Command::AssignNames(it) => {
                 self.put_service_names(change, it.expected, &it.service, &it.names, it.takes_over)
             }

@@ -33,7 +33,7 @@ use crate::{
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     import::{ImportKey, ImportStatus, Migration},
     intention::{Intention, Party},
-    issuance::{BadIssuance, IssuanceRecord},
+    issuance::{BadIssuance, IssuanceRecord, ServedPod},
     issuer::{Issuer, IssuerRequest},
     join_secret::JoinSecrets,
     key::Der,
@@ -253,6 +253,8 @@ pub enum StateRecord {
     Acme(AcmeRecord),
     Party(Arc<PartyRecord>),
     KeyRemoval(KeyId, KeyRemoval),
+    /// The pod to which a node's agent has served the current leaf with this sequence number.
+    LeafPod(u64, Arc<ServedPod>),
 }
 
 impl StateRecord {

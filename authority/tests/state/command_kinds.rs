@@ -137,6 +137,8 @@ command_kinds! {
     Command::Crl(CrlCommand::ReleaseIssuers(..)),
     Command::CreateAgentTokenForNode(..),
     Command::RecordLeaf(..),
+    Command::RecordPodLeaf(..),
+    Command::Release { .. },
     Command::AssignNames(..),
     Command::Acme(AcmeCommand::CreateCredential(..)),
     Command::Acme(AcmeCommand::ResealKey { .. }),

@@ -237,3 +237,13 @@ fn a_former_primary_deletes_a_global_auth_method_only_once_its_tokens_are_gone()
     assert!(state.access().logins().method(&name("platform")).is_none());
     assert!(state.access().acl().token(later_login.accessor, START).is_some());
 }
+
+#[test]
+fn a_release_deletes_only_login_tokens() {
+    let (mut state, login) = logged_in(None);
+    let logins = vec![login.accessor, accessor(1), accessor(99)];
+
+    assert_eq!(propose(&mut state, START, Command::Release { logins, leaves: Vec::new() }), Outcome::Done);
+    assert!(state.access().acl().token(login.accessor, START).is_none());
+    assert!(state.access().acl().token(accessor(1), START).is_some());
+}

@@ -33,6 +33,7 @@ mod paused_promotion;
 mod pins;
 mod promoted_compromise;
 mod reissue;
+mod released_leaves;
 mod restore;
 mod restored_primary;
 mod revisions;

@@ -9,7 +9,7 @@ use carrack_authority::{
     command::Bootstrap,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
     intention::{Action, Effect, Intention, Party, Permission, permission::PathTest},
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, Issuance, Keeper, ServedPod},
     issuer::{IssuerRequest, SignedIssuer},
     key::{Der, KeyKind},
     member::{Addresses, AdmitServer, JoinToken, Member},
@@ -241,6 +241,16 @@ pub(crate) fn put_intention(expected: u64, intention: Intention) -> Command {
 pub(crate) fn service(datacenter: &str, service: &str) -> Arc<Identity> {
     let trust_domain: TrustDomain = "example.org".parse().unwrap();
     Arc::new(Identity::Spiffe(SpiffeId::service(trust_domain, name(datacenter), name(service))))
+}
+
+pub(crate) fn served_pod(uid: &str) -> Arc<ServedPod> {
+    Arc::new(ServedPod {
+        method: name("k8s"),
+        node: "worker".into(),
+        namespace: "shop".into(),
+        name: "web".into(),
+        uid: uid.into(),
+    })
 }
 
 /// A leaf of server 1's first issuer, signed at `at` for a day, held by that server.

@@ -40,7 +40,7 @@ use carrack_base::{
 };
 use carrack_ports::{Entropy, error_chain::format_chain};
 use carrack_proto::{
-    agent::{FollowRequest, Nothing, OwnCertificate, RenewRequest, agents_client::AgentsClient, follow_request},
+    agent::{FollowRequest, LeaveRequest, OwnCertificate, RenewRequest, agents_client::AgentsClient, follow_request},
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY},
 };
 use tokio::{
@@ -202,14 +202,15 @@ impl ServerLink {
         self.request_certificate(connection, RENEW_TIMEOUT, send).await
     }
 
-    /// Deregisters this agent from the servers.
-    pub async fn leave(&self) -> Result<(), Status> {
+    /// Deregisters this agent from the servers, which also delete the login tokens with these secrets.
+    pub async fn leave(&self, logins: &[uuid::Uuid]) -> Result<(), Status> {
+        let login_secrets = logins.iter().map(|secret| secret.as_bytes().to_vec().into()).collect();
+        let request = LeaveRequest { login_secrets };
+
         let channel = self.channel(LEAVE_TIMEOUT).await;
         let channel = channel.ok_or_else(|| Status::unavailable("no server is reachable"))?;
         let mut client = AgentsClient::new(channel);
-        call_with_timeout(LEAVE_TIMEOUT, Nothing {}, |request| async move { client.leave(request).await })
-            .await
-            .map(drop)
+        call_with_timeout(LEAVE_TIMEOUT, request, |request| async move { client.leave(request).await }).await.map(drop)
     }
 
     /// Streams updates from one server, and reconnects to another when the stream ends, until the future is dropped.

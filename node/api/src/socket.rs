@@ -43,6 +43,15 @@ use super::{grpc::host_server, http::agent_api::AgentApiState};
 /// the client's certificate chain.
 const REQUEST_BYTES_MAX: usize = 256 * 1024;
 
+/// The logins of a socket's callers. They stay available after the socket has closed, so that the agent can log out.
+pub struct SocketLogins(Arc<Identities>);
+
+impl SocketLogins {
+    pub fn secrets(&self) -> Vec<uuid::Uuid> {
+        self.0.callers.secrets()
+    }
+}
+
 /// The agent's socket, bound but not yet serving.
 pub struct Socket {
     listener: Listener,
@@ -61,6 +70,10 @@ impl Socket {
         let listener = Listener::new(sockets.listen(path, proof.inspection())?, share, api_state.metrics.clone());
         let callers = Callers::new(proof, api_state.link.clone(), api_state.state_cache.clone());
         Ok(Self { listener, identities: Arc::new(Identities::new(api_state, callers)) })
+    }
+
+    pub fn logins(&self) -> SocketLogins {
+        SocketLogins(self.identities.clone())
     }
 
     /// Serves requests until `stopped` becomes true.

@@ -58,7 +58,7 @@ pub struct AgentArgs {
     /// File with the bearer token for --login, a JWT signed by the platform
     #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN)]
     pub bearer_token_file: PathBuf,
-    /// Deregister from the datacenter on shutdown, for an agent that lives only as long as its pod. The next start
+    /// Log out and deregister on shutdown, for an agent that lives only as long as its pod. The next start
     /// joins as a new agent
     #[arg(long)]
     pub leave_on_stop: bool,

@@ -24,7 +24,7 @@ use carrack_agent::{
 };
 use carrack_api::{
     http::{agent_api, agent_api::AgentApiState, serve},
-    socket::{Socket, callers::CallerAuthentication},
+    socket::{Socket, SocketLogins, callers::CallerAuthentication},
 };
 use carrack_base::{
     config::agent::{AgentFiles, SocketSettings},
@@ -168,6 +168,7 @@ pub struct Agent {
     api_state: Arc<AgentApiState>,
     stop: watch::Sender<bool>,
     tasks: Mutex<JoinSet<()>>,
+    socket_logins: Mutex<Option<SocketLogins>>,
 }
 
 impl Agent {
@@ -295,7 +296,7 @@ impl Agent {
             let _ = timeout(HTTPS_CERTIFICATE_TIMEOUT, problem.subscribe().wait_for(Option::is_none)).await;
             serve_api(Acceptor::public(Port::Https, shown, &clock, Alpn::Http2OrHttp1, limits, metrics), listener);
         }
-        Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks) })
+        Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks), socket_logins: Mutex::default() })
     }
 
     pub fn identity(&self) -> &AgentIdentity {
@@ -351,6 +352,8 @@ impl Agent {
         let share = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
         let socket = Socket::open(&*ports.sockets, &path, proof, self.api_state.clone(), share);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
+
+        *self.socket_logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(socket.logins());
         self.tasks.lock().unwrap_or_else(PoisonError::into_inner).spawn(socket.serve(self.stop.subscribe()));
         Ok(())
     }
@@ -371,9 +374,12 @@ impl Agent {
         Ok(())
     }
 
-    /// Deregisters the stopped agent from the servers, and deletes its identity from the data directory.
+    /// Logs the stopped agent out, deregisters it, and deletes its identity from the data directory.
     pub async fn leave(&self) {
-        let left = match self.api_state.link.leave().await {
+        let logins = self.socket_logins.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let secrets = logins.map(|logins| logins.secrets()).unwrap_or_default();
+
+        let left = match self.api_state.link.leave(&secrets).await {
             Ok(()) => self.directory.delete_identity().map_err(|error| format_chain(&error)),
             Err(status) => Err(failure_reason(&status)),
         };

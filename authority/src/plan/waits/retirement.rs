@@ -162,7 +162,7 @@ impl<'a> Waits<'a> {
         let log = self.state.issuance().log();
         let issuers = self.state.issuance().issuers().filter(|issuer| issuer.root == *root);
 
-        let successors = issuers.flat_map(|issuer| log.for_issuer(issuer.id)).filter_map(|leaf| leaf.superseded_by);
+        let successors = issuers.flat_map(|issuer| log.for_issuer(issuer.id)).filter_map(|leaf| leaf.successor());
         log.before(successors.max()? + 1).next().map(|record| record.recorded_at)
     }
 

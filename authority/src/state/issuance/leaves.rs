@@ -9,7 +9,7 @@ use crate::{
     id::{KeyId, NodeId, Serial},
     issuance::{
         BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance, IssuanceLog, Keeper,
-        SLOT_BYTES_MAX,
+        SLOT_BYTES_MAX, ServedPod,
     },
     issuer::IssuerPhase,
     levels::QUOTAS,
@@ -171,6 +171,18 @@ impl IssuanceState {
             self.issuances.note_revoked(&issuance.serial);
         }
         sequence
+    }
+
+    pub(in crate::state) fn assign_pod(&mut self, change: &mut ApplyContext, sequence: u64, pod: &Arc<ServedPod>) {
+        if self.issuances.assign_pod(sequence, pod) {
+            change.touch(WatchKey::Issuances);
+        }
+    }
+
+    pub(in crate::state) fn release_leaf(&mut self, change: &mut ApplyContext, serial: &Serial) {
+        if self.issuances.release(serial) {
+            change.touch(WatchKey::Issuances);
+        }
     }
 
     /// Counts a leaf as revoked. Returns its root if that changes the counts of a known issuer.

@@ -9,7 +9,7 @@ use crate::{
         InvalidSnapshot, StateHead, StateRecord,
         differences::{Differences, Subject},
         records::{
-            ensure_unique,
+            contradiction, ensure_unique,
             sections::{Section, Sections},
         },
     },
@@ -29,6 +29,9 @@ impl IssuanceState {
         sections.add(Section::RemoteIssuers, remote_issuers.values().cloned().map(StateRecord::RemoteIssuer));
         sections.add(Section::NamedServices, named_services.all().cloned().map(StateRecord::for_assigned_names));
         sections.add(Section::JwtKeys, jwt_keys.values().cloned().map(StateRecord::JwtKey));
+
+        let pods = issuances.served_pods().map(|(sequence, pod)| StateRecord::LeafPod(sequence, pod.clone()));
+        sections.add(Section::LeafPods, pods);
     }
 
     pub(in crate::state) fn load_head(&mut self, head: &StateHead) {
@@ -55,6 +58,15 @@ impl IssuanceState {
             StateRecord::LeafNames(sequence, names) => {
                 let former = self.issuances.restore_names(sequence, names);
                 ensure_unique("the DNS name list of an issuance record", former.then_some(()))
+            }
+            StateRecord::LeafPod(sequence, pod) => {
+                if self.issuances.assign_pod(sequence, &pod) {
+                    return Ok(());
+                }
+                Err(contradiction(
+                    format!("the pod of issuance record {sequence}"),
+                    "the record is not current, or already has a pod",
+                ))
             }
             StateRecord::ServiceNames(record) => {
                 self.load_record(StateRecord::AssignedNames(Arc::new((&*record).into())), holders)

@@ -14,6 +14,7 @@ impl State {
             Command::RecordIssuance(_)
             | Command::RecordNamedIssuance { .. }
             | Command::RecordLeaf(..)
+            | Command::RecordPodLeaf(..)
             | Command::NoteFlows(_)
             | Command::StageRestore(_)
             | Command::Import(_)
@@ -65,6 +66,7 @@ impl State {
             | Command::ReplicateFromPrimary(_)
             | Command::AnnounceServersOf { .. }
             | Command::RemoveAgent { .. }
+            | Command::Release { .. }
             | Command::DeleteIntention { .. }
             | Command::DeleteServiceIntentions { .. }
             | Command::RevokeLeaf { .. }

@@ -122,6 +122,7 @@ impl State {
             | StateRecord::RemoteIssuer(_)
             | StateRecord::NamesOfIssuance(..)
             | StateRecord::LeafNames(..)
+            | StateRecord::LeafPod(..)
             | StateRecord::ServiceNames(_)
             | StateRecord::AssignedNames(_)
             | StateRecord::JwtKey(_) => self.issuance.load_record(record, holders),

@@ -98,6 +98,7 @@ pub(in crate::state) enum Section {
     Acme,
     Parties,
     KeyRemovals,
+    LeafPods,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

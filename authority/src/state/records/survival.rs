@@ -100,6 +100,7 @@ impl StateRecord {
             | Self::Issuance(_)
             | Self::NamesOfIssuance(..)
             | Self::LeafNames(..)
+            | Self::LeafPod(..)
             | Self::UnforwardedRevocation(_)
             | Self::Flow(_)
             | Self::Clock(_)

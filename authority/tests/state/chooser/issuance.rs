@@ -8,6 +8,7 @@ use carrack_authority::{
     id::{NodeId, Serial},
     issuance::{Grant, Holder, Issuance, Keeper, Review, ServiceAccount},
     issuer::{Issuer, IssuerPhase, SignedIssuer},
+    levels::RELEASED_LEAVES,
     root::RootPhase,
     service_names::NameAssignment,
     spiffe::{Identity, SpiffeId, SpiffePath},
@@ -43,6 +44,7 @@ impl Chooser<'_> {
             8 => self.issuer_request(state),
             9 => self.signed_issuer(state),
             10..12 => self.service_names(state),
+            12 if state.cluster().supports(RELEASED_LEAVES) && !self.once_in(3) => self.release_command(state),
             12 => Command::for_leaf(self.issuance(state, service), self.names()),
             _ => match self.pick(
                 state.issuance().named_services().all().filter(|named| SERVICES.contains(&named.service.as_str())),
@@ -90,6 +92,20 @@ impl Chooser<'_> {
         }
         self.spoil_issuance(&mut leaf);
         leaf
+    }
+
+    fn release_command(&mut self, state: &State) -> Command {
+        if self.once_in(2) {
+            return Command::RecordPodLeaf(
+                self.issuance(state, "web"),
+                BTreeSet::new(),
+                served_pod(self.of(&["a", "b"])),
+            );
+        }
+
+        let login = self.pick(state.access().acl().tokens().map(|token| token.accessor));
+        let leaf = self.pick(state.issuance().log().after(0).map(|record| record.issuance.serial));
+        Command::Release { logins: Vec::from_iter(login), leaves: Vec::from_iter(leaf) }
     }
 
     fn spoil_issuance(&mut self, leaf: &mut Issuance) {

@@ -69,6 +69,7 @@ fn check_lookups(state: &State, records: &[&IssuanceRecord]) {
 
         let key = (issuance.holder.clone(), issuance.identity.clone());
         match record.superseded_by {
+            Some(_) if record.is_released() => assert_eq!(log.pod_of(record.sequence), None),
             Some(by) => assert!(by > record.sequence && by <= log.length()),
             None => {
                 count.current += 1;

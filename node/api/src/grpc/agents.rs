@@ -16,7 +16,7 @@ use carrack_authority::{
     agent::Agent,
     audit::Actor,
     id::FeatureLevel,
-    issuance::Keeper,
+    issuance::{Keeper, RELEASE_BATCH_MAX},
     levels::readers::{Reader, level_from_wire},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     traffic::{DECIDER_BYTES_MAX, FLOWS_PER_REPORT_MAX},
@@ -25,8 +25,8 @@ use carrack_authority::{
 use carrack_base::{http_date, log, tls::peer::PeerIdentity};
 use carrack_proto::{
     agent::{
-        Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, JoinRequest, LoggedIn, Nothing,
-        OwnCertificate, PodCaller, RenewRequest, Traffic, agents_server,
+        Caller, CrlAdmission, CrlSubscriber, FollowRequest, FollowResponse, JoinRequest, LeaveRequest, LoggedIn,
+        Nothing, OwnCertificate, PodCaller, RenewRequest, Traffic, agents_server,
     },
     convert::agent::{NODE_KEY, PROCESS_KEY, READS_KEY, traffic_from_wire},
 };
@@ -40,6 +40,7 @@ use carrack_server::{
     service::{
         ServiceError,
         login::{
+            leave::release_commands,
             node_pods::log_in_pod,
             unix::{HostProgram, log_in_program},
         },
@@ -215,7 +216,7 @@ impl agents_server::Agents for AgentsService {
         AgentsService:
         join(JoinRequest) -> OwnCertificate;
         renew(RenewRequest) -> OwnCertificate;
-        leave(Nothing) -> Nothing;
+        leave(LeaveRequest) -> Nothing;
         log_in(Caller) -> LoggedIn;
         log_in_pod(PodCaller) -> LoggedIn;
         report(Traffic) -> Nothing;
@@ -268,15 +269,36 @@ impl AgentsService {
         self.issue_agent_certificate(&agent.node, request.into_inner().csr.to_vec()).await
     }
 
-    async fn leave(&self, request: Request<Nothing>) -> Result<Response<Nothing>, Status> {
+    async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<Nothing>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
         let node = agent.node.clone();
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("agent.leave"));
         trail.set_actor(Actor::Agent(node.clone()));
+
+        if let Err(status) = self.log_out(&agent, request.get_ref(), &trail).await {
+            log::warn!(%node, error = status.message(), "cannot log out a leaving agent; its tokens will expire");
+        }
+
         let removed = self.admit(Command::RemoveAgent { node: node.clone(), expected: agent.modified }, &trail).await;
         audited_rpc::finish(&self.context, &trail, removed)?;
         log::info!(%node, "an agent has left");
         Ok(Response::new(Nothing {}))
+    }
+
+    /// Deletes the login tokens of a leaving agent, and releases the leaves that end with it.
+    async fn log_out(&self, agent: &Agent, request: &LeaveRequest, trail: &RequestTrail) -> Result<(), Status> {
+        let secrets = request.login_secrets.iter().take(RELEASE_BATCH_MAX);
+        let secrets: Vec<_> = secrets.filter_map(|secret| uuid::Uuid::from_slice(secret).ok()).collect();
+        let is_cloned = self.context.agents.is_cloned(&agent.public_key);
+
+        // Another server may have issued the agent's latest leaves.
+        let read = self.context.replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
+        let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
+
+        for command in release_commands(&read.state, agent, &secrets, is_cloned) {
+            self.admit(command, trail).await?;
+        }
+        Ok(())
     }
 
     async fn log_in(&self, request: Request<Caller>) -> Result<Response<LoggedIn>, Status> {

@@ -163,6 +163,12 @@ impl Callers {
         Ok((secret, rights))
     }
 
+    /// Returns the secrets of the cached login tokens.
+    pub(super) fn secrets(&self) -> Vec<Uuid> {
+        let logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
+        logins.values().filter_map(|(_, login)| *login.secret()).collect()
+    }
+
     /// Returns the program's cached token and its permissions, or `None` if the program has no valid token.
     async fn cached_permissions(&self, login: &Login) -> Option<Result<(Uuid, Arc<TokenPermissions>), IdentityError>> {
         let secret = (*login.secret())?;

@@ -101,7 +101,7 @@ pub(super) fn authorized_services(rights: &TokenPermissions) -> Vec<Name> {
 /// Resolves the identities of the programs on this host.
 pub(super) struct Identities {
     pub(super) api_state: Arc<AgentApiState>,
-    callers: Callers,
+    pub(super) callers: Callers,
 }
 
 impl Identities {

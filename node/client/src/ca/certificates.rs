@@ -202,6 +202,10 @@ pub struct LeafEntry {
     pub sequence: u64,
     /// Whether the same holder has received a newer certificate for the same identity.
     pub superseded: bool,
+    /// Whether the certificate is no longer in use because its agent has left, its pod has ended, or its pod has a
+    /// newer certificate from another login. Omitted if `false`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub released: bool,
     /// Whether the certificate's serial number is revoked.
     pub revoked: bool,
 }

@@ -19,7 +19,7 @@ const LEAF_FILTERS: [Parameter; 12] = [
     text("serial-prefix", "The first digits of the serial number."),
     text(
         "usage",
-        "`in-use` (neither superseded nor revoked), `expiring` (in use, in the last quarter of its lifetime) or \
+        "`in-use` (not superseded, released or revoked), `expiring` (in use, in the last quarter of its lifetime) or \
          `unrenewed` (in use, and requested without an agent).",
     ),
     number("before", "Continues below this `Sequence`."),

@@ -52,7 +52,7 @@ use tokio::{
 pub use self::signing::LeafSubject;
 use self::signing::{SignedLeaf, sign_leaf};
 use super::rate_limit::CsrRateLimiter;
-use crate::{cluster::clock_problems, reconciler::StepError};
+use crate::{cluster::clock_problems, reconciler::StepError, service::login::node_pods::served_pod};
 
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
 /// number of records that the log commits per second on two cores, and bounds memory use during a spike.
@@ -287,7 +287,10 @@ impl IssuanceService {
                 let (issuance, certificate) = (issuance.clone(), certificate.clone());
                 Command::Acme(AcmeCommand::Finalize(Box::new(Finalization { order, issuance, names, certificate })))
             }
-            None => Command::for_leaf(issuance.clone(), names),
+            None => match served_pod(state, &issuance) {
+                Some(pod) => Command::RecordPodLeaf(issuance.clone(), names, Arc::new(pod)),
+                None => Command::for_leaf(issuance.clone(), names),
+            },
         };
         let (sequence, index) = self.record(&issuance.identity, command).await?;
         let chain = active.chain(issuance.not_after);

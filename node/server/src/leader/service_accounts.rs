@@ -1,5 +1,6 @@
 //! Deletes the tokens from Kubernetes logins when their service account is deleted. The leader continuously checks, in
 //! small batches, that the accounts still exist. It does the same for the pods that logged in through their node's agent.
+//! When such a pod ends, the leader also releases its leaves, even if the pod no longer has a token.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -8,7 +9,12 @@ use std::{
     time::Duration,
 };
 
-use carrack_authority::{Command, State, WatchKey, acl::AccessorId, spiffe::Name};
+use carrack_authority::{
+    Command, State, WatchKey,
+    acl::AccessorId,
+    issuance::{RELEASE_BATCH_MAX, ServedPod},
+    spiffe::Name,
+};
 use carrack_base::log;
 use carrack_integrations::auth::kubernetes::{
     KUBERNETES, Kubernetes, KubernetesError, account::Account, node_pods::PodKey, settings::Settings,
@@ -53,11 +59,18 @@ impl fmt::Display for LoginSource {
     }
 }
 
-/// The tokens from the logins of one source through an auth method. The tokens of a node each have a pod.
+/// A credential that ends with its service account or pod.
+#[derive(Clone)]
+enum Credential {
+    Token(AccessorId),
+    Leaves(Arc<ServedPod>),
+}
+
+/// The credentials from the logins of one source through an auth method. Those of a node each have a pod.
 struct AccountLogins {
     method: Name,
     source: LoginSource,
-    tokens: Vec<(AccessorId, Option<PodKey>)>,
+    credentials: Vec<(Credential, Option<PodKey>)>,
 }
 
 /// The progress of one pass over all service accounts.
@@ -143,7 +156,7 @@ impl ServiceAccountsTask {
     async fn check(&self, state: &State, seen: &AccountLogins) -> Result<(), StepError> {
         let Some(method) = state.access().logins().method(&seen.method) else { return Ok(()) };
         let settings = Settings::from_stored(&method.config)?;
-        let orphans = self.orphaned_tokens(seen, &settings).await;
+        let orphans = self.orphaned_credentials(seen, &settings).await;
         self.round().record_response(
             &seen.method,
             !matches!(orphans, Err(KubernetesError::Unavailable(_) | KubernetesError::Busy)),
@@ -155,8 +168,8 @@ impl ServiceAccountsTask {
                 let (method, count) = (seen.method.as_str(), orphans.len());
                 log::info!(method, account = %seen.source, count, "a Kubernetes service account or pod was deleted; \
                     deleting the ACL tokens that were issued to it at login");
-                for accessor in orphans {
-                    let deleted = propose(&self.replica, Command::DeleteToken { accessor }).await;
+                for orphan in orphans {
+                    let deleted = propose(&self.replica, self.command_to_end(orphan)).await;
                     deleted.map_err(|error| {
                         format!(
                             "the service account or pod was deleted, but deleting its tokens failed: {}",
@@ -173,26 +186,40 @@ impl ServiceAccountsTask {
         }
     }
 
-    /// Returns the tokens whose service account or pod no longer exists.
-    async fn orphaned_tokens(
+    fn command_to_end(&self, credential: Credential) -> Command {
+        match credential {
+            Credential::Token(accessor) => Command::DeleteToken { accessor },
+            Credential::Leaves(pod) => {
+                let applied = self.replica.state();
+                let records = applied.state.issuance().log().for_pod(&pod).take(RELEASE_BATCH_MAX);
+                let leaves = records.map(|record| record.issuance.serial).collect();
+                Command::Release { logins: Vec::new(), leaves }
+            }
+        }
+    }
+
+    /// Returns the credentials whose service account or pod no longer exists.
+    async fn orphaned_credentials(
         &self,
         seen: &AccountLogins,
         settings: &Settings,
-    ) -> Result<Vec<AccessorId>, KubernetesError> {
-        let (method, mut tokens) = (&seen.method, Vec::from_iter(&seen.tokens));
+    ) -> Result<Vec<Credential>, KubernetesError> {
+        let method = &seen.method;
+        let mut credentials = Vec::from_iter(&seen.credentials);
+
         match &seen.source {
             LoginSource::Account(account) if self.kubernetes.account_exists(method, settings, account).await? => {
-                tokens.clear()
+                credentials.clear()
             }
             LoginSource::Account(_) => {}
             LoginSource::Node(node) => {
-                let pods = seen.tokens.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
+                let pods = seen.credentials.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
                 let now = self.replica.cluster_time();
                 let stopped = self.kubernetes.stopped_pods(method, settings, (node, pods), now).await?;
-                tokens.retain(|(_, pod)| pod.as_ref().is_some_and(|pod| stopped.contains(pod)));
+                credentials.retain(|(_, pod)| pod.as_ref().is_some_and(|pod| stopped.contains(pod)));
             }
         }
-        Ok(tokens.into_iter().map(|(accessor, _)| *accessor).collect())
+        Ok(credentials.into_iter().map(|(credential, _)| credential.clone()).collect())
     }
 }
 
@@ -232,7 +259,7 @@ impl Task for ServiceAccountsTask {
     }
 }
 
-/// Returns the service accounts and nodes that have tokens from logins.
+/// Returns the service accounts and nodes that have tokens or leaves from logins.
 fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
     let mut found: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
     for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
@@ -246,11 +273,23 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
             let account = Account::from_description(&token.description).map(|it| (LoginSource::Account(it), None));
             let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
             for (source, pod) in account.into_iter().chain(pod) {
-                found.entry((method.name.clone(), source)).or_default().push((accessor, pod));
+                found.entry((method.name.clone(), source)).or_default().push((Credential::Token(accessor), pod));
             }
         }
     }
-    found.into_iter().map(|((method, source), tokens)| AccountLogins { method, source, tokens }).collect()
+
+    let served: BTreeSet<_> = state.issuance().log().served_pods().map(|(_, pod)| pod).collect();
+    for pod in served.into_iter().filter(|pod| is_kubernetes(state, &pod.method)) {
+        let source = (pod.method.clone(), LoginSource::Node(pod.node.clone()));
+        let key = PodKey { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() };
+        found.entry(source).or_default().push((Credential::Leaves(pod.clone()), Some(key)));
+    }
+
+    found.into_iter().map(|((method, source), credentials)| AccountLogins { method, source, credentials }).collect()
+}
+
+fn is_kubernetes(state: &State, method: &Name) -> bool {
+    state.access().logins().method(method).is_some_and(|method| method.kind == KUBERNETES)
 }
 
 #[cfg(test)]
@@ -266,7 +305,7 @@ mod tests {
                     name: format!("{number:03}"),
                     uid: "uid".into(),
                 }),
-                tokens: Vec::new(),
+                credentials: Vec::new(),
             })
         };
         of_method("down").chain(of_method("up")).collect()

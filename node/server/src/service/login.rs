@@ -10,6 +10,7 @@ pub mod extension;
 pub mod initial;
 pub mod jwt_warnings;
 pub mod kubernetes;
+pub mod leave;
 pub mod namespace_references;
 pub mod node_pods;
 pub mod pod;

@@ -2,14 +2,25 @@
 
 use carrack_authority::{
     Command,
-    id::{KeyId, Revision},
-    issuance::{Grant, Keeper, ServiceAccount},
+    acl::AccessorId,
+    id::{KeyId, Revision, Serial},
+    issuance::{Grant, Keeper, ServedPod, ServiceAccount},
     login::PodBundle,
     spiffe::SpiffePath,
     state::StateRecord,
 };
 
-use super::{issuance, name};
+use super::{issuance, issuances, name};
+
+fn served_pod() -> ServedPod {
+    ServedPod {
+        method: name("k8s"),
+        node: "n1".into(),
+        namespace: "shop".into(),
+        name: "web-1".into(),
+        uid: "u".into(),
+    }
+}
 
 pub(crate) fn commands() -> Vec<Command> {
     let grant = Grant::ServiceAccount(ServiceAccount { method: name("k8s"), name: "shop/web".into() }.into());
@@ -21,9 +32,11 @@ pub(crate) fn commands() -> Vec<Command> {
             roots: Some([KeyId([2; 20])].into()),
         }),
         Command::RecordIssuance(issuance(path, grant, Keeper::Pod("shop/web-1".into()))),
+        Command::RecordPodLeaf(issuances()[0].clone(), ["web.internal".parse().unwrap()].into(), served_pod().into()),
+        Command::Release { logins: vec![AccessorId(uuid::Uuid::from_u128(3))], leaves: vec![Serial([4; 20])] },
     ]
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
-    vec![StateRecord::PodBundle(name("k8s"), [KeyId([2; 20])].into())]
+    vec![StateRecord::PodBundle(name("k8s"), [KeyId([2; 20])].into()), StateRecord::LeafPod(5, served_pod().into())]
 }

@@ -294,6 +294,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::NamesOfIssuance(..)
         | StateRecord::ServiceNames(..)
         | StateRecord::LeafNames(..)
+        | StateRecord::LeafPod(..)
         | StateRecord::Acme(..)
         | StateRecord::AssignedNames(..)
         | StateRecord::ExternalProvider(..)

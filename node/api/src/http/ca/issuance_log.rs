@@ -57,7 +57,7 @@ fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<LeafName>>) -> Is
         deadline: issuance.deadline.to_string(),
         recorded_at: record.recorded_at.to_string(),
         index: record.index,
-        superseded_by: record.superseded_by,
+        superseded_by: record.successor(),
         hash: record.hash.to_string(),
     }
 }

@@ -50,7 +50,8 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
         not_before: issuance.not_before.to_string(),
         not_after: issuance.not_after.to_string(),
         sequence: record.sequence,
-        superseded: record.superseded_by.is_some(),
+        superseded: record.successor().is_some(),
+        released: record.is_released(),
         revoked: state.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_some(),
     }
 }

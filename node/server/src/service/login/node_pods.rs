@@ -6,7 +6,8 @@ use carrack_authority::{
     acl::AccessorId,
     agent::{Agent, ProvenNode},
     audit::Actor,
-    levels::SOCKET_WORKLOADS,
+    issuance::{Grant, Issuance, Keeper, ServedPod},
+    levels::{RELEASED_LEAVES, SOCKET_WORKLOADS},
     login::AuthMethod,
 };
 use carrack_integrations::auth::kubernetes::{KUBERNETES, KubernetesError, node_pods::PodKey, settings::Settings};
@@ -92,4 +93,24 @@ pub fn attested_pod(state: &State, token: AccessorId) -> Option<(String, PodKey)
     let text = |group: &str, name: &str| fields[group][name].as_str().map(str::to_owned);
     let namespace = text("serviceaccount", "namespace").filter(|_| fields[ATTESTED] == true)?;
     Some((text("pod", "node")?, PodKey { namespace, name: text("pod", "name")?, uid: text("pod", "uid")? }))
+}
+
+/// Returns the pod to record with a leaf, if a node's agent has requested the leaf with that pod's login.
+pub fn served_pod(state: &State, issuance: &Issuance) -> Option<ServedPod> {
+    let (Keeper::Agent(_), Grant::Token(accessor)) = (&issuance.holder.keeper, &*issuance.grant) else { return None };
+    if !state.cluster().supports(RELEASED_LEAVES) {
+        return None;
+    }
+
+    let (node, PodKey { namespace, name, uid }) = attested_pod(state, *accessor)?;
+    let method = state.access().acl().token(*accessor, state.now())?.auth_method.clone()?;
+    Some(ServedPod { method, node, namespace, name, uid })
+}
+
+/// Returns whether an agent serves a whole Kubernetes node: it has the node's name, or may identify the node's pods.
+pub(super) fn is_node_agent(state: &State, agent: &Agent) -> bool {
+    let Some(proven) = state.cluster().proven_node(&agent.public_key) else { return false };
+    let method = state.access().logins().method(&proven.method);
+
+    proven.node == agent.node.as_str() || method.is_some_and(|method| authorize_agent(state, agent, method).is_ok())
 }

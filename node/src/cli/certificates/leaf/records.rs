@@ -123,6 +123,7 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
         let status = match (leaf.revoked, leaf.superseded) {
             (true, _) => "revoked",
             (false, true) => "superseded",
+            (false, false) if leaf.released => "released",
             (false, false) => "current",
         };
         [leaf.serial_number, leaf.identity, leaf.grant, leaf.holder, or_dash(leaf.root), leaf.not_after, status.into()]
