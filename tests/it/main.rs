@@ -75,5 +75,6 @@ mod token_secrets;
 mod trust;
 mod user_text;
 mod vault_issuer;
+mod waits;
 mod web_ui;
 mod withdrawal;

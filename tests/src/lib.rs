@@ -8,6 +8,7 @@ pub mod binary;
 pub mod cluster;
 pub mod command;
 pub mod csr;
+pub mod file_program;
 pub mod foreign;
 pub mod gnutls;
 pub mod grpc;

@@ -1,5 +1,7 @@
 //! New issuers and roots wait for the CRL subscribers, and only an issuer's own server can update its CRL.
 
+use std::cell::Cell;
+
 use carrack_tests::{cluster::Cluster, renewal::Renewal, server::Start, wait};
 
 use super::{
@@ -13,14 +15,24 @@ fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is
     let (renewal, verifier) = subscribe(&cluster, &scratch.path().join("tls"));
     let id = wait_for_acknowledgement(&cluster);
     assert_eq!(renewal.stop(), Some(0));
+    assert_contains(&cluster.carrack(&["ca", "rotate", "--plan"]).expect_output(), &id);
 
     let (operator, new_server) = (client(&cluster), cluster.add("b").client());
     let active_root = || operator.read("/v1/connect/ca/roots").map(|mut bundle| bundle["ActiveRootID"].take());
     let first_root = wait::until("the active root", active_root);
     cluster.carrack(&["ca", "rotate"]).expect_output();
+
+    // A leader that cannot sign does not wait for a stopped subscriber, and either server can win an election.
+    let has_new_server_led = Cell::new(false);
     let check_waiting = || {
+        if operator.read("/v1/carrack/status")?["Leader"]["NodeName"] == "b" {
+            has_new_server_led.set(true);
+        }
+
         let ready = new_server.send("GET", "/readyz", None)?;
-        wait::holds(ready.status == 503 && ready.body.contains("waits until the CRL subscribers"), || ready.body)?;
+        let is_issuer_waiting = ready.status == 503 && ready.body.contains("waits until the CRL subscribers");
+        wait::holds(is_issuer_waiting || has_new_server_led.get(), || ready.body)?;
+
         let rotation = operator.read("/v1/carrack/ca")?["Rotation"].take();
         let mut waits = rotation["WaitDetails"].as_array().into_iter().flatten();
         wait::holds(waits.any(|it| it["Kind"] == "crls" && it.to_string().contains(&id)), || rotation.to_string())
@@ -49,7 +61,7 @@ fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is
 #[test]
 fn a_revocation_is_reported_while_its_server_is_down_and_revoking_an_issuer_withdraws_its_crl() {
     let (mut cluster, scratch) = (Cluster::form(3), temporary_directory());
-    let (_renewal, verifier) = subscribe(&cluster, &scratch.path().join("tls"));
+    let (renewal, verifier) = subscribe(&cluster, &scratch.path().join("tls"));
     let [of_a, of_b, of_c] = [0, 1, 2].map(|index| Leaf::issue(&cluster.servers[index], &cluster.token, "api"));
 
     cluster.server("c").kill();
@@ -71,4 +83,15 @@ fn a_revocation_is_reported_while_its_server_is_down_and_revoking_an_issuer_with
     verifier.assert(&of_b, VALID);
     holder.wait_for_new_leaf(&previous);
     verifier.assert(holder.leaf(), VALID);
+
+    // A stopped subscriber does not hold back a replacement issuer, although other servers can sign.
+    let subscriber = wait_for_acknowledgement(&cluster);
+    assert_eq!(renewal.stop(), Some(0));
+    cluster.carrack(&["ca", "revoke", "--issuer", &of_b.issuer, "--force"]).expect_output();
+    cluster.wait_until_caught_up();
+
+    let replacement = Leaf::issue(&cluster.servers[1], &cluster.token, "replacement");
+    assert_ne!(replacement.issuer, of_b.issuer);
+    verifier.assert(&replacement, NO_CRL);
+    wait_for_problem(&cluster, "crl_subscribers_late", &subscriber);
 }
