@@ -22,7 +22,7 @@ pub fn carrack() -> &'static Path {
 }
 
 /// Returns whether [`carrack`] is the unoptimized binary that the tests build.
-pub(crate) fn is_test_build() -> bool {
+pub fn is_test_build() -> bool {
     cfg!(debug_assertions) && std::env::var_os(TEST_BINARY).is_none()
 }
 

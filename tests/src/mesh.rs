@@ -104,6 +104,11 @@ impl Mesh {
     /// # Panics
     /// Panics if an agent returns a malformed certificate or trust bundle.
     pub fn start(agents: &[Http], workloads: usize) -> Self {
+        Self::start_with_pause(agents, workloads, PAUSE)
+    }
+
+    /// Like [`Self::start`], with a custom delay between two connections of one client task.
+    pub fn start_with_pause(agents: &[Http], workloads: usize, pause: Duration) -> Self {
         let tasks = Mutex::new(JoinSet::new());
         let counts = Arc::new(Counts::default());
         let hosts = agents.iter().map(|agent| {
@@ -112,11 +117,11 @@ impl Mesh {
         });
         let hosts: Arc<Vec<_>> = Arc::new(hosts.collect());
         let mesh = Self { hosts, counts, next: Arc::default(), tasks };
-        mesh.start_traffic();
+        mesh.start_traffic(pause);
         mesh
     }
 
-    fn start_traffic(&self) {
+    fn start_traffic(&self, pause: Duration) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..CLIENT_TASKS {
             let (hosts, counts, next) = (self.hosts.clone(), self.counts.clone(), self.next.clone());
@@ -125,7 +130,7 @@ impl Mesh {
                     loop {
                         let number = next.fetch_add(1, Ordering::Relaxed);
                         connect(&hosts, number, &counts).await;
-                        sleep(PAUSE).await;
+                        sleep(pause).await;
                     }
                 },
                 runtime().handle(),

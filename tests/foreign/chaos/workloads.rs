@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use carrack_tests::{cluster::Cluster, http::Http, load, mesh::Mesh, wait};
+use carrack_tests::{binary, cluster::Cluster, http::Http, load, mesh::Mesh, wait};
 use rustls::{
     CertificateError, RootCertStore,
     crypto::aws_lc_rs::default_provider,
@@ -28,6 +28,7 @@ use crate::rotation_under_load::root_of;
 /// The service whose certificates are revoked.
 pub(super) const SERVICE: &str = "revoked";
 const PAUSE: Duration = Duration::from_millis(500);
+const UNOPTIMIZED_PAUSE: Duration = Duration::from_secs(3);
 const ROTATION_PAUSE: Duration = Duration::from_secs(3);
 /// Above this number of roots, the oldest one is revoked.
 const ROOTS_MAX: usize = 3;
@@ -151,17 +152,20 @@ impl Workloads {
     }
 
     pub(super) fn start<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>, mesh: &'scope Mesh) -> Running<'scope> {
+        let pause = if binary::is_test_build() { UNOPTIMIZED_PAUSE } else { PAUSE };
+
         for datacenter in 0..self.datacenters.len() {
-            scope.spawn(move || self.repeat(PAUSE, |turn| self.write_intention(datacenter, turn)));
-            scope.spawn(move || self.repeat(PAUSE, |turn| self.issue_and_revoke(datacenter, turn)));
+            scope.spawn(move || self.repeat(pause, |turn| self.write_intention(datacenter, turn)));
+            scope.spawn(move || self.repeat(pause, |turn| self.issue_and_revoke(datacenter, turn)));
         }
         let (mut roots, mut random) = (VecDeque::new(), Random::new(0));
         scope.spawn(move || self.repeat(ROTATION_PAUSE, |turn| self.rotate(&mut roots, mesh, turn)));
-        scope.spawn(move || self.repeat(PAUSE / 5, |turn| self.recheck_any(&mut random, turn)));
+        scope.spawn(move || self.repeat(pause / 5, |turn| self.recheck_any(&mut random, turn)));
         Running(&self.is_stopping)
     }
 
-    fn repeat(&self, pause: Duration, mut step: impl FnMut(usize)) {
+    /// Runs `step` until the workloads stop.
+    pub(super) fn repeat(&self, pause: Duration, mut step: impl FnMut(usize)) {
         for turn in (0..).take_while(|_| !self.is_stopping.load(Ordering::Relaxed)) {
             step(turn);
             thread::sleep(pause);
