@@ -2,6 +2,7 @@
 //! the same run. They print results and enforce no thresholds. Run one with `cargo run --release -p carrack-tests --bin
 //! bench -- <benchmark>`.
 
+mod acknowledgements;
 mod acme;
 mod agents;
 mod authorize;
@@ -67,6 +68,8 @@ enum Benchmark {
     Intentions(intentions::IntentionsArguments),
     /// Cost of many agent streams on one server, and the time for a change to reach all of them
     Agents(agents::AgentsArguments),
+    /// Raft entries and the issuing rate while many agents acknowledge a new root
+    Acknowledgements(acknowledgements::AcknowledgementsArguments),
     /// Time until many agents have received and acknowledged a new CRL
     Crls(crls::CrlsArguments),
     /// Time until a new root is active, and until the agents of several datacenters have renewed their leaves
@@ -95,6 +98,7 @@ fn main() -> anyhow::Result<()> {
         Benchmark::Pods(arguments) => pods::run(&arguments),
         Benchmark::Intentions(arguments) => intentions::run(&arguments),
         Benchmark::Agents(arguments) => agents::run(&arguments),
+        Benchmark::Acknowledgements(arguments) => acknowledgements::run(&arguments),
         Benchmark::Crls(arguments) => crls::run(&arguments),
         Benchmark::Rotation(arguments) => rotation::run(&arguments),
         Benchmark::Proxy(arguments) => proxy::run(&arguments),
