@@ -11,7 +11,10 @@ use std::{
 };
 
 use anyhow::Context;
-use carrack_authority::id::Revision;
+use carrack_authority::{
+    id::{FeatureLevel, Revision},
+    party::LoadedTrust,
+};
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions, ReportError, SubscriberReport},
     grpc_client::call_with_timeout,
@@ -19,16 +22,22 @@ use carrack_base::{
     system::SystemClock,
 };
 use carrack_ports::WallClock;
-use carrack_proto::agent::{
-    CrlSubscriber, FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient, follow_request::Ask,
-    follow_response::Told, subscribe::What,
+use carrack_proto::{
+    agent::{
+        CrlSubscriber, FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient,
+        follow_request::Ask, follow_response::Told, subscribe::What,
+    },
+    convert::{
+        agent::{READS_KEY, bundle_from_wire},
+        party::loaded_trust_to_wire,
+    },
 };
 use tokio::{
     sync::{Notify, mpsc, watch},
     time::Instant,
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Streaming, transport::Channel};
+use tonic::{Request, Streaming, transport::Channel};
 use uuid::Uuid;
 
 /// The largest message that an agent accepts.
@@ -181,7 +190,10 @@ async fn run(
 ) -> anyhow::Result<()> {
     let (requests, receiver) = mpsc::channel(REQUEST_QUEUE_CAPACITY);
     let mut client = AgentsClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let mut responses = client.follow(ReceiverStream::new(receiver)).await?.into_inner();
+    let mut request = Request::new(ReceiverStream::new(receiver));
+    request.metadata_mut().insert(READS_KEY, FeatureLevel::SUPPORTED.0.into());
+
+    let mut responses = client.follow(request).await?.into_inner();
     next(&mut responses).await?.context("the stream closed before its first message")?;
     tracker.count(&tracker.open);
     tracker.may_subscribe.subscribe().wait_for(|may_subscribe| *may_subscribe).await?;
@@ -197,13 +209,24 @@ async fn run(
         subscriber.set_expiry(SystemClock.now().plus(SUBSCRIBER_TTL));
         ask(&requests, Ask::WantsCrls(Nothing {})).await?;
     }
+
+    let mut trust = None;
     while let Some(FollowResponse { number, revision, told: what }) = next(&mut responses).await? {
         let Some(what) = what else { continue };
         match &what {
             Told::Refused(reason) => anyhow::bail!("the server rejected a subscription: {reason}"),
-            Told::Bundle(_) => ask(&requests, Ask::HasBundle(revision)).await?,
+            Told::Bundle(bundle) => {
+                let roots = bundle_from_wire(bundle.clone())?.roots.iter().map(|root| root.made.id).collect();
+                trust = Some(loaded_trust_to_wire(&LoadedTrust::from_roots(roots)));
+                ask(&requests, Ask::HasBundle(revision)).await?;
+            }
             _ => {}
         }
+        // Heartbeats arrive slightly more often than a real agent repeats its report.
+        if let (Told::Bundle(_) | Told::Alive(_), Some(trust)) = (&what, &trust) {
+            ask(&requests, Ask::LoadedTrust(trust.clone())).await?;
+        }
+
         tracker.record(&what, &mut last);
         if let (Told::CrlsComplete(_), Some(subscriber)) = (&what, &subscriber) {
             // The CRLs are discarded, because a copy for each agent would take gigabytes.
