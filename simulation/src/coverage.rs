@@ -231,6 +231,16 @@ coverage_points! {
     CrlListedLeaf = "a CRL subscriber loaded a leaf's revocation",
     /// A verifier dropped the CRL of a revoked issuer or a removed root.
     CrlWithdrawn = "a CRL subscriber dropped a withdrawn CRL",
+    /// The status covered a program that accepted a revoked certificate or rejected a valid one.
+    HarmReported = "the status reported a harmed program",
+    /// A rotation reached its deadline while a datacenter was absent, and asked the operator to decide.
+    OperatorAsked = "a rotation asked the operator about an absent party",
+    /// The operator dismissed a disconnected agent.
+    PartyDismissed = "an absent party was dismissed",
+    /// The certificates of a party expired during its absence.
+    LeaseExpired = "an absent party's lease expired",
+    /// The response to a compromised server removed the old root without the operator, while programs reloaded late.
+    CompromisedRootRemoved = "a compromised root was removed under file-based programs",
 }
 
 /// The coverage points that a simulation run has reached.

@@ -21,6 +21,7 @@ pub mod takeover;
 #[cfg(test)]
 mod testing;
 mod view;
+pub(crate) mod waits;
 mod written_bytes;
 
 use std::{collections::BTreeMap, sync::Arc};

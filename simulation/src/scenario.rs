@@ -1,6 +1,7 @@
 //! Derives a scenario from a seed before the run starts: the size of the deployment, its timings, and the kinds and
 //! number of faults.
 
+pub mod absences;
 mod proxies;
 pub mod takeover;
 pub mod year;
@@ -12,6 +13,7 @@ use carrack_base::config::{RaftSettings, duration, key};
 use rand::RngExt;
 use serde::{Deserialize, Serialize};
 
+use self::absences::TrustChange;
 use crate::{
     faults::{PlannedFault, plan},
     random::{Seed, Stream},
@@ -87,6 +89,9 @@ pub struct Scenario {
     /// workloads.
     #[serde(default)]
     pub has_proxies: bool,
+    /// The change that the operator makes while parties are absent, instead of running the usual workloads.
+    #[serde(default)]
+    pub trust_change: Option<TrustChange>,
     /// Whether a verifier on each agent's host subscribes to CRLs. Older scenario files omit this field.
     #[serde(default)]
     pub has_crl_subscribers: bool,
@@ -170,6 +175,7 @@ impl Scenario {
             mesh: MeshScenario::default(),
             has_takeover: false,
             has_proxies: false,
+            trust_change: None,
             has_crl_subscribers: Seed(seed).stream("CRL subscribers").random_ratio(1, 2),
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
             // A quarter of the seeds that have programs.
@@ -182,6 +188,9 @@ impl Scenario {
         }
         if proxies::is_proxy_seed(seed) {
             return scenario.with_proxies();
+        }
+        if absences::is_absence_seed(seed) {
+            return scenario.with_absences();
         }
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
         scenario.federation.halt_staleness_max =
@@ -216,7 +225,12 @@ impl Scenario {
 
     /// Returns whether the operator follows a script with its own invariants, instead of running the usual workloads.
     pub const fn is_scripted(&self) -> bool {
-        self.has_takeover || self.has_proxies
+        self.has_takeover || self.has_proxies || self.has_absences()
+    }
+
+    /// Returns whether file-based programs run while agents and datacenters are absent.
+    pub const fn has_absences(&self) -> bool {
+        self.trust_change.is_some()
     }
 
     /// Returns whether the servers start with the previous release and are upgraded under load. Like the `has_*`

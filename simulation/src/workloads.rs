@@ -19,6 +19,7 @@ pub(crate) mod proxies;
 mod record;
 mod registers;
 mod root_lineage;
+mod status_client;
 mod svids;
 mod tokens;
 mod upgrade;
@@ -33,7 +34,7 @@ use tokio::time::sleep;
 pub(crate) use self::handshake::LeafKey;
 pub(crate) use self::{
     agent::start_agent_workloads, attacker::stolen::StolenMaterial, convergence::first_difference,
-    large_records::ENVELOPE_BYTES, record::WorkloadRecord,
+    issue::PendingLeafRequest, large_records::ENVELOPE_BYTES, record::WorkloadRecord, status_client::StatusClient,
 };
 pub use self::{
     attacker::stolen::Credential,

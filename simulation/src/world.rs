@@ -452,7 +452,7 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
         ("listen.address", "0.0.0.0".to_owned()),
         ("advertise.address", host.to_owned()),
     ]);
-    if scenario.has_takeover {
+    if scenario.has_takeover || scenario.has_absences() {
         flags.remove("without_recovery");
         flags.insert("recovery_recipient", scenario.recovery_key().recipient().to_string());
     }

@@ -58,6 +58,8 @@ impl Subject {
 #[derive(Default)]
 pub(crate) struct TakeoverRecord {
     pub(crate) is_finished: bool,
+    /// The datacenter that the operator treats as the primary.
+    pub(crate) primary: usize,
     /// The newest state that a member of each datacenter has applied.
     pub(crate) states: BTreeMap<usize, State>,
     /// Each credential or root that the operator has withdrawn, with the surviving datacenters that have committed the
@@ -107,7 +109,7 @@ impl TakeoverRecord {
 #[derive(Default)]
 pub struct TakeoverInvariants {
     verifiers: Verifiers,
-    /// The roots under which lost servers may have issued certificates. Those certificates outlive the simulation run.
+    /// The roots under which lost servers may have issued certificates. Those expire only if the run skips time.
     inherited_roots: BTreeSet<KeyId>,
 }
 
@@ -164,7 +166,9 @@ impl TakeoverInvariants {
                     shared.mark(CoveragePoint::HoldExpired);
                 }
                 (Command::PruneRoot { root, .. }, Outcome::Done)
-                    if self.inherited_roots.contains(root) && before.roots().tainted(root).is_none() =>
+                    if self.inherited_roots.contains(root)
+                        && shared.clock.skipped() < shared.scenario.ca.leaf_ttl
+                        && before.roots().tainted(root).is_none() =>
                 {
                     shared.violate("restored_root_stays_trusted", format!("{name} pruned the inherited root {root}"));
                 }

@@ -12,7 +12,7 @@ use crate::{
     random::Seed,
 };
 
-/// The number of consecutive seeds that share a kind of scenario: ordinary, datacenter loss or mesh proxies.
+/// The number of consecutive seeds that share a kind of scenario: ordinary, takeovers, mesh proxies or absences.
 pub const SEEDS_PER_BLOCK: u64 = 1_000_000;
 
 /// Returns whether a seed loses and replaces a whole datacenter (a takeover). Every eighth block of 1,000,000 seeds

@@ -4,6 +4,7 @@
 
 mod convergence;
 mod crls;
+pub(super) mod file_program;
 mod gateway;
 mod leaves;
 pub(super) mod pods;
@@ -47,6 +48,9 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
     let worker = |what| AgentWorker::new(shared, agent, what);
     if shared.scenario.has_crl_subscribers {
         tokio::task::spawn_local(crls::run(worker("CRLs")));
+    }
+    if shared.scenario.has_absences() {
+        return file_program::run(worker("program")).await;
     }
     if shared.scenario.has_takeover {
         return takeover::keep_certificate(worker("certificate")).await;

@@ -124,7 +124,7 @@ impl ClientKeys {
 }
 
 /// An in-flight request to a server for a leaf certificate.
-pub(super) struct PendingLeafRequest {
+pub(crate) struct PendingLeafRequest {
     datacenter: usize,
     signer: Arc<dyn Signer>,
     identity: Identity,
@@ -143,7 +143,7 @@ impl PendingLeafRequest {
     }
 
     /// Starts a request with a key that is derived from `number`, so that each request in a burst has its own key.
-    pub(super) fn with_numbered_key(shared: &RunContext, datacenter: usize, service: &str, number: u32) -> Self {
+    pub(crate) fn with_numbered_key(shared: &RunContext, datacenter: usize, service: &str, number: u32) -> Self {
         let keys =
             SeededKeyFactory::new(shared.seed, &ProcessIncarnation::new("herd", number.into()), KeyRegistry::default());
         let key = keys.generate(KeyKind::Ed25519).expect("failed to generate a leaf key");
@@ -151,7 +151,7 @@ impl PendingLeafRequest {
     }
 
     /// Builds the CSR for this request.
-    pub(super) fn csr(&self) -> Der {
+    pub(crate) fn csr(&self) -> Der {
         build_csr(&*self.signer, &RequestedName::Leaf(&self.identity)).expect("failed to build the leaf's CSR")
     }
 

@@ -16,7 +16,12 @@ use serde_json::Value;
 
 use super::{StolenMaterial, handshake::LeafKey, prober::Bundle, root_lineage::RootLineage};
 use crate::{
-    invariants::{crl_model::CrlModel, rotation::proxies_verify_each_other::ProxyRecord, takeover::TakeoverRecord},
+    invariants::{
+        crl_model::CrlModel,
+        rotation::proxies_verify_each_other::ProxyRecord,
+        takeover::TakeoverRecord,
+        waits::{harm_is_reported::HarmRecord, program_model::ProgramModel},
+    },
     oracle::{
         client::ClientOracle,
         history::{self, Action, History, Invocation, Outcome},
@@ -96,6 +101,8 @@ pub(crate) struct WorkloadRecord {
     pub(crate) takeover: TakeoverRecord,
     pub(crate) crls: CrlModel,
     pub(crate) proxies: ProxyRecord,
+    pub(crate) programs: ProgramModel,
+    pub(crate) harms: HarmRecord,
     /// Why the operator's last attempt to write and read failed, by datacenter.
     pub(crate) liveness_errors: BTreeMap<usize, String>,
     /// Revoked or tainted roots that have left the trust bundle, and that the external CA provider has not offered

@@ -88,6 +88,8 @@ struct Process {
     set_back_at: u64,
     /// Whether the host is suspended.
     is_asleep: bool,
+    /// Whether the service manager leaves the agent stopped.
+    is_disabled: bool,
     /// When a fault last affected this host or its network links, in simulated microseconds.
     disturbed_at: u64,
 }
@@ -158,6 +160,16 @@ impl AgentHost {
     /// Whether the agent is starting or running.
     pub fn is_up(&self) -> bool {
         matches!(self.phase(), Phase::Starting | Phase::Running)
+    }
+
+    /// Whether the service manager leaves the agent stopped.
+    pub fn is_disabled(&self) -> bool {
+        self.process().is_disabled
+    }
+
+    /// Sets whether the service manager leaves the agent stopped.
+    pub fn set_disabled(&self, is_disabled: bool) {
+        self.process().is_disabled = is_disabled;
     }
 
     /// Returns how many times the agent has been started.

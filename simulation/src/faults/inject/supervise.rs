@@ -95,7 +95,7 @@ impl FaultInjector {
     /// refusal to start is a violation.
     fn supervise_agents(&mut self, sim: &mut Sim, now: Duration) {
         for agent in self.shared.agents.values().cloned().collect::<Vec<_>>() {
-            if agent.is_up() || !agent.has_joined() || self.held_down.contains_key(&agent.host) {
+            if agent.is_up() || agent.is_disabled() || !agent.has_joined() || self.held_down.contains_key(&agent.host) {
                 self.down_since.remove(&agent.host);
                 continue;
             }

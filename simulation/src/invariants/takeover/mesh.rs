@@ -10,7 +10,10 @@ use carrack_authority::{State, id::KeyId, key::Der, rotation::RotationCause, x50
 
 use super::Subject;
 use crate::{
-    invariants::rotation::every_live_leaf_verifies::{NAME, verify_twice},
+    invariants::{
+        rotation::every_live_leaf_verifies::{NAME, verify_twice},
+        waits::harm_is_reported::{Harm, Harms},
+    },
     workloads::Credential,
     world::shared::RunContext,
 };
@@ -61,35 +64,51 @@ impl Verifiers {
             verifier.former_roots.extend(roots);
             verifier.bundle = Some(bundle);
         }
-        self.check_certificates(shared);
+
+        if shared.scenario.has_takeover {
+            let harms = self.check_certificates(shared);
+            shared.book().harms.replace(harms);
+        }
     }
 
-    /// Checks that every agent trusts the root of every workload's certificate. A root that it lacks may still be
-    /// reached through a cross-signed certificate.
-    fn check_certificates(&self, shared: &RunContext) {
+    /// Verifies every workload's certificate against the last trust bundle of every agent, including stopped agents and
+    /// those of lost datacenters. Returns the rejections that carrack cannot prevent, and must therefore report.
+    fn check_certificates(&self, shared: &RunContext) -> Harms {
         let record = &shared.book().takeover;
         let is_attached = |host: &String| !record.detached.contains(&shared.agents[host].datacenter);
-        for (holder, chain) in record.certificates.iter().filter(|(host, _)| is_attached(host)) {
+        let mut harms = Harms::new();
+
+        for (holder, chain) in &record.certificates {
             let root = root_of(chain);
             if self.banned_roots.contains(&root) || record.forgotten_roots.contains(&root) {
                 continue;
             }
-            // A stopped agent has no current trust bundle.
-            let is_running =
-                |host: &String| shared.agents[host].knows().is_some_and(|it| it.followed.bundle().is_some());
-            for (host, verifier) in self.agents.iter().filter(|(host, _)| is_attached(host) && is_running(host)) {
-                let Some(bundle) = verifier.bundle.as_ref().filter(|it| it.roots().iter().all(|it| it.made.id != root))
-                else {
+
+            for (host, verifier) in &self.agents {
+                let Some(bundle) = &verifier.bundle else { continue };
+                if bundle.roots().iter().any(|trusted| trusted.made.id == root) {
                     continue;
-                };
+                }
+
+                // A missing root may still be reached through a cross-signed certificate.
+                let Err(error) = verify(shared, chain, bundle) else { continue };
+                let text = format!("{host} rejects the certificate of {holder} under {root}: {error}");
+
                 // An agent must trust a root that it trusted before, or that replaces a root whose key is lost. It may
                 // lack any other new root, because normal rotations do not wait for disconnected agents.
                 let must_trust = verifier.former_roots.contains(&root) || self.replacement_roots.contains(&root);
-                if must_trust && let Err(error) = verify(shared, chain, bundle) {
-                    shared.violate(NAME, format!("{host} rejects the certificate of {holder} under {root}: {error}"));
+                let is_running = shared.agents[host].knows().is_some_and(|caches| caches.followed.bundle().is_some());
+                if must_trust && is_running && is_attached(host) && is_attached(holder) {
+                    shared.violate(NAME, text);
+                } else {
+                    // The primary does not know the roots of a detached datacenter, so it reports that datacenter.
+                    let party = if is_attached(holder) { host } else { holder };
+                    harms.insert((party.clone(), Harm::LacksRoot), text);
                 }
             }
         }
+
+        harms
     }
 }
 

@@ -51,7 +51,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
 }
 
 /// Reads a CRL file without carrack's own parser.
-fn parse(pem: &str) -> LoadedCrls {
+pub(super) fn parse(pem: &str) -> LoadedCrls {
     let crls = Pem::iter_from_buffer(pem.as_bytes()).map(|block| {
         let block = block.expect("the CRL file is not valid PEM");
         let (_, crl) = parse_x509_crl(&block.contents).expect("a CRL is not valid DER");

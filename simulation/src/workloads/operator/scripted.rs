@@ -1,7 +1,9 @@
 //! The operator in a scripted run, who follows the manual and checks the result through the API. In a takeover run, the
 //! script takes backups, rotates and revokes roots, and recovers from the loss of a datacenter. The checked guarantees
-//! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies.
+//! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies, and
+//! `absences` has the one for runs with absent parties.
 
+mod absences;
 mod changes;
 mod checks;
 mod disasters;
@@ -24,7 +26,7 @@ use crate::{
     client::ApiResponse,
     invariants::takeover::Subject,
     trace::Kind,
-    workloads::standing,
+    workloads::{StatusClient, standing},
     world::{
         PRIMARY,
         server::Server,
@@ -61,9 +63,22 @@ pub(super) async fn form_by_join_secret(operator: &mut Operator) {
 pub(super) async fn run(operator: Operator) -> turmoil::Result {
     let (shared, formed_at) = (operator.shared.clone(), Instant::now());
     let (members, backups, tokens) = ((0..shared.scenario.datacenters()).collect(), BTreeMap::new(), Vec::new());
-    let mut operator =
-        ScriptedOperator { shared: shared.clone(), operator, formed_at, primary: PRIMARY, members, backups, tokens };
-    let result = if shared.scenario.has_proxies {
+    let status = StatusClient::new(&shared);
+    let mut operator = ScriptedOperator {
+        shared: shared.clone(),
+        operator,
+        status,
+        formed_at,
+        primary: PRIMARY,
+        members,
+        backups,
+        tokens,
+    };
+    tokio::task::spawn_local(StatusClient::new(&shared).monitor_harm());
+
+    let result = if let Some(change) = shared.scenario.trust_change {
+        operator.run_with_absences(change).await
+    } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {
         operator.run_with_takeovers().await
@@ -78,6 +93,7 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
 struct ScriptedOperator {
     shared: Arc<RunContext>,
     operator: Operator,
+    status: StatusClient,
     /// The time at which the cluster formed. Times in the fault plan are relative to it.
     formed_at: Instant,
     primary: usize,
@@ -107,6 +123,11 @@ impl ScriptedOperator {
             self.lose_datacenter().await?;
         }
         Ok(())
+    }
+
+    fn set_primary(&mut self, datacenter: usize) {
+        self.primary = datacenter;
+        self.shared.book().takeover.primary = datacenter;
     }
 
     fn chance(&mut self, one_in: u32) -> bool {

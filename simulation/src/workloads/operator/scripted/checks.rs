@@ -17,6 +17,7 @@ use crate::{
     invariants::{
         revocation::crls_converge,
         takeover::{Subject, check_mesh, has_forged_path},
+        waits::harm_is_reported,
     },
     workloads::{issue::PendingLeafRequest, operator::put},
     world::{
@@ -167,6 +168,7 @@ impl ScriptedOperator {
         }
         self.check_withdrawals(true).await?;
         self.shared.book().takeover.detached.retain(|datacenter| !self.members.contains(datacenter));
+        self.wait(harm_is_reported::NAME, |shared| shared.book().harms.find_unreported().map_or(Ok(()), Err)).await?;
         self.wait(crls_converge::NAME, crls_converge::check).await
     }
 

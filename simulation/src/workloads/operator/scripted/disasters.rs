@@ -35,7 +35,7 @@ impl ScriptedOperator {
 
     /// Stops a datacenter's servers and returns them. `backup` is the backup from which the datacenter will be
     /// recovered.
-    async fn destroy(&mut self, datacenter: usize, backup: Option<&UnlockedBackup>) -> Vec<Arc<Server>> {
+    pub(super) async fn destroy(&mut self, datacenter: usize, backup: Option<&UnlockedBackup>) -> Vec<Arc<Server>> {
         let lost = self.shared.members(datacenter);
         self.note(format!("loses {}", datacenter_name(datacenter)));
         self.stop(&lost).await;
@@ -132,7 +132,7 @@ impl ScriptedOperator {
         let (key, is_late) = (key.filter(|_| !self.chance(3)), self.chance(3));
         let body = json!({"PrivateKey": key.as_ref().filter(|_| !is_late)});
         self.request(successor, "PUT", PROMOTION, Some(body)).await?;
-        self.primary = successor;
+        self.set_primary(successor);
         let promoted = state_of(&self.shared, successor)?;
         if let Some(key) = key.filter(|_| is_late) {
             self.pause(5).await;
