@@ -176,7 +176,7 @@ impl Invariants {
             Box::new(secrets::secrets_stay_in_primary::SecretsStayInPrimary(keys)),
             Box::new(issuance::renewals_jittered::RenewalsJittered::default()),
             Box::new(revocation::revoked_stays_rejected::RevokedStaysRejected::default()),
-            Box::new(revocation::status_reports_revoked_trust::StatusReportsRevokedTrust),
+            Box::new(revocation::status_reports_revoked_trust::StatusReportsRevokedTrust::default()),
         ];
         let datacenters =
             (0..shared.scenario.datacenters()).map(|number| DatacenterInvariants::new(&shared, number)).collect();

@@ -73,6 +73,10 @@ pub(super) struct IssuerHistory {
     pub(super) leaves_expire_at: Timestamp,
     /// Whether the issuer was allowed to sign without waiting for the subscribers.
     pub(super) is_exempt: bool,
+    /// Whether the issuer waits only briefly, because clients depend on its server or because of an emergency.
+    pub(super) is_urgent: bool,
+    /// The hosts that the issuer did not have to wait for, because they were disconnected while it was urgent.
+    pub(super) skipped_hosts: BTreeSet<String>,
     /// Whether the issuer was released while its datacenter did not know that another one enforces CRLs. This happens
     /// after a recovery from a backup that predates the other datacenter's first subscription.
     pub(super) missed_subscribers: bool,
@@ -88,6 +92,8 @@ impl IssuerHistory {
             recorded_at,
             leaves_expire_at: Timestamp::EPOCH,
             is_exempt: false,
+            is_urgent: false,
+            skipped_hosts: BTreeSet::new(),
             missed_subscribers: false,
             is_lost: false,
         }
@@ -104,6 +110,7 @@ pub(super) fn observe(shared: &RunContext, datacenter: usize, applied: &AppliedE
     model.withdrawn.extend(&book.takeover.forgotten_roots);
     model.track_signers(datacenter, applied);
     shared.agents_of(datacenter).for_each(|agent| model.track_subscription(agent, applied, is_detached));
+    crl_precedes_leaf::record_urgency(shared, model, datacenter, applied);
     crl_precedes_leaf::record_exemptions(shared, model, applied, is_detached);
     crl_precedes_leaf::check(shared, model);
 }

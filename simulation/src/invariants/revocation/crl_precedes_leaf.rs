@@ -7,7 +7,7 @@
 // - The subscription has expired, or its datacenter was lost, and the verifier has not caught up yet.
 // - A recovery has lost the CRL, and the agent has not received it since it last started.
 //
-// The exemptions do not use `plan::crl`, so a fault in that planner cannot excuse itself.
+// The exemptions do not use `plan::waits`, so a fault in that planner cannot excuse itself.
 
 use std::time::Duration;
 
@@ -15,8 +15,10 @@ use carrack_authority::{
     State,
     id::NodeId,
     issuer::{Issuer, IssuerPhase},
+    party::PartyId,
     plan::renew::issuer_renewal_time,
     root::Root,
+    spiffe::Name,
     time::Timestamp,
 };
 
@@ -25,6 +27,7 @@ use crate::{
     invariants::{
         crl_model::{CrlModel, IssuerHistory, Verifier, running_server},
         observations::AppliedEntry,
+        waits::emergency::{EMERGENCY_WAIT, is_emergency},
     },
     trace::Kind,
     world::{datacenter_name, shared::RunContext},
@@ -32,6 +35,8 @@ use crate::{
 
 const NAME: &str = "crl_precedes_leaf";
 const HOUR: Duration = Duration::from_secs(3600);
+/// An urgent issuer waits 10 s for a disconnected agent, less the error of a server's estimate of cluster time.
+const FAILOVER_GRACE: Duration = Duration::from_secs(9);
 /// A leader considers a server unreachable after this long without a response, so never earlier in a run.
 const UNREACHABLE_AFTER_MICROS: u64 = 60_000_000;
 /// How long a leader may still consider a server unreachable after a fault has ended.
@@ -41,7 +46,7 @@ pub(in crate::invariants) fn check(shared: &RunContext, model: &CrlModel) {
     for (host, verifier) in model.verifiers.iter().filter(|(_, verifier)| verifier.is_protected()) {
         for (issuer, signers @ [id, root]) in model.issuers_in_use() {
             let is_excused = |signer| match verifier.seen.get(signer) {
-                None => issuer.is_exempt || issuer.is_lost,
+                None => issuer.is_exempt || issuer.is_lost || issuer.skipped_hosts.contains(host),
                 Some(incarnation) => issuer.is_lost && *incarnation != verifier.incarnation,
             };
             if let Some(signer) = signers.iter().find(|it| !verifier.crls.contains_key(*it) && !is_excused(*it)) {
@@ -55,6 +60,50 @@ pub(in crate::invariants) fn check(shared: &RunContext, model: &CrlModel) {
             }
         }
     }
+}
+
+/// Records which unused issuers are urgent, and which of the datacenter's subscribers they may skip. Neither is ever
+/// reset, because the leader may have planned an issuer's release from an earlier state.
+pub(in crate::invariants) fn record_urgency(
+    shared: &RunContext,
+    model: &mut CrlModel,
+    datacenter: usize,
+    applied: &AppliedEntry,
+) {
+    let state = &applied.before;
+    let now = applied.after.now();
+    let is_emergency = is_emergency(state, now);
+
+    let disconnected = shared.agents_of(datacenter).filter(|agent| {
+        let name = Name::parse("node name", &agent.name).expect("the agent's name is invalid");
+        let party = state.roots().parties().find(&PartyId::Agent(name));
+        party.and_then(|party| party.disconnected_for(now)) >= Some(FAILOVER_GRACE)
+    });
+    let disconnected: Vec<_> = disconnected.map(|agent| agent.host.clone()).collect();
+
+    for (id, history) in model.issuers.iter_mut().filter(|(_, history)| history.leaves_expire_at == Timestamp::EPOCH) {
+        let pending = state.issuance().issuer(id).filter(|_| state.revocation().crls().is_pending(id));
+        let is_urgent =
+            pending.is_some_and(|issuer| is_emergency || interrupts_issuance(shared, applied, issuer, history));
+
+        history.is_urgent |= is_urgent;
+        if is_urgent || is_emergency {
+            history.skipped_hosts.extend(disconnected.iter().cloned());
+        }
+    }
+}
+
+/// Returns whether the server of a pending issuer cannot sign, and is not a follower that has just joined.
+fn interrupts_issuance(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {
+    let state = &applied.before;
+    let Some(root) = state.roots().mesh().active().filter(|root| root.made.id == new.root) else { return false };
+
+    let is_leader =
+        running_server(shared, history.datacenter, new.node).is_some_and(|server| *server.host == *applied.host);
+    let had_issuer = state.issuance().issuers().any(|old| old.node == new.node && old.id != new.id);
+
+    (is_leader || had_issuer || history.recorded_at < root.phase_since)
+        && !servers_that_sign(shared, applied, new, history).contains(&new.node)
 }
 
 /// Records whether the root and the issuers that may sign from this entry on had to wait for the subscribers.
@@ -120,13 +169,30 @@ fn may_sign(state: &State, issuer: &Issuer) -> bool {
 
 fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
     let Some((rotation, old)) = state.roots().rotation().zip(state.roots().mesh().active()) else { return false };
-    let is_urgent = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == old.made.id)
-        || state.roots().revoked_root_behind(state.cluster(), &old.made.id).is_some();
-    let wait = if is_urgent { rotation.ack_timeout.min(HOUR) } else { rotation.ack_timeout };
+    let wait = if is_emergency(state, now) { EMERGENCY_WAIT } else { rotation.ack_timeout };
     !state.overrides_meshes(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)
 }
 
 fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {
+    let signers = servers_that_sign(shared, applied, new, history);
+    let wait = if signers.contains(&new.node) {
+        HOUR * 24
+    } else if history.is_urgent {
+        EMERGENCY_WAIT
+    } else {
+        HOUR
+    };
+
+    !signers.is_empty() && applied.after.now() < history.recorded_at.plus(wait)
+}
+
+/// Returns the reachable servers that can sign under the root of `new` without it.
+fn servers_that_sign(
+    shared: &RunContext,
+    applied: &AppliedEntry,
+    new: &Issuer,
+    history: &IssuerHistory,
+) -> Vec<NodeId> {
     let (state, now) = (&applied.before, applied.after.now());
     let siblings = || state.issuance().issuers().filter(|issuer| issuer.root == new.root);
     let is_usable = |old: &Issuer| {
@@ -138,8 +204,8 @@ fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, h
             && (shared.clock.micros() < UNREACHABLE_AFTER_MICROS
                 || is_reachable(shared, history.datacenter, old.node, &applied.host))
     };
-    let waits = siblings().filter(|old| is_usable(old)).map(|old| if old.node == new.node { HOUR * 24 } else { HOUR });
-    waits.max().is_some_and(|wait| now < history.recorded_at.plus(wait))
+
+    siblings().filter(|old| is_usable(old)).map(|old| old.node).collect()
 }
 
 fn is_reachable(shared: &RunContext, datacenter: usize, node: NodeId, leader: &str) -> bool {

@@ -1,15 +1,27 @@
 //! Invariant: when the status of the primary's leader reports no problem, no revoked root, issuer, server or datacenter
-//! has a certificate path to the trust bundle of an agent that has the leader's roots. Problems that are unrelated to
-//! revocation are ignored, because they are frequent under faults and would hide violations.
+//! has a certificate path to the trust bundle of any agent. If the agent is stopped or has an outdated bundle, the
+//! status has the same time to name it as in `harm_is_reported`. Problems that are unrelated to revocation are ignored,
+//! because they are frequent under faults and would hide violations.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use carrack_authority::key::Der;
+use carrack_agent::state_cache::CachedBundle;
+use carrack_authority::{key::Der, time::Timestamp};
 use carrack_client::status::StatusResponse;
 
 use crate::{
     coverage::CoveragePoint,
-    invariants::{Invariant, InvariantContext, observations::ClientEvent},
+    invariants::{
+        Invariant, InvariantContext,
+        observations::ClientEvent,
+        waits::harm_is_reported::{Harm, UNREPORTED_MAX, is_reported},
+    },
+    workloads::Credential,
+    world::shared::RunContext,
 };
 
 const NAME: &str = "status_reports_revoked_trust";
@@ -24,16 +36,57 @@ const PROBLEMS: [&str; 6] = [
     "primary_superseded",
 ];
 
-pub(crate) struct StatusReportsRevokedTrust;
+/// The interval between two reads of the status.
+pub(crate) const READ_INTERVAL: Duration = Duration::from_millis(700);
+/// The shortest lease of a connected agent: certificates last at least an hour, and are renewed after 55 % of that.
+const LEASE_MIN: Duration = Duration::from_secs(25 * 60);
+
+#[derive(Default)]
+pub(crate) struct StatusReportsRevokedTrust {
+    /// The last trust bundle on each agent's host, and the last time at which the agent was connected.
+    bundles: BTreeMap<String, (Arc<CachedBundle>, Timestamp)>,
+    /// The time for which the status has omitted each outdated agent that accepts a revoked key.
+    unreported_for: BTreeMap<String, Duration>,
+}
 
 impl Invariant for StatusReportsRevokedTrust {
     fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
         let ClientEvent::StatusRead { index, status } = event else { return };
         let Some(roots) = roots_if_healthy(status) else { return };
-        for agent in context.shared.agents.values() {
-            let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
-            if BTreeSet::from_iter(bundle.roots().iter().map(|root| root.made.id.to_string())) == roots {
-                check_bundle(context, *index, &agent.host, &bundle.anchors());
+        let shared = context.shared;
+
+        for (host, (bundle, connected_at)) in &self.bundles {
+            let Some(credential) = find_accepted_key(shared, *index, &bundle.anchors()) else {
+                self.unreported_for.remove(host);
+                continue;
+            };
+
+            let agent = &shared.agents[host];
+            let now = shared.clock.now().max(shared.cluster_time(agent.datacenter).unwrap_or_default());
+            let is_leased = now < connected_at.plus(LEASE_MIN);
+            // The operator has dismissed the agents of a revoked datacenter.
+            let is_dismissed = shared.book().takeover.detached.contains(&agent.datacenter);
+
+            let unreported_for = self.unreported_for.entry(host.clone()).or_default();
+            if is_leased && !is_dismissed && !is_reported(&status.problem_details, agent, Harm::AcceptsRevokedKey) {
+                *unreported_for += READ_INTERVAL;
+            }
+
+            let is_current = BTreeSet::from_iter(bundle.roots().iter().map(|root| root.made.id.to_string())) == roots;
+            if is_current || *unreported_for > UNREPORTED_MAX {
+                let text = format!(
+                    "the leader's status at index {index} reports no problem, but a leaf that is forged with \
+                     {credential} verifies against the bundle of {host}"
+                );
+                shared.violate(NAME, text);
+            }
+        }
+    }
+
+    fn on_step_end(&mut self, context: &InvariantContext<'_>) {
+        for agent in context.shared.agents.values().filter(|agent| agent.connection().is_some()) {
+            if let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) {
+                self.bundles.insert(agent.host.clone(), (bundle, context.shared.clock.now()));
             }
         }
     }
@@ -46,20 +99,16 @@ fn roots_if_healthy(status: &StatusResponse) -> Option<BTreeSet<String>> {
     Some(ca.roots.iter().map(|root| root.id.clone()).collect())
 }
 
-fn check_bundle(context: &InvariantContext<'_>, index: u64, agent: &str, anchors: &[&Der]) {
-    let (shared, now) = (context.shared, context.shared.clock.now());
+/// Returns a key that was revoked at `index`, and with which an attacker can forge a leaf that leads to `anchors`.
+fn find_accepted_key(shared: &RunContext, index: u64, anchors: &[&Der]) -> Option<Credential> {
+    let now = shared.clock.now();
     let keys = shared.book().stolen.keys_revoked_at(index);
-    for credential in keys {
-        let Some(presentation) = shared.book().presentation(credential, now) else { continue };
+
+    keys.into_iter().find(|credential| {
+        let Some(presentation) = shared.book().presentation(*credential, now) else { return false };
         shared.mark(CoveragePoint::HealthyAfterRevocation);
-        if presentation.verifies(anchors, now) {
-            let text = format!(
-                "the leader's status at index {index} reports no problem, but a leaf that is forged with {credential} \
-                 verifies against the bundle of {agent}"
-            );
-            shared.violate(NAME, text);
-        }
-    }
+        presentation.verifies(anchors, now)
+    })
 }
 
 #[cfg(test)]

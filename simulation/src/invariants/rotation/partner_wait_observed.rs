@@ -8,7 +8,7 @@ use carrack_authority::{State, id::KeyId, root::RootPhase, rotation::RotationCau
 
 use crate::{
     coverage::CoveragePoint,
-    invariants::{Invariant, InvariantContext, observations::AppliedEntry},
+    invariants::{Invariant, InvariantContext, observations::AppliedEntry, waits::emergency::is_emergency},
     world::PRIMARY,
 };
 
@@ -70,9 +70,7 @@ fn is_exempt(state: &State, wait: Duration) -> bool {
     let (Some(rotation), Some(active)) = (state.roots().rotation(), state.roots().mesh().active()) else { return true };
     matches!(rotation.cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || rotation.is_forced
-        || state.revocation().compromised_servers().next().is_some()
-        || state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some()
-        || state.revocation().revoked_issuers().all().any(|revoked| revoked.root == active.made.id)
+        || is_emergency(state, state.now())
         || active.made.not_after < state.now().plus(wait * 2)
 }
 

@@ -1,10 +1,20 @@
 //! Invariant: a new root is distributed before it is activated (docs/operations/rotation.md). At activation, every
 //! reachable server in the datacenter must have an issuer under the root, and must have committed an acknowledgement
 //! that its reachable agents have the root. The first root is exempt, because no agents exist yet.
+//!
+//! An emergency needs no acknowledgement. The connected agents must then have the root, unless 30 s have passed.
 
-use crate::invariants::{Invariant, InvariantContext, observations::AppliedEntry};
+use carrack_authority::root::Root;
+
+use crate::invariants::{
+    Invariant, InvariantContext,
+    observations::AppliedEntry,
+    waits::emergency::{EMERGENCY_WAIT, is_emergency},
+};
 
 const NAME: &str = "published_before_used";
+/// An agent counts as connected if its connection is older than this, and has delivered a message within this time.
+const CONNECTION_MICROS: u64 = 10_000_000;
 
 pub(crate) struct PublishedBeforeUsed;
 
@@ -18,12 +28,19 @@ impl Invariant for PublishedBeforeUsed {
         if applied.after.roots().mesh().find(&former).is_none() {
             return;
         }
+
+        let now = applied.after.now();
+        let is_emergency = is_emergency(&applied.before, now);
+        if is_emergency && now < root.phase_since.plus(EMERGENCY_WAIT) {
+            check_connected_agents(context, applied, root);
+        }
+
         for member in applied.before.cluster().members() {
             // A server that has not applied the new root yet counts as unreachable and is exempt. It fetches the trust
             // bundle before it serves requests again.
             let mut views = context.views.values();
             let has_root = views.any(|view| view.node == member.node.0 && view.applied >= root.created.0);
-            let is_acknowledged = applied.before.roots().has_acknowledged(member.node, root);
+            let is_acknowledged = is_emergency || applied.before.roots().has_acknowledged(member.node, root);
             if has_root
                 && !(is_acknowledged
                     && applied.before.issuance().has_issuer(applied.before.cluster(), member.node, &new))
@@ -33,6 +50,24 @@ impl Invariant for PublishedBeforeUsed {
                 let text = format!("entry {} activated root {new} before server {} {what}", applied.index, member.name);
                 context.shared.violate(NAME, text);
             }
+        }
+    }
+}
+
+fn check_connected_agents(context: &InvariantContext<'_>, applied: &AppliedEntry, root: &Root) {
+    let shared = context.shared;
+    let id = root.made.id;
+    let threshold = shared.clock.micros().saturating_sub(CONNECTION_MICROS);
+
+    for agent in shared.agents_of(context.datacenter).filter(|agent| agent.last_trusted_at(&id).is_none()) {
+        let is_connected = agent.connection().is_some_and(|connection| {
+            let server = context.views.get(&connection.server);
+            let has_root = server.is_some_and(|server| server.applied >= root.created.0);
+            has_root && connection.since.max(agent.disturbed_at()) < threshold && connection.heard_at > threshold
+        });
+
+        if is_connected {
+            shared.violate(NAME, format!("entry {} activated root {id} before {} had it", applied.index, agent.host));
         }
     }
 }

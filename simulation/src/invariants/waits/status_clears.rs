@@ -13,7 +13,7 @@ const NAME: &str = "status_clears";
 /// The time for a party to reconnect and reload, and for its datacenter to report that to the primary.
 const CLEARS_WITHIN: Duration = Duration::from_secs(90);
 
-/// The problems that a dismissal ends.
+/// The problems that claim that a party is harmed.
 pub(crate) const PARTY_PROBLEMS: &[&str] = &["party_accepts_revoked", "party_rejects_valid"];
 /// All problems that a wait for another party can cause.
 pub(crate) const WAIT_PROBLEMS: &[&str] = &[

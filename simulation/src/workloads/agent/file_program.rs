@@ -7,7 +7,8 @@ use carrack_agent::file_feed::FileFeed;
 use carrack_authority::spiffe::Name;
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription},
-    leaf_files::LeafFeed,
+    leaf_files::{LeafFeed, RELOAD_DURATION, RELOAD_INTERVAL_MIN},
+    loaded_trust::{self, ProgramTrust},
 };
 use rand::RngExt;
 use tokio::{
@@ -32,12 +33,11 @@ pub(in crate::workloads) const SERVICE: &str = "program";
 pub(in crate::workloads) const TOKEN: &str = include_str!("../../../program-token");
 const TOKEN_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/program-token");
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-const RELOAD_DURATION: Duration = Duration::from_secs(2);
-const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 
 struct FileWriter {
     shared: Arc<RunContext>,
     host: String,
+    registration: loaded_trust::Program,
     subscription: Option<CrlSubscription>,
     /// The CRLs that this process has last written. The lock is held while the reload hook runs.
     written_crls: Mutex<Option<Arc<CrlSet>>>,
@@ -67,6 +67,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
     let writer = FileWriter {
         shared,
         host,
+        registration: caches.followed.programs().register(program.written.as_deref().map(read_trust)),
         subscription: program.enforces_crls.then(|| caches.followed.crls().subscribe("files", has_crl_file)),
         written_crls: Mutex::new(None),
         updates: watch::Sender::new(()),
@@ -84,6 +85,10 @@ pub(super) async fn run(mut worker: AgentWorker) {
         writer.update_crls(writer.updates.subscribe()),
         writer.reload(writer.updates.subscribe(), worker.random),
     );
+}
+
+fn read_trust(files: &ProgramFiles) -> ProgramTrust {
+    ProgramTrust::read(&files.roots, &files.chain.intermediates)
 }
 
 impl FileWriter {
@@ -133,6 +138,7 @@ impl FileWriter {
             files.crls = Some(crls::parse(&set.pem));
         }
 
+        self.registration.record_written(read_trust(&files));
         self.shared.book().programs.program(&self.host).written = Some(Arc::new(files));
         self.updates.send_replace(());
 
@@ -161,6 +167,8 @@ impl FileWriter {
             if let Some((subscription, crls)) = self.subscription.as_ref().zip(crls) {
                 subscription.acknowledge(&crls);
             }
+            self.registration.record_loaded(read_trust(&files));
+
             sleep(RELOAD_INTERVAL_MIN - RELOAD_DURATION).await;
         }
     }

@@ -14,13 +14,16 @@ use tokio::time::sleep;
 use super::stolen::Credential;
 use crate::{
     client::{ApiRequest, ApiResponse, Client},
-    invariants::observations::{ClientEvent, Observation, Verdict},
+    invariants::{
+        observations::{ClientEvent, Observation, Verdict},
+        revocation::status_reports_revoked_trust::READ_INTERVAL,
+    },
     random::Stream,
     workloads::{ATTACKER, RESPONSE_TIMEOUT, Worker, agent::AgentWorker},
     world::{PRIMARY, shared::RunContext},
 };
 
-/// The delay between two requests of each of the attacker's replay and status loops.
+/// The delay between two requests of each of the attacker's replay loops.
 const INTERVAL: Duration = Duration::from_millis(700);
 
 /// Presents stolen credentials to the servers of one datacenter.
@@ -54,7 +57,7 @@ pub(crate) async fn present_to_agent(mut worker: AgentWorker) {
 pub(super) async fn watch_status(shared: Arc<RunContext>) {
     let mut worker = Worker::new(&shared, PRIMARY, ATTACKER, "status");
     loop {
-        sleep(INTERVAL).await;
+        sleep(READ_INTERVAL).await;
         let has_keys = !shared.book().stolen.keys_revoked_at(u64::MAX).is_empty();
         let Some(host) = shared.oldest_leader(PRIMARY).filter(|_| has_keys) else { continue };
         let Some(index) = shared.servers[&host].context().map(|it| it.replica.state().state.index()) else { continue };

@@ -189,11 +189,20 @@ impl ScriptedOperator {
         self.note(format!("dismisses {}: {} {}", agent.host, response.status, response.text()));
         self.shared.mark(CoveragePoint::PartyDismissed);
 
-        status_clears::check(&mut self.status, PARTY_PROBLEMS, "the agent was dismissed").await
+        status_clears::check(&mut self.status, WAIT_PROBLEMS, "the agent was dismissed").await
     }
 
     async fn forget_former_primary(&mut self) -> Outcome {
-        self.let_leases_expire().await
+        if self.chance(2) {
+            return self.let_leases_expire().await;
+        }
+
+        for agent in self.shared.agents_of(PRIMARY) {
+            self.shared.book().programs.program(&agent.host).is_dismissed = true;
+        }
+        self.request(self.primary, "DELETE", "/v1/carrack/lost-servers", None).await?;
+
+        status_clears::check(&mut self.status, WAIT_PROBLEMS, "the former primary was dismissed").await
     }
 
     /// Checks that the status reports the harmed parties shortly before their certificates expire, and not afterwards.

@@ -10,14 +10,19 @@ use tokio::time::sleep;
 
 use super::{CATCH_UP, HOUR};
 use crate::{
+    client::{ApiRequest, Client},
     coverage::CoveragePoint,
     invariants::{
         takeover::Subject,
-        waits::{harm_is_reported, issuance_survives_absence, program_model::CertificateChain, waits_end},
+        waits::{
+            harm_is_reported, issuance_survives_absence,
+            program_model::{CertificateChain, Program},
+            waits_end,
+        },
     },
     scenario::absences::TrustChange,
     workloads::{
-        PendingLeafRequest,
+        PendingLeafRequest, RESPONSE_TIMEOUT,
         operator::scripted::{Outcome, ScriptedOperator, checks::has_problem, state_of},
     },
     world::{PRIMARY, datacenter_name, shared::Violation},
@@ -123,10 +128,7 @@ impl ScriptedOperator {
                 self.request(PRIMARY, "DELETE", &format!("/v1/acl/token/{accessor}"), None).await?;
             }
             1 => self.shared.agents.values().filter(|agent| agent.is_up()).for_each(|agent| self.restart(&agent.host)),
-            _ => {
-                self.request(PRIMARY, "GET", "/v1/agent/connect/ca/leaf/job", None).await?;
-                self.shared.members(PRIMARY).iter().for_each(|server| self.restart(&server.host));
-            }
+            _ => self.abandon_leaf_of_server().await?,
         }
         sleep(Duration::from_secs(10)).await;
 
@@ -136,6 +138,22 @@ impl ScriptedOperator {
             return Err(Violation { invariant: "prune_after_dependants".into(), text });
         }
 
+        Ok(())
+    }
+
+    /// Has a server cache a leaf for a client on its own host, and then restarts that server.
+    async fn abandon_leaf_of_server(&self) -> Outcome {
+        let server = self.shared.members(PRIMARY).remove(0);
+        let mut client = Client::for_agent(&self.shared, self.shared.operator_token());
+
+        let path = "/v1/agent/connect/ca/leaf/job";
+        let request = ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT };
+        let response = server.execute(|_| Box::pin(async move { client.call("localhost", request).await })).await;
+        if !matches!(&response, Some(Ok(response)) if response.is_success()) {
+            return Err(format!("{} did not serve a leaf: {response:?}", server.host).into());
+        }
+
+        self.restart(&server.host);
         Ok(())
     }
 
@@ -188,17 +206,19 @@ impl ScriptedOperator {
         let server = servers.choose(&mut self.operator.random).expect("the datacenter has no server");
         let node = server.node().expect("the server has never run");
 
-        // The operator powers the host off first, as the manual advises.
-        self.stop(std::slice::from_ref(server)).await;
-        self.pause(10).await;
+        if self.chance(2) {
+            self.stop(std::slice::from_ref(server)).await;
+            self.pause(10).await;
+        }
 
         self.note(format!("revokes the server {}", server.host));
         let body = json!({"Datacenter": datacenter_name(datacenter), "NodeID": node.0});
         self.request(PRIMARY, "PUT", "/v1/carrack/ca/server-revocation", Some(body)).await?;
+        server.leaves();
         waits_end::watch(&mut self.status, |status| is_replaced(status, root)).await?;
 
         // A certificate that its agent cannot renew keeps the root in the trust bundle.
-        let is_renewed = |program: &super::Program| program.healthy_from.is_some() || program.is_hook_failing;
+        let is_renewed = |program: &Program| program.healthy_from.is_some() || program.is_hook_failing;
         let is_drained = self.shared.book().programs.by_host.values().all(is_renewed);
         if !is_drained {
             return self.force_root_revocation(root).await;
