@@ -69,6 +69,8 @@ pub enum PartyConnection {
     Connected(NodeId),
     /// The party's disconnection was recorded at this time.
     Disconnected(Timestamp),
+    /// The agent left at this time, but other pods still use certificates that it served.
+    Left(Timestamp),
 }
 
 /// The last known state of a party.
@@ -86,11 +88,15 @@ pub struct PartyRecord {
 }
 
 impl PartyRecord {
+    pub const fn has_left(&self) -> bool {
+        matches!(self.connection, PartyConnection::Left(_))
+    }
+
     /// Returns the time since the party's disconnection, or `None` while it is connected.
     pub const fn disconnected_for(&self, now: Timestamp) -> Option<Duration> {
         match self.connection {
             PartyConnection::Connected(_) => None,
-            PartyConnection::Disconnected(since) => Some(now.since(since)),
+            PartyConnection::Disconnected(since) | PartyConnection::Left(since) => Some(now.since(since)),
         }
     }
 }

@@ -308,7 +308,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     wait::until("the new bundle to be acknowledged", || acknowledged(&cluster).map(drop));
     assert!(acknowledged(&cluster).expect("the trust bundle was not acknowledged") > first);
     let output = cluster.any().command(&token, &["status"]).run().expect_output();
-    assert!(output.contains("every agent has it") && !output.contains("have not applied"), "{output}");
+    assert!(output.contains("every connected agent has it") && !output.contains("have not applied"), "{output}");
 }
 
 /// After an issuer is revoked, the agent renews its leaves under another issuer and denies clients that present the old

@@ -7,6 +7,7 @@ use carrack_tests::{
     agent::Agent,
     cluster::Cluster,
     csr::{self, CsrKey, San},
+    file_program::FileProgram,
     leaf::LeafFiles,
     openssl::expect_openssl,
     ports::free_address,
@@ -164,6 +165,31 @@ fn root_cert_takes_pkcs7_checks_names_and_can_be_written_again() {
     cluster.carrack(&["ca", "config", &key, &chain]).expect_output();
     company.wait_until_trusted(&cluster);
     cluster.carrack(&["ca", "config", &key, &chain]).expect_output();
+}
+
+/// OpenSSL derives the root's ID in another way than carrack does.
+#[test]
+fn a_program_that_has_loaded_an_imported_root_is_awaited_and_not_reported() {
+    let cluster = Cluster::form(1);
+    let company = Company::new();
+    company.generate_request("mesh");
+    company.sign("", "");
+
+    let key = format!("PrivateKey=@{}", company.path("mesh.key"));
+    let chain = format!("RootCert=@{}", company.path("chain.p7b"));
+    cluster.carrack(&["ca", "config", &key, &chain]).expect_output();
+    company.wait_until_trusted(&cluster);
+
+    let program = FileProgram::new("web");
+    let _renewal = program.start_renewal(&cluster);
+    let plan = |flags: &[&str]| cluster.carrack(&[&["ca", "rotate", "--plan"], flags].concat()).output_or_reason();
+    let is_awaited = |plan: &str| plan.contains("waiting for service/default/web/");
+
+    wait::until("the program's report", || {
+        let without_cross_signing = plan(&["--without-cross-signing"])?;
+        wait::holds(is_awaited(&without_cross_signing), || without_cross_signing.clone())
+    });
+    assert!(!is_awaited(&plan(&[]).unwrap()), "the program trusts the imported root, which signs the next one");
 }
 
 #[test]

@@ -8,6 +8,8 @@ use carrack_tests::{
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::rotation::{rotate, wait_until_over};
+
 fn json_error(errors: &str) -> Value {
     serde_json::from_str(errors).unwrap_or_else(|error| panic!("standard error is not valid JSON ({error}): {errors}"))
 }
@@ -67,7 +69,7 @@ fn a_watch_fails_if_its_rotation_is_rolled_back() {
 }
 
 #[test]
-fn a_watch_names_a_stopped_agent_and_does_not_wait_for_a_removed_one() {
+fn a_watch_names_a_stopped_and_a_removed_agent_and_waits_for_neither() {
     let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
     for name in ["first", "second"] {
         let mut agent = Agent::new(name, directory.path());
@@ -78,14 +80,12 @@ fn a_watch_names_a_stopped_agent_and_does_not_wait_for_a_removed_one() {
     let page = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/agents?after=first");
     assert_eq!(page.expect("failed to read a page of the leaf list")[0]["NodeName"], "second");
     cluster.carrack(&["agent", "remove", "first"]).expect_output();
-    cluster.carrack(&["ca", "rotate"]).expect_output();
-    wait::until("the stopped agent to be named", || {
-        let status = cluster.carrack(&["ca", "status"]).output_or_reason()?;
-        wait::holds(status.contains("not yet renewed by agent second;"), || status)
-    });
-    cluster.carrack(&["agent", "remove", "second"]).expect_output();
+    let rotation = rotate(&cluster, &[]);
+    wait_until_over(&cluster, rotation);
+
     let watched = cluster.carrack(&["ca", "status", "--watch"]).expect_output();
     assert!(watched.contains(" finished: ") && watched.contains("the removed agent first"), "{watched}");
+    assert!(watched.contains("the disconnected agent second"), "{watched}");
 }
 
 #[test]

@@ -139,9 +139,9 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
     cluster.carrack(&["ca", "rotate"]).expect_output();
     let status = wait::until("only the abandoned certificate to remain", || {
         let status = cluster.carrack(&["ca", "status"]).expect_output();
-        wait::holds(status.contains("after a restart"), || status.clone()).map(|()| status)
+        wait::holds(status.contains("no longer renews it"), || status.clone()).map(|()| status)
     });
-    assert_eq!(status.matches("after a restart").count(), 1, "{status}");
+    assert_eq!(status.matches("no longer renews it").count(), 1, "{status}");
     cluster.carrack(&["ca", "status", "--watch"]).expect_output();
 }
 

@@ -93,8 +93,8 @@ pub struct IssuanceLog {
     /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
     current: Fingerprints,
     counts: OrdMap<KeyId, IssuerCounts>,
-    /// The latest expiry among the leaves that each agent holds.
-    agent_expiries: OrdMap<Name, Timestamp>,
+    /// The sequence numbers of the current leaves that each agent holds.
+    by_agent: OrdSet<(Name, u64)>,
     /// The sequence numbers of the records whose leaves are revoked.
     revoked: OrdSet<u64>,
     /// The sequence numbers of the records of Linkerd and Istio proxies.
@@ -128,7 +128,7 @@ impl IssuanceLog {
             by_end: OrdSet::new(),
             current: Fingerprints::default(),
             counts: OrdMap::new(),
-            agent_expiries: OrdMap::new(),
+            by_agent: OrdSet::new(),
             revoked: OrdSet::new(),
             proxies: OrdSet::new(),
             names: OrdMap::new(),
@@ -258,16 +258,12 @@ impl IssuanceLog {
         self.proxies.extend(issuance.mesh().map(|mesh| (mesh, sequence)));
         if is_current {
             self.current.insert(fingerprint, sequence, former);
+            self.by_agent.extend(agent_key(issuance, sequence));
         }
         let counts = self.counts.entry(issuance.issuer).or_default();
         counts.unexpired += 1;
         counts.current += u64::from(is_current);
         counts.last_not_after = counts.last_not_after.max(issuance.not_after);
-        if let Keeper::Agent(agent) = &issuance.holder.keeper
-            && self.last_expiry_of_agent(agent) < issuance.not_after
-        {
-            self.agent_expiries.insert(agent.clone(), issuance.not_after);
-        }
         let (end, first_end) = (issuance.not_after, self.records.earliest_expiry(page));
         self.records.push(record);
         if first_end.is_none_or(|first_end| end < first_end) {
@@ -315,10 +311,8 @@ impl IssuanceLog {
     fn forget(&mut self, sequence: u64) {
         let Some(IssuanceRecord { issuance, superseded_by, .. }) = self.records.remove(sequence) else { return };
         self.names.remove(&sequence);
-        if let Keeper::Agent(agent) = &issuance.holder.keeper
-            && self.last_expiry_of_agent(agent) == issuance.not_after
-        {
-            self.agent_expiries.remove(agent);
+        if let Some(key) = agent_key(&issuance, sequence) {
+            self.by_agent.remove(&key);
         }
         self.forget_pod(sequence);
         if let Some(mesh) = issuance.mesh() {
@@ -360,6 +354,9 @@ impl IssuanceLog {
     fn supersede(&mut self, former: u64, sequence: u64) {
         let Some(record) = self.records.find_mut(former) else { return };
         record.superseded_by = Some(sequence);
+        if let Some(key) = agent_key(&record.issuance, former) {
+            self.by_agent.remove(&key);
+        }
         let counts = self.counts.entry(record.issuance.issuer).or_default();
         counts.current = counts.current.saturating_sub(1);
         counts.revoked -= u64::from(self.revoked.contains(&former));
@@ -507,14 +504,27 @@ impl IssuanceLog {
         records.filter(move |record| record.issuance.issuer == issuer)
     }
 
-    /// Returns the expiry of the last leaf that an agent holds, or zero if all have expired.
+    /// Returns the leaves that an agent holds and that are neither superseded nor released, in order.
+    pub fn current_of_agent<'a>(&'a self, agent: &Name) -> impl Iterator<Item = &'a IssuanceRecord> + use<'a> {
+        let entries = self.by_agent.range((agent.clone(), 0)..=(agent.clone(), u64::MAX));
+        entries.filter_map(|(_, sequence)| self.records.find(*sequence))
+    }
+
+    /// Returns the expiry of an agent's last current leaf, or zero if it has none.
     pub fn last_expiry_of_agent(&self, agent: &Name) -> Timestamp {
-        self.agent_expiries.get(agent).copied().unwrap_or_default()
+        self.current_of_agent(agent).map(|record| record.issuance.not_after).max().unwrap_or_default()
     }
 
     /// Returns the counts of an issuer's remaining leaves.
     pub fn counts(&self, issuer: &KeyId) -> IssuerCounts {
         self.counts.get(issuer).copied().unwrap_or_default()
+    }
+}
+
+fn agent_key(issuance: &Issuance, sequence: u64) -> Option<(Name, u64)> {
+    match &issuance.holder.keeper {
+        Keeper::Agent(agent) => Some((agent.clone(), sequence)),
+        _ => None,
     }
 }
 

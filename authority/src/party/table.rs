@@ -14,7 +14,7 @@ const KEY_REMOVALS_MAX: usize = 256;
 #[derive(Clone, Debug, Default)]
 pub struct Parties {
     pub(crate) by_id: OrdMap<PartyId, Arc<PartyRecord>>,
-    /// The programs and former primaries. The record of an agent or a server lasts until its removal instead.
+    /// All parties except the registered agents and servers, whose records last until their removal.
     by_expiry: OrdSet<(Timestamp, PartyId)>,
     pub(crate) key_removals: OrdMap<KeyId, KeyRemoval>,
 }
@@ -42,15 +42,16 @@ impl Parties {
         self.by_expiry.len()
     }
 
-    pub(crate) fn count_programs_with_prefix(&self, prefix: &str) -> usize {
-        let later = self.by_id.range(PartyId::Program(SubscriberId(prefix.into()))..);
-        later.take_while(|(id, _)| matches!(id, PartyId::Program(id) if id.0.starts_with(prefix))).count()
+    pub(crate) fn programs_with_prefix(&self, prefix: String) -> impl Iterator<Item = &PartyRecord> {
+        let later = self.by_id.range(PartyId::Program(SubscriberId(prefix.as_str().into()))..);
+        let matching = later.take_while(move |(id, _)| matches!(id, PartyId::Program(id) if id.0.starts_with(&prefix)));
+        matching.map(|(_, party)| party.as_ref())
     }
 
     pub(crate) fn put(&mut self, party: Arc<PartyRecord>) -> Option<Arc<PartyRecord>> {
         let previous = self.remove(&party.id);
 
-        if matches!(party.id, PartyId::Program(_) | PartyId::Datacenter(_)) {
+        if matches!(party.id, PartyId::Program(_) | PartyId::Datacenter(_)) || party.has_left() {
             self.by_expiry.insert((party.expires_at, party.id.clone()));
         }
         self.by_id.insert(party.id.clone(), party);

@@ -25,7 +25,7 @@ pub use self::{
     issuers::Release,
     jwt_keys::jwt_signing_key,
     parties::{PartyKind, PartyList},
-    retirement::{Renewal, Renewals},
+    retirement::Renewal,
     rules::{Bound, Harm, Rule, WaitKind},
     urgency::Urgency,
 };
@@ -34,6 +34,7 @@ use crate::{
     crl::CrlGap,
     id::{KeyId, NodeId},
     mesh::OutdatedMesh,
+    rotation::CLOCK_SKEW,
     spiffe::Name,
     state::RootDependency,
     time::Timestamp,
@@ -136,12 +137,21 @@ impl<'a> Waits<'a> {
         Self { urgency, ..self }
     }
 
+    /// Returns whether a time was recorded before an operator set cluster time back.
+    fn predates_set_back(&self, time: Timestamp) -> bool {
+        time.since(self.now) > CLOCK_SKEW
+    }
+
     /// Creates a wait that began at `since`, with the deadline that its rule declares.
     fn open(&self, kind: WaitKind, key: Option<KeyId>, parties: PartyList, since: Timestamp) -> Wait {
         let rotation = self.state.roots().rotation();
         let bound = kind.rule().bound(self.urgency);
 
         let deadline = match bound {
+            // The wait for a reload must not grow by the size of the clock's error.
+            Bound::Proceed(duration) if duration <= rules::RELOAD_WAIT && self.predates_set_back(since) => {
+                Some(self.now)
+            }
             Bound::Proceed(duration) => Some(since.plus(duration)),
             Bound::ProceedAtAckTimeout => rotation.map(|rotation| since.plus(rotation.ack_timeout)),
             Bound::AskAtAckTimeout => rotation.map(|rotation| rotation.began_at.plus(rotation.ack_timeout)),

@@ -35,7 +35,7 @@ pub(crate) fn admit(state: &mut State, of: &str) {
     assert_eq!(join(state, of, of, of), Ok(Outcome::Done));
 }
 
-fn own_certificate(serial: u64, grant: &str, identity: &str, key: &str) -> Command {
+pub(crate) fn own_certificate(serial: u64, grant: &str, identity: &str, key: &str) -> Command {
     let it = issuance(serial, "web", START);
     let SpiffeId { trust_domain, .. } = match &*it.identity {
         Identity::Spiffe(id) => id.clone(),

@@ -1,6 +1,6 @@
 //! Rotations wait for Linkerd and Istio proxies, and a revoked root is tracked while a proxy still trusts it.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,

@@ -1,6 +1,6 @@
 //! A new root is published for three refresh intervals before it is activated, unless the rotation is urgent.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use carrack_authority::{
     Command, Outcome, State,

@@ -1,7 +1,5 @@
 //! The primary goes on from copies that are older than what a secondary has followed.
 
-use std::collections::BTreeSet;
-
 use carrack_authority::{
     Command, State,
     federation::{CaTable, Change, Cursor, EmergencyControls, Table, TableUpdate, next_update},

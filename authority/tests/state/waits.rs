@@ -20,8 +20,8 @@ use carrack_authority::{
 };
 
 use crate::{
-    agents::admit,
-    federation::{follow_all, secondary},
+    agents::{admit, own_certificate},
+    federation::{SECONDARY, admit_dc2, follow_all, secondary},
     rotations::{acknowledge, done, prepare},
     world::*,
 };
@@ -161,6 +161,29 @@ fn a_party_that_trusts_a_revoked_root_is_reported_until_it_updates_is_dismissed_
 }
 
 #[test]
+fn an_agent_that_has_left_is_reported_until_the_pods_that_it_served_have_ended() {
+    let release = |number| Command::Release { logins: Vec::new(), leaves: vec![serial(number)] };
+
+    for has_left in [true, false] {
+        let mut state = with_agent();
+        let outcome = propose(&mut state, START, own_certificate(2, "host", "host", "host"));
+        assert!(matches!(outcome, Outcome::Recorded { .. }), "{outcome:?}");
+        if has_left {
+            done(&mut state, release(2));
+        }
+
+        let expected = state.cluster().agent(&name("host")).unwrap().modified;
+        done(&mut state, Command::RemoveAgent { node: name("host"), expected });
+        prepare_without_cross_signing(&mut state, RotationCause::Operator);
+        activate_new_root(&mut state);
+        assert_eq!(harms(&state, after(600)), has_left.then_some(WaitKind::RootMissing).as_slice());
+
+        done(&mut state, release(1));
+        assert_eq!(harms(&state, after(600)), []);
+    }
+}
+
+#[test]
 fn a_revoked_leaf_harms_only_a_disconnected_agent_that_authorizes() {
     let leaf = issuance(1, "web", START);
     let revoke = Command::RevokeLeaf { serial: leaf.serial, until: leaf.not_after, reason: String::new() };
@@ -178,6 +201,28 @@ fn a_revoked_leaf_harms_only_a_disconnected_agent_that_authorizes() {
         let expected = (authorizes && is_missed).then_some(WaitKind::MissedRevocation);
         assert_eq!(harms(&state, after(600)), expected.as_slice());
     }
+}
+
+#[test]
+fn a_secondary_is_reported_until_it_has_dropped_a_revoked_root() {
+    let report_current_roots = |state: &mut State| {
+        let standing = state.own_standing(|_| false).into();
+        done(state, Command::AnnounceStanding { datacenter: name("dc2"), cluster: SECONDARY, standing });
+    };
+
+    let mut state = issuing();
+    raise(&mut state);
+    admit_dc2(&mut state);
+    report_current_roots(&mut state);
+
+    prepare_without_cross_signing(&mut state, RotationCause::Operator);
+    activate_new_root(&mut state);
+    done(&mut state, Command::RevokeRoot { root: key_id(OLD), reason: String::new(), is_forced: true });
+    assert_eq!(harms(&state, after(29)), []);
+    assert_eq!(harms(&state, after(30)), [WaitKind::RevokedRoot, WaitKind::RootMissing]);
+
+    report_current_roots(&mut state);
+    assert_eq!(harms(&state, after(30)), []);
 }
 
 #[test]
@@ -250,6 +295,16 @@ fn one_service_cannot_fill_the_table_of_programs() {
     assert_eq!(state.roots().parties().all().count(), PROGRAMS_PER_SERVICE_MAX + 1);
     assert!(state.roots().check_party_report(state.cluster(), &program("api", 0)).is_ok());
 
-    propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false });
+    let deleted_pod = PartyDisconnection { id: reports[7].id.clone(), server: NodeId(1), last_contact: Revision(0) };
+    let successor = program("web", PROGRAMS_PER_SERVICE_MAX);
+    done(&mut state, Command::Party(PartyCommand::Disconnect(vec![deleted_pod])));
+    done(&mut state, Command::Party(PartyCommand::Report(vec![successor.clone()])));
+    assert!(state.roots().parties().find(&successor.id).is_some());
+    assert!(state.roots().parties().find(&reports[7].id).is_none());
+
+    // Small steps do not count as jumps of cluster time, which delay the expiry of records.
+    for seconds in (10..4000).step_by(10) {
+        propose(&mut state, after(seconds), Command::SetHalt { halted: false });
+    }
     assert_eq!(state.roots().parties().all().count(), 1, "only the agent outlives its certificates");
 }

@@ -25,7 +25,7 @@ impl ProgramTrust {
         let read_facts = |certificate: &Der| CertificateFacts::read(certificate.as_bytes()).ok();
 
         Self {
-            roots: roots.iter().filter_map(read_facts).map(|root| root.public_key.id).collect(),
+            roots: roots.iter().filter_map(read_facts).map(|root| root.key_id.unwrap_or(root.public_key.id)).collect(),
             leaf_root: chain.first().and_then(read_facts).and_then(|issuer| issuer.authority_key_id),
         }
     }
@@ -35,6 +35,8 @@ impl ProgramTrust {
 struct Versions {
     loaded: Option<ProgramTrust>,
     written: Option<ProgramTrust>,
+    /// Whether `loaded` is only assumed, from the files of an earlier run.
+    is_assumed: bool,
 }
 
 #[derive(Default)]
@@ -55,7 +57,7 @@ impl Programs {
         self.0.send_modify(|registry| {
             key = registry.next_key;
             registry.next_key += 1;
-            registry.programs.insert(key, Versions { loaded: on_disk, written: None });
+            registry.programs.insert(key, Versions { is_assumed: on_disk.is_some(), loaded: on_disk, written: None });
         });
         Program { all: self.clone(), key }
     }
@@ -73,6 +75,11 @@ impl Programs {
             extend_bounded(&mut trust.presented, &version.leaf_root);
         }
         combined
+    }
+
+    /// Returns whether a program with files from an earlier run has not reloaded since. It may never have loaded them.
+    pub fn awaits_first_reload(&self) -> bool {
+        self.0.borrow().programs.values().any(|program| program.is_assumed)
     }
 
     /// Returns a future that completes at the first change after this call.
@@ -111,7 +118,10 @@ impl Program {
     }
 
     pub fn record_loaded(&self, trust: ProgramTrust) {
-        self.modify(|versions| versions.loaded = Some(trust));
+        self.modify(|versions| {
+            versions.loaded = Some(trust);
+            versions.is_assumed = false;
+        });
     }
 
     /// Returns the version that a reload would load now.
@@ -150,11 +160,13 @@ mod tests {
 
         program.record_written(new_files.clone());
         let reloading = programs.combined_with(None).unwrap();
+        assert!(programs.awaits_first_reload());
         assert!(reloading.trusted_by_all.is_empty());
         assert_eq!(reloading.trusted_by_any, [OLD, NEW].into());
         assert_eq!(reloading.presented, [OLD, NEW].into());
 
         program.record_loaded(new_files);
+        assert!(!programs.awaits_first_reload());
         let expected = LoadedTrust { presented: [NEW].into(), ..LoadedTrust::from_roots([NEW].into()) };
         assert_eq!(programs.combined_with(None), Some(expected));
 

@@ -221,7 +221,10 @@ impl CaCommand {
                 if output.format() == Format::Json {
                     return output.json(&json!({ "Dismissed": true }));
                 }
-                output.line("The lost servers are dismissed.")
+                output.line(
+                    "The lost servers are dismissed. `carrack status` no longer reports them, or the workloads of a \
+                     former primary.",
+                )
             }
             Self::Halt => halt(true, client, output).await,
             Self::Unhalt => halt(false, client, output).await,

@@ -326,7 +326,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
         Rotation plan from root aa:bb:
           1. A new root with rsa-2048 is generated and published in dc1, dc2.
           2. The active root cross-signs the new root. Until the cross-signed certificate expires, each chain has 3 certificates: leaf, issuer and cross-signed root.
-          3. Every connected agent receives the new root in its trust bundle, and its server reports this. No workload has to reload.
+          3. Every connected agent receives the new root in its trust bundle, and its server reports this.
              TLS peers without an agent rely on the cross-signed certificate. If such a peer has not fetched the trust bundle since 2026-01-02T00:00:00Z, its connections fail from step 5 on.
           4. Each server (3 in this datacenter), also in every other datacenter, sends a CSR for an issuer under the new root, with the same key type.
           5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready.

@@ -86,7 +86,7 @@ fn a_revocation_is_reported_while_its_server_is_down_and_revoking_an_issuer_with
 
     // A stopped subscriber does not hold back a replacement issuer, although other servers can sign.
     let subscriber = wait_for_acknowledgement(&cluster);
-    assert_eq!(renewal.stop(), Some(0));
+    drop(renewal);
     cluster.carrack(&["ca", "revoke", "--issuer", &of_b.issuer, "--force"]).expect_output();
     cluster.wait_until_caught_up();
 

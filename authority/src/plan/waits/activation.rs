@@ -157,7 +157,7 @@ impl<'a> Waits<'a> {
         }
 
         let anchors = self.next_anchors(root);
-        waits.extend(self.for_root_load(Some(root.made.id), &anchors, root.phase_since));
+        waits.extend(self.for_root_load(Some(root.made.id), &anchors, self.reload_start(root)));
         waits.extend(self.for_urgent_rotation_crls(root));
         waits
     }
@@ -178,7 +178,7 @@ impl<'a> Waits<'a> {
             let behind = self.verifiers_behind(|party| {
                 matches!(party.id, PartyId::Agent(_)) && self.awaits(party) && !party.trust.trusted_by_any.contains(&id)
             });
-            self.summarize(behind.first()?)
+            (!behind.is_empty()).then(|| self.summarize(&behind.concat()))?
         } else {
             self.lagging_agents(&servers)
         };
@@ -200,6 +200,14 @@ impl<'a> Waits<'a> {
         let count = if awaits_every_agent(self.state) { counts.max().unwrap_or_default() } else { counts.sum() };
 
         PartyList { count, ..PartyList::new(PartyKind::Agent, names.into_iter().cloned().map(PartyId::Agent)) }
+    }
+
+    /// After a lost key, the last agent may receive the root long after its publication, and only then starts to reload.
+    fn reload_start(&self, root: &Root) -> Timestamp {
+        let reports = self.present_servers().filter_map(|server| self.state.roots().acknowledgement(server.node));
+        let receipts = reports.filter(|report| self.is_key_lost() && report.bundle >= root.created);
+
+        receipts.map(|report| report.told_at).fold(root.phase_since, Timestamp::max)
     }
 
     /// A party that cannot verify the active root is already cut off, so it blocks nothing.

@@ -8,9 +8,11 @@ use std::{
 use super::{PartyKind, PartyList, Wait, WaitKind, Waits};
 use crate::{
     id::KeyId,
+    levels::LOADED_TRUST,
     mesh::MeshKind,
     party::{KeyRemoval, PartyId, PartyRecord},
     root::{Root, RootPhase},
+    spiffe::Name,
     time::Timestamp,
     tombstone::Withdrawn,
 };
@@ -24,6 +26,7 @@ impl Waits<'_> {
         let mut waits = self.for_revoked_roots();
         waits.extend(self.for_missed_revocations());
         waits.extend(self.for_missing_roots());
+        waits.extend(self.state.federation().datacenters().flat_map(|other| self.for_outdated_secondary(&other.name)));
 
         for root in self.state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Prepared) {
             waits.extend(self.for_next_root(Some(root.made.id), &self.next_anchors(root), root.phase_since));
@@ -108,7 +111,7 @@ impl Waits<'_> {
         for root in self.state.roots().mesh().bundle().iter().filter(|root| self.is_in_use(root)) {
             let anchors = self.state.roots().chain_anchors(root, self.now);
             let groups = self.verifiers_behind(|party| {
-                !party.trust.verifies(&anchors) && earlier.iter().all(|anchors| party.trust.verifies(anchors))
+                self.rejects(party, &anchors) && !earlier.iter().any(|anchors| self.rejects(party, anchors))
             });
 
             for group in groups {
@@ -117,6 +120,45 @@ impl Waits<'_> {
             earlier.push(anchors);
         }
         waits
+    }
+
+    /// A program can still verify through a cross-signer that has left the trust bundle. That root is missing from
+    /// `trusted_by_all`, because the party itself has dropped it.
+    fn rejects(&self, party: &PartyRecord, anchors: &[KeyId]) -> bool {
+        let mut removed = anchors.iter().filter(|anchor| self.state.roots().mesh().find(anchor).is_none());
+        !party.trust.verifies(anchors) && !removed.any(|anchor| party.trust.trusted_by_any.contains(anchor))
+    }
+
+    /// Compares the roots in a secondary's last report with the primary's. It has no lease, because it keeps issuing.
+    fn for_outdated_secondary(&self, name: &Name) -> Vec<Wait> {
+        let roots = self.state.roots();
+        // Below this level, the time of a removal is unknown.
+        let report = roots.standing_of(name).filter(|_| self.state.cluster().supports(LOADED_TRUST));
+        let Some(report) = report else { return Vec::new() };
+        let trusted: Vec<_> = report.standing.roots.iter().map(|progress| progress.root).collect();
+
+        let open = |kind, root: KeyId, since| {
+            let is_lasting = self.is_overdue(since) || !self.is_reachable(name);
+            self.open(kind, Some(root), PartyList::from_datacenters([name]), since).harmful_if(is_lasting)
+        };
+
+        let mut removed = trusted.iter().filter(|anchor| roots.mesh().find(anchor).is_none());
+        let revoked = removed.find_map(|anchor| {
+            let root = self.state.revoked_roots_behind(anchor).next()?;
+            Some(open(WaitKind::RevokedRoot, root, roots.parties().key_removal(anchor).at))
+        });
+
+        // A secondary that has just joined has no roots, and no workloads.
+        let missing = roots.mesh().active().filter(|active| {
+            !trusted.is_empty() && !roots.chain_anchors(active, self.now).iter().any(|anchor| trusted.contains(anchor))
+        });
+        let missing = missing.map(|active| open(WaitKind::RootMissing, active.made.id, active.phase_since));
+
+        revoked.into_iter().chain(missing).collect()
+    }
+
+    fn is_overdue(&self, since: Timestamp) -> bool {
+        self.now.since(since) >= REPORTED_AFTER || self.predates_set_back(since)
     }
 
     fn is_in_use(&self, root: &Root) -> bool {
@@ -162,8 +204,7 @@ impl Waits<'_> {
     }
 
     fn for_harmed(&self, kind: WaitKind, key: Option<KeyId>, group: &[&PartyRecord], since: Timestamp) -> Wait {
-        let is_lasting =
-            self.now.since(since) >= REPORTED_AFTER || group.iter().any(|party| self.is_disconnected(party));
+        let is_lasting = self.is_overdue(since) || group.iter().any(|party| self.is_disconnected(party));
 
         self.open(kind, key, self.summarize(group), since).harmful_if(is_lasting)
     }

@@ -1,6 +1,6 @@
 //! Selects the parties that a wait covers, and summarizes them as a count and a few names.
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use super::{Urgency, Waits};
 use crate::{
@@ -16,7 +16,7 @@ use crate::{
 /// The time that a party needs to move to another server. Even an emergency waits that long for it.
 const FAILOVER_GRACE: Duration = Duration::from_secs(10);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartyKind {
     Agent,
     Program,
@@ -103,6 +103,7 @@ impl Urgency {
         let grace = match (&party.id, self) {
             // A server is recorded as disconnected only after it has been absent for a while.
             (PartyId::Server(_) | PartyId::Datacenter(_), _) => Duration::ZERO,
+            _ if party.has_left() => FAILOVER_GRACE,
             (PartyId::Program(_), _) | (_, Self::Emergency) => FAILOVER_GRACE,
             (PartyId::Agent(_), Self::Routine) => Parameters::current().disconnected_agent_grace.max(FAILOVER_GRACE),
         };
@@ -129,8 +130,8 @@ impl<'a> Waits<'a> {
         !Urgency::Emergency.awaits(party, self.now)
     }
 
-    /// Returns the parties that `is_behind` selects, in one group for each kind. Omits the dismissed parties, and the
-    /// disconnected ones whose certificates have expired.
+    /// Returns the parties that `is_behind` selects, grouped by their kind and by whether they are connected. Omits the
+    /// dismissed parties, and the disconnected ones whose certificates have expired.
     pub(super) fn verifiers_behind(&self, is_behind: impl Fn(&PartyRecord) -> bool) -> Vec<Vec<&'a PartyRecord>> {
         let is_verifier = |party: &PartyRecord| match &party.id {
             PartyId::Agent(_) | PartyId::Program(_) => true,
@@ -141,27 +142,27 @@ impl<'a> Waits<'a> {
         };
         let is_leased = |party: &PartyRecord| !self.is_disconnected(party) || self.lease(party) >= self.now;
 
-        let all = self.state.roots().parties().all();
-        let behind: Vec<_> = all
-            .filter(|party| !party.is_dismissed && is_verifier(party) && is_behind(party) && is_leased(party))
-            .collect();
-
-        let groups = behind.chunk_by(|one, other| PartyKind::from(&one.id) == PartyKind::from(&other.id));
-        groups.map(<[_]>::to_vec).collect()
+        let mut groups: BTreeMap<_, Vec<_>> = BTreeMap::new();
+        for party in self.state.roots().parties().all() {
+            if !party.is_dismissed && is_verifier(party) && is_behind(party) && is_leased(party) {
+                let is_connected = party.disconnected_for(self.now).is_none();
+                groups.entry((PartyKind::from(&party.id), is_connected)).or_default().push(party);
+            }
+        }
+        groups.into_values().collect()
     }
 
-    /// Summarizes a group from [`Self::verifiers_behind`]. The disconnected parties are named first.
+    /// Summarizes a group from [`Self::verifiers_behind`].
     pub(super) fn summarize(&self, group: &[&PartyRecord]) -> PartyList {
-        let (disconnected, connected): (Vec<&PartyRecord>, Vec<_>) =
-            group.iter().partition(|party| self.is_disconnected(party));
-        let ids = disconnected.iter().chain(&connected).map(|party| &party.id);
-        let lease = disconnected.iter().map(|party| self.lease(party)).max();
+        let disconnected = group.iter().filter(|party| party.disconnected_for(self.now).is_some());
+        let lease = disconnected.map(|party| self.lease(party)).max();
 
-        PartyList { lease, ..PartyList::new(PartyKind::from(&group[0].id), ids) }
+        PartyList { lease, ..PartyList::new(PartyKind::from(&group[0].id), group.iter().map(|party| &party.id)) }
     }
 
     fn lease(&self, party: &PartyRecord) -> Timestamp {
         match &party.id {
+            PartyId::Agent(name) if party.has_left() => self.state.issuance().log().last_expiry_of_agent(name),
             PartyId::Agent(name) => party.expires_at.max(self.state.issuance().log().last_expiry_of_agent(name)),
             _ => party.expires_at,
         }

@@ -17,6 +17,9 @@ use crate::{
     time::Timestamp,
 };
 
+/// The scan of a retired root stops after this many awaited certificates, because the root is far from drained.
+const AWAITED_SCAN_MAX: usize = 10_000;
+
 /// Whether the holder of a certificate under a retired root replaces it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Renewal {
@@ -33,14 +36,14 @@ pub enum Renewal {
 }
 
 /// Classifies the certificates under one retired root.
-pub struct Renewals<'a> {
+struct Renewals<'a> {
     waits: Waits<'a>,
     root: KeyId,
     replaced_logins: OnceCell<BTreeSet<AccessorId>>,
 }
 
 impl Renewals<'_> {
-    pub fn classify(&self, leaf: &Issuance) -> Renewal {
+    fn classify(&self, leaf: &Issuance) -> Renewal {
         let Waits { state, now, presence, .. } = self.waits;
 
         let holder = match &leaf.holder.keeper {
@@ -77,7 +80,7 @@ impl Renewals<'_> {
 }
 
 impl<'a> Waits<'a> {
-    /// Returns the waits of all retired roots. It reads every certificate under them.
+    /// Returns the waits of all retired roots.
     pub fn of_retired_roots(&self) -> Vec<Wait> {
         let mut waits = Vec::new();
 
@@ -90,8 +93,21 @@ impl<'a> Waits<'a> {
         waits
     }
 
-    pub const fn renewals(&self, root: KeyId) -> Renewals<'a> {
-        Renewals { waits: *self, root, replaced_logins: OnceCell::new() }
+    /// Classifies the certificates in use under a retired root. The list is incomplete while very many are awaited.
+    pub fn renewals(&self, root: KeyId) -> impl Iterator<Item = (&'a Issuance, Renewal)> + use<'a> {
+        let renewals = Renewals { waits: *self, root, replaced_logins: OnceCell::new() };
+        let issuance = self.state.issuance();
+
+        // A drained root can still have millions of superseded records.
+        let in_use = issuance.has_renewable_leaves(self.state.cluster(), &root).then(|| issuance.in_use_under(root));
+        let classified =
+            in_use.into_iter().flatten().map(move |record| (&record.issuance, renewals.classify(&record.issuance)));
+
+        let mut awaited = 0;
+        classified.take_while(move |(_, renewal)| {
+            awaited += usize::from(matches!(renewal, Renewal::Awaited(_)));
+            awaited <= AWAITED_SCAN_MAX
+        })
     }
 
     /// Returns the waits before the primary prunes a retired root.
@@ -167,12 +183,11 @@ impl<'a> Waits<'a> {
     }
 
     fn for_local_renewals(&self, root: &Root) -> Vec<Wait> {
-        let renewals = self.renewals(root.made.id);
         let mut holders = BTreeSet::new();
         let mut deadline = None;
 
-        for leaf in self.state.issuance().in_use_under(root.made.id).map(|record| &record.issuance) {
-            if let Renewal::Awaited(holder) = renewals.classify(leaf) {
+        for (leaf, renewal) in self.renewals(root.made.id) {
+            if let Renewal::Awaited(holder) = renewal {
                 holders.insert(holder);
                 deadline = deadline.max(Some(leaf.not_after));
             }

@@ -8,7 +8,7 @@ use super::Urgency;
 /// The bound for each step of an emergency.
 pub(super) const EMERGENCY_WAIT: Duration = Duration::from_secs(30);
 /// Covers the 10 s between two runs of a reload hook, its limit of 60 s, and the reload itself.
-const RELOAD_WAIT: Duration = Duration::from_secs(75);
+pub(super) const RELOAD_WAIT: Duration = Duration::from_secs(75);
 const LOST_KEY_WAIT: Duration = Duration::from_secs(600);
 const NEW_ISSUER_WAIT: Duration = Duration::from_secs(3600);
 const RENEWED_ISSUER_WAIT: Duration = Duration::from_secs(24 * 3600);

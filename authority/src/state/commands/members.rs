@@ -2,6 +2,7 @@
 
 use crate::{
     id::{Digest, NodeId, Revision},
+    issuance::Grant,
     member::Member,
     outcome::{Outcome, Rejection},
     partners::BundleHost,
@@ -34,9 +35,24 @@ impl State {
         check::unchanged(format!("the agent `{node}`"), expected, agent.modified)?;
 
         self.revocation.remove_crl_subscribers_of(change, node);
-        self.roots.remove_party(change, &PartyId::Agent(node.clone()));
+        self.retire_party_of_agent(change, node);
         self.cluster.delete_agent(change, &agent);
         Ok(Outcome::Done)
+    }
+
+    /// An operator's removal ends the reports about an agent's programs. An agent that leaves by itself first releases
+    /// its own certificate, and the pods that it served may outlive it.
+    fn retire_party_of_agent(&mut self, change: &mut ApplyContext, node: &Name) {
+        let id = PartyId::Agent(node.clone());
+        let log = self.issuance.log();
+        let has_left = log.for_grant(&Grant::Agent(node.clone())).last().is_some_and(|own| own.is_released());
+        let last_expiry = log.last_expiry_of_agent(node);
+
+        if has_left && last_expiry >= change.now {
+            self.roots.record_agent_left(change, &id, last_expiry);
+        } else {
+            self.roots.remove_party(change, &id);
+        }
     }
 
     pub(super) fn remove_server(

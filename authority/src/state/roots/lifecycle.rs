@@ -61,10 +61,11 @@ impl RootsState {
         standings.clear();
         proxy_reports.clear();
 
-        // The lost servers may have issued certificates that the backup lacks.
+        // The lost servers may have issued certificates that the backup lacks, also to an agent that was down then.
         let last_expiry = change.now.plus(config.config.leaf_ttl);
         parties.update_all(|party| {
-            if matches!(party.connection, PartyConnection::Connected(_)) {
+            let is_registered = matches!(party.id, PartyId::Agent(_)) && !party.has_left();
+            if is_registered || matches!(party.connection, PartyConnection::Connected(_)) {
                 party.connection = PartyConnection::Disconnected(change.now);
                 party.expires_at = party.expires_at.max(last_expiry);
             }

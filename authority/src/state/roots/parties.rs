@@ -11,6 +11,7 @@ use crate::{
         KeyRemoval, LoadedTrust, PROGRAMS_MAX, PROGRAMS_PER_NAMESPACE_MAX, PROGRAMS_PER_SERVICE_MAX, Parties,
         PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport, REPORTED_ROOTS_MAX,
     },
+    spiffe::Name,
     state::{ApplyContext, ClusterState, check, revocation::crl_subscribers::check_subscriber_id},
     time::Timestamp,
 };
@@ -34,27 +35,46 @@ impl RootsState {
         })
     }
 
-    pub fn check_party_report(&self, cluster: &ClusterState, report: &PartyReport) -> Result<(), Rejection> {
+    /// Validates a report. Returns the program that it replaces, if the table has no room for another one.
+    pub fn check_party_report(
+        &self,
+        cluster: &ClusterState,
+        report: &PartyReport,
+    ) -> Result<Option<PartyId>, Rejection> {
         check::at_most("roots in a party's report", report.trust.largest_set(), REPORTED_ROOTS_MAX)?;
 
         match &report.id {
-            PartyId::Agent(name) if cluster.agent(name).is_some() => Ok(()),
-            PartyId::Server(name) if cluster.members().any(|member| member.name == *name) => Ok(()),
-            PartyId::Program(_) if self.parties.find(&report.id).is_some() => Ok(()),
+            PartyId::Agent(name) if cluster.agent(name).is_some() => Ok(None),
+            PartyId::Server(name) if cluster.members().any(|member| member.name == *name) => Ok(None),
+            PartyId::Program(_) if self.parties.find(&report.id).is_some() => Ok(None),
             PartyId::Program(id) if let Some(service) = id.service() => {
                 check_subscriber_id(id)?;
-
-                let namespace_prefix = format!("service/{}/", service.namespace());
-                let service_prefix = format!("{namespace_prefix}{}/", service.local());
-                let in_namespace = self.parties.count_programs_with_prefix(&namespace_prefix);
-                let of_service = self.parties.count_programs_with_prefix(&service_prefix);
-
-                check::has_capacity("programs without an agent", self.parties.count_expiring(), PROGRAMS_MAX)?;
-                check::has_capacity("programs of one namespace", in_namespace, PROGRAMS_PER_NAMESPACE_MAX)?;
-                check::has_capacity("programs of one service", of_service, PROGRAMS_PER_SERVICE_MAX)
+                self.find_room_for_program(&service, cluster.now())
             }
             _ => Err(check::not_found("the reporting party")),
         }
+    }
+
+    /// Deleted pods stay recorded until their certificates expire, and must not keep their successors out.
+    fn find_room_for_program(&self, service: &Name, now: Timestamp) -> Result<Option<PartyId>, Rejection> {
+        let total = self.parties.count_expiring();
+        if total < PROGRAMS_PER_SERVICE_MAX {
+            return Ok(None);
+        }
+
+        let namespace = service.namespace();
+        let in_namespace = self.parties.programs_with_prefix(format!("service/{namespace}/")).count();
+        let of_service: Vec<_> =
+            self.parties.programs_with_prefix(format!("service/{namespace}/{}/", service.local())).collect();
+
+        let capacity = check::has_capacity("programs without an agent", total, PROGRAMS_MAX)
+            .and(check::has_capacity("programs of one namespace", in_namespace, PROGRAMS_PER_NAMESPACE_MAX))
+            .and(check::has_capacity("programs of one service", of_service.len(), PROGRAMS_PER_SERVICE_MAX));
+        let Err(full) = capacity else { return Ok(None) };
+
+        let disconnected = of_service.iter().filter_map(|party| Some((party.disconnected_for(now)?, &party.id)));
+        let (_, longest) = disconnected.max().ok_or(full)?;
+        Ok(Some(longest.clone()))
     }
 
     /// Skips an invalid report, because one removed agent must not fail the reports of the others in its batch.
@@ -65,8 +85,13 @@ impl RootsState {
         server: NodeId,
         report: &PartyReport,
     ) {
-        if !self.is_new_party_report(server, report) || self.check_party_report(cluster, report).is_err() {
+        if !self.is_new_party_report(server, report) {
             return;
+        }
+
+        let Ok(replaced) = self.check_party_report(cluster, report) else { return };
+        if let Some(replaced) = replaced {
+            self.parties.remove(&replaced);
         }
 
         let known_expiry = self.parties.find(&report.id).map_or(Timestamp::EPOCH, |party| party.expires_at);
@@ -109,7 +134,7 @@ impl RootsState {
         id: PartyId,
         expires_at: Timestamp,
     ) {
-        if !cluster.supports(LOADED_TRUST) || self.parties.find(&id).is_some() {
+        if !cluster.supports(LOADED_TRUST) || self.parties.find(&id).is_some_and(|party| !party.has_left()) {
             return;
         }
 
@@ -122,6 +147,23 @@ impl RootsState {
             is_dismissed: false,
         };
         self.put_party(change, party);
+    }
+
+    /// Keeps the record of an agent that has left, until the last certificate that it served expires.
+    pub(in crate::state) fn record_agent_left(
+        &mut self,
+        change: &mut ApplyContext,
+        id: &PartyId,
+        expires_at: Timestamp,
+    ) {
+        if let Some(party) = self.parties.find(id) {
+            let connection = PartyConnection::Left(change.now);
+            let trust = Arc::new(LoadedTrust { authorizes: false, ..LoadedTrust::clone(&party.trust) });
+            self.put_party(
+                change,
+                PartyRecord { connection, trust, expires_at, last_contact: change.revision(), ..party.clone() },
+            );
+        }
     }
 
     pub(in crate::state) fn remove_party(&mut self, change: &mut ApplyContext, id: &PartyId) {
@@ -149,7 +191,7 @@ impl RootsState {
     /// Limits the recorded times to `now`, after cluster time was set back.
     pub(in crate::state) fn clamp_party_times(&mut self, now: Timestamp) {
         self.parties.update_all(|party| {
-            if let PartyConnection::Disconnected(since) = &mut party.connection {
+            if let PartyConnection::Disconnected(since) | PartyConnection::Left(since) = &mut party.connection {
                 *since = now.min(*since);
             }
         });

@@ -371,7 +371,7 @@ async fn where_it_is_with_the_roots_is_told_at_once_when_others_wait_for_it_and_
     assert_eq!((changed.activation, changed.roots.len()), (1, 1));
     assert!(!changed.roots[0].is_acknowledged && !changed.roots[0].has_issuers);
     machine.handle_input(&state, START, later, Input::StatusReported(changed.clone(), Ok(())));
-    machine.set_absent(BTreeSet::from([NodeId(1)]));
+    machine.observe(BTreeSet::from([NodeId(1)]), Timestamp::EPOCH);
     let without = stood(&machine.poll(&state, later)).expect("its only server is away");
     assert_eq!((without.absent, without.roots[0].is_acknowledged), (1, true), "nobody is waited for");
 }

@@ -344,7 +344,7 @@ pub struct CaRoot {
     /// Up to 16 of the certificates that no agent renews.
     pub unattended: Vec<UnattendedEntry>,
     /// For a retired root, the number of this datacenter's certificates that are in use and that no connected agent
-    /// or server renews.
+    /// or server renews. It is a lower bound while more than 10,000 other certificates are being renewed.
     pub unattended_leaves: u64,
     /// Up to 16 connected agents and servers that have yet to renew a certificate.
     pub awaited_holders: Vec<String>,

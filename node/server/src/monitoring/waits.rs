@@ -59,7 +59,8 @@ fn remote_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     // An unreachable secondary is a problem of its own, and its last report may never be replaced.
     for secondary in state.federation().datacenters() {
         let Some(report) = context.reports().current(secondary, context.now()) else { continue };
-        let locate = |message: &String| format!("in datacenter {}, {message} (run the commands there)", secondary.name);
+        let locate =
+            |message: &String| format!("in datacenter {0}, {message} (run the commands in {0})", secondary.name);
 
         problems.extend(Code::PartyAcceptsRevoked.each(report.parties_accepting_revoked.iter().map(locate)));
         problems.extend(Code::PartyRejectsValid.each(report.parties_rejecting_valid.iter().map(locate)));

@@ -9,7 +9,7 @@ use carrack_authority::{
     State,
     compromise::CompromisedServer,
     id::KeyId,
-    issuance::{Grant, Issuance, IssuanceRecord, Keeper},
+    issuance::{Grant, Issuance, Keeper},
     member::Member,
     mesh::{MeshKind, OutdatedMesh},
     party::PartyId,
@@ -223,7 +223,7 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, presence: &Presence, r
 
     let waits = Waits::new(state, now, presence);
     let (pruning, remaining) = match root.phase {
-        RootPhase::Retired => (waits.of_pruning(root), remaining_leaves(state, &waits, id)),
+        RootPhase::Retired => (waits.of_pruning(root), remaining_leaves(&waits, id)),
         RootPhase::Prepared | RootPhase::Active => Default::default(),
     };
 
@@ -269,13 +269,12 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
 
-fn remaining_leaves(state: &State, waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
-    let renewals = waits.renewals(root);
+fn remaining_leaves(waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
     let mut remaining = RemainingLeaves::default();
     let mut awaited = BTreeSet::new();
 
-    for IssuanceRecord { issuance, .. } in state.issuance().in_use_under(root) {
-        match renewals.classify(issuance) {
+    for (issuance, renewal) in waits.renewals(root) {
+        match renewal {
             Renewal::Pod => {}
             Renewal::Awaited(holder) => {
                 awaited.insert(holder);

@@ -138,7 +138,7 @@ fn bundle(bundle: &BundleStatus) -> String {
     let waits = bundle.servers.iter().filter(|server| server.acknowledged != Some(bundle.revision));
     let waits: Vec<&str> = waits.map(|server| server.node_name.as_str()).collect();
     match waits.is_empty() {
-        true => format!("revision {}, every agent has it", bundle.revision),
+        true => format!("revision {}, every connected agent has it", bundle.revision),
         false => format!(
             "revision {}, not yet acknowledged by the agents of these servers: {}",
             bundle.revision,

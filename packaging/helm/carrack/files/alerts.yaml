@@ -474,6 +474,30 @@ groups:
         annotations:
           summary: "A verifier has not loaded the current CRLs. It may accept revoked certificates, and new issuers wait for it."
           runbook_url: docs/operations/troubleshooting.md#crl_subscribers_late
+      - alert: CarrackPartyAcceptsRevoked
+        expr: max without (instance, pod) (carrack_problems{code="party_accepts_revoked"}) > 0
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "An agent, a program or the workloads of a former primary still trust a revoked root, or have missed a revocation."
+          runbook_url: docs/operations/troubleshooting.md#party_accepts_revoked
+      - alert: CarrackPartyRejectsValid
+        expr: max without (instance, pod) (carrack_problems{code="party_rejects_valid"}) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "An agent, a program or the workloads of a former primary lack a new root, and reject its certificates."
+          runbook_url: docs/operations/troubleshooting.md#party_rejects_valid
+      - alert: CarrackJwtKeyUnpublished
+        expr: max without (instance, pod) (carrack_problems{code="jwt_key_unpublished"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A datacenter lacks a key that signs JWT-SVIDs, or a secondary cannot publish its next keys."
+          runbook_url: docs/operations/troubleshooting.md#jwt_key_unpublished
       - alert: CarrackAnonymousPrivileged
         expr: max without (instance, pod) (carrack_problems{code="anonymous_privileged"}) > 0
         for: 0s

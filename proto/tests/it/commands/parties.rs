@@ -35,7 +35,7 @@ pub(super) fn commands() -> [Command; 3] {
         .map(Command::Party)
 }
 
-pub(super) fn records() -> [StateRecord; 3] {
+pub(super) fn records() -> [StateRecord; 4] {
     let party = |connection| {
         StateRecord::Party(Arc::new(PartyRecord {
             id: PartyId::Agent(name("host")),
@@ -50,6 +50,7 @@ pub(super) fn records() -> [StateRecord; 3] {
     [
         party(PartyConnection::Connected(NodeId(10))),
         party(PartyConnection::Disconnected(Timestamp(11))),
+        party(PartyConnection::Left(Timestamp(15))),
         StateRecord::KeyRemoval(KeyId([12; 20]), KeyRemoval { revision: Revision(13), at: Timestamp(14) }),
     ]
 }

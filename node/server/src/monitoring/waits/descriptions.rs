@@ -97,7 +97,8 @@ fn describe_harm(wait: &Wait) -> Option<String> {
         ),
         WaitKind::JwtKey if wait.state == WaitState::Harmful => format!(
             "{parties} has not confirmed the JWT-SVID key {key}, so its verifiers may reject the JWT-SVIDs that this key \
-             signs. Restore its connection to the primary, or run `carrack federation remove` if it is lost"
+             signs. {}",
+            remedy(wait)
         ),
         WaitKind::JwtKeyRenewal => format!(
             "the primary ({parties}) is unreachable, so this datacenter cannot publish new JWT-SVID keys. From {}, not \
@@ -109,6 +110,9 @@ fn describe_harm(wait: &Wait) -> Option<String> {
 }
 
 fn remedy(wait: &Wait) -> String {
+    if is_for_secondary(wait) {
+        return "Restore its connection to the primary, or run `carrack federation remove` if it is lost".into();
+    }
     let Some(lease) = wait.parties.lease else {
         return "Check the reload hooks, and the log of the process that writes the files".into();
     };
@@ -119,7 +123,7 @@ fn remedy(wait: &Wait) -> String {
         _ => "Start or reconnect each agent",
     };
     format!(
-        "{restore}. If the programs no longer run, run `{}`. The last certificate there expires at {}",
+        "{restore}. If the programs no longer run, run `{}`. Their last certificate expires at {}",
         dismissal(wait),
         lease.floor_to_second()
     )
@@ -134,8 +138,12 @@ pub(super) fn command(wait: &Wait) -> Option<String> {
         (_, Detail::Mesh(mesh)) if mesh.kind() == MeshKind::Linkerd => "ca confirm-mesh linkerd".into(),
         (_, Detail::Mesh(_)) => "ca confirm-mesh istio".into(),
         _ if wait.parties.kind == PartyKind::Mesh => "ca confirm-mesh MESH".into(),
-        (WaitKind::JwtKey, _) => "federation remove NAME".into(),
-        (WaitKind::LeafLoad | WaitKind::LeafExpiry | WaitKind::Renewal, _) => {
+        (WaitKind::JwtKey | WaitKind::RootMissing | WaitKind::RevokedRoot, _) if is_for_secondary(wait) => {
+            "federation remove NAME".into()
+        }
+        // Only a revocation ends these early, and an ordinary rotation is no reason for that.
+        (WaitKind::LeafExpiry | WaitKind::Renewal, _) => return None,
+        (WaitKind::LeafLoad, _) => {
             format!("ca revoke --root {} --force", wait.key?)
         }
         (WaitKind::NewIssuerCrl | WaitKind::RenewedIssuerCrl | WaitKind::CrlMissing | WaitKind::CrlLate, _) => {
@@ -147,6 +155,11 @@ pub(super) fn command(wait: &Wait) -> Option<String> {
         _ => format!("ca rotate {FORCE_ACTIVATE}"),
     };
     Some(format!("carrack {arguments}"))
+}
+
+/// A secondary has no lease, unlike a former primary.
+fn is_for_secondary(wait: &Wait) -> bool {
+    wait.parties.kind == PartyKind::Datacenter && wait.parties.lease.is_none()
 }
 
 fn dismissal(wait: &Wait) -> String {
@@ -179,7 +192,7 @@ fn format_key(wait: &Wait) -> String {
 
 /// A rotation that is only planned has no `ack_timeout` yet.
 fn format_deadline(wait: &Wait) -> String {
-    wait.deadline.map_or_else(|| "--ack-timeout".into(), |deadline| deadline.floor_to_second().to_string())
+    wait.deadline.map_or_else(|| "--ack-timeout".into(), |deadline| deadline.to_string())
 }
 
 /// Describes why a retired root is still in the trust bundle.

@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, State,
     acl::{AccessorId, token::secret_digest},
     agent::Agent,
-    issuance::{Grant, Keeper, RELEASE_BATCH_MAX},
+    issuance::{Grant, RELEASE_BATCH_MAX},
     levels::RELEASED_LEAVES,
     login::UNIX,
 };
@@ -28,12 +28,10 @@ pub fn release_commands(state: &State, agent: &Agent, secrets: &[Uuid], is_clone
 
     // Leaves from before the join may belong to another host with the same name. Those of a clone cannot be told apart.
     let log = state.issuance().log();
-    let keeper = Keeper::Agent(agent.node.clone());
-    let since_join = log.before(u64::MAX).take_while(|record| !is_cloned && record.index >= agent.modified.0);
+    let since_join = log.current_of_agent(&agent.node).filter(|record| !is_cloned && record.index >= agent.modified.0);
     let serves_node = is_node_agent(state, agent);
 
-    for record in since_join.filter(|record| record.superseded_by.is_none() && record.issuance.holder.keeper == keeper)
-    {
+    for record in since_join {
         let is_for_own_pod = match *record.issuance.grant {
             Grant::Token(accessor) if is_socket_login(state, accessor) => {
                 // The agent cannot present the tokens that it obtained before a restart.

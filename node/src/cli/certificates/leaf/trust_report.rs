@@ -36,6 +36,11 @@ pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client
 }
 
 async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) -> Result<(), CliError> {
+    // The servers' record from the previous run is more reliable than the files, because its last hook may have failed.
+    if writer.programs.awaits_first_reload() {
+        return Ok(());
+    }
+
     let Some((trust, expires_at)) = writer.programs.combined_with(None).zip(writer.existing_leaf_expiry()) else {
         return Ok(());
     };
