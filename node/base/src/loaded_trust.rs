@@ -62,7 +62,7 @@ impl Programs {
         Program { all: self.clone(), key }
     }
 
-    /// Combines the trust of all programs with `own`, the trust of the process itself. Returns `None` if neither exists.
+    /// Combines the trust of all programs with the process's `own`. Returns `None` if neither exists.
     pub fn combined_with(&self, own: Option<LoadedTrust>) -> Option<LoadedTrust> {
         let registry = self.0.borrow();
         let mut combined = own;

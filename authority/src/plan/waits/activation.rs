@@ -202,7 +202,7 @@ impl<'a> Waits<'a> {
         PartyList { count, ..PartyList::new(PartyKind::Agent, names.into_iter().cloned().map(PartyId::Agent)) }
     }
 
-    /// After a lost key, the last agent may receive the root long after its publication, and only then starts to reload.
+    /// After a lost key, the last agent may receive the root long after its publication, and reloads only then.
     fn reload_start(&self, root: &Root) -> Timestamp {
         let reports = self.present_servers().filter_map(|server| self.state.roots().acknowledgement(server.node));
         let receipts = reports.filter(|report| self.is_key_lost() && report.bundle >= root.created);

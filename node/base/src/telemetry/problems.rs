@@ -304,12 +304,12 @@ problems! {
     PartyAcceptsRevoked = "party_accepts_revoked", Critical, Datacenter, "1m":
         "An agent, a program or the workloads of a former primary still trust a revoked root, or have missed a \
          revocation.",
-        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` in \
-         its datacenter. See [parties that do not respond](waits.md).";
+        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` \
+         in its datacenter. See [parties that do not respond](waits.md).";
     PartyRejectsValid = "party_rejects_valid", Warning, Datacenter, "1m":
         "An agent, a program or the workloads of a former primary lack a new root, and reject its certificates.",
-        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` in \
-         its datacenter. See [parties that do not respond](waits.md).";
+        "Start the party, or fix its reload hook. If its programs no longer run, run `carrack ca dismiss --party ID` \
+         in its datacenter. See [parties that do not respond](waits.md).";
     JwtKeyUnpublished = "jwt_key_unpublished", Warning, Datacenter, "5m":
         "A datacenter lacks a key that signs JWT-SVIDs, or a secondary cannot publish its next keys.",
         "Restore the connection between the datacenters. Remove a lost secondary with `carrack federation remove`, or \

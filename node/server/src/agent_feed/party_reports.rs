@@ -140,7 +140,7 @@ pub async fn record_parties(context: Arc<ServerContext>) {
             let _ = timeout(REPORT_INTERVAL, context.parties.changed.notified()).await;
 
             while let Err(error) = commit_changes(&context).await {
-                log::debug!(error = %format_chain(&*error), "cannot record the reports of agents and programs; retrying");
+                log::debug!(error = %format_chain(&*error), "cannot record the reports of parties; retrying");
                 lock(&context.parties.received).values_mut().for_each(|latest| latest.is_proposed = false);
                 sleep(RETRY_DELAY).await;
             }

@@ -46,14 +46,16 @@ impl Task for RemoveAgentsTask {
             }
 
             let overdue = state.roots().parties().all().filter_map(|party| match &party.id {
-                PartyId::Agent(name) if party.disconnected_for(now)? >= self.remove_after => state.cluster().agent(name),
+                PartyId::Agent(name) if party.disconnected_for(now)? >= self.remove_after => {
+                    state.cluster().agent(name)
+                }
                 _ => None,
             });
             let overdue: Vec<_> = overdue.take(REMOVALS_PER_STEP_MAX).collect();
 
             for agent in &overdue {
                 propose(replica, Command::RemoveAgent { node: agent.node.clone(), expected: agent.modified }).await?;
-                log::warn!(node = %agent.node, "removed an agent that was disconnected for longer than agent.remove_after");
+                log::warn!(node = %agent.node, "removed an agent that has exceeded agent.remove_after");
             }
             Ok(if overdue.is_empty() { Step::Idle(CHECK_INTERVAL) } else { Step::Acted })
         }

@@ -160,8 +160,8 @@ pub(super) fn emergency_warning(state: &State, now: Timestamp) -> Option<String>
     state.revocation().has_crl_subscribers(state.cluster()).then(|| {
         let late = Waits::new(state, now, &Presence::default()).of_late_subscribers();
         format!(
-            "the new root waits at most 30 s for the CRL subscribers, and only for connected ones. The others reject new \
-             certificates until they have loaded its CRLs{}; `carrack status` names those that remain cut off",
+            "the new root waits at most 30 s for the CRL subscribers, and only for connected ones. The others reject \
+             new certificates until they have loaded its CRLs{}; `carrack status` names those that remain cut off",
             late.map(|late| format!(" (already late: {})", late.parties)).unwrap_or_default()
         )
     })

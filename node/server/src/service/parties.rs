@@ -123,7 +123,7 @@ fn find_party(state: &State, text: &str) -> Result<PartyId, ServiceError> {
         PartyId::Program(subscriber) if state.revocation().crls().subscribers().find(subscriber).is_some() => Ok(id),
         _ if state.roots().parties().find(&id).is_some() => Ok(id),
         _ => Err(ServiceError::NotFound(format!(
-            "this datacenter has no party `{shown}`; run `carrack ca status` in the party's own datacenter to see its ID"
+            "this datacenter has no party `{shown}`; `carrack ca status` in the party's datacenter shows its ID"
         ))),
     }
 }

@@ -135,8 +135,8 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
         }
         if leaf.abandoned {
             return format!(
-                "  the holder of a certificate for {identity} has restarted or lost its token, and no longer renews it. \
-                 It expires {}; if no program uses it, revoke it with `carrack leaf revoke {serial}`",
+                "  the holder of a certificate for {identity} has restarted or lost its token, and no longer renews \
+                 it. It expires {}; if no program uses it, revoke it with `carrack leaf revoke {serial}`",
                 visible(&leaf.not_after)
             );
         }

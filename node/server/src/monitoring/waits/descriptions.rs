@@ -96,8 +96,8 @@ fn describe_harm(wait: &Wait) -> Option<String> {
             LATE_AFTER.as_secs()
         ),
         WaitKind::JwtKey if wait.state == WaitState::Harmful => format!(
-            "{parties} has not confirmed the JWT-SVID key {key}, so its verifiers may reject the JWT-SVIDs that this key \
-             signs. {}",
+            "{parties} has not confirmed the JWT-SVID key {key}, so its verifiers may reject the JWT-SVIDs that this \
+             key signs. {}",
             remedy(wait)
         ),
         WaitKind::JwtKeyRenewal => format!(
