@@ -31,9 +31,6 @@ fn a_stopped_agent_is_reported_only_after_it_misses_a_second_rotation() {
     let cluster = Cluster::form(1);
     let program = FileProgram::new("web");
     let mut agent = program.start_agent(&cluster, "stopped");
-
-    // After a complete rotation, the servers have a record of the program's roots.
-    rotate_and_watch(&cluster);
     wait_until_renewed(&cluster, &program);
     agent.kill();
 
