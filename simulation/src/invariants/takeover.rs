@@ -45,7 +45,9 @@ impl Subject {
         let has_root = |id| state.roots().mesh().find(id).is_some();
         match self {
             Self::Token(accessor) => state.access().acl().token(*accessor, state.now()).is_some(),
-            Self::Leaf(serial, _) => state.revocation().revoked_leaves().find_by_serial(serial).is_none(),
+            Self::Leaf(serial, not_after) => {
+                state.now() <= *not_after && state.revocation().revoked_leaves().find_by_serial(serial).is_none()
+            }
             Self::JwtKey(id) => state.issuance().jwt_key(id).is_some(),
             Self::Partner(name) => state.federation().federated_bundle(name).is_some(),
             Self::Issuer { id, root } => has_root(root) && state.revocation().revoked_issuers().find(id).is_none(),
