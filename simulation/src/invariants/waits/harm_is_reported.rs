@@ -88,14 +88,14 @@ pub(crate) fn is_reported(problems: &[ProblemEntry], agent: &AgentHost, harm: Ha
 fn covers(problem: &ProblemEntry, agent: &str, datacenter: &str, harm: Harm) -> bool {
     let code = problem.code.as_str();
     let names_agent = problem.message.contains(&format!("agent/{agent}"));
-    let names_former_primary = problem.message.contains(&format!("datacenter/{datacenter}"));
+    let names_datacenter = problem.message.contains(&format!("datacenter/{datacenter}"));
 
     match (harm, code) {
         (Harm::AcceptsRevokedKey, "party_accepts_revoked") | (Harm::LacksRoot, "party_rejects_valid") => {
-            names_agent || names_former_primary
+            names_agent || names_datacenter
         }
         (Harm::HasOutdatedCrls, "crl_subscribers_late") => names_agent,
-        (Harm::HasOutdatedCrls, "party_rejects_valid") => names_former_primary,
+        (Harm::HasOutdatedCrls, "party_rejects_valid") => names_datacenter,
         (Harm::AcceptsRevokedKey, _) if BUNDLE_PROBLEMS.contains(&code) => true,
         _ => DATACENTER_PROBLEMS.contains(&code) && problem.message.contains(datacenter),
     }
