@@ -139,6 +139,7 @@ fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
         "crl-subscriber.report",
         "import.plan",
         "jwt-svid.issue",
+        "party.report",
         "permission.check",
         "policy.preview",
     ];
