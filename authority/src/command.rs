@@ -602,7 +602,7 @@ pub enum Command {
     /// Like [`Self::RecordLeaf`], for a leaf that a node's agent serves to a pod. Releases the pod's earlier leaves for
     /// the same identity.
     RecordPodLeaf(Issuance, BTreeSet<LeafName>, Arc<ServedPod>),
-    /// Deletes the login tokens of programs that have ended, and stops counting their leaves as in use. The leaves
+    /// Deletes the login tokens of programs that have exited, and stops counting their leaves as in use. The leaves
     /// stay valid.
     Release {
         logins: Vec<AccessorId>,

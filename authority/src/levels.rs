@@ -179,7 +179,7 @@ pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
 /// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
-/// A leaving agent logs out, and a leaf is no longer in use once its agent has left or its pod has ended.
+/// A leaving agent logs out, and a leaf is no longer in use once its agent has left or its pod has terminated.
 pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
 
 impl FeatureLevel {

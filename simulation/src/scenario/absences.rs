@@ -13,7 +13,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// The change of trust that the operator makes in a run with absent parties.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TrustChange {
-    /// Revokes a leaf, rotates the root, and revokes the former root.
+    /// Revokes a leaf, rotates the root, and revokes the old root.
     RevokeRoot,
     /// Revokes the issuer of one of three servers, and then replaces its root.
     RevokeIssuer,
@@ -21,7 +21,7 @@ pub enum TrustChange {
     RotateWithAbandonedLeaves,
     /// Lets the JWT signing keys rotate for weeks while a secondary is down.
     RotateJwtKeys,
-    /// Promotes a secondary without the root key, while the programs of the former primary keep running.
+    /// Promotes a secondary without the root key, while the programs of the old primary keep running.
     PromoteWithoutKey,
     /// Rotates the root without cross-signing.
     RotateWithoutCrossSigning,

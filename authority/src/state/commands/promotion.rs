@@ -56,7 +56,7 @@ impl State {
         self.promote_parts(change, root_key);
         self.remove_datacenter(change, &former.name)?;
 
-        // The former primary's workloads may still run, until their certificates expire.
+        // The old primary's workloads may still run, until their certificates expire.
         let last_expiry = change.now.plus(self.roots.leaf_ttl());
         self.roots.add_party(change, &self.cluster, PartyId::Datacenter(former.name.clone()), last_expiry);
 

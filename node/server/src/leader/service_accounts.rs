@@ -59,7 +59,7 @@ impl fmt::Display for LoginSource {
     }
 }
 
-/// A credential that ends with its service account or pod.
+/// A credential that is valid only while its service account or pod exists.
 #[derive(Clone)]
 enum Credential {
     Token(AccessorId),

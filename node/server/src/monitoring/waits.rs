@@ -56,7 +56,7 @@ pub(crate) fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
 fn remote_problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     let mut problems = Vec::new();
 
-    // An unreachable secondary is a problem of its own, and its last report may never be replaced.
+    // An unreachable secondary is reported separately, and its last report may never be replaced.
     for secondary in state.federation().datacenters() {
         let Some(report) = context.reports().current(secondary, context.now()) else { continue };
         let locate =

@@ -1,4 +1,4 @@
-//! Warns that a promotion without the root key cuts off the workloads of the former primary.
+//! Warns that a promotion without the root key cuts off the workloads of the old primary.
 
 use carrack_authority::{
     State,

@@ -55,7 +55,7 @@ impl ScriptedOperator {
         }
     }
 
-    /// Runs `ca rotate --watch`, and forces the activation if the rotation asks for a decision.
+    /// Runs `ca rotate --watch`, and forces the activation if the rotation requires a decision.
     async fn rotate_and_watch(&mut self, is_cross_signed: bool) -> Outcome<CaStatus> {
         let body = json!({"ForceWithoutCrossSigning": !is_cross_signed, "AckTimeout": ACK_TIMEOUT});
         self.note(format!("starts a rotation with {body}"));
@@ -191,7 +191,7 @@ impl ScriptedOperator {
         let body = if is_paused { json!({"PauseBefore": "activate"}) } else { json!({}) };
         self.request(SECONDARY, "PUT", "/v1/carrack/promotion", Some(body)).await?;
 
-        // During the pause, the programs of the former primary count as healthy, so they must keep connecting.
+        // During the pause, the programs of the old primary count as healthy, so they must keep connecting.
         if is_paused {
             sleep(CATCH_UP).await;
             self.control_rotation("resume").await?;
