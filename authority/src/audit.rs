@@ -13,6 +13,7 @@ use crate::{
     id::{RequestId, Revision},
     levels::{AUDIT, AUDIT_ACTORS},
     party::PartyCommand,
+    promotion::PromotionLimit,
     spiffe::Name,
 };
 
@@ -145,6 +146,7 @@ impl Command {
             Self::Promote { .. } | Self::PromotePaused => "primary.promote",
             Self::Reattach { .. } => "primary.reattach",
             Self::Supersede { .. } => "primary.supersede",
+            Self::LimitPromotion(PromotionLimit::Forbid(_) | PromotionLimit::Allow(_)) => "promotion-policy.write",
             Self::DismissLostServers => "takeover.dismiss",
             Self::EndHandbackHold => "takeover.resume",
             Self::RestoreRootKey { .. } => "root.restore-key",
@@ -209,6 +211,7 @@ impl Command {
             | Self::RecordPodBundle(_)
             | Self::AnnounceStanding { .. }
             | Self::AnnounceProxies(_)
+            | Self::LimitPromotion(PromotionLimit::ConfirmServerCa { .. })
             | Self::Party(PartyCommand::Report(_) | PartyCommand::Disconnect(_))
             | Self::Crl(_)
             | Self::AnnounceReader { .. }

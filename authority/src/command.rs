@@ -34,6 +34,7 @@ use crate::{
     mesh::{MeshConfirmation, ProxyAnnouncement},
     partners::BundleHost,
     party::PartyCommand,
+    promotion::PromotionLimit,
     restore::RestoreChunk,
     revocation::Revocation,
     root::{Ca, CrossCert, NewRoot, SealedKey},
@@ -608,4 +609,5 @@ pub enum Command {
         logins: Vec<AccessorId>,
         leaves: Vec<Serial>,
     },
+    LimitPromotion(PromotionLimit),
 }

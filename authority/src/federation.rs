@@ -5,7 +5,7 @@ mod history;
 mod read;
 mod servers;
 
-use std::{fmt, time::Duration};
+use std::{collections::BTreeSet, fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -314,6 +314,8 @@ pub enum Change {
         bundles: Vec<FederatedBundle>,
         deleted: Vec<PolicyId>,
     },
+    /// Like [`Self::DatacentersAndServers`], with the names of the datacenters whose promotion is forbidden.
+    DatacentersAndLimits(Vec<KnownDatacenter>, BTreeSet<Name>),
 }
 
 impl Change {
@@ -336,6 +338,15 @@ impl Change {
             Self::PoliciesAndRoles { names, .. } => names.iter().map(AssignedNames::from).collect(),
             Self::PoliciesAndNames { names, .. } => names.clone(),
             _ => Vec::new(),
+        }
+    }
+
+    /// Returns the table of datacenters, in the form that every release can read if no promotion is forbidden.
+    pub fn datacenters(known: Vec<KnownDatacenter>, forbidden_promotions: BTreeSet<Name>) -> Self {
+        if forbidden_promotions.is_empty() {
+            Self::DatacentersAndServers(known)
+        } else {
+            Self::DatacentersAndLimits(known, forbidden_promotions)
         }
     }
 

@@ -179,6 +179,8 @@ pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
 /// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
+/// The primary can forbid a secondary's promotion, and records which secondaries have replaced an exposed server CA.
+pub const PROMOTION_LIMITS: FeatureLevel = FIFTH;
 /// A leaving agent logs out, and a leaf is no longer in use once its agent has left or its pod has terminated.
 pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
 
@@ -191,6 +193,7 @@ impl FeatureLevel {
 /// records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
     ("Actor", "ResolvedToken", AUDIT_ACTORS),
+    ("Change", "DatacentersAndLimits", PROMOTION_LIMITS),
     ("Change", "PoliciesAndNames", COMMON_NAMES),
     ("Change", "PoliciesAndRoles", ROLES),
     ("Change", "RevocationsAndTombstones", TOMBSTONES),
@@ -336,6 +339,7 @@ impl Command {
             Self::Import(_) => IMPORT,
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
             Self::PromotePaused => PAUSED_PROMOTION,
+            Self::LimitPromotion(_) => PROMOTION_LIMITS,
             Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
@@ -431,6 +435,7 @@ impl StateRecord {
             Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
             Self::LeafPod(..) => RELEASED_LEAVES,
+            Self::ForbiddenPromotion(_) | Self::ReplacedServerCa(_) => PROMOTION_LIMITS,
             Self::Tombstone(_) => TOMBSTONES,
             Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
             Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,

@@ -34,6 +34,7 @@ pub mod parameters;
 pub mod partners;
 pub mod party;
 pub mod plan;
+pub mod promotion;
 pub mod redacted;
 pub mod restore;
 pub mod revocation;

@@ -116,6 +116,8 @@ pub struct Announcement {
     /// The longest SPIFFE bundle refresh hint (polling interval) among the datacenter's servers that federated trust
     /// domains poll.
     pub refresh_hint: Option<Duration>,
+    /// The datacenter's revoked servers that never had the key of one of the announced server CA roots.
+    pub revoked_servers_without_ca_key: BTreeSet<NodeId>,
 }
 
 /// An open replication stream for one table.

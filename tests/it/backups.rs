@@ -4,6 +4,7 @@
 mod files;
 mod promote;
 pub(crate) mod recover;
+mod refused_promotions;
 mod schedule;
 mod withdrawals;
 

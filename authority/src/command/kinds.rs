@@ -160,6 +160,7 @@ impl Command {
             | Self::SetSuccessionKey(_)
             | Self::Promote { .. }
             | Self::PromotePaused
+            | Self::LimitPromotion(_)
             | Self::Reattach { .. }
             | Self::ReattachDatacenter(_)
             | Self::MergeHandback { .. }

@@ -75,8 +75,9 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
                 .datacenters()
                 .map(|other| (Datacenter::clone(other), state.federation().servers_of(&other.name).cloned()));
             let all = own.into_iter().chain(others);
-            Change::DatacentersAndServers(
+            Change::datacenters(
                 all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect(),
+                state.federation().forbidden_promotions().clone(),
             )
         }),
         Table::Policies => record_table_update::<PolicyRecord>(state, from),

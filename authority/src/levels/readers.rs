@@ -5,7 +5,9 @@
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-use super::{COMMON_NAMES, EXPOSURE, FIRST, PERMISSIONS, ROLES, SERVICE_NAMES, TOMBSTONES, TRUST, nested};
+use super::{
+    COMMON_NAMES, EXPOSURE, FIRST, PERMISSIONS, PROMOTION_LIMITS, ROLES, SERVICE_NAMES, TOMBSTONES, TRUST, nested,
+};
 use crate::{
     acl::{PolicyId, Token},
     federation::Change,
@@ -81,7 +83,8 @@ impl Change {
             }
             Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
             Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
-            // These variants contain only level 1 types, except for the last four, whose levels are checked above.
+            Self::DatacentersAndLimits(known, _) if level < PROMOTION_LIMITS => Self::DatacentersAndServers(known),
+            // These variants contain only level 1 types, except for the last five, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -89,6 +92,7 @@ impl Change {
             | Self::DatacentersAndServers(_)
             | Self::Revocations { .. }
             | Self::RevokedIssuers(_)
+            | Self::DatacentersAndLimits(..)
             | Self::PoliciesAndRoles { .. }
             | Self::PoliciesAndNames { .. }
             | Self::RevocationsAndTombstones { .. }

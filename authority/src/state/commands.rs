@@ -16,6 +16,7 @@ mod members;
 mod namespace_deletion;
 mod parties;
 mod promotion;
+mod promotion_limits;
 pub(super) mod reattachment;
 mod recovery;
 mod release;
@@ -269,6 +270,7 @@ impl State {
             Command::SetSuccessionKey(key) => self.roots.set_succession_key(change, &self.cluster, key.as_deref()),
             Command::Promote { root_key } => self.promote(change, root_key.as_ref(), false),
             Command::PromotePaused => self.promote(change, None, true),
+            Command::LimitPromotion(limit) => self.limit_promotion(change, limit),
             Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
             Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),
             Command::MergeHandback { datacenter, cluster, part } => {

@@ -31,6 +31,7 @@ pub(super) enum Subject {
     Members,
     Datacenters,
     RemovedDatacenters,
+    ForbiddenPromotions,
     RootWarnings,
     CrossSignatures,
     Agents,

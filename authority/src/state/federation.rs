@@ -7,21 +7,24 @@
 //! - A server list exists only for a known datacenter.
 //! - An update is applied only if it comes from the primary and continues at the cursor of its table.
 //! - From feature level 4, the primary's deletion of a federated bundle leaves a tombstone.
+//! - Only the primary forbids or allows a promotion. A datacenter's removal or admission changes neither.
 
 mod admission;
 pub(super) mod bundles;
 pub(super) mod datacenters;
 mod lifecycle;
 mod progress;
+mod promotion_limits;
 mod records;
 mod replication;
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use imbl::OrdMap;
 use uuid::Uuid;
 
 use crate::{
+    exposure::RevokedServer,
     federation::{Datacenter, FederationToken, KnownServers, ReplicationProgress, Table},
     id::Digest,
     spiffe::Name,
@@ -39,4 +42,8 @@ pub struct FederationState {
     followed: OrdMap<Table, ReplicationProgress>,
     /// The bundles of federated trust domains, by record key.
     federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
+    /// The names of the datacenters whose claim to be the primary is refused. It can include this datacenter.
+    forbidden_promotions: Arc<BTreeSet<Name>>,
+    /// In the primary, the revoked servers of secondaries that have since replaced their server CA.
+    replaced_server_cas: Arc<Vec<RevokedServer>>,
 }

@@ -14,6 +14,7 @@ mod issuers;
 mod levels;
 mod meshes;
 mod one_time_tokens;
+mod promotion_claims;
 mod removed_datacenters;
 mod revisions;
 mod shares;

@@ -255,6 +255,10 @@ pub enum StateRecord {
     KeyRemoval(KeyId, KeyRemoval),
     /// The pod to which a node's agent has served the current leaf with this sequence number.
     LeafPod(u64, Arc<ServedPod>),
+    /// The name of a datacenter whose claim to be the primary is refused.
+    ForbiddenPromotion(Name),
+    /// A revoked server of a secondary that has since replaced its server CA.
+    ReplacedServerCa(RevokedServer),
 }
 
 impl StateRecord {

@@ -3,6 +3,7 @@
 
 use carrack_authority::{
     Command, acme::AcmeCommand, crl::CrlCommand, exposure::Dismissal, import::ImportStep, party::PartyCommand,
+    promotion::PromotionLimit,
 };
 
 /// Derives an exhaustive match and the list of required kinds from the same patterns, so that they cannot differ.
@@ -105,6 +106,9 @@ command_kinds! {
     Command::SetSuccessionKey(..),
     Command::Promote { .. },
     Command::PromotePaused,
+    Command::LimitPromotion(PromotionLimit::Forbid(..)),
+    Command::LimitPromotion(PromotionLimit::Allow(..)),
+    Command::LimitPromotion(PromotionLimit::ConfirmServerCa { .. }),
     Command::Reattach { .. },
     Command::ReattachDatacenter(..),
     Command::MergeHandback { .. },

@@ -32,6 +32,7 @@ mod partner_wait;
 mod paused_promotion;
 mod pins;
 mod promoted_compromise;
+mod promotion_limits;
 mod reissue;
 mod released_leaves;
 mod restore;

@@ -521,6 +521,7 @@ impl SecondaryMachine {
             deleted_namespaces: state.access().namespaces_to_confirm(state.cluster()),
             jwt_keys: state.issuance().jwt_keys_to_confirm(state.cluster()),
             refresh_hint: state.roots().longest_refresh_hint(),
+            revoked_servers_without_ca_key: state.revoked_servers_without_ca_key(),
         };
         if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + ANNOUNCE_INTERVAL)) {
             verdict.actions.push(Action::Announce(to_tell));

@@ -24,6 +24,9 @@ pub enum HandbackError {
     Rejected(String),
     #[error("{0}")]
     Failed(String),
+    /// The primary accepts no records from this server, because an operator has revoked it.
+    #[error("{0}")]
+    SenderRevoked(String),
 }
 
 /// Sends every part of the handback in order. Merging a part twice has no further effect, so a failed handback is

@@ -18,6 +18,15 @@ pub trait RolePort: Send + Sync {
     fn is_primary<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<bool>>;
 }
 
+/// The checks that a review skips.
+#[derive(Clone, Copy, Debug)]
+pub struct ReviewOptions {
+    /// A plan tolerates a running primary.
+    pub is_plan: bool,
+    /// Whether the operator accepts that the other datacenters ignore a forbidden promotion.
+    pub is_without_fencing: bool,
+}
+
 /// A promotion that is allowed, or will be once the primary has stopped.
 pub struct Promotion {
     /// The root under which the datacenter will issue.
@@ -39,19 +48,32 @@ pub enum PromotionError {
          federation token --datacenter {own}` there, and restart one server here with `--join-primary TOKEN`"
     )]
     OtherPromoted { other: Name, own: Name },
+    #[error(
+        "the primary has forbidden the promotion of `{0}`, so the other datacenters would ignore it. Promote another \
+         secondary, or run `carrack federation allow-promotion {0}` in the primary. If you accept that the primary \
+         keeps issuing when it returns, add --without-fencing"
+    )]
+    Forbidden(Name),
 }
 
-/// Checks with every reachable datacenter that this one may become the primary. A plan tolerates a running primary.
-pub async fn review(port: &dyn RolePort, state: &State, is_plan: bool) -> Result<Promotion, PromotionError> {
+/// Checks with every reachable datacenter that this one may become the primary.
+pub async fn review(port: &dyn RolePort, state: &State, options: ReviewOptions) -> Result<Promotion, PromotionError> {
     let root = state.root_after_promotion()?;
     state.cluster().require(TAKEOVER)?;
     let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
     let (primary, own) = primary.zip(state.cluster().identity()).ok_or(PromotionError::UnknownPrimary)?;
-    let (is_primary_reachable, promoted) = join(port.is_reachable(primary), promoted_secondaries(port, state)).await;
+
+    if state.federation().forbidden_promotions().contains(&own.datacenter) && !options.is_without_fencing {
+        return Err(PromotionError::Forbidden(own.datacenter.clone()));
+    }
+
+    let (is_primary_reachable, mut promoted) =
+        join(port.is_reachable(primary), promoted_secondaries(port, state)).await;
+    promoted.retain(|other| state.claim_refusal(other).is_none());
     if let Some(other) = promoted.into_iter().next() {
         return Err(PromotionError::OtherPromoted { other, own: own.datacenter.clone() });
     }
-    if is_primary_reachable && !is_plan {
+    if is_primary_reachable && !options.is_plan {
         return Err(PromotionError::PrimaryReachable(primary.name.clone()));
     }
     Ok(Promotion { root, primary: primary.clone(), is_primary_reachable })

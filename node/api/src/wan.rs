@@ -3,6 +3,7 @@
 //! The client certificate identifies the caller. A request either concerns only the caller's own datacenter, or is
 //! forwarded for a client and carries that client's ACL token.
 
+mod callers;
 mod crls;
 mod forwarded_requests;
 pub(crate) mod quotas;
@@ -13,11 +14,12 @@ mod tables;
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    Command,
+    Command, State,
     federation::DatacenterInfo,
     levels::readers::{Reader, level_from_wire},
     mesh::ProxyAnnouncement,
     partners::BundleHost,
+    promotion::PromotionLimit,
     trust::JwtKey,
     x509::ServerId,
 };
@@ -50,14 +52,15 @@ use carrack_proto::{
     },
 };
 use carrack_server::federation::wan::{ReplicaLog, WAN_MESSAGE_BYTES_MAX};
+use futures::StreamExt;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService, transport::Server};
 
-use self::quotas::DatacenterQuotas;
+use self::{callers::wan_rpcs, quotas::DatacenterQuotas};
 pub use self::{forwarded_requests::forwarded_request_service, reports::reports};
 use crate::{
     grpc::{PENDING_RESETS_MAX, STREAMS_PER_CONNECTION_MAX},
-    rpcs::{RpcStream, rpcs},
+    rpcs::RpcStream,
 };
 
 /// Maximum size of a request from another datacenter. It fits a forwarded client request with the largest body, path
@@ -92,6 +95,10 @@ impl WanService {
     /// Returns the dependencies that all gRPC services on the WAN port share, such as the Raft log and the quotas.
     pub const fn parts(&self) -> &WanParts {
         &self.parts
+    }
+
+    fn state(&self) -> State {
+        self.parts.log.state()
     }
 
     async fn record(&self, command: Command) -> Result<(), Status> {
@@ -133,17 +140,21 @@ fn peer<T>(request: &Request<T>) -> Result<ServerId, Status> {
 impl wan_server::Wan for WanService {
     type FollowStream = RpcStream<FollowResponse>;
 
-    rpcs! {
+    wan_rpcs! {
         WanService:
         sign_issuer(SignIssuerRequest) -> SignIssuerResponse;
-        follow(FollowRequest) -> RpcStream<FollowResponse>;
         announce(AnnounceRequest) -> AnnounceResponse;
         stand(StandRequest) -> StandResponse;
         publish_jwt_key(PublishJwtKeyRequest) -> PublishJwtKeyResponse;
         forward_revocations(ForwardRevocationsRequest) -> ForwardRevocationsResponse;
         find_leaves(FindLeavesRequest) -> FindLeavesResponse;
-        fetch_crls(FetchCrlsRequest) -> FetchCrlsResponse;
         upload_crl(UploadCrlRequest) -> UploadCrlResponse;
+
+        @open_to_revoked:
+        // `check_may_read` limits the tables.
+        follow(FollowRequest) -> RpcStream<FollowResponse>;
+        // CRLs are public, and the datacenter's verifiers need them.
+        fetch_crls(FetchCrlsRequest) -> FetchCrlsResponse;
     }
 }
 
@@ -175,12 +186,22 @@ impl WanService {
         let message = request.into_inner();
         let table = table_from_wire(message.table).map_err(malformed)?;
         let from = cursor_from_wire(message.from).map_err(malformed)?;
-        primary::check_may_replicate(&self.parts.log.state(), &peer.datacenter).map_err(status)?;
-        let place = self.parts.shares.for_datacenter(&peer.datacenter).try_acquire_stream()?;
+
+        let state = self.state();
+        callers::check_may_read(&state, &peer, table)?;
+        primary::check_may_replicate(&state, &peer.datacenter).map_err(status)?;
+
+        let permit = self.parts.shares.for_caller(&state, &peer).try_acquire_stream()?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, %table, revision = %from.revision, "another \
             datacenter started replicating a state table from this datacenter");
-        let heard = primary::stream_table(self.parts.log.clone(), table, from, level_from_wire(message.reads));
-        Ok(Response::new(tables::responses(heard, place, self.parts.stopped.clone())))
+
+        // The caller can be revoked while the stream is open.
+        let log = self.parts.log.clone();
+        let updates = primary::stream_table(log.clone(), table, from, level_from_wire(message.reads));
+        let responses = tables::responses(updates, permit, self.parts.stopped.clone());
+        let permitted =
+            responses.map(move |response| callers::check_may_read(&log.state(), &peer, table).and(response));
+        Ok(Response::new(permitted.boxed()))
     }
 
     async fn announce(&self, request: Request<AnnounceRequest>) -> Result<Response<AnnounceResponse>, Status> {
@@ -207,6 +228,8 @@ impl WanService {
             let (datacenter, cluster) = (peer.datacenter.clone(), peer.cluster);
             self.record(Command::AnnounceServersOf { datacenter, cluster, servers }).await?;
         }
+        self.confirm_server_ca(&peer, &message.revoked_servers_without_ca_key).await?;
+
         for namespace in namespaces_from_wire(&message.deleted_namespaces).map_err(malformed)? {
             if let Some(confirmed) = self.parts.log.state().access().deletion_confirmation(&namespace, &peer.datacenter)
             {
@@ -230,6 +253,19 @@ impl WanService {
             self.record(told).await?;
         }
         Ok(Response::new(AnnounceResponse {}))
+    }
+
+    /// Records that the `reported` revoked servers never had a key of the server CA that `peer` has just announced.
+    async fn confirm_server_ca(&self, peer: &ServerId, reported: &[u64]) -> Result<(), Status> {
+        let mut servers = self.state().servers_awaiting_new_ca(&peer.datacenter);
+        servers.retain(|node| reported.contains(&node.0));
+        if servers.is_empty() {
+            return Ok(());
+        }
+
+        let confirmation =
+            PromotionLimit::ConfirmServerCa { datacenter: peer.datacenter.clone(), cluster: peer.cluster, servers };
+        self.record(Command::LimitPromotion(confirmation)).await
     }
 
     async fn stand(&self, request: Request<StandRequest>) -> Result<Response<StandResponse>, Status> {
@@ -256,9 +292,6 @@ impl WanService {
         let share = self.parts.shares.for_datacenter(&peer.datacenter);
         let _place = share.try_acquire_signature()?;
         let key = public_key_from_wire(&request.into_inner().public_key).map_err(malformed)?;
-        // Reject a compromised server here, because below feature level 3 the state machine accepts its JWT key.
-        let allowed = self.parts.log.state().revocation().check_may_publish_jwt_key(&peer.datacenter, peer.node);
-        allowed.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         self.record(Command::PublishJwtKey(Box::new(JwtKey::new(peer.datacenter, peer.node, key)))).await?;
         Ok(Response::new(PublishJwtKeyResponse {}))
     }

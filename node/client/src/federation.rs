@@ -3,7 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::value::{GoDuration, Secret};
+use crate::{
+    value::{GoDuration, Secret},
+    warning::Warnings,
+};
 
 /// The response to `GET /v1/carrack/federation`.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
@@ -25,6 +28,8 @@ pub struct FederationResponse {
     pub datacenters: Vec<DatacenterEntry>,
     /// In a secondary, the replication status.
     pub secondary: Option<SecondaryEntry>,
+    #[serde(flatten)]
+    pub promotion: PromotionPolicy,
 }
 
 /// Another datacenter of the federation.
@@ -56,6 +61,11 @@ pub struct DatacenterEntry {
     /// In the primary, the numbers of `Policies`, `Tokens` and `Intentions` that are not replicated to the datacenter
     /// because its feature level is too low.
     pub withheld: Option<WithheldCounts>,
+    /// Whether an operator has forbidden the datacenter's promotion.
+    #[serde(default)]
+    pub no_promotion: bool,
+    /// The reason why the responding datacenter would refuse this secondary's claim to be the primary.
+    pub promotion_refusal: Option<String>,
 }
 
 /// The number of records that are not replicated to a datacenter, because its release would misinterpret them.
@@ -182,6 +192,9 @@ pub struct FederationTokenRequest {
     pub external_addresses: Vec<String>,
     /// Up to 11 addresses of the primary's WAN ports, in the same format. Default: the hosts in `ExternalAddresses`.
     pub external_wan_addresses: Vec<String>,
+    /// Forbids the datacenter's promotion. Needs feature level 5. Default: the name's current policy stays in effect.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_promotion: bool,
 }
 
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
@@ -193,6 +206,8 @@ pub struct FederationToken {
     pub expires_at: String,
     /// The command that joins the new datacenter with the token.
     pub command: Secret,
+    #[serde(flatten)]
+    pub promotion: PromotionPolicy,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -211,4 +226,21 @@ pub struct ConfirmationResponse {
 pub struct UnconfirmedDatacenter {
     pub name: String,
     pub last_contact: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PromotionPolicyRequest {
+    /// Required. Whether the other datacenters refuse the datacenter's claim to be the primary.
+    pub no_promotion: Option<bool>,
+}
+
+// A doc comment would become the description of each response that includes these fields.
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PromotionPolicy {
+    /// Whether an operator has forbidden the datacenter's promotion.
+    pub no_promotion: bool,
+    #[serde(flatten)]
+    pub warnings: Warnings,
 }

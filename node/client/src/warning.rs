@@ -18,6 +18,8 @@ pub enum WarningCode {
     AcmeTrustAnchors,
     DisconnectedParties,
     FormerPrimaryWorkloads,
+    NoPromotableSecondary,
+    UnfencedPromotion,
     #[serde(other)]
     Other,
 }

@@ -119,12 +119,12 @@ pub fn follow_response_to_wire(
         Change::CaAndSwitches(ca, switches) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, switches))),
         Change::Datacenters(datacenters) => {
             let datacenters = datacenters.iter().map(|datacenter| datacenter_to_wire(datacenter, None)).collect();
-            Some(wan::follow_response::Change::Datacenters(wan::DatacentersTable { datacenters }))
+            let table = wan::DatacentersTable { datacenters, forbidden_promotions: Vec::new() };
+            Some(wan::follow_response::Change::Datacenters(table))
         }
-        Change::DatacentersAndServers(known) => {
-            let datacenters = known.iter().map(|known| datacenter_to_wire(&known.datacenter, known.servers.as_ref()));
-            let datacenters = datacenters.collect();
-            Some(wan::follow_response::Change::Datacenters(wan::DatacentersTable { datacenters }))
+        Change::DatacentersAndServers(known) => Some(datacenters_to_wire(known, Vec::new())),
+        Change::DatacentersAndLimits(known, forbidden) => {
+            Some(datacenters_to_wire(known, forbidden.iter().map(Name::to_string).collect()))
         }
         Change::Policies { page, put, deleted } => Some(wan::follow_response::Change::Policies(wan::PoliciesChange {
             page: page.as_ref().map(page_to_wire),
@@ -188,7 +188,8 @@ pub fn follow_response_from_wire(
         }
         Some(wan::follow_response::Change::Datacenters(table)) => {
             let datacenters = table.datacenters.into_iter().map(datacenter_from_wire);
-            Change::DatacentersAndServers(datacenters.collect::<Result<_, _>>()?)
+            let forbidden = table.forbidden_promotions.iter().map(|name| name_from_wire("datacenter", name));
+            Change::datacenters(datacenters.collect::<Result<_, _>>()?, forbidden.collect::<Result<_, _>>()?)
         }
         Some(wan::follow_response::Change::Policies(change)) => {
             let page = change.page.as_ref().map(page_from_wire).transpose()?;
@@ -311,6 +312,12 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
         created: Revision(0),
         modified: Revision(0),
     })
+}
+
+fn datacenters_to_wire(known: &[KnownDatacenter], forbidden_promotions: Vec<String>) -> wan::follow_response::Change {
+    let datacenters = known.iter().map(|known| datacenter_to_wire(&known.datacenter, known.servers.as_ref())).collect();
+
+    wan::follow_response::Change::Datacenters(wan::DatacentersTable { datacenters, forbidden_promotions })
 }
 
 fn datacenter_to_wire(datacenter: &Datacenter, servers: Option<&KnownServers>) -> wan::Datacenter {

@@ -230,7 +230,9 @@ fn changes() -> Vec<Change> {
     let tainted =
         TaintedRoot { root: KeyId([34; 20]), reason: "stolen".into(), tainted_at: Timestamp(35), is_compromised: true };
     let switched = ca(EmergencyControls { is_halted: true, tainted: vec![tainted] });
-    let mut changes = vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known)];
+    let limited = Change::DatacentersAndLimits(known.clone(), [known[0].datacenter.name.clone()].into());
+    let mut changes =
+        vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known), limited];
     let (issuer, root, reason) = (KeyId([30; 20]), KeyId([31; 20]), "lost machine".to_owned());
     let revoked = RevokedIssuer { issuer, root, until: Timestamp(32), reason, revoked_at: Timestamp(33) };
     for page in pages {

@@ -1,6 +1,8 @@
 //! Applies the changes that a secondary's leader has received from the primary. Each command updates one table and
 //! advances its replication cursor.
 
+use std::collections::BTreeSet;
+
 use crate::{
     acl::{PolicyId, Role},
     exposure::Withdrawals,
@@ -8,8 +10,10 @@ use crate::{
     id::KeyId,
     outcome::{Outcome, Rejection},
     plan::compromise::had_server_root,
+    promotion::FORBIDDEN_PROMOTIONS_MAX,
     revocation::REASON_BYTES_MAX,
     root::ROOTS_MAX,
+    spiffe::Name,
     state::{
         ApplyContext, State, check,
         federation::{bundles::check_bundle, datacenters::check_servers},
@@ -41,8 +45,10 @@ impl State {
                 self.federation.replicate_datacenters(change, &self.cluster, &datacenters.iter().collect::<Vec<_>>())
             }
             federation::Change::DatacentersAndServers(known) => {
-                self.federation.replicate_datacenters(change, &self.cluster, &datacenters_of(known));
-                self.federation.replicate_servers(change, known);
+                self.replicate_federation(change, known, BTreeSet::new())
+            }
+            federation::Change::DatacentersAndLimits(known, forbidden) => {
+                self.replicate_federation(change, known, forbidden.clone())
             }
             federation::Change::Policies { page, put, deleted } => {
                 self.access.replicate_policies(change, page.as_ref(), put, deleted);
@@ -95,11 +101,11 @@ impl State {
                 self.federation.check_datacenters(&self.cluster, &datacenters.iter().collect::<Vec<_>>())
             }
             (federation::Change::DatacentersAndServers(known), Table::Datacenters) => {
-                self.federation.check_datacenters(&self.cluster, &datacenters_of(known))?;
-                known.iter().try_for_each(|known| match &known.servers {
-                    Some(servers) => check_servers(&known.datacenter.name, servers),
-                    None => Ok(()),
-                })
+                self.check_known_datacenters(known)
+            }
+            (federation::Change::DatacentersAndLimits(known, forbidden), Table::Datacenters) => {
+                check::at_most("forbidden promotions", forbidden.len(), FORBIDDEN_PROMOTIONS_MAX)?;
+                self.check_known_datacenters(known)
             }
             (federation::Change::Policies { put, .. }, Table::Policies) => self.access.check_replicated_policies(put),
             (
@@ -131,6 +137,26 @@ impl State {
                 "the change belongs to another table",
             )),
         }
+    }
+
+    fn check_known_datacenters(&self, known: &[KnownDatacenter]) -> Result<(), Rejection> {
+        self.federation.check_datacenters(&self.cluster, &datacenters_of(known))?;
+
+        known.iter().try_for_each(|known| match &known.servers {
+            Some(servers) => check_servers(&known.datacenter.name, servers),
+            None => Ok(()),
+        })
+    }
+
+    fn replicate_federation(
+        &mut self,
+        change: &mut ApplyContext,
+        known: &[KnownDatacenter],
+        forbidden_promotions: BTreeSet<Name>,
+    ) {
+        self.federation.replicate_datacenters(change, &self.cluster, &datacenters_of(known));
+        self.federation.replicate_servers(change, known);
+        self.federation.set_forbidden_promotions(change, forbidden_promotions);
     }
 
     fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {

@@ -1,6 +1,8 @@
 //! Updates the tables after a recovery, a promotion, a reattachment, the removal of a datacenter or the deletion of a
 //! namespace. Every method lists all fields without `..`, so a new table does not compile until all of them handle it.
 
+use std::sync::Arc;
+
 use super::FederationState;
 use crate::{
     federation::{Cursor, Datacenter, ReplicationProgress, Table},
@@ -17,6 +19,8 @@ impl FederationState {
             datacenters: _,
             servers_of: _,
             federated_bundles: _,
+            forbidden_promotions: _,
+            replaced_server_cas: _,
             // Replication resumes from the backup.
             followed: _,
         } = self;
@@ -32,7 +36,9 @@ impl FederationState {
             datacenters: _,
             servers_of: _,
             federated_bundles: _,
+            forbidden_promotions: _,
             // A secondary has none.
+            replaced_server_cas: _,
             federation_tokens: _,
         } = self;
 
@@ -45,7 +51,9 @@ impl FederationState {
             servers_of,
             federation_tokens,
             followed,
+            replaced_server_cas,
             // The full resync replaces these.
+            forbidden_promotions: _,
             federated_bundles: _,
         } = self;
 
@@ -62,6 +70,7 @@ impl FederationState {
 
         datacenters.clear();
         servers_of.clear();
+        *replaced_server_cas = Arc::default();
         self.add_primary(change, reattachment.primary);
     }
 
@@ -69,6 +78,9 @@ impl FederationState {
         let Self {
             datacenters,
             servers_of,
+            replaced_server_cas,
+            // A reattachment can require a removal, which must not allow the promotion.
+            forbidden_promotions: _,
             // A used token cannot admit the datacenter again. An unused one may be meant for its replacement.
             federation_tokens: _,
             // These do not refer to a secondary.
@@ -78,12 +90,15 @@ impl FederationState {
 
         datacenters.remove(&removed.name);
         servers_of.remove(&removed.name);
+        Arc::make_mut(replaced_server_cas).retain(|server| server.cluster != removed.cluster);
         change.touch(WatchKey::Datacenters);
     }
 
     pub(in crate::state) fn on_delete_namespace(&mut self) {
         let Self {
             // Datacenters and trust domains belong to no namespace.
+            forbidden_promotions: _,
+            replaced_server_cas: _,
             datacenters: _,
             servers_of: _,
             federation_tokens: _,

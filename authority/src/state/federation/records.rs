@@ -10,7 +10,7 @@ use crate::{
         InvalidSnapshot, StateRecord,
         differences::{Differences, Subject},
         records::{
-            contradiction, ensure_unique,
+            contradiction, ensure_unique, push,
             sections::{Section, Sections},
         },
     },
@@ -19,7 +19,15 @@ use crate::{
 
 impl FederationState {
     pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
-        let Self { datacenters, servers_of, federation_tokens, followed, federated_bundles } = self;
+        let Self {
+            datacenters,
+            servers_of,
+            federation_tokens,
+            followed,
+            federated_bundles,
+            forbidden_promotions,
+            replaced_server_cas,
+        } = self;
 
         sections.add(Section::Datacenters, datacenters.values().cloned().map(StateRecord::Datacenter));
         sections.add(
@@ -32,6 +40,12 @@ impl FederationState {
             followed.iter().map(|(table, progress)| StateRecord::ReplicationProgress(*table, *progress)),
         );
         sections.add(Section::FederatedBundles, federated_bundles.values().cloned().map(StateRecord::FederatedBundle));
+        sections.add(
+            Section::ForbiddenPromotions,
+            forbidden_promotions.iter().cloned().map(StateRecord::ForbiddenPromotion),
+        );
+        sections
+            .add(Section::ReplacedServerCas, replaced_server_cas.iter().copied().map(StateRecord::ReplacedServerCa));
     }
 
     pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
@@ -48,6 +62,10 @@ impl FederationState {
                 let key = FederatedBundle::key_of(&bundle.trust_domain);
                 ensure_unique("the bundle of another trust domain", self.federated_bundles.insert(key, bundle))
             }
+            StateRecord::ForbiddenPromotion(name) => {
+                ensure_unique("a forbidden promotion", Arc::make_mut(&mut self.forbidden_promotions).replace(name))
+            }
+            StateRecord::ReplacedServerCa(server) => push(&mut self.replaced_server_cas, server),
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
     }
@@ -83,5 +101,10 @@ impl FederationState {
             both.map(|part| &part.federated_bundles),
             StateRecord::FederatedBundle,
         );
+
+        for name in self.forbidden_promotions.symmetric_difference(&after.forbidden_promotions) {
+            let versions = both.map(|part| part.forbidden_promotions.get(name).cloned());
+            differences.value(Subject::ForbiddenPromotions, versions, StateRecord::ForbiddenPromotion);
+        }
     }
 }

@@ -100,6 +100,7 @@ impl State {
             | Command::SetSuccessionKey(_)
             | Command::Promote { .. }
             | Command::PromotePaused
+            | Command::LimitPromotion(_)
             | Command::Reattach { .. }
             | Command::ReattachDatacenter(_)
             | Command::MergeHandback { .. }

@@ -88,6 +88,8 @@ impl State {
             | StateRecord::FederationToken(_)
             | StateRecord::ReplicationProgress(..)
             | StateRecord::ServersOf(..)
+            | StateRecord::ForbiddenPromotion(_)
+            | StateRecord::ReplacedServerCa(_)
             | StateRecord::FederatedBundle(_) => self.federation.load_record(record),
 
             StateRecord::Root(..)

@@ -99,6 +99,8 @@ pub(in crate::state) enum Section {
     Parties,
     KeyRemovals,
     LeafPods,
+    ForbiddenPromotions,
+    ReplacedServerCas,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

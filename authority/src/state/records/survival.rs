@@ -58,6 +58,8 @@ impl StateRecord {
                 (true, true, true, Never)
             }
             Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) => (false, true, true, Never),
+            // Only the primary decides which secondaries can be promoted.
+            Self::ForbiddenPromotion(_) => (true, true, false, Never),
             // The header has the CA configuration, and the datacenter's record has the halt flag.
             Self::Head(_) | Self::ReplicatedIssuer(..) | Self::PendingActivation(_) => (true, true, false, Derived),
             Self::Cluster(_)
@@ -74,6 +76,7 @@ impl StateRecord {
             | Self::ExternalProvider(_)
             | Self::Imported(..)
             | Self::Reader(..)
+            | Self::ReplacedServerCa(_)
             | Self::PartnerPolling(_)
             | Self::BundleVersion(_)
             | Self::Modified(..)

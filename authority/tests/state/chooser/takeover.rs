@@ -3,7 +3,8 @@
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
-    levels::PAUSED_PROMOTION,
+    levels::{PAUSED_PROMOTION, PROMOTION_LIMITS},
+    promotion::PromotionLimit,
     root::{Ca, SealedKey},
     takeover::RootKeyLocation,
 };
@@ -27,6 +28,7 @@ impl Chooser<'_> {
                 Command::Promote { root_key }
             }
             6 => self.reattachment(peer),
+            7..9 if state.cluster().supports(PROMOTION_LIMITS) => self.promotion_limit(state, peer),
             _ => self.reunification(state, peer),
         }
     }
@@ -48,6 +50,17 @@ impl Chooser<'_> {
         }
 
         Command::MergeHandback { datacenter, cluster, part: self.of(&peer.handback()) }
+    }
+
+    fn promotion_limit(&mut self, state: &State, peer: &State) -> Command {
+        let DatacenterInfo { name: datacenter, cluster, .. } = datacenter_info(peer);
+        let servers = state.revoked_servers_of(&datacenter);
+
+        Command::LimitPromotion(match self.below(3) {
+            0 => PromotionLimit::Forbid(datacenter),
+            1 => PromotionLimit::Allow(datacenter),
+            _ => PromotionLimit::ConfirmServerCa { datacenter, cluster, servers },
+        })
     }
 
     fn reattachment(&mut self, peer: &State) -> Command {

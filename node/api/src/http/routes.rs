@@ -404,6 +404,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&CREATE_FEDERATION_TOKEN, OperatorWrite, federation::create_token).audited("federation-token.create"),
         route(&PROMOTE_DATACENTER, Management, takeover::promote).audited("primary.promote").without_primary(),
         route(&DISMISS_LOST_SERVERS, OperatorWrite, takeover::dismiss).audited("takeover.dismiss"),
+        route(&SET_PROMOTION_POLICY, OperatorWrite, federation::set_promotion_policy).audited("promotion-policy.write"),
         route(&REMOVE_DATACENTER, OperatorWrite, federation::remove).audited("datacenter.remove"),
         route(&CREATE_AGENT_TOKEN, OperatorWrite, agents::create_token).audited("agent-token.create"),
         route(&LOG_IN_AGENT, Public, login::agent_login).audited("agent.login").any_namespace(),

@@ -17,7 +17,7 @@ use carrack_server::crl::FETCH_WAIT;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
-use super::{WanService, peer, revocations::refuse_revoked, shutdown_status, wait_for_shutdown};
+use super::{WanService, peer, shutdown_status, wait_for_shutdown};
 
 /// How long a request waits for the leader to confirm that this server's state is current.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
@@ -29,7 +29,7 @@ fn invalid(error: impl Display) -> Status {
 impl WanService {
     /// Admits a request, and returns the committed state. A server without a leader fails, so the caller moves on.
     async fn state_for_crl_request(&self, peer: &ServerId) -> Result<State, Status> {
-        self.parts.shares.for_datacenter(&peer.datacenter).admit_crl_request()?;
+        self.parts.shares.for_caller(&self.state(), peer).admit_crl_request()?;
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
         let is_served = state.cluster().require_primary("the set of CRLs").and_then(|()| state.cluster().require(CRLS));
@@ -42,7 +42,7 @@ impl WanService {
         request: Request<FetchCrlsRequest>,
     ) -> Result<Response<FetchCrlsResponse>, Status> {
         let peer = peer(&request)?;
-        let _permit = self.parts.shares.for_datacenter(&peer.datacenter).try_acquire_stream()?;
+        let _permit = self.parts.shares.for_caller(&self.state(), &peer).try_acquire_stream()?;
         let (mut state, request) = (self.state_for_crl_request(&peer).await?, request.into_inner());
         let theirs = inventory_from_wire(&request.inventory).map_err(invalid)?;
         if state.crl_inventory_revision().0 == request.revision && state.crl_items_for(&theirs).is_empty() {
@@ -64,7 +64,6 @@ impl WanService {
     ) -> Result<Response<UploadCrlResponse>, Status> {
         let peer = peer(&request)?;
         let state = self.state_for_crl_request(&peer).await?;
-        refuse_revoked(&state, &peer)?;
         let item = item_from_wire(&request.into_inner().item).map_err(invalid)?;
         if matches!(&item, CrlItem::Report(report) if report.datacenter != peer.datacenter) {
             return Err(Status::permission_denied("a datacenter may send only its own CRL report"));

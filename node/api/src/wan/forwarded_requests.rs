@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use carrack_authority::State;
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_proto::{
     convert::wan::table_from_wire,
@@ -19,20 +20,17 @@ use tokio::{sync::watch, time::sleep};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{
-    PeerInterceptor, REQUEST_BYTES_MAX, WanParts, malformed, peer, quotas::DatacenterQuotas, shutdown_status,
-    wait_for_shutdown,
+    PeerInterceptor, REQUEST_BYTES_MAX, WanParts, callers::wan_rpcs, malformed, peer, quotas::DatacenterQuotas,
+    shutdown_status, wait_for_shutdown,
 };
-use crate::{
-    http::{
-        ApiState, Listener,
-        forwarding::{
-            inbound::{Forwarder, handle_forwarded},
-            outbound::wait_for_replication,
-        },
-        serve::DRAIN_TIMEOUT,
-        {self},
+use crate::http::{
+    ApiState, Listener,
+    forwarding::{
+        inbound::{Forwarder, handle_forwarded},
+        outbound::wait_for_replication,
     },
-    rpcs::rpcs,
+    serve::DRAIN_TIMEOUT,
+    {self},
 };
 
 /// The `ForwardedRequestService` gRPC service, which runs forwarded requests through the HTTP router.
@@ -61,15 +59,23 @@ pub fn forwarded_request_service(
 }
 
 impl calls_server::Calls for ForwardedRequestService {
-    rpcs! {
+    wan_rpcs! {
         ForwardedRequestService:
-        call(CallRequest) -> CallResponse;
         await_replication(AwaitReplicationRequest) -> AwaitReplicationResponse;
+
+        @open_to_revoked:
+        // `handle_forwarded` refuses the request with an HTTP response, which reaches the client.
+        call(CallRequest) -> CallResponse;
+        // The role is no secret, and prevents a second promotion.
         report_role(ReportRoleRequest) -> ReportRoleResponse;
     }
 }
 
 impl ForwardedRequestService {
+    fn state(&self) -> State {
+        self.api_state.context.replica.state().state.clone()
+    }
+
     async fn await_replication(
         &self,
         request: Request<AwaitReplicationRequest>,
@@ -90,7 +96,7 @@ impl ForwardedRequestService {
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
         let peer = peer(&request)?;
-        let share = self.shares.for_datacenter(&peer.datacenter);
+        let share = self.shares.for_caller(&self.api_state.context.replica.state().state, &peer);
         let _place = share.try_acquire_forwarded_request()?;
         self.api_state.context.check_not_excluded()?;
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;

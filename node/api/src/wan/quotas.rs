@@ -6,13 +6,15 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use carrack_authority::{federation::DATACENTERS_MAX, spiffe::Name};
+use carrack_authority::{State, federation::DATACENTERS_MAX, spiffe::Name, x509::ServerId};
 use carrack_server::issuance::rate_limit::CsrRateLimiter;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::Instant,
 };
 use tonic::Status;
+
+use super::callers::is_revoked;
 
 /// Maximum number of open replication streams. A secondary's leader replicates seven tables, and during a leader change
 /// the previous leader's streams are still open.
@@ -122,12 +124,28 @@ impl DatacenterQuota {
 
 /// The quotas of all datacenters that have sent a request.
 #[derive(Default)]
-pub struct DatacenterQuotas(Mutex<BTreeMap<Name, Arc<DatacenterQuota>>>);
+pub struct DatacenterQuotas {
+    members: QuotaTable,
+    revoked_servers: QuotaTable,
+}
+
+type QuotaTable = Mutex<BTreeMap<Name, Arc<DatacenterQuota>>>;
 
 impl DatacenterQuotas {
     /// Returns the quota of a datacenter. The name is authenticated by mTLS, so only known datacenters get an entry.
     pub fn for_datacenter(&self, datacenter: &Name) -> Arc<DatacenterQuota> {
-        let mut shares = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Self::find_or_create(&self.members, datacenter)
+    }
+
+    /// Returns the quota for a method that revoked servers may call. They have a separate quota, so that their requests
+    /// cannot keep the revocation from their datacenter's leader.
+    pub(super) fn for_caller(&self, state: &State, caller: &ServerId) -> Arc<DatacenterQuota> {
+        let table = if is_revoked(state, caller) { &self.revoked_servers } else { &self.members };
+        Self::find_or_create(table, &caller.datacenter)
+    }
+
+    fn find_or_create(table: &QuotaTable, datacenter: &Name) -> Arc<DatacenterQuota> {
+        let mut shares = table.lock().unwrap_or_else(PoisonError::into_inner);
         if shares.len() >= 2 * DATACENTERS_MAX {
             // Evict the quotas that are not in use, such as those of removed datacenters.
             shares.retain(|_, share| Arc::strong_count(share) > 1);

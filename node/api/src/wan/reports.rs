@@ -1,13 +1,14 @@
 //! The `Reports` service: a secondary sends its status report, and receives the primary's. The same service
 //! carries the messages of a takeover.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
-    Command,
+    Command, State,
     takeover::{HandbackPart, NO_MANAGEMENT_TOKEN},
 };
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
+use carrack_federation::Log;
 use carrack_proto::{
     server::{
         DatacenterReport, HandbackRequest, HandbackResponse, SupersedeRequest, SupersedeResponse, reports_server,
@@ -19,13 +20,19 @@ use carrack_proto::{
 use carrack_server::{context::ServerContext, federation::wan::ReplicaLog, monitoring::reports::datacenter_report};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
-use super::{PeerInterceptor, REQUEST_BYTES_MAX, WanParts, peer, quotas::DatacenterQuotas, record};
-use crate::{
-    http::{
-        ApiState, {self},
-    },
-    rpcs::rpcs,
+use super::{
+    PeerInterceptor, REQUEST_BYTES_MAX, WanParts,
+    callers::{is_revoked, wan_rpcs},
+    peer,
+    quotas::DatacenterQuotas,
+    record,
 };
+use crate::http::{
+    ApiState, {self},
+};
+
+/// How long a promotion claim waits for the leader to confirm that this server's state is current.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `Reports` gRPC service, which exchanges status reports between datacenters.
 pub struct Reports {
@@ -48,29 +55,42 @@ pub fn reports(
 }
 
 impl reports_server::Reports for Reports {
-    rpcs! {
+    wan_rpcs! {
         Reports:
-        exchange(DatacenterReport) -> DatacenterReport;
         hand_back(HandbackRequest) -> HandbackResponse;
+
+        @open_to_revoked:
+        // The report is discarded. The response can request a handback, whose refusal makes a revoked leader leave.
+        exchange(DatacenterReport) -> DatacenterReport;
+        // The claim is refused for the whole datacenter, and reported.
         supersede(SupersedeRequest) -> SupersedeResponse;
     }
 }
 
 impl Reports {
+    fn state(&self) -> State {
+        self.log.state()
+    }
+
     async fn exchange(&self, request: Request<DatacenterReport>) -> Result<Response<DatacenterReport>, Status> {
         let peer = peer(&request)?;
-        self.shares.for_datacenter(&peer.datacenter).admit_report()?;
+        self.shares.for_caller(&self.state(), &peer).admit_report()?;
         self.context.check_not_excluded()?;
         let (context, applied) = (&self.context, self.context.replica.state());
         let is_primary = applied.state.cluster().require_primary("a datacenter's report");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+
+        let awaits_handback = applied.state.recovery().awaits_handback(&peer.datacenter);
+        if is_revoked(&applied.state, &peer) {
+            return Ok(Response::new(DatacenterReport { awaits_handback, ..DatacenterReport::default() }));
+        }
+
         context.reports().receive(
             &applied.state,
             &peer.datacenter,
             request.into_inner(),
             context.replica.cluster_time(),
         );
-        let awaits_handback = applied.state.recovery().awaits_handback(&peer.datacenter);
         Ok(Response::new(DatacenterReport { awaits_handback, ..datacenter_report(context, &applied.state) }))
     }
 
@@ -92,13 +112,26 @@ impl Reports {
 
     async fn supersede(&self, request: Request<SupersedeRequest>) -> Result<Response<SupersedeResponse>, Status> {
         let peer = peer(&request)?;
-        self.shares.for_datacenter(&peer.datacenter).admit_report()?;
-        if self.context.replica.state().state.cluster().superseded_by().is_none() {
-            record(&self.log, Command::Supersede { datacenter: peer.datacenter.clone(), cluster: peer.cluster })
-                .await?;
-            log::error!(promoted = %peer.datacenter, "another datacenter was promoted to primary; this datacenter is \
-                fenced and issues no more certificates");
+        self.shares.for_caller(&self.state(), &peer).admit_report()?;
+        if self.state().cluster().superseded_by().is_some() {
+            return Ok(Response::new(SupersedeResponse {}));
         }
+
+        // A lagging server could miss a revocation. The state machine does not check the claim, because a reattachment
+        // proposes the same command on an operator's authority.
+        let state = self.log.confirmed_state(READ_TIMEOUT).await;
+        let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
+        let is_primary = state.cluster().require_primary("a datacenter");
+        is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
+
+        if let Some(refusal) = state.claim_refusal(&peer.datacenter) {
+            self.context.reports().refused_claims.record_received(&state, &peer.datacenter, refusal);
+            return Err(Status::permission_denied(format!("the datacenter's claim is refused, because {refusal}")));
+        }
+
+        record(&self.log, Command::Supersede { datacenter: peer.datacenter.clone(), cluster: peer.cluster }).await?;
+        log::error!(promoted = %peer.datacenter, "another datacenter was promoted to primary; this datacenter is \
+            fenced and issues no more certificates");
         Ok(Response::new(SupersedeResponse {}))
     }
 }

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use carrack_authority::{
-    Command, State,
+    Command,
     levels::LEAF_REVOCATIONS,
     revocation::{REVOCATIONS_MAX, Revocation},
-    x509::ServerId,
 };
 use carrack_base::log;
 use carrack_federation::Log;
@@ -22,13 +21,6 @@ use super::{WanService, malformed, peer};
 /// How long a search waits for the leader to confirm that this server's state is current.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-pub(super) fn refuse_revoked(state: &State, peer: &ServerId) -> Result<(), Status> {
-    match state.revoked_servers_of(&peer.datacenter).contains(&peer.node) {
-        true => Err(Status::permission_denied(format!("an operator has revoked {peer}"))),
-        false => Ok(()),
-    }
-}
-
 impl WanService {
     pub(super) async fn forward_revocations(
         &self,
@@ -41,7 +33,6 @@ impl WanService {
         let state = self.parts.log.state();
         let is_primary = state.cluster().require_primary("a forwarded revocation");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
-        refuse_revoked(&state, &peer)?;
         if all.iter().any(|revocation| state.issuance().log().find(&revocation.serial).is_some()) {
             return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
         }
@@ -73,7 +64,6 @@ impl WanService {
         // A lagging server would omit the latest certificates.
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
-        refuse_revoked(&state, &peer)?;
         if state.cluster().primary() != Some(&peer.datacenter) {
             return Err(Status::permission_denied("only the primary may search this datacenter's issuance log"));
         }

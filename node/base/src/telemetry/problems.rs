@@ -245,6 +245,9 @@ problems! {
     SecondPrimary = "second_primary", Critical, Datacenter, "0s":
         "Two datacenters were promoted, so neither receives the other's revocations and token deletions.",
         "[Keep one primary, and reattach the other](recovery.md#two-datacenters-were-promoted).";
+    PromotionRefused = "promotion_refused", Critical, Datacenter, "0s":
+        "The primary has refused a secondary's claim to be the primary, and keeps issuing.",
+        "[Revoke that secondary, or reattach one datacenter to the other](recovery.md#a-promotion-is-refused).";
     HandbackPending = "handback_pending", Warning, Datacenter, "5m":
         "A secondary has not connected since this datacenter took over, so its revocations and token deletions are \
          not in effect here.",

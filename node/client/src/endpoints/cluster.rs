@@ -98,6 +98,8 @@ endpoints! {
     CREATE_FEDERATION_TOKEN: PUT "/v1/carrack/federation/token" (FederationTokenRequest) -> FederationToken;
     /// Removes a secondary datacenter. Primary only.
     REMOVE_DATACENTER: DELETE "/v1/carrack/federation/{datacenter}" () -> bool;
+    /// Forbids or allows the promotion of a datacenter. Primary only. Needs feature level 5.
+    SET_PROMOTION_POLICY: PUT "/v1/carrack/promotion-policy/{datacenter}" (PromotionPolicyRequest) -> PromotionPolicy;
     /// Promotes this secondary to primary. Idempotent. Fails with 409 while the primary is reachable.
     PROMOTE_DATACENTER: PUT "/v1/carrack/promotion" (PromotionRequest) -> PromotionResponse;
     /// Confirms that the servers that were lost in a recovery or a promotion cannot return.

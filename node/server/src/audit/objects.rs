@@ -251,6 +251,7 @@ fn datacenter(record: &StateRecord, _: &State) -> Option<Object> {
         }
         StateRecord::Primary(name) => ("primary".into(), json!({ "Datacenter": name.as_str() })),
         StateRecord::SupersededBy(name) => ("primary".into(), json!({ "SupersededBy": name.as_str() })),
+        StateRecord::ForbiddenPromotion(name) => (format!("promotion-policy/{name}"), json!({ "NoPromotion": true })),
         StateRecord::PrimaryHalted(is_halted) => ("primary".into(), json!({ "Halted": is_halted })),
         StateRecord::Takeover(it) => {
             let kind = if matches!(it.lost, LostServers::Own(_)) { "recovery" } else { "promotion" };

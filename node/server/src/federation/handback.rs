@@ -24,13 +24,29 @@ use tokio::time::Instant;
 use tonic::{Code, transport::Channel};
 
 use super::wan::WanChannels;
-use crate::reconciler::{Step, StepError, Task, TaskScope, propose};
+use crate::{
+    context::ServerContext,
+    reconciler::{Step, StepError, Task, TaskScope, propose},
+};
 
 /// Timeout for the primary to commit one part.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
 
-pub(crate) async fn hand_back(channels: &WanChannels, state: &State, primary: &Datacenter) -> Result<(), StepError> {
-    handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), state).await?;
+pub(crate) async fn hand_back(
+    context: &ServerContext,
+    channels: &WanChannels,
+    state: &State,
+    primary: &Datacenter,
+) -> Result<(), StepError> {
+    let result = handback::hand_back(&HandbackClient(channels.connect_any(primary).await?.channel), state).await;
+
+    // Replication would deliver the revocation, but starts only after a handback from another leader.
+    if let Err(HandbackError::SenderRevoked(reason)) = &result {
+        log::warn!(reason, "the primary has revoked this server; requesting its removal from the datacenter");
+        propose(&context.replica, Command::RequestRemoval { node: context.identity.node }).await?;
+    }
+    result?;
+
     log::info!(primary = %primary.name, "handed back this datacenter's revocations, roots and issuers to the primary");
     Ok(())
 }
@@ -48,6 +64,7 @@ impl HandbackPort for HandbackClient {
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.hand_back(request).await });
             sent.await.map(drop).map_err(|status| match status.code() {
                 Code::InvalidArgument | Code::FailedPrecondition => HandbackError::Rejected(failure_reason(&status)),
+                Code::PermissionDenied => HandbackError::SenderRevoked(failure_reason(&status)),
                 _ => HandbackError::Failed(failure_reason(&status)),
             })
         }

@@ -461,7 +461,7 @@ impl PrimaryPort for PrimaryWanClient {
                 let digests = TableDigests { lasting: digest(&response.digest), ending };
                 let (mut change, to, is_all, primary_revision) =
                     follow_response_from_wire(response).map_err(|error| unreadable(&error))?;
-                if let Change::DatacentersAndServers(all) = &mut change
+                if let Change::DatacentersAndServers(all) | Change::DatacentersAndLimits(all, _) = &mut change
                     && let Some(primary) = all.iter_mut().find(|known| known.datacenter.is_primary)
                 {
                     keep_external_addresses(&mut primary.datacenter.wan_addresses, &reached.address, &recorded);
@@ -504,23 +504,30 @@ impl PrimaryPort for PrimaryWanClient {
         .boxed()
     }
 
-    fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>> {
+    fn announce<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        announcement: Announcement,
+    ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
             let reached = self.0.connect_any(primary).await?;
+            let revoked = announcement.revoked_servers_without_ca_key;
             let request = AnnounceRequest {
-                server_roots: told.facts.server_roots.iter().map(der_to_wire).collect(),
-                wan_addresses: told.facts.wan_addresses,
-                servers: Some(servers_to_wire(&told.servers)),
-                reads: told.reads.0,
-                deleted_namespaces: told.deleted_namespaces.iter().map(Name::to_string).collect(),
-                jwt_keys: told.jwt_keys.iter().map(|id| id.0.to_vec().into()).collect(),
-                refresh_hint_seconds: told.refresh_hint.map_or(0, |hint| hint.as_secs()),
+                server_roots: announcement.facts.server_roots.iter().map(der_to_wire).collect(),
+                wan_addresses: announcement.facts.wan_addresses,
+                servers: Some(servers_to_wire(&announcement.servers)),
+                reads: announcement.reads.0,
+                deleted_namespaces: announcement.deleted_namespaces.iter().map(Name::to_string).collect(),
+                jwt_keys: announcement.jwt_keys.iter().map(|id| id.0.to_vec().into()).collect(),
+                refresh_hint_seconds: announcement.refresh_hint.map_or(0, |hint| hint.as_secs()),
+                revoked_servers_without_ca_key: revoked.iter().map(|node| node.0).collect(),
             };
+
             let mut client = reached.wan();
-            let told =
+            let response =
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.announce(request).await })
                     .await;
-            told.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
+            response.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
         }
         .boxed()
     }

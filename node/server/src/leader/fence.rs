@@ -11,6 +11,7 @@ use carrack_authority::{
     WatchKey,
     id::NodeId,
     plan::renew::RECHECK_INTERVAL,
+    promotion::ClaimRefusal,
     takeover::{GenerationCertificate, LostServers},
     x509::ServerId,
 };
@@ -28,7 +29,7 @@ use carrack_proto::server::{
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt, ready};
-use tonic::Status;
+use tonic::{Code, Status, transport::Channel};
 
 use crate::{
     context::ServerContext,
@@ -98,7 +99,13 @@ impl Task for SecondPrimaryTask {
                 lock(&self.0.reports().other_primaries).clear();
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
-            let promoted = promoted_secondaries(&*self.0.others, &observed.state).await;
+
+            let state = &observed.state;
+            let mut promoted = promoted_secondaries(&*self.0.others, state).await;
+            for name in promoted.extract_if(.., |name| state.federation().forbidden_promotions().contains(name)) {
+                self.0.reports().refused_claims.record_received(state, &name, ClaimRefusal::Forbidden);
+            }
+
             *lock(&self.0.reports().other_primaries) = promoted;
             Ok(Step::Idle(DIAL_INTERVAL))
         }
@@ -141,9 +148,25 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
             let signature = certificate.iter().flat_map(|certificate| certificate.signature.clone()).collect();
             ClusterClient::new(channel).fence(FenceRequest { first_node_id: first_node.0, signature }).await.map(drop)
         }
-        LostServers::Primary(..) => ReportsClient::new(channel).supersede(SupersedeRequest {}).await.map(drop),
+        LostServers::Primary(..) => claim_promotion(context, lost, channel).await,
     };
     sent.map_err(|status| failure_reason(&status))
+}
+
+/// Reports this datacenter's promotion to the former primary, and records a refusal for `carrack status`.
+async fn claim_promotion(
+    context: &ServerContext,
+    former_primary: &LostServers,
+    channel: Channel,
+) -> Result<(), Status> {
+    let claims = &context.reports().refused_claims;
+
+    let result = ReportsClient::new(channel).supersede(SupersedeRequest {}).await;
+    if result.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+        claims.record_sent(former_primary);
+    }
+
+    result.map(|_| claims.clear_sent(former_primary))
 }
 
 /// Excludes this server if `request` proves that its datacenter was recovered on other servers. The server passes the

@@ -6,6 +6,7 @@
 
 pub mod exchange;
 pub mod post_quantum;
+pub mod refused_claims;
 pub mod settings;
 pub mod workers;
 
@@ -30,6 +31,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use self::{
+    refused_claims::RefusedClaims,
     settings::{Scope, SettingValues},
     workers::WorkerProblems,
 };
@@ -59,6 +61,7 @@ pub struct Reports {
     /// The last time at which the rotation was paused or waiting for federated trust domains.
     pub(crate) rotation_held_at: Mutex<Timestamp>,
     pub pod_signers: WorkerProblems,
+    pub refused_claims: RefusedClaims,
     /// The secondaries that acted as a primary when this server, as the leader of a primary, last queried them.
     pub(crate) other_primaries: Mutex<Vec<Name>>,
     /// The members that this server's formation addresses omitted when it last resolved them.
@@ -161,6 +164,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
             .and_then(|it| it.retention_problem(context.replica.cluster_time())),
         pod_signer_problem: reports.pod_signers.first(),
         second_primary_problem: second_primary_problem(context),
+        refused_promotion_problem: reports.refused_claims.problem(&context.replica.state().state),
         lost_revocation_problem: alerts::lost_revocation(context, &context.replica.state().state),
         supplied_certificate_problem: supplied_certificates::problems(
             &supplied_certificates::local(context),
@@ -272,6 +276,11 @@ pub fn second_primary_problems(context: &ServerContext, state: &State) -> Vec<St
     server_problems(context, state, |report| report.second_primary_problem.clone())
 }
 
+/// Returns one problem for each server of this datacenter that has recently sent or received a refused promotion claim.
+pub fn refused_promotion_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    server_problems(context, state, |report| report.refused_promotion_problem.clone())
+}
+
 /// Returns one problem for each server of this datacenter with an agent that knows of a lost revocation.
 pub fn lost_revocation_problems(context: &ServerContext, state: &State) -> Vec<String> {
     server_problems(context, state, |report| report.lost_revocation_problem.clone())
@@ -378,6 +387,7 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.audit_problem = response.audit_problem.as_deref().map(shorten);
     response.audit_retention_problem = response.audit_retention_problem.as_deref().map(shorten);
     response.second_primary_problem = response.second_primary_problem.as_deref().map(shorten);
+    response.refused_promotion_problem = response.refused_promotion_problem.as_deref().map(shorten);
     response.lost_revocation_problem = response.lost_revocation_problem.as_deref().map(shorten);
     response.supplied_certificate_problem = response.supplied_certificate_problem.as_deref().map(shorten);
     response.agent_files_problem = response.agent_files_problem.as_deref().map(shorten);

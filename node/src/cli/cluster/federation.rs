@@ -1,4 +1,4 @@
-//! `carrack federation token|list|show|remove|promote`: manages the datacenters of the trust domain.
+//! `carrack federation`: manages the datacenters of the trust domain.
 
 mod promote;
 
@@ -9,8 +9,11 @@ use std::{
 
 use carrack_authority::{error_text::counted, time::format_short_duration};
 use carrack_client::{
-    endpoints::{CREATE_FEDERATION_TOKEN, READ_FEDERATION, REMOVE_DATACENTER},
-    federation::{DatacenterEntry, FederationTokenRequest, HiddenTokenEntry, SecondaryEntry},
+    endpoints::{CREATE_FEDERATION_TOKEN, READ_FEDERATION, REMOVE_DATACENTER, SET_PROMOTION_POLICY},
+    federation::{
+        DatacenterEntry, FederationTokenRequest, HiddenTokenEntry, PromotionPolicy, PromotionPolicyRequest,
+        SecondaryEntry,
+    },
 };
 use clap::Subcommand;
 use serde_json::json;
@@ -46,6 +49,9 @@ pub enum FederationCommand {
         /// Write the token to this file instead of printing it. If the file exists, create no token
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
+        /// Forbid the datacenter's promotion, so that it cannot stop the primary by claiming to be the primary
+        #[arg(long)]
+        no_promotion: bool,
     },
     /// List datacenters
     List,
@@ -63,17 +69,30 @@ pub enum FederationCommand {
     },
     /// Make this secondary the primary, because the primary is lost. Requires a management token
     Promote(PromoteArguments),
+    /// Make the other datacenters ignore a datacenter's claim to be the primary. Run this in the primary
+    ForbidPromotion {
+        /// Name of the datacenter
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
+    /// Allow a datacenter's promotion again. Run this in the primary
+    AllowPromotion {
+        /// Name of the datacenter
+        #[arg(value_name = "NAME")]
+        name: String,
+    },
 }
 
 impl FederationCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Token { datacenter, ttl, external_address, external_wan_address, out } => {
+            Self::Token { datacenter, ttl, external_address, external_wan_address, out, no_promotion } => {
                 let body = FederationTokenRequest {
                     datacenter: Some(datacenter.clone()),
                     ttl: ttl.as_ref().into(),
                     external_addresses: external_address.clone(),
                     external_wan_addresses: external_wan_address.clone(),
+                    no_promotion: *no_promotion,
                 };
                 match out {
                     Some(file) => save_token(&body, file, client, output).await,
@@ -84,12 +103,44 @@ impl FederationCommand {
             Self::Show { name } => show(name.as_deref(), client, output).await,
             Self::Remove { name } => remove(name, client, output).await,
             Self::Promote(arguments) => arguments.run(client, output).await,
+            Self::ForbidPromotion { name } => set_promotion_policy(name, true, client, output).await,
+            Self::AllowPromotion { name } => set_promotion_policy(name, false, client, output).await,
         }
     }
 }
 
+async fn set_promotion_policy(
+    name: &str,
+    is_forbidden: bool,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let body = PromotionPolicyRequest { no_promotion: Some(is_forbidden) };
+    let policy = client.send(SET_PROMOTION_POLICY.with_body(&body).variable(name)).await?;
+    note_warnings(&policy, output);
+
+    if output.format() == Format::Json {
+        return output.json(&policy);
+    }
+    let verdict = if policy.no_promotion { "forbidden" } else { "allowed" };
+    output.line(&format!("The promotion of {} is {verdict}.", visible(name)))
+}
+
+fn note_policy(datacenter: &str, policy: &PromotionPolicy, output: &mut Output<'_>) {
+    if policy.no_promotion {
+        output.note(&format!("the promotion of {} is forbidden", visible(datacenter)));
+    }
+    note_warnings(policy, output);
+}
+
+fn note_warnings(policy: &PromotionPolicy, output: &mut Output<'_>) {
+    policy.warnings.messages.iter().for_each(|warning| output.note(warning));
+}
+
 async fn token(body: &FederationTokenRequest, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
+    note_policy(&token.datacenter, &token.promotion, output);
+
     if output.format() == Format::Json {
         return output.json(&token);
     }
@@ -110,6 +161,8 @@ async fn save_token(
     let is_new = !file.exists();
     if is_new {
         let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
+        note_policy(&token.datacenter, &token.promotion, output);
+
         let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
         let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
         files::write_all(directory, &[(name, format!("{}\n", token.token.expose()).as_bytes())])?;
@@ -126,6 +179,8 @@ async fn save_token(
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let federation = client.send(READ_FEDERATION.request()).await?;
+    note_policy(&federation.datacenter, &federation.promotion, output);
+
     if output.format() == Format::Json {
         return output.json(&json!(federation).get("Datacenters"));
     }
@@ -144,7 +199,8 @@ fn print_datacenters<'a>(
     datacenters: impl Iterator<Item = &'a DatacenterEntry>,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let rows = datacenters.map(|datacenter| {
+    let datacenters: Vec<_> = datacenters.collect();
+    let rows = datacenters.iter().map(|datacenter| {
         let name = if datacenter.name == own { format!("{own} (here)") } else { datacenter.name.clone() };
         [
             name,
@@ -162,11 +218,21 @@ fn print_datacenters<'a>(
     });
     let headings =
         ["Datacenter", "Role", "WAN addresses", "Known since", "Issuers signed", "Issuers expire", "Last contact"];
-    output.table(headings, rows)
+    output.table(headings, rows)?;
+
+    for datacenter in datacenters {
+        if let Some(refusal) = &datacenter.promotion_refusal {
+            output
+                .note(&format!("a claim of {} to be the primary would be refused, because {refusal}", datacenter.name));
+        }
+    }
+    Ok(())
 }
 
 async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let federation = client.send(READ_FEDERATION.request()).await?;
+    note_policy(&federation.datacenter, &federation.promotion, output);
+
     let found = federation.datacenters.iter().find(|other| Some(other.name.as_str()) == name);
     if let Some(name) = name.filter(|name| found.is_none() && *name != federation.datacenter) {
         return Err(CliError::usage(
@@ -315,6 +381,13 @@ pub fn describe_halt_staleness_limit(secondary: &SecondaryEntry) -> String {
 
 async fn remove(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.send(REMOVE_DATACENTER.request().variable(name)).await?;
+
+    // The removal has succeeded, so a failed read must not fail the command.
+    match client.send(READ_FEDERATION.request()).await {
+        Ok(federation) => note_warnings(&federation.promotion, output),
+        Err(error) => output.note(&format!("failed to check whether another secondary can be promoted: {error}")),
+    }
+
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": name }));
     }

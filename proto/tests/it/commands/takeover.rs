@@ -5,8 +5,10 @@ use std::sync::Arc;
 use carrack_authority::{
     Command,
     acl::AccessorId,
-    federation::{AdmitDatacenter, CaTable, EmergencyControls, Page},
+    exposure::RevokedServer,
+    federation::{AdmitDatacenter, CaTable, Change, Cursor, EmergencyControls, Page, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision},
+    promotion::PromotionLimit,
     rotation::RotationCause,
     state::StateRecord,
     takeover::{GenerationCertificate, HandbackPart, LostServers, ReplicaPosition, Takeover},
@@ -39,6 +41,21 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::Supersede { datacenter: name("dc2"), cluster: Uuid::from_u128(12) },
         Command::DismissLostServers,
         Command::PromotePaused,
+        Command::LimitPromotion(PromotionLimit::Forbid(name("dc2"))),
+        Command::LimitPromotion(PromotionLimit::Allow(name("dc2"))),
+        Command::LimitPromotion(PromotionLimit::ConfirmServerCa {
+            datacenter: name("dc2"),
+            cluster: Uuid::from_u128(20),
+            servers: [NodeId(21)].into(),
+        }),
+        Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+            primary: Uuid::from_u128(22),
+            table: Table::Datacenters,
+            from: Cursor::default(),
+            to: Cursor::default(),
+            change: Change::DatacentersAndLimits(Vec::new(), [name("dc2")].into()),
+            is_all: true,
+        })),
         Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::made()))),
     ];
     parts.into_iter().chain(others).collect()
@@ -63,6 +80,8 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::AwaitedHandback(name("dc3")),
         StateRecord::FormerPosition(POSITION),
         StateRecord::SupersededBy(name("dc2")),
+        StateRecord::ForbiddenPromotion(name("dc2")),
+        StateRecord::ReplacedServerCa(RevokedServer { cluster: Uuid::from_u128(23), node: NodeId(24) }),
         StateRecord::UnloggedRoot(KeyId([19; 20])),
     ]
 }

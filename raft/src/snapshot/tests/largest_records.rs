@@ -333,6 +333,8 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::AwaitedHandback(..)
         | StateRecord::FormerPosition(..)
         | StateRecord::SupersededBy(..)
+        | StateRecord::ForbiddenPromotion(_)
+        | StateRecord::ReplacedServerCa(_)
         | StateRecord::UnloggedRoot(..)
         | StateRecord::JoinSecrets(..)
         | StateRecord::LoginSubject(..)

@@ -3,14 +3,16 @@
 pub(crate) mod confirmation;
 
 use carrack_authority::{Command, WatchKey, spiffe::Name};
-use carrack_client::federation::{FederationResponse, FederationToken, FederationTokenRequest};
+use carrack_client::federation::{
+    FederationResponse, FederationToken, FederationTokenRequest, PromotionPolicy, PromotionPolicyRequest,
+};
 use carrack_server::{
     enroll::{
         federation_token::{ExternalAddresses, create_federation_token_via},
         one_time_token::TOKEN_TTL_DEFAULT,
     },
     service::{
-        Session,
+        Session, promotion,
         status::federation::{datacenter, secondary},
     },
 };
@@ -35,6 +37,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {
             .map(|other| datacenter(request.server(), view.state(), other))
             .collect(),
         secondary: secondary(request.server(), view.state()),
+        promotion: promotion::policy(view.state(), &own.name),
     };
     let index = view.state().modified(&WatchKey::Datacenters).0.max(1);
     Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness))
@@ -50,17 +53,34 @@ pub(crate) async fn create_token(request: RequestContext, body: FederationTokenR
         )
     })?;
     let name = Name::parse("datacenter", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
-    request.committed_view().await?;
+
+    let view = request.committed_view().await?;
+    if body.no_promotion {
+        view.state().check_may_forbid_promotion(&name)?;
+    }
+
+    // The policy is committed before the secret leaves this server, so the datacenter cannot join without it.
     let (token, expires_at) =
         create_federation_token_via(request.server(), name, ttl, &external, Some(&request.trail)).await?;
+    let promotion = if body.no_promotion {
+        promotion::commit_policy(&request, &token.datacenter, true).await?
+    } else {
+        promotion::policy(view.state(), &token.datacenter)
+    };
+
     let text = token.expose_text();
     let datacenter = token.datacenter.to_string();
     let command = Zeroizing::new(format!(
         "carrack server --bootstrap --datacenter {datacenter} --recovery-recipient age1... --join-primary {}",
         *text
     ));
-    let entry =
-        FederationToken { token: text.into(), datacenter, expires_at: expires_at.to_string(), command: command.into() };
+    let entry = FederationToken {
+        token: text.into(),
+        datacenter,
+        expires_at: expires_at.to_string(),
+        command: command.into(),
+        promotion,
+    };
     Ok(request.json(&entry)?.with_no_store())
 }
 
@@ -70,4 +90,15 @@ pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     request.committed_view().await?;
     request.propose(Command::RemoveDatacenter { name }).await?;
     request.respond_true()
+}
+
+/// `PUT /v1/carrack/promotion-policy/{datacenter}`
+pub(crate) async fn set_promotion_policy(
+    request: RequestContext,
+    body: PromotionPolicyRequest,
+) -> Reply<PromotionPolicy> {
+    let name = request.name("datacenter")?;
+    let is_forbidden = body.no_promotion.ok_or_else(|| HttpError::BadRequest("NoPromotion is missing".into()))?;
+
+    request.json(&promotion::set_policy(&request, name, is_forbidden).await?)
 }

@@ -9,13 +9,13 @@ use carrack_client::{
     warning::Warnings,
 };
 use carrack_federation::takeover::promotion::{
-    Promotion, PromotionError, {self},
+    Promotion, PromotionError, ReviewOptions, {self},
 };
 use carrack_server::{
     issuance::service::TOKEN_IS_STALE,
     service::{
         ca_config::lost_keys,
-        promotion::{plan_warnings, warnings},
+        promotion::{plan_warnings, warnings, with_limit_warnings},
         rotation::parse_pause_before,
         status::federation::last_contact,
     },
@@ -46,7 +46,9 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     if let Some(response) = promoted(&request, state) {
         return request.json(&response);
     }
-    let review = promotion::review(&*context.others, state, is_plan).await;
+
+    let options = ReviewOptions { is_plan, is_without_fencing: body.without_fencing };
+    let review = promotion::review(&*context.others, state, options).await;
     let Promotion { root, primary, is_primary_reachable: primary_reachable } = review.map_err(|error| match error {
         PromotionError::Rejected(rejection) => rejection.into(),
         PromotionError::UnknownPrimary => HttpError::NoLeader,
@@ -79,7 +81,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
             paused,
-            warnings,
+            warnings: with_limit_warnings(state, &context.identity.datacenter, &primary.name, warnings),
         };
         return request.json(&plan);
     }
@@ -99,8 +101,10 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
     let latest = state.recovery().takeovers().next().filter(|_| state.cluster().primary().is_none())?;
     let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
     let root = &state.roots().mesh().active()?.made;
+    let own = &request.api_state.context.identity.datacenter;
+
     Some(PromotionResponse {
-        datacenter: request.api_state.context.identity.datacenter.to_string(),
+        datacenter: own.to_string(),
         former_primary: former_primary.to_string(),
         former_primary_cluster_id: cluster.to_string(),
         promoted: true,
@@ -112,7 +116,7 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
         rotation: state.roots().rotation().map(|rotation| rotation.id.0),
         reattach: state.recovery().awaited_handbacks().map(Name::to_string).collect(),
         paused: root.is_key_lost() && state.roots().rotation().is_some_and(|rotation| rotation.is_paused),
-        warnings: warnings(state, former_primary),
+        warnings: with_limit_warnings(state, own, former_primary, warnings(state, former_primary)),
     })
 }
 

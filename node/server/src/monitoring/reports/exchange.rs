@@ -161,7 +161,7 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
         Ok(report) => {
             let awaits_handback = report.awaits_handback;
             context.reports().receive(state, &primary.name, report, context.replica.cluster_time());
-            if awaits_handback && let Err(error) = hand_back(channels, state, primary).await {
+            if awaits_handback && let Err(error) = hand_back(context, channels, state, primary).await {
                 log::warn!(
                     error = describe(&*error),
                     "cannot hand back this datacenter's records to the primary; retrying"

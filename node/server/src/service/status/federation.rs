@@ -63,6 +63,11 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
         name: other.name.to_string(),
         cluster_id: other.cluster.to_string(),
         primary: other.is_primary,
+        no_promotion: state.federation().forbidden_promotions().contains(&other.name),
+        promotion_refusal: state
+            .claim_refusal(&other.name)
+            .filter(|_| !other.is_primary)
+            .map(|refusal| refusal.to_string()),
         wan_addresses: other.wan_addresses.clone(),
         known_since: other.joined_at.to_string(),
         last_contact: last_contact.map(|at| at.to_string()),

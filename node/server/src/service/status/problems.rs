@@ -66,6 +66,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));
     problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));
+    problems.extend(Code::PromotionRefused.each(reports::refused_promotion_problems(context, state)));
     problems.extend(Code::RevocationLost.each(reports::lost_revocation_problems(context, state)));
     problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));

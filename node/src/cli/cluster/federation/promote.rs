@@ -44,11 +44,15 @@ pub struct PromoteArguments {
     /// while workloads of the lost primary are still running
     #[arg(long, value_name = "STEP", value_parser = ["activate"])]
     pause_before: Option<String>,
+    /// Promote this datacenter although the primary has forbidden that. The former primary is not fenced, and keeps
+    /// issuing if it returns
+    #[arg(long)]
+    without_fencing: bool,
 }
 
 impl PromoteArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let mut response = read_promotion(client).await?;
+        let mut response = read_promotion(client, self.without_fencing).await?;
         let plan = response.value.clone();
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
         let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
@@ -63,6 +67,7 @@ impl PromoteArguments {
                 plan: self.plan,
                 private_key: key.flatten(),
                 pause_before: self.pause_before.clone(),
+                without_fencing: self.without_fencing,
             };
             response = client.send(PROMOTE_DATACENTER.with_body(&request)).await?;
         }
@@ -130,8 +135,9 @@ fn root_key(backup: &UnlockedBackup, id: &str) -> Result<Option<String>, CliErro
 }
 
 /// Returns the committed promotion, or a plan if there is none.
-async fn read_promotion(client: &Client) -> Result<Response<PromotionResponse>, CliError> {
-    client.send(PROMOTE_DATACENTER.with_body(&PromotionRequest { plan: true, ..PromotionRequest::default() })).await
+async fn read_promotion(client: &Client, without_fencing: bool) -> Result<Response<PromotionResponse>, CliError> {
+    let request = PromotionRequest { plan: true, without_fencing, ..PromotionRequest::default() };
+    client.send(PROMOTE_DATACENTER.with_body(&request)).await
 }
 
 /// Supplies the active root's key to the promoted datacenter, and returns the new description of the promotion.
@@ -148,7 +154,7 @@ async fn restore_key(
     if !restored? {
         return Err(missing_key(backup, &promotion.root_id));
     }
-    read_promotion(client).await
+    read_promotion(client, false).await
 }
 
 fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {

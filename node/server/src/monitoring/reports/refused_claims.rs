@@ -1,0 +1,82 @@
+//! Remembers refused promotion claims, in the datacenter that refuses them and in the one that sends them.
+
+use std::{collections::BTreeMap, sync::Mutex, time::Duration};
+
+use carrack_authority::{State, id::Revision, promotion::ClaimRefusal, spiffe::Name, takeover::LostServers};
+use carrack_base::log;
+use tokio::time::Instant;
+
+use super::lock;
+
+/// How long a refusal is reported. A promoted datacenter repeats its claim about every 10 s, or more often.
+const REFUSAL_TTL: Duration = Duration::from_secs(60);
+
+/// The recent refusals that one server has taken part in.
+#[derive(Default)]
+pub struct RefusedClaims {
+    /// The time of each member's last claim. The revision of its admission excludes claims before a reattachment.
+    received: Mutex<BTreeMap<(Name, Revision), Instant>>,
+    /// The former primary that last refused this datacenter's claim.
+    sent: Mutex<Option<(LostServers, Instant)>>,
+}
+
+impl RefusedClaims {
+    /// Records that this server has refused the claim of `datacenter`.
+    pub fn record_received(&self, state: &State, datacenter: &Name, refusal: ClaimRefusal) {
+        let Some(member) = state.federation().datacenter(datacenter) else { return };
+
+        let mut received = lock(&self.received);
+        received.retain(|_, refused_at| refused_at.elapsed() < REFUSAL_TTL);
+        if received.insert((datacenter.clone(), member.created), Instant::now()).is_none() {
+            log::error!(%datacenter, reason = %refusal, "refused another datacenter's claim to be the primary");
+        }
+    }
+
+    /// Records that a former primary has refused this datacenter's claim.
+    pub(crate) fn record_sent(&self, former_primary: &LostServers) {
+        *lock(&self.sent) = Some((former_primary.clone(), Instant::now()));
+    }
+
+    /// Forgets the refusal of a former primary that has now accepted this datacenter's claim.
+    pub(crate) fn clear_sent(&self, former_primary: &LostServers) {
+        lock(&self.sent).take_if(|(refuser, _)| refuser == former_primary);
+    }
+
+    pub(super) fn problem(&self, state: &State) -> Option<String> {
+        if state.cluster().primary().is_some() {
+            return None;
+        }
+
+        self.sent_problem(state).or_else(|| self.received_problem(state))
+    }
+
+    fn sent_problem(&self, state: &State) -> Option<String> {
+        let (lost, refused_at) = lock(&self.sent).clone()?;
+        let LostServers::Primary(name, _) = &lost else { return None };
+        if refused_at.elapsed() >= REFUSAL_TTL || state.federation().has_rejoined(&lost) {
+            return None;
+        }
+
+        Some(format!(
+            "the former primary `{name}` has refused this datacenter's promotion, so both act as the primary. Run \
+             `carrack status` in `{name}` for the reason. Keep one primary, and reattach the other to it \
+             (docs/operations/recovery.md)"
+        ))
+    }
+
+    fn received_problem(&self, state: &State) -> Option<String> {
+        let received = lock(&self.received);
+
+        state.federation().datacenters().find_map(|member| {
+            let name = &member.name;
+            let refused_at = received.get(&(name.clone(), member.created))?;
+            let refusal = state.claim_refusal(name).filter(|_| refused_at.elapsed() < REFUSAL_TTL)?;
+
+            Some(format!(
+                "the claim of datacenter `{name}` to be the primary was refused, because {refusal}. If no operator \
+                 promoted it, run `carrack ca revoke --datacenter {name}`. Otherwise keep one primary, and reattach \
+                 the other to it (docs/operations/recovery.md)"
+            ))
+        })
+    }
+}
