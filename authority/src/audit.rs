@@ -154,7 +154,7 @@ impl Command {
             Self::ReplicateFromPrimary(update) if matches!(update.change, Change::Nothing) => return None,
             Self::ReplicateFromPrimary(_) => "replication.apply",
             Self::SetCaConfig { .. } => "ca-config.write",
-            Self::PutExternalProvider { .. } => "provider.write",
+            Self::PutExternalProvider { .. } | Self::WriteProvider(_) => "provider.write",
             Self::PutRequestedRoot { .. } => "root-request.write",
             Self::DeleteRequestedRoot { .. } => "root-request.delete",
             Self::PublishRoot { .. } | Self::PublishRotationRoot { .. } => "root.publish",

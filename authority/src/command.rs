@@ -19,7 +19,7 @@ use crate::{
     ca_config::CaConfig,
     crl::CrlCommand,
     exposure::Dismissal,
-    external_ca::{ExternalProvider, RequestedRoot},
+    external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
     federation::{
         AdmitDatacenter, Datacenter, DatacenterInfo, FederationToken, KnownServers, RemoteIssuer, ReplicationUpdate,
     },
@@ -610,4 +610,6 @@ pub enum Command {
         leaves: Vec<Serial>,
     },
     LimitPromotion(PromotionLimit),
+    /// Replaces [`Self::PutExternalProvider`] for an operator's writes from feature level 5.
+    WriteProvider(Box<ProviderWrite>),
 }

@@ -94,6 +94,8 @@ pub enum RemovalDecision {
 pub enum Dismissal {
     Root(KeyId),
     Datacenter(Name),
+    /// The provider credentials that the servers revoked so far could read.
+    ProviderCredentials,
 }
 
 /// A revoked server. Its datacenter's leader must remove it, and no server forwards requests to or from it.

@@ -1,10 +1,12 @@
 //! Records for external CAs: the providers that hold root keys outside the servers, and the root whose CSR is waiting
 //! to be signed by a company CA.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{KeyId, Revision},
+    id::{KeyId, NodeId, Revision},
     key::{Der, KeyKind},
     root::SealedKey,
     time::Timestamp,
@@ -32,6 +34,35 @@ pub struct ExternalProvider {
     pub written_at: Timestamp,
     pub created: Revision,
     pub modified: Revision,
+}
+
+/// A write of a provider's settings, which states whether their credentials are new.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ProviderWrite {
+    /// The revision of the record to replace.
+    pub expected: Revision,
+    pub provider: ExternalProvider,
+    /// The IDs of the stored providers, including this one, that may have the same credentials.
+    pub shares_credentials_with: BTreeSet<String>,
+}
+
+/// The record of which servers could read the credentials of each provider. It contains nothing derived from a secret.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CredentialHistory {
+    /// For each provider ID, its current credentials and those at the publication of each of its roots. The inner key
+    /// is the revision at which the provider began to use them.
+    pub versions: BTreeMap<String, BTreeMap<Revision, CredentialVersion>>,
+    /// The revoked servers for which an operator has confirmed that their credentials are harmless.
+    pub dismissed_servers: BTreeSet<NodeId>,
+}
+
+/// One set of credentials of a provider.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CredentialVersion {
+    /// The revision from which this datacenter's servers could read the credentials.
+    pub known_since: Revision,
+    /// Whether the credentials may come from a former primary that had revoked one of its servers.
+    pub is_exposed_by_former_primary: bool,
 }
 
 /// A root that has a key but no certificate yet. A company CA signs its CSR out of band.

@@ -181,6 +181,8 @@ pub const LOADED_TRUST: FeatureLevel = FIFTH;
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
 /// The primary can forbid a secondary's promotion, and records which secondaries have replaced an exposed server CA.
 pub const PROMOTION_LIMITS: FeatureLevel = FIFTH;
+/// The state records when the credentials of a CA provider were replaced.
+pub const PROVIDER_CREDENTIALS: FeatureLevel = FIFTH;
 /// A leaving agent logs out, and a leaf is no longer in use once its agent has left or its pod has terminated.
 pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
 
@@ -198,6 +200,7 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Change", "PoliciesAndRoles", ROLES),
     ("Change", "RevocationsAndTombstones", TOMBSTONES),
     ("Change", "Withdrawals", EXPOSURE),
+    ("Dismissal", "ProviderCredentials", PROVIDER_CREDENTIALS),
     ("Grant", "Server", PROXIES),
     ("Grant", "ServiceAccount", POD_CERTIFICATES),
     ("HandbackPart", "CrossSignatures", EXPOSURE),
@@ -340,6 +343,7 @@ impl Command {
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
             Self::PromotePaused => PAUSED_PROMOTION,
             Self::LimitPromotion(_) => PROMOTION_LIMITS,
+            Self::WriteProvider(_) => PROVIDER_CREDENTIALS,
             Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
@@ -436,6 +440,7 @@ impl StateRecord {
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
             Self::LeafPod(..) => RELEASED_LEAVES,
             Self::ForbiddenPromotion(_) | Self::ReplacedServerCa(_) => PROMOTION_LIMITS,
+            Self::CredentialHistory(_) => PROVIDER_CREDENTIALS,
             Self::Tombstone(_) => TOMBSTONES,
             Self::FormerTakeover(_) | Self::HandbackHold => TAKEOVER_REPAIRS,
             Self::MeshTrust(_) | Self::ProxyReport(..) => MESH_TRUST,

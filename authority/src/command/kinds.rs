@@ -146,6 +146,7 @@ impl Command {
             | Self::Release { .. }
             | Self::AssignNames(_)
             | Self::PutExternalProvider { .. }
+            | Self::WriteProvider(_)
             | Self::PutRequestedRoot { .. }
             | Self::DeleteRequestedRoot { .. }
             | Self::PublishJwtKey(_)

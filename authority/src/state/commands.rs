@@ -120,6 +120,7 @@ impl State {
             Command::PutExternalProvider { expected, provider } => {
                 self.roots.put_external_provider(change, &self.cluster, *expected, provider)
             }
+            Command::WriteProvider(write) => self.roots.write_provider(change, &self.cluster, write),
             Command::PutRequestedRoot { expected, requested } => {
                 self.roots.put_requested_root(change, &self.cluster, *expected, requested)
             }
@@ -299,6 +300,7 @@ impl State {
             Command::RevokeDatacenter { name, includes_member, reason } => {
                 self.revoke_datacenter(change, name, *includes_member, reason)
             }
+            Command::Dismiss(Dismissal::ProviderCredentials) => self.dismiss_provider_credentials(change),
             Command::Dismiss(Dismissal::Root(root)) => self.roots.dismiss_root_warnings(change, &self.cluster, root),
             Command::Dismiss(Dismissal::Datacenter(name)) => self
                 .revocation

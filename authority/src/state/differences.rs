@@ -27,6 +27,7 @@ pub(super) enum Subject {
     SuccessionKey,
     Takeover,
     ExternalProviders,
+    CredentialHistory,
     Migration,
     Members,
     Datacenters,

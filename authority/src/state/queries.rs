@@ -15,6 +15,7 @@ mod levels;
 mod meshes;
 mod one_time_tokens;
 mod promotion_claims;
+mod provider_credentials;
 mod removed_datacenters;
 mod revisions;
 mod shares;

@@ -28,7 +28,7 @@ use crate::{
     compromise::CompromisedServer,
     crl::CrlStateRecord,
     exposure::{CrossSignature, RemovedDatacenter, RevokedServer, RootWarning},
-    external_ca::{ExternalProvider, RequestedRoot},
+    external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
     federation::{Datacenter, FederationToken, KnownServers, RemoteIssuer, ReplicationProgress, Table},
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial},
     import::{ImportKey, ImportStatus, Migration},
@@ -259,6 +259,7 @@ pub enum StateRecord {
     ForbiddenPromotion(Name),
     /// A revoked server of a secondary that has since replaced its server CA.
     ReplacedServerCa(RevokedServer),
+    CredentialHistory(Arc<CredentialHistory>),
 }
 
 impl StateRecord {

@@ -16,6 +16,7 @@ mod acknowledgements;
 mod activation;
 pub(super) mod banned_keys;
 mod configuration;
+mod credentials;
 mod cross_signatures;
 mod fences;
 mod inherited;
@@ -46,7 +47,7 @@ use crate::{
     agent::Acknowledgement,
     ca_config::{StoredCaConfig, WrittenCaConfig},
     exposure::{CrossSignature, RootWarning},
-    external_ca::{ExternalProvider, RequestedRoot},
+    external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
     id::{KeyId, NodeId},
     mesh::{MeshTrust, ProxyReport},
     partners::PartnerPolling,
@@ -69,6 +70,7 @@ pub struct RootsState {
     written_config: Option<Arc<WrittenCaConfig>>,
     /// The external CA providers that hold root keys. Set only in the primary.
     outside_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
+    credential_history: Arc<CredentialHistory>,
     /// The root whose CSR is waiting to be signed by a company CA. Set only in the primary.
     requested_root: Option<Arc<RequestedRoot>>,
     rotation: Option<Arc<Rotation>>,

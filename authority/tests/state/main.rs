@@ -33,6 +33,7 @@ mod paused_promotion;
 mod pins;
 mod promoted_compromise;
 mod promotion_limits;
+mod provider_credentials;
 mod reissue;
 mod released_leaves;
 mod restore;

@@ -176,8 +176,8 @@ pub enum CaCommand {
     },
     /// List revoked issuers
     Revoked,
-    /// Stop `carrack status` from reporting a party that does not respond, a removed datacenter, or a warning about a
-    /// root. Nothing is revoked
+    /// Stop `carrack status` from reporting a party that does not respond, a removed datacenter, exposed provider
+    /// credentials, or a warning about a root. Nothing is revoked
     Dismiss(DismissArguments),
     /// After a recovery or a promotion, confirm that the lost servers cannot return. `carrack status` stops reporting
     /// them, and the leader stops dialing their addresses

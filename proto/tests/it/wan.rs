@@ -231,8 +231,7 @@ fn changes() -> Vec<Change> {
         TaintedRoot { root: KeyId([34; 20]), reason: "stolen".into(), tainted_at: Timestamp(35), is_compromised: true };
     let switched = ca(EmergencyControls { is_halted: true, tainted: vec![tainted] });
     let limited = Change::DatacentersAndLimits(known.clone(), [known[0].datacenter.name.clone()].into());
-    let mut changes =
-        vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known), limited];
+    let mut changes = vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known)];
     let (issuer, root, reason) = (KeyId([30; 20]), KeyId([31; 20]), "lost machine".to_owned());
     let revoked = RevokedIssuer { issuer, root, until: Timestamp(32), reason, revoked_at: Timestamp(33) };
     for page in pages {
@@ -241,6 +240,7 @@ fn changes() -> Vec<Change> {
         changes.push(Change::Tokens { page, put, deleted: vec![AccessorId(id(21))] });
         changes.push(Change::Intentions { page, put: intentions(), deleted: vec![IntentionKey(id(29))] });
     }
+    changes.push(limited);
     let text = |text: &str| text.parse().unwrap();
     let names = vec![ServiceNames {
         service: name("web"),

@@ -15,6 +15,7 @@ const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "
 #[test]
 #[ignore = "run by .ci/full providers"]
 fn rotations_in_vault() {
+    a_revoked_servers_vault_token_is_reported_until_it_and_the_root_are_replaced();
     run_scenarios(&vault());
 }
 
@@ -22,6 +23,36 @@ fn rotations_in_vault() {
 #[ignore = "run by .ci/full providers"]
 fn rotations_in_openbao() {
     run_scenarios(&openbao());
+}
+
+fn a_revoked_servers_vault_token_is_reported_until_it_and_the_root_are_replaced() {
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let setup = Setup { vault: VaultServer::start(&vault()), cluster: Cluster::form(3), directory };
+    let problems = || setup.read("/v1/carrack/ca")["TrustProblems"].to_string();
+    setup.vault.mount("roots");
+    setup.move_to("roots");
+
+    let revoked = setup.cluster.carrack(&["ca", "revoke", "--server", "c"]);
+    assert!(
+        revoked.errors.contains("had credentials") && !revoked.output.contains("moves to a new root whose key"),
+        "{revoked:?}"
+    );
+
+    // The same token is no replacement.
+    setup.wait_for_rotation();
+    setup.move_to("roots");
+    assert!(problems().contains("replace the credentials"), "{}", problems());
+
+    setup.run(&["ca", "config", &format!("Token=@{}", setup.write("token", &setup.vault.token("root")))]);
+    assert!(problems().contains("Remaining steps: revoke the old credentials"), "{}", problems());
+
+    setup.check_cross_signing(|| drop(setup.run(&["ca", "rotate", "--yes"])));
+    assert!(!problems().contains("had credentials"), "{}", problems());
+
+    setup.run(&["ca", "revoke", "--server", "b"]);
+    assert!(setup.cluster.carrack(&["status"]).output.contains("(server 2) had credentials"));
+    setup.run(&["ca", "dismiss", "--provider-credentials"]);
+    assert!(!problems().contains("had credentials"), "{}", problems());
 }
 
 fn run_scenarios(program: &Path) {

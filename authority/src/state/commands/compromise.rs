@@ -112,6 +112,20 @@ impl State {
         }
     }
 
+    /// Stops reporting the provider credentials that the servers revoked so far could read.
+    pub(super) fn dismiss_provider_credentials(&mut self, change: &mut ApplyContext) -> Result<Outcome, Rejection> {
+        self.cluster.require_primary("a CA provider")?;
+
+        let revoked = self.own_revoked_servers();
+        if let Some(member) = revoked.iter().find_map(|node| self.cluster.member(*node)) {
+            let reason = format!("the revoked server {} can read new credentials until it is removed", member.name);
+            return Err(check::invalid("dismissing the provider credentials", reason));
+        }
+
+        self.roots.dismiss_credentials(change, revoked);
+        Ok(Outcome::Done)
+    }
+
     pub(super) fn close_compromise(
         &mut self,
         change: &mut ApplyContext,

@@ -2,6 +2,7 @@
 
 use crate::{
     id::KeyId,
+    levels::PROVIDER_CREDENTIALS,
     outcome::{Outcome, Rejection},
     root::NewRoot,
     state::{ApplyContext, State},
@@ -52,9 +53,28 @@ impl State {
         id: &KeyId,
         key: &RootKeyLocation,
     ) -> Result<Outcome, Rejection> {
+        let was_lost = self.roots.mesh().find(id).is_some_and(|root| root.made.is_key_lost());
         if let Some(rotation) = self.roots.put_restored_key(change, &self.cluster, id, key)? {
             self.abandon_rotation(change, &rotation);
         }
+
+        // The history of the credentials was lost with the former primary.
+        if let RootKeyLocation::Provider(provider) = key
+            && was_lost
+            && self.cluster.supports(PROVIDER_CREDENTIALS)
+            && self.has_former_primary_revoked_a_server()
+        {
+            self.roots.inherit_exposed_credentials(provider);
+        }
         Ok(Outcome::Done)
+    }
+
+    fn has_former_primary_revoked_a_server(&self) -> bool {
+        let revoked = self.revocation.revoked_servers();
+
+        self.recovery.takeovers().any(|takeover| match takeover.lost {
+            LostServers::Primary(_, cluster) => revoked.iter().any(|server| server.cluster == cluster),
+            LostServers::Own(_) => false,
+        })
     }
 }

@@ -125,6 +125,7 @@ impl State {
             | Command::DeleteAuthMethod { .. }
             | Command::DeleteBindingRule { .. }
             | Command::PutExternalProvider { .. }
+            | Command::WriteProvider(_)
             | Command::PutRequestedRoot { .. }
             | Command::DeleteRequestedRoot { .. }
             | Command::PublishJwtKey(_)

@@ -104,6 +104,7 @@ impl State {
             | StateRecord::RotationPeriod(_)
             | StateRecord::WrittenCaConfig(_)
             | StateRecord::ExternalProvider(_)
+            | StateRecord::CredentialHistory(_)
             | StateRecord::RequestedRoot(_)
             | StateRecord::BundleVersion(_)
             | StateRecord::BannedRootKey(_)

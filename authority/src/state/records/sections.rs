@@ -101,6 +101,7 @@ pub(in crate::state) enum Section {
     LeafPods,
     ForbiddenPromotions,
     ReplacedServerCas,
+    CredentialHistory,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

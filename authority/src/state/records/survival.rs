@@ -110,6 +110,7 @@ impl StateRecord {
             | Self::RolledBack(_)
             | Self::RotationPeriod(_)
             | Self::RequestedRoot(_)
+            | Self::CredentialHistory(_)
             | Self::WrittenCaConfig(_)
             | Self::PodBundle(..)
             | Self::Migration(_)

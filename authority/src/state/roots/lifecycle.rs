@@ -38,6 +38,7 @@ impl RootsState {
             mesh: _,
             written_config: _,
             outside_providers: _,
+            credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
@@ -106,6 +107,7 @@ impl RootsState {
             // Only the former primary had these.
             written_config: _,
             outside_providers: _,
+            credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
@@ -156,6 +158,7 @@ impl RootsState {
             pending_activation,
             written_config,
             outside_providers,
+            credential_history,
             requested_root,
             last_rotation,
             taken_back,
@@ -187,6 +190,7 @@ impl RootsState {
         if reattachment.was_primary {
             *written_config = None;
             *outside_providers = Arc::default();
+            *credential_history = Arc::default();
             *requested_root = None;
             *last_rotation = None;
             *taken_back = None;
@@ -225,6 +229,7 @@ impl RootsState {
             config: _,
             written_config: _,
             outside_providers: _,
+            credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
@@ -262,6 +267,7 @@ impl RootsState {
             config: _,
             written_config: _,
             outside_providers: _,
+            credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,

@@ -31,6 +31,7 @@ impl RootsState {
             succession_key,
             written_config,
             outside_providers,
+            credential_history,
             requested_root,
             rotation,
             last_rotation,
@@ -72,6 +73,8 @@ impl RootsState {
         sections.add(Section::RolledBack, taken_back.iter().cloned().map(StateRecord::RolledBack));
         sections
             .add(Section::ExternalProviders, outside_providers.values().cloned().map(StateRecord::ExternalProvider));
+        sections
+            .add(Section::CredentialHistory, unless_default(credential_history).map(StateRecord::CredentialHistory));
         sections.add(Section::RequestedRoot, requested_root.iter().cloned().map(StateRecord::RequestedRoot));
         sections.add(Section::BundleVersion, bundle_version.map(StateRecord::BundleVersion));
         sections.add(Section::PartnerPolling, unless_default(partner_polling).map(StateRecord::PartnerPolling));
@@ -131,6 +134,10 @@ impl RootsState {
             }
             StateRecord::WrittenCaConfig(written) => {
                 ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
+            }
+            StateRecord::CredentialHistory(history) => {
+                let former = std::mem::replace(&mut self.credential_history, history);
+                ensure_unique("the history of provider credentials", unless_default(&former))
             }
             StateRecord::ExternalProvider(provider) => {
                 let former = Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), provider);
@@ -282,6 +289,9 @@ impl RootsState {
                 differences.value(Subject::Parties, [Some(old.clone()), Some(new.clone())], StateRecord::Party);
             }
         }
+
+        let histories = both.map(|part| unless_default(&part.credential_history));
+        differences.value(Subject::CredentialHistory, histories, StateRecord::CredentialHistory);
 
         for (id, provider) in after.outside_providers.iter() {
             let versions = [self.outside_providers.get(id).cloned(), Some(provider.clone())];

@@ -5,9 +5,10 @@ use std::time::Duration;
 use carrack_authority::{
     Command, State,
     ca_config::CaConfig,
-    external_ca::{ExternalProvider, RequestedRoot},
+    external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
     id::Revision,
     key::KeyKind,
+    levels::PROVIDER_CREDENTIALS,
 };
 
 use super::Chooser;
@@ -44,6 +45,11 @@ impl Chooser<'_> {
         self.spoil(&mut provider.kind, &["pkcs11".into(), "x".repeat(1 << 12)]);
 
         let expected = self.expected(state.roots().external_provider(&provider.id).map(|found| found.modified));
+        if state.cluster().supports(PROVIDER_CREDENTIALS) && self.once_in(2) {
+            let shares_credentials_with = [self.of(&["vault-1", "vault-2"]).into()].into();
+            return Command::WriteProvider(Box::new(ProviderWrite { expected, provider, shares_credentials_with }));
+        }
+
         Command::PutExternalProvider { expected, provider: Box::new(provider) }
     }
 

@@ -1,7 +1,8 @@
 //! Generates the commands that revoke leaves, issuers, servers and datacenters.
 
 use carrack_authority::{
-    Command, State, exposure::Dismissal, id::NodeId, revocation::Revocation, root::Ca, time::Timestamp,
+    Command, State, exposure::Dismissal, id::NodeId, levels::PROVIDER_CREDENTIALS, revocation::Revocation, root::Ca,
+    time::Timestamp,
 };
 
 use super::Chooser;
@@ -34,6 +35,7 @@ impl Chooser<'_> {
             },
             9..11 => Command::RevokeDatacenter { name: removed, includes_member: self.once_in(2), reason },
             11 => Command::RemoveDatacenter { name: datacenter_name(peer) },
+            12 if state.cluster().supports(PROVIDER_CREDENTIALS) => Command::Dismiss(Dismissal::ProviderCredentials),
             12..15 => Command::Dismiss(Dismissal::Datacenter(removed)),
             _ => Command::Dismiss(Dismissal::Root(self.any_root(state, Ca::Mesh))),
         }

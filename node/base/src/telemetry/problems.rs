@@ -204,6 +204,9 @@ problems! {
     CrossSignaturesUnknown = "cross_signatures_unknown", Warning, Datacenter, "0s":
         "A root in the trust bundle may have cross-signed a revoked root, and the records of that time are incomplete.",
         "Revoke that root too, or dismiss the warning. See [revoking a root](rotation.md#revoking-a-root).";
+    ProviderCredentialsExposed = "provider_credentials_exposed", Critical, Datacenter, "0s":
+        "A revoked server had credentials for Vault, an HSM or AWS that could sign under a trusted root.",
+        "[Replace the credentials, and rotate the root again](recovery.md#replace-the-providers-credentials).";
     CompanyRootReplaced = "company_root_replaced", Warning, Datacenter, "0s":
         "A compromise response has replaced a company-signed root with a self-signed root.",
         "Rotate to a new company-signed root, or run `carrack ca dismiss --root ID` to keep the self-signed one.";

@@ -84,15 +84,18 @@ pub struct DatacenterRevocationRequest {
     pub reason: String,
 }
 
-/// Names either a root or a removed datacenter that the status must no longer report.
+/// Names the subject that the status must no longer report. Exactly one field is required.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DismissalRequest {
-    /// The root. This field or `Datacenter` is required.
+    /// The root.
     #[serde(rename = "RootID")]
     pub root_id: Option<String>,
     /// The removed datacenter.
     pub datacenter: Option<String>,
+    /// Selects the provider credentials that the servers revoked so far had. Needs feature level 5.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub provider_credentials: bool,
 }
 
 /// The response of `PUT /v1/carrack/revocations`.
@@ -143,6 +146,8 @@ pub struct ServerRevocationResponse {
     pub waits: Vec<String>,
     /// Consequences that need attention, such as the replacement of a company-signed root.
     pub warnings: Vec<String>,
+    /// Whether the server had credentials for an external CA provider that could sign under a trusted root.
+    pub had_provider_credentials: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]

@@ -99,7 +99,7 @@ endpoints! {
     /// Removes a compromised secondary, revokes its issuers, and replaces their roots.
     REVOKE_DATACENTER: PUT "/v1/carrack/ca/datacenter-revocation" (DatacenterRevocationRequest)
         -> DatacenterRevocationResponse;
-    /// Stops reporting a removed datacenter, or a warning about a root.
+    /// Stops reporting a removed datacenter, exposed provider credentials, or a warning about a root.
     DISMISS_WARNING: PUT "/v1/carrack/ca/dismissal" (DismissalRequest) -> bool;
     /// Stops awaiting and reporting parties of this datacenter until they reconnect.
     DISMISS_PARTIES: PUT "/v1/carrack/ca/parties/dismiss" (PartyDismissalRequest) -> PartyDismissalResponse;

@@ -16,8 +16,11 @@ use zeroize::Zeroizing;
 use super::{
     BuiltinProvider, CaProvider, ProviderError, SealRecipients,
     aws::AwsSettings,
-    pkcs11::{HsmProvider, HsmSettings},
-    vault::{VaultProvider, settings::VaultSettings},
+    pkcs11::{HsmProvider, HsmSettings, Pin},
+    vault::{
+        VaultProvider,
+        settings::{Login, VaultSettings},
+    },
 };
 
 /// The settings of an external CA provider.
@@ -64,6 +67,24 @@ impl Settings {
             (Self::Vault(written), Self::Vault(stored)) => Self::Vault(written.with_secrets_of(stored)),
             (Self::Hsm(written), Self::Hsm(stored)) => Self::Hsm(written.with_secrets_of(stored)),
             (written, _) => written,
+        }
+    }
+
+    /// Returns whether both settings may use the same credentials. Those in a file or in the environment cannot be
+    /// compared, so they count as the same.
+    pub fn may_share_credentials_with(&self, other: &Self) -> bool {
+        let secrets = self.stored_secret().zip(other.stored_secret());
+        self.kind() == other.kind() && secrets.is_none_or(|(own, other)| own == other)
+    }
+
+    fn stored_secret(&self) -> Option<&str> {
+        match self {
+            Self::Vault(VaultSettings { login: Login::Token(secret), .. })
+            | Self::Hsm(HsmSettings { pin: Pin::Text(secret), .. }) => Some(secret.expose()),
+            Self::Vault(VaultSettings { login: Login::Method { parameters, .. }, .. }) => {
+                ["secret_id", "password", "jwt"].into_iter().find_map(|name| Some(parameters.get(name)?.expose()))
+            }
+            Self::Vault(_) | Self::Hsm(_) | Self::Aws(_) => None,
         }
     }
 

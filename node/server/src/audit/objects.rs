@@ -132,6 +132,15 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
         StateRecord::SuccessionKey(it) => {
             (format!("succession-key/{}", it.id), json!({ "SealedTo": recipients(it.sealed_key.as_ref()) }))
         }
+        StateRecord::CredentialHistory(history) => {
+            let current =
+                history.versions.iter().filter_map(|(id, versions)| Some((id, versions.values().next_back()?)));
+            let known_since: Value = current.map(|(id, version)| (id.clone(), version.known_since.0)).collect();
+
+            let value =
+                json!({ "KnownSinceIndex": known_since, "DismissedServers": texts(&history.dismissed_servers) });
+            ("provider-credentials".into(), value)
+        }
         StateRecord::ExternalProvider(it) => {
             let value =
                 json!({ "Type": it.kind, "Location": it.place, "SettingsWrittenAt": it.written_at.to_string() });

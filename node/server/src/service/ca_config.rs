@@ -36,7 +36,7 @@ use tokio::time::Instant;
 use zeroize::Zeroizing;
 
 pub use self::{
-    external_provider::{ProviderChoice, read_settings},
+    external_provider::{ProviderChoice, provider_command, read_settings},
     update::CaConfigUpdate,
 };
 use self::{
@@ -165,7 +165,7 @@ pub async fn write_update(
             accessor = view.accessor.map(log::display),
             "an operator is writing the settings of a CA provider"
         );
-        session.propose(Command::PutExternalProvider { expected, provider }).await?;
+        session.propose(provider_command(session, view.state(), expected, provider)?).await?;
     }
     let is_same = config == stored.config && rotation_period == view.state().roots().rotation_period();
     if is_same && rotation.is_none() {

@@ -1,6 +1,7 @@
 //! Responds to an operator's report that a server is compromised.
 
 pub mod exposure;
+mod provider_credentials;
 
 use carrack_authority::{
     Command, Rejection, State,
@@ -59,10 +60,13 @@ pub async fn revoke_server(
     let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
     let is_left = |id: &KeyId| state.revocation().revoked_issuers().find(id).is_none();
     let (is_recorded, its_datacenter) = (state.cluster().supports(COMPROMISE), server.datacenter(state)?);
+
+    let mut reported_index = state.index();
     if is_recorded {
         let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
-        session.propose(Command::ReportCompromise { datacenter, node, reason }).await?;
+        reported_index = session.propose(Command::ReportCompromise { datacenter, node, reason }).await?.index;
     }
+
     let issuers = state.trusted_issuers().into_iter().filter(|it| it.datacenter == its_datacenter && it.node == node);
     let issuers: Vec<KeyId> = issuers.map(|issuer| issuer.id).filter(is_left).collect();
     log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.accessor.map(log::display), "an operator is revoking a server");
@@ -89,13 +93,25 @@ pub async fn revoke_server(
         false => None,
     };
     let issuers = issuers.iter().map(KeyId::to_string).collect();
-    let now = session.server().replica.state();
+    let now = session.latest_state_after(reported_index).await;
     let recorded =
         now.state.revocation().compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
     let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
+
+    let credentials_warning = provider_credentials::warning(&now.state, node).filter(|_| other.is_none());
+    let had_provider_credentials = credentials_warning.is_some();
     let warnings = [company_root_warning(state), emergency_warning(state, session.now())];
-    let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).collect();
-    Ok(ServerRevocationResponse { node: node.0, issuers, is_member, rotation, waits, warnings })
+    let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).chain(credentials_warning).collect();
+
+    Ok(ServerRevocationResponse {
+        node: node.0,
+        issuers,
+        is_member,
+        rotation,
+        waits,
+        warnings,
+        had_provider_credentials,
+    })
 }
 
 /// Returns the id of the server with this name in this datacenter. If no member has the name, returns the most recently

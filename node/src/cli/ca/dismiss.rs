@@ -14,7 +14,9 @@ use crate::cli::{
 };
 
 #[derive(Args, Clone, Debug)]
-#[command(group = ArgGroup::new("what").required(true).args(["root", "datacenter", "party", "disconnected_for"]))]
+#[command(group = ArgGroup::new("what")
+    .required(true)
+    .args(["root", "datacenter", "provider_credentials", "party", "disconnected_for"]))]
 pub struct DismissArguments {
     /// ID of the root, as shown by `carrack status`
     #[arg(long, value_name = "ID")]
@@ -22,6 +24,10 @@ pub struct DismissArguments {
     /// Name of a removed datacenter whose keys are destroyed
     #[arg(long, value_name = "NAME")]
     datacenter: Option<String>,
+    /// Confirm that you have replaced the CA provider's credentials after the removal of every revoked server, and have
+    /// then replaced the root
+    #[arg(long)]
+    provider_credentials: bool,
     /// A party of this datacenter, such as agent/web-1. Nothing waits for it until it reconnects. Can be repeated
     #[arg(long, value_name = "ID")]
     party: Vec<String>,
@@ -29,13 +35,13 @@ pub struct DismissArguments {
     #[arg(long, value_name = "DURATION")]
     disconnected_for: Option<String>,
     /// List the parties without dismissing them
-    #[arg(long, conflicts_with_all = ["root", "datacenter"])]
+    #[arg(long, conflicts_with_all = ["root", "datacenter", "provider_credentials"])]
     plan: bool,
 }
 
 impl DismissArguments {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        if self.root.is_some() || self.datacenter.is_some() {
+        if self.root.is_some() || self.datacenter.is_some() || self.provider_credentials {
             self.dismiss_warning(client, output).await
         } else {
             self.dismiss_parties(client, output).await
@@ -43,7 +49,11 @@ impl DismissArguments {
     }
 
     async fn dismiss_warning(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        let body = DismissalRequest { root_id: self.root.clone(), datacenter: self.datacenter.clone() };
+        let body = DismissalRequest {
+            root_id: self.root.clone(),
+            datacenter: self.datacenter.clone(),
+            provider_credentials: self.provider_credentials,
+        };
         client.send(endpoints::DISMISS_WARNING.with_body(&body)).await?;
 
         if output.format() == Format::Json {

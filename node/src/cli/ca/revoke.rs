@@ -138,6 +138,9 @@ pub(super) async fn revoke_server(
         })
     };
     let mut revoked = revoke().await?;
+    let new_warnings = revoked.warnings.iter().filter(|warning| Some(*warning) != status.compromise_warning.as_ref());
+    new_warnings.for_each(|warning| output.note(warning));
+
     // Older releases omit the node ID, and also do not accept a server name in the request.
     let node = node.unwrap_or(revoked.node);
     let (issuers, mut removal) = (revoked.issuers.len(), Ok(()));
@@ -186,11 +189,16 @@ pub(super) async fn revoke_server(
     }
     match revoked.rotation {
         Some(id) => {
+            let exposure = if revoked.had_provider_credentials {
+                "in the same CA provider, so you must replace the provider's credentials and then rotate again"
+            } else {
+                "whose key the compromised server never had"
+            };
+
             output.line(&format!(
-                "Rotation {id} moves to a new root whose key the compromised server never had. The new root is not \
-                 cross-signed, so TLS peers without an agent must fetch the trust bundle. The retired root is \
-                 removed from the bundle as soon as no certificate under it is in use. Monitor progress with \
-                 `carrack ca status --watch`."
+                "Rotation {id} moves to a new root {exposure}. The new root is not cross-signed, so TLS peers without \
+                 an agent must fetch the trust bundle. The retired root is removed from the bundle as soon as no \
+                 certificate under it is in use. Monitor progress with `carrack ca status --watch`."
             ))?;
             print_rotation_blockers(id, client, output).await
         }
@@ -205,6 +213,9 @@ pub(super) async fn revoke_server(
                  without an agent must fetch the trust bundle.",
             )
         }
+        None if !revoked.is_member && revoked.had_provider_credentials => output.line(
+            "The compromised server has been removed, but its provider credentials could sign under a trusted root.",
+        ),
         None if !revoked.is_member => output.line(
             "The compromised server has been removed and has no key under the active root. No further action is \
              needed.",

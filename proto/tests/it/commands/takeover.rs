@@ -6,6 +6,7 @@ use carrack_authority::{
     Command,
     acl::AccessorId,
     exposure::RevokedServer,
+    external_ca::{CredentialHistory, CredentialVersion},
     federation::{AdmitDatacenter, CaTable, Change, Cursor, EmergencyControls, Page, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision},
     promotion::PromotionLimit,
@@ -73,6 +74,8 @@ pub(crate) fn records() -> Vec<StateRecord> {
             is_dismissed: true,
         }))
     };
+    let credentials = CredentialVersion { known_since: Revision(25), is_exposed_by_former_primary: true };
+
     vec![
         StateRecord::SuccessionKey(Arc::new(new_root())),
         takeover(LostServers::Own(Some(GenerationCertificate { first_node: NodeId(16), signature: vec![17] }))),
@@ -83,5 +86,9 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::ForbiddenPromotion(name("dc2")),
         StateRecord::ReplacedServerCa(RevokedServer { cluster: Uuid::from_u128(23), node: NodeId(24) }),
         StateRecord::UnloggedRoot(KeyId([19; 20])),
+        StateRecord::CredentialHistory(Arc::new(CredentialHistory {
+            versions: [("vault-1".into(), [(Revision(26), credentials)].into())].into(),
+            dismissed_servers: [NodeId(27)].into(),
+        })),
     ]
 }

@@ -65,6 +65,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::RevokeLeaves(vec![Revocation::new(Serial([12; 20]), Timestamp(13), "stolen")]),
         Command::RevokeDatacenter { name: name("dc2"), includes_member: true, reason: "stolen".into() },
         Command::Dismiss(Dismissal::Root(ROOT)),
+        Command::Dismiss(Dismissal::ProviderCredentials),
         Command::Dismiss(Dismissal::Datacenter(name("dc2"))),
         Command::RecordLogin(Box::new(NewLogin { token: token(), subject: "uid 0".into(), login: login() })),
         Command::ExtendLogins { evaluated: Revision(14), admitted: vec![(ACCESSOR, login().grants)] },

@@ -333,6 +333,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::AwaitedHandback(..)
         | StateRecord::FormerPosition(..)
         | StateRecord::SupersededBy(..)
+        | StateRecord::CredentialHistory(_)
         | StateRecord::ForbiddenPromotion(_)
         | StateRecord::ReplacedServerCa(_)
         | StateRecord::UnloggedRoot(..)

@@ -3,7 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use carrack_authority::{State, external_ca::ExternalProvider, id::Revision, root::Root};
+use carrack_authority::{
+    Command, State,
+    external_ca::{ExternalProvider, ProviderWrite},
+    id::Revision,
+    levels::PROVIDER_CREDENTIALS,
+    root::Root,
+};
 use carrack_base::{
     config::duration,
     json_body::{BodyError, Object, is_name},
@@ -147,6 +153,29 @@ impl ProviderChoice {
         let expected = found.map_or_else(Revision::default, |found| found.modified);
         Ok((PreparedProviderRecord { id: record.id.clone(), new: Some((expected, Box::new(record))) }, settings))
     }
+}
+
+/// Returns the command that stores an operator's provider settings, and records whether their credentials are new.
+pub fn provider_command(
+    session: &dyn Session,
+    state: &State,
+    expected: Revision,
+    provider: Box<ExternalProvider>,
+) -> Result<Command, ServiceError> {
+    if !state.cluster().supports(PROVIDER_CREDENTIALS) {
+        return Ok(Command::PutExternalProvider { expected, provider });
+    }
+
+    let providers = session.server().providers.external();
+    let settings = providers.settings(&provider).map_err(|error| ServiceError::Unavailable(format_chain(&error)))?;
+
+    // An unreadable record must not block the move to another provider, so it counts as having the same credentials.
+    let sharing = state.roots().external_providers().filter(|stored| {
+        providers.settings(stored).map_or(true, |stored| settings.may_share_credentials_with(&stored))
+    });
+    let shares_credentials_with = sharing.map(|stored| stored.id.clone()).collect();
+
+    Ok(Command::WriteProvider(Box::new(ProviderWrite { expected, provider: *provider, shares_credentials_with })))
 }
 
 /// Returns the record of the provider at the same location as `settings`.
@@ -406,6 +435,29 @@ mod tests {
         let shown = Value::Object(public_settings(&settings)).to_string();
         for text in [shown, without_secrets(&written)] {
             assert!(text.contains("role_id") && !text.contains("hidden"), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_a_different_stored_secret_counts_as_new_credentials() {
+        let approle = |role: &str, secret: &str| {
+            let parameters = json!({ "role_id": role, "secret_id": secret });
+            json!({ "AuthMethod": { "Type": "approle", "Params": parameters } })
+        };
+
+        for (kind, old, new, is_shared) in [
+            (VAULT, json!({ "Token": "a" }), json!({ "Token": "b" }), false),
+            (VAULT, json!({ "Token": "a" }), json!({ "Token": "a", "RootPKIPath": "other" }), true),
+            (VAULT, json!({ "Token": "a" }), json!({ "TokenFile": "b" }), true),
+            (VAULT, approle("a", "a"), approle("a", "b"), false),
+            (VAULT, approle("a", "a"), approle("b", "a"), true),
+            (HSM, json!({ "Pin": "1" }), json!({ "Pin": "2" }), false),
+            (HSM, json!({ "PinFile": "a" }), json!({ "PinFile": "b" }), true),
+            (AWS, json!({ "Region": "a" }), json!({ "Region": "b" }), true),
+        ] {
+            let read =
+                |body: &Value| read_settings(kind, &mut Object::new("Config", body.clone()).unwrap()).unwrap().unwrap();
+            assert_eq!(read(&new).may_share_credentials_with(&read(&old)), is_shared, "{old} and {new}");
         }
     }
 

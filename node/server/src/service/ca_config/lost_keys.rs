@@ -13,7 +13,7 @@ use carrack_integrations::provider::{ProviderError, RootRequest, SealRecipients,
 use carrack_ports::error_chain::format_chain;
 use zeroize::Zeroizing;
 
-use super::ProviderChoice;
+use super::{ProviderChoice, provider_command};
 use crate::service::{ServiceError, Session};
 
 pub const NOT_FORWARDED: &str = "a root key is not forwarded to another datacenter; send it to a server of the primary";
@@ -79,7 +79,8 @@ pub async fn commands(
             format_chain(&error)
         ))
     })?;
-    let put = record.new.map(|(expected, provider)| Command::PutExternalProvider { expected, provider });
+    let put =
+        record.new.map(|(expected, provider)| provider_command(session, state, expected, provider)).transpose()?;
     Ok(put.into_iter().chain([restore(RootKeyLocation::Provider(record.id))]).collect())
 }
 

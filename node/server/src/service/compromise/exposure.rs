@@ -20,7 +20,7 @@ use carrack_client::ca::{
     DatacenterRevocationRequest, DatacenterRevocationResponse, DismissalRequest, RemovedDatacenterEntry,
 };
 
-use super::describe_step;
+use super::{describe_step, provider_credentials};
 use crate::service::{ServiceError, Session};
 
 /// Maximum number of issuers that a problem names. The CA status lists all of them.
@@ -65,7 +65,13 @@ pub fn problems(state: &State) -> Vec<Problem> {
     let pending = trusted_removed_datacenters(state).filter(|removed| removed.decision == RemovalDecision::Pending);
     let pending =
         Code::RemovedDatacenterTrusted.each(pending.map(|removed| removed_datacenter_trusted(state, &removed)));
-    pending.chain(Code::CrossSignaturesUnknown.each(unknown)).chain(Code::CompanyRootReplaced.each(replaced)).collect()
+
+    let credentials = Code::ProviderCredentialsExposed.each(provider_credentials::problems(state));
+    credentials
+        .chain(pending)
+        .chain(Code::CrossSignaturesUnknown.each(unknown))
+        .chain(Code::CompanyRootReplaced.each(replaced))
+        .collect()
 }
 
 fn needs_upgrade(state: &State) -> &'static str {
@@ -162,12 +168,16 @@ pub async fn revoke_datacenter(
     })
 }
 
-/// Stops reporting a removed datacenter, or the warnings about a root.
+/// Stops reporting a removed datacenter, exposed provider credentials, or the warnings about a root.
 pub async fn dismiss(session: &dyn Session, request: DismissalRequest) -> Result<(), ServiceError> {
-    let dismissal = match (request.root_id, request.datacenter) {
-        (Some(root), None) => Dismissal::Root(key_id("RootID", &root)?),
-        (None, Some(name)) => Dismissal::Datacenter(datacenter_name(&name)?),
-        _ => return Err(ServiceError::Invalid("the dismissal must have either RootID or Datacenter".into())),
+    let dismissal = match (request.root_id, request.datacenter, request.provider_credentials) {
+        (Some(root), None, false) => Dismissal::Root(key_id("RootID", &root)?),
+        (None, None, true) => Dismissal::ProviderCredentials,
+        (None, Some(name), false) => Dismissal::Datacenter(datacenter_name(&name)?),
+        _ => {
+            let text = "the dismissal must have exactly one of RootID, Datacenter and ProviderCredentials";
+            return Err(ServiceError::Invalid(text.into()));
+        }
     };
     session.committed_view().await?.state().cluster().require_primary("a dismissal")?;
     session.propose(Command::Dismiss(dismissal)).await?;

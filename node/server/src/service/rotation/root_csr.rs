@@ -23,7 +23,7 @@ use super::{
 };
 use crate::service::{
     ServiceError, Session, SessionView,
-    ca_config::{ProviderChoice, check_supplied_root, read_settings},
+    ca_config::{ProviderChoice, check_supplied_root, provider_command, read_settings},
 };
 
 /// The location that messages show for a key that the built-in provider holds.
@@ -99,7 +99,7 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
             let (record, settings) = ProviderChoice::prepare_record(session, state, &wanted, &settings)?;
             let provider = providers.with_settings(&record.id, &settings);
             if let Some((expected, provider)) = record.new {
-                session.propose(Command::PutExternalProvider { expected, provider }).await?;
+                session.propose(provider_command(session, state, expected, provider)?).await?;
             }
             provider
         }
