@@ -100,7 +100,7 @@ pub struct PromotionRequest {
     /// new root. Needs feature level 5. Default: no pause.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pause_before: Option<String>,
-    /// Promotes a datacenter whose promotion is forbidden. The former primary keeps issuing if it returns.
+    /// Promotes a datacenter whose promotion is forbidden. The old primary keeps issuing if it returns.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub without_fencing: bool,
 }

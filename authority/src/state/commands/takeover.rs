@@ -58,7 +58,7 @@ impl State {
             self.abandon_rotation(change, &rotation);
         }
 
-        // The history of the credentials was lost with the former primary.
+        // The history of the credentials was lost with the old primary.
         if let RootKeyLocation::Provider(provider) = key
             && was_lost
             && self.cluster.supports(PROVIDER_CREDENTIALS)

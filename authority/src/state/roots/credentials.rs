@@ -50,7 +50,7 @@ impl RootsState {
         let former = self.outside_providers.get(id).cloned();
         self.put_external_provider(change, cluster, write.expected, &write.provider)?;
 
-        // A repeated command must not make the credentials look newer.
+        // A repeated command must not count as another replacement.
         if self.outside_providers.get(id) == former.as_ref() {
             return Ok(Outcome::Done);
         }

@@ -46,7 +46,7 @@ fn refuse_revoked(state: &State, server: &ServerId) -> Result<(), Status> {
     Ok(())
 }
 
-/// Limits a revoked server to the tables with roots, servers and revocations. A revoked leader learns of its own
+/// Limits a revoked server to the tables with roots, servers and revocations. A revoked leader learns of its
 /// revocation from them, and then leaves its datacenter.
 pub(super) fn check_may_read(state: &State, server: &ServerId, table: Table) -> Result<(), Status> {
     match table {

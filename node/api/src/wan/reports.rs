@@ -60,7 +60,7 @@ impl reports_server::Reports for Reports {
         hand_back(HandbackRequest) -> HandbackResponse;
 
         @open_to_revoked:
-        // The report is discarded. The response can request a handback, whose refusal makes a revoked leader leave.
+        // The report is discarded. The response can request a handback, and a revoked leader leaves when that fails.
         exchange(DatacenterReport) -> DatacenterReport;
         // The claim is refused for the whole datacenter, and reported.
         supersede(SupersedeRequest) -> SupersedeResponse;

@@ -153,7 +153,7 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
     sent.map_err(|status| failure_reason(&status))
 }
 
-/// Reports this datacenter's promotion to the former primary, and records a refusal for `carrack status`.
+/// Reports this datacenter's promotion to the old primary, and records a refusal for `carrack status`.
 async fn claim_promotion(
     context: &ServerContext,
     former_primary: &LostServers,

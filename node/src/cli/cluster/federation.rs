@@ -69,7 +69,7 @@ pub enum FederationCommand {
     },
     /// Make this secondary the primary, because the primary is lost. Requires a management token
     Promote(PromoteArguments),
-    /// Make the other datacenters ignore a datacenter's claim to be the primary. Run this in the primary
+    /// Forbid a datacenter's promotion, so that the others ignore its claim. Run this in the primary
     ForbidPromotion {
         /// Name of the datacenter
         #[arg(value_name = "NAME")]
@@ -94,6 +94,7 @@ impl FederationCommand {
                     external_wan_addresses: external_wan_address.clone(),
                     no_promotion: *no_promotion,
                 };
+
                 match out {
                     Some(file) => save_token(&body, file, client, output).await,
                     None => token(&body, client, output).await,

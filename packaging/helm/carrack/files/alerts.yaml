@@ -258,6 +258,14 @@ groups:
         annotations:
           summary: "A root in the trust bundle may have cross-signed a revoked root, and the records of that time are incomplete."
           runbook_url: docs/operations/troubleshooting.md#cross_signatures_unknown
+      - alert: CarrackProviderCredentialsExposed
+        expr: max without (instance, pod) (carrack_problems{code="provider_credentials_exposed"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "A revoked server had credentials for Vault, an HSM or AWS that could sign under a trusted root."
+          runbook_url: docs/operations/troubleshooting.md#provider_credentials_exposed
       - alert: CarrackCompanyRootReplaced
         expr: max without (instance, pod) (carrack_problems{code="company_root_replaced"}) > 0
         for: 0s
@@ -354,6 +362,14 @@ groups:
         annotations:
           summary: "Two datacenters were promoted, so neither receives the other's revocations and token deletions."
           runbook_url: docs/operations/troubleshooting.md#second_primary
+      - alert: CarrackPromotionRefused
+        expr: max without (instance, pod) (carrack_problems{code="promotion_refused"}) > 0
+        for: 0s
+        labels:
+          severity: critical
+        annotations:
+          summary: "The primary has refused a secondary's claim to be the primary, and keeps issuing."
+          runbook_url: docs/operations/troubleshooting.md#promotion_refused
       - alert: CarrackHandbackPending
         expr: max without (instance, pod) (carrack_problems{code="handback_pending"}) > 0
         for: 5m

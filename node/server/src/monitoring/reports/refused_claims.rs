@@ -16,7 +16,7 @@ const REFUSAL_TTL: Duration = Duration::from_secs(60);
 pub struct RefusedClaims {
     /// The time of each member's last claim. The revision of its admission excludes claims before a reattachment.
     received: Mutex<BTreeMap<(Name, Revision), Instant>>,
-    /// The former primary that last refused this datacenter's claim.
+    /// The old primary that last refused this datacenter's claim.
     sent: Mutex<Option<(LostServers, Instant)>>,
 }
 
@@ -58,7 +58,7 @@ impl RefusedClaims {
         }
 
         Some(format!(
-            "the former primary `{name}` has refused this datacenter's promotion, so both act as the primary. Run \
+            "the old primary `{name}` has refused this datacenter's promotion, so both act as the primary. Run \
              `carrack status` in `{name}` for the reason. Keep one primary, and reattach the other to it \
              (docs/operations/recovery.md)"
         ))

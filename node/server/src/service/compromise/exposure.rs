@@ -21,7 +21,7 @@ use carrack_client::ca::{
 };
 
 use super::{describe_step, provider_credentials};
-use crate::service::{ServiceError, Session};
+use crate::service::{ServiceError, Session, promotion};
 
 /// Maximum number of issuers that a problem names. The CA status lists all of them.
 const ISSUERS_NAMED_MAX: usize = 5;
@@ -157,6 +157,8 @@ pub async fn revoke_datacenter(
     let index = session.propose(Command::RevokeDatacenter { name: name.clone(), includes_member, reason }).await?.index;
     let after = session.latest_state_after(index).await;
     let state = &after.state;
+    warnings.extend(promotion::policy(state, &session.server().identity.datacenter).warnings.messages);
+
     let revoked = Vec::from_iter(trusted_removed_datacenters(state).filter(|removed| removed.name == name));
     let is_revoked = |issuer: &&IssuerSummary| state.revocation().revoked_issuers().find(&issuer.id).is_some();
     Ok(DatacenterRevocationResponse {

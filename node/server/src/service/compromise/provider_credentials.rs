@@ -23,7 +23,7 @@ pub(super) fn problems(state: &State) -> impl Iterator<Item = String> {
 fn describe(state: &State, exposed: &ExposedProvider) -> String {
     let roots: Vec<_> = exposed.roots.iter().map(|root| root.made.id.to_string()).collect();
     let servers: Vec<_> = exposed.servers.iter().map(|node| format!("server {node}")).collect();
-    let servers = if servers.is_empty() { "in the former primary".to_owned() } else { servers.join(", ") };
+    let servers = if servers.is_empty() { "in the old primary".to_owned() } else { servers.join(", ") };
 
     format!(
         "a revoked server ({servers}) had credentials for the CA provider at {}, with which an attacker may have \

@@ -44,7 +44,7 @@ pub struct PromoteArguments {
     /// while workloads of the lost primary are still running
     #[arg(long, value_name = "STEP", value_parser = ["activate"])]
     pause_before: Option<String>,
-    /// Promote this datacenter although the primary has forbidden that. The former primary is not fenced, and keeps
+    /// Promote this datacenter although the primary has forbidden that. The old primary is not fenced, and keeps
     /// issuing if it returns
     #[arg(long)]
     without_fencing: bool,
