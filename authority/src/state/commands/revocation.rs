@@ -89,7 +89,16 @@ impl State {
     }
 
     pub(super) fn replicate_revocations(&mut self, change: &mut ApplyContext, revocations: &[Revocation]) {
-        let written = self.revocation.add_replicated_revocations(change, revocations);
+        let mut written = self.revocation.add_replicated_revocations(change, revocations);
+
+        // Only the issuing datacenter knows when a leaf expires.
+        for received in revocations {
+            if let Some(record) = self.issuance.log().find(&received.serial) {
+                let not_after = record.issuance.not_after;
+                written.extend(self.revocation.extend_revocation(change, &self.cluster, received, not_after));
+            }
+        }
+
         self.note_revoked_leaves(change, &written);
     }
 

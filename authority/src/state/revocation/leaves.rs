@@ -8,13 +8,16 @@ use super::RevocationState;
 use crate::{
     ca_config::LEAF_TTL_MAX,
     federation::Table,
-    id::{Revision, Serial},
+    id::{FeatureLevel, Revision, Serial},
     issuance::BACKDATING,
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
+
+/// The datacenter that issued a leaf extends a received revocation that would expire before the leaf.
+const EXTENDED_REVOCATIONS: FeatureLevel = FeatureLevel(5);
 
 impl RevocationState {
     /// Returns the revoked leaf certificates.
@@ -88,6 +91,27 @@ impl RevocationState {
             }
         }
         Ok(written)
+    }
+
+    /// Extends a received revocation until its leaf expires at `not_after`, and shares that with the other datacenters.
+    /// Returns the record if it has changed.
+    pub(in crate::state) fn extend_revocation(
+        &mut self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        received: &Revocation,
+        not_after: Timestamp,
+    ) -> Option<Arc<Revocation>> {
+        let stored = self.revocations.find_by_serial(&received.serial);
+        let is_too_short = not_after >= change.ended_by && stored.is_none_or(|stored| stored.until < not_after);
+        if !cluster.supports(EXTENDED_REVOCATIONS) || !is_too_short {
+            return None;
+        }
+
+        if cluster.primary().is_some() {
+            Arc::make_mut(&mut self.unforwarded_revocations).insert(received.serial);
+        }
+        Some(self.put_revocation(change, cluster, &received.serial, not_after, &received.reason))
     }
 
     /// Removes a revocation from the unforwarded ones, and returns whether it was one of them.

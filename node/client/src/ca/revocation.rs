@@ -12,7 +12,8 @@ pub struct LeafRevocationRequest {
     pub serial_number: Option<String>,
     /// The leaf's expiry time. It must be in the future, and at most 365 days away. It is required if another
     /// datacenter issued the leaf, and in a secondary below feature level 4. Default: the expiry time in the issuance
-    /// log.
+    /// log. An earlier time is raised to that time, or to one `LeafCertTTL` after the revocation if the log lacks the
+    /// leaf.
     pub not_after: Option<String>,
     pub reason: String,
 }

@@ -3,7 +3,9 @@
 
 use carrack_authority::{
     Command, State,
+    ca_config::LEAF_TTL_MAX,
     id::Serial,
+    issuance::BACKDATING,
     levels::LEAF_REVOCATIONS,
     revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
     time::Timestamp,
@@ -38,7 +40,9 @@ pub async fn revoke(
 
     let not_after = match (requested_expiry, recorded_expiry) {
         (Some(requested), Some(recorded)) => requested.max(recorded),
-        (Some(requested), None) => requested,
+        // The state machine rejects a time in the past.
+        (Some(requested), None) if requested < state.now() => requested,
+        (Some(requested), None) => requested.max(latest_expiry(state, &serial, session.now())),
         (None, Some(recorded)) if is_primary || commits_in_secondary => recorded,
         (None, Some(recorded)) => {
             return Err(ServiceError::Invalid(format!(
@@ -63,6 +67,18 @@ pub async fn revoke(
         session.propose(Command::RevokeLeaf { serial, until: not_after, reason: reason.to_owned() }).await?;
         Ok(CommittedRevocation::InPrimary)
     }
+}
+
+/// Returns the latest expiry of a leaf that is not in this datacenter's issuance log. The leaf can only outlive this
+/// time if `LeafCertTTL` was higher when it was issued. Its own datacenter then extends the revocation.
+fn latest_expiry(state: &State, serial: &Serial, now: Timestamp) -> Timestamp {
+    let earlier = state.revocation().revoked_leaves().find_by_serial(serial);
+    let issued_by = earlier.map_or(now, |revocation| revocation.revoked_at.min(now));
+
+    let consul_ttl = state.access().migration().map(|migration| migration.leaf_ttl).unwrap_or_default();
+    let ttl = state.roots().ca_config().config.leaf_ttl.max(consul_ttl);
+
+    issued_by.plus(LEAF_TTL_MAX.min(ttl + BACKDATING))
 }
 
 /// Revokes the unexpired leaves that match `selector`. The primary searches every datacenter. A secondary revokes only

@@ -69,7 +69,8 @@ pub struct LeafRevokeArgs {
     /// Human-readable reason. If it contains "key compromise", ACME refuses the key of an ACME certificate for a year
     #[arg(long, value_name = "TEXT", default_value = "")]
     pub reason: String,
-    /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it
+    /// Expiry time of the certificate (RFC 3339); required if another datacenter issued it. The revocation then lasts
+    /// at least one certificate TTL
     #[arg(long, value_name = "TIME")]
     pub until: Option<String>,
     /// Wait until every CRL subscriber enforces the revocation, and name those that do not
