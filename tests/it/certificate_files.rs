@@ -1,6 +1,9 @@
 //! Renewal of certificate files by `carrack leaf get --renew` and by an agent: during a root rotation, during a server
 //! outage, and when the reload hook fails.
 
+mod failing_renewal;
+mod revocation_expiry;
+
 use std::{fs, path::Path};
 
 use carrack_tests::{agent::Agent, cluster::Cluster, openssl::expect_openssl, renewal::Renewal, wait};

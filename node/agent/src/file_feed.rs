@@ -11,7 +11,7 @@ use std::{
 use carrack_authority::{id::Serial, key::Der, spiffe::Name};
 use carrack_base::{
     input_file::read_text_blocking,
-    leaf_files::{LeafFeed, LeafFileContents, clone_key},
+    leaf_files::{LeafFeed, LeafFileContents, WrittenRoots, clone_key},
 };
 use tokio::time::{Instant, timeout};
 use uuid::Uuid;
@@ -113,6 +113,22 @@ impl LeafFeed for FileFeed {
                 // Check again after either a change or the timeout.
                 changed = timeout(CHECK_INTERVAL, bundles.changed()) => drop(changed),
             }
+        }
+    }
+
+    async fn next_roots(&mut self, written: &WrittenRoots) -> Result<Vec<Der>, FileFeedError> {
+        let mut bundles = self.state_cache.bundles();
+
+        loop {
+            if let Some(bundle) = self.state_cache.bundle() {
+                let roots: Vec<Der> = bundle.anchors().into_iter().cloned().collect();
+                if written.is_replaced_by(bundle.told.trust_domain.as_str(), &roots) {
+                    self.given = None;
+                    return Ok(roots);
+                }
+            }
+
+            bundles.changed().await.expect("the state cache owns the sender");
         }
     }
 

@@ -23,7 +23,7 @@ pub use self::{
     permissions::{FileAccess, FileAccessError, Mode, Owner, group_name, user_name},
     pkcs12::Pkcs12Error,
     reload_hook::{CommandLine, ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal},
-    renewal::{LeafFeed, LeafFileUpdateError, LeafFileWriter, RELOAD_DURATION, RELOAD_INTERVAL_MIN},
+    renewal::{LeafFeed, LeafFileUpdateError, LeafFileWriter, RELOAD_DURATION, RELOAD_INTERVAL_MIN, WrittenRoots},
 };
 
 /// Settings for one service's certificate files: their location, permissions and reload hook.

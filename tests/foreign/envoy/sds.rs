@@ -6,12 +6,13 @@ use carrack_proto::envoy_secrets::{
     DiscoveryRequest, DiscoveryResponse, Node, Status as ErrorDetail, Struct, Value,
     secret_discovery_service_client::SecretDiscoveryServiceClient, value::Kind,
 };
-use carrack_tests::{cluster::Cluster, http::runtime, socket, wait};
+use carrack_tests::{cluster::Cluster, http::runtime, leaf::LeafFiles, socket, wait};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::Mesh;
+use crate::identities::rotate;
 
 const PARTNER: &str = "spiffe://partner.test";
 const VALIDATOR: &str = "envoy.tls.cert_validator.spiffe";
@@ -24,14 +25,13 @@ struct Stream {
 impl Stream {
     fn open(path: &Path, first: DiscoveryRequest) -> Self {
         let (requests, receiver) = mpsc::channel(4);
+        requests.blocking_send(first).expect("the SDS stream is closed");
+
         let responses = runtime().block_on(async {
             let channel = socket::connect(path).await.expect("failed to connect to the agent's socket");
             SecretDiscoveryServiceClient::new(channel).stream_secrets(ReceiverStream::new(receiver)).await
         });
-        let stream =
-            Self { requests, responses: responses.expect("the agent refused to open an SDS stream").into_inner() };
-        stream.send(first);
-        stream
+        Self { requests, responses: responses.expect("the agent refused to open an SDS stream").into_inner() }
     }
 
     fn send(&self, request: DiscoveryRequest) {
@@ -152,4 +152,40 @@ fn the_agent_warns_about_a_configuration_from_an_earlier_release() {
     assert!(!has_warned());
     subscribe(None);
     wait::until("the warning", || wait::holds(has_warned(), || mesh.agent.log()));
+}
+
+#[test]
+fn roots_are_updated_while_no_certificate_can_be_issued() {
+    let mut mesh = Mesh::form();
+    let old_root = mesh.run(&["ca", "roots", "--pem"]);
+    let old_id = mesh.cluster.any().client().read("/v1/connect/ca/roots").unwrap()["ActiveRootID"].take();
+    let has_old_root = |response: &DiscoveryResponse| secrets(response)[0].contains(old_root.trim());
+
+    // This certificate keeps the first root in the trust bundle.
+    LeafFiles::generate(&mesh.cluster, "db", mesh.directory.path());
+    let mut roots = Stream::open(&mesh.socket, request(&["ROOTCA"]));
+    let mut certificate = Stream::open(&mesh.socket, request(&["default"]));
+    assert!(has_old_root(&roots.next().unwrap()));
+    rotate(&mesh.cluster);
+
+    mesh.run(&["ca", "halt"]);
+    let tokens = mesh.cluster.carrack(&["acl", "token", "list", "--format", "json"]).expect_json();
+    for token in tokens.as_array().unwrap().iter().filter(|token| token["AuthMethod"] == "unix") {
+        mesh.run(&["acl", "token", "delete", token["AccessorID"].as_str().unwrap()]);
+    }
+    while certificate.next().is_ok() {}
+
+    mesh.run(&["ca", "revoke", "--root", old_id.as_str().unwrap(), "--force"]);
+    while has_old_root(&roots.next().expect("the stream of roots returned an error")) {}
+
+    mesh.agent.kill();
+    mesh.agent.start(None);
+    mesh.agent.wait_until_ready();
+    let resumed = DiscoveryRequest { version_info: "3".into(), ..request(&["ROOTCA", "default"]) };
+    let mut stream = Stream::open(&mesh.socket, resumed);
+    let response = stream.next().expect("the resumed stream returned an error");
+    assert!(response.resources.len() == 1 && !has_old_root(&response));
+
+    mesh.run(&["ca", "unhalt"]);
+    assert!(secrets(&stream.next().unwrap())[1].contains("PRIVATE KEY"));
 }

@@ -27,6 +27,8 @@ const SERVICES_MAX: usize = 16;
 const BUNDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum interval between refreshes of an identity. Each refresh marks its certificates and token as still in use.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
+/// Interval between attempts to renew an identity after a failure.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current trust bundle, and a receiver that signals when it changes.
 pub(super) struct Roots {
@@ -61,6 +63,10 @@ impl Roots {
         roots.filter(|(_, roots)| !roots.is_empty())
     }
 
+    fn is_equivalent(&self, other: &Self) -> bool {
+        self.anchors() == other.anchors() && self.federated().eq(other.federated())
+    }
+
     /// Waits until the trust bundle changes or the refresh interval elapses.
     pub(super) async fn wait_for_change(&mut self) {
         // The caller reads the bundle again after both a change and a timeout.
@@ -72,20 +78,34 @@ impl Roots {
 pub(super) struct Identity {
     secret: Uuid,
     accessor: AccessorId,
-    /// One certificate for each of the program's services, sorted by service name. Never empty.
+    /// One certificate for each of the program's services, sorted by service name. Empty only with an `error`.
     pub(super) leaves: Vec<Arc<CachedLeaf>>,
     pub(super) roots: Roots,
+    /// The reason why the certificates cannot be renewed. The roots are still current.
+    pub(super) error: Option<IdentityError>,
     /// Whether a change was signaled, but this identity has not been reloaded yet.
     is_old: bool,
 }
 
 impl Identity {
+    /// Creates the identity of a program that can only receive roots.
+    const fn from_error(error: IdentityError, roots: Roots) -> Self {
+        Self {
+            secret: Uuid::nil(),
+            accessor: AccessorId::ANONYMOUS,
+            leaves: Vec::new(),
+            roots,
+            error: Some(error),
+            is_old: false,
+        }
+    }
+
     /// Returns whether both identities have the same certificates and roots, so that the program needs no update.
     pub(super) fn is_equivalent(&self, other: &Self) -> bool {
         let serials = |identity: &Self| identity.leaves.iter().map(|leaf| leaf.serial).collect::<Vec<_>>();
-        let are_roots =
-            self.roots.anchors() == other.roots.anchors() && self.roots.federated().eq(other.roots.federated());
-        serials(self) == serials(other) && are_roots
+        serials(self) == serials(other)
+            && self.roots.is_equivalent(&other.roots)
+            && self.error.is_some() == other.error.is_some()
     }
 }
 
@@ -132,7 +152,18 @@ impl Identities {
 
     /// Returns a program's current identity.
     pub(super) async fn resolve(&self, caller: &Caller) -> Result<Identity, IdentityError> {
-        let roots = self.roots().await?;
+        self.resolve_with(self.roots().await?, caller).await
+    }
+
+    /// Like [`Self::resolve`], but a failure to obtain the certificates only sets the identity's `error`.
+    pub(super) async fn resolve_or_roots(&self, caller: &Caller) -> Result<Identity, IdentityError> {
+        match self.resolve_with(self.roots().await?, caller).await {
+            Ok(identity) => Ok(identity),
+            Err(error) => Ok(Identity::from_error(error, self.roots().await?)),
+        }
+    }
+
+    async fn resolve_with(&self, roots: Roots, caller: &Caller) -> Result<Identity, IdentityError> {
         let (secret, rights) = self.callers.permissions(caller).await?;
         let mut leaves = Vec::new();
         for service in authorized_services(&rights) {
@@ -148,17 +179,24 @@ impl Identities {
                  `--bind-type service`"
             )));
         }
-        Ok(Identity { secret, accessor: rights.accessor, leaves, roots, is_old: false })
+        Ok(Identity { secret, accessor: rights.accessor, leaves, roots, error: None, is_old: false })
     }
 
-    /// Waits until the program's identity differs from `identity`, and updates `identity`. This method is cancel safe.
+    /// Waits until the program's identity differs from `identity`, and updates `identity`. If only the roots are
+    /// available, the identity keeps its certificates and gets an `error`. This method is cancel safe.
     pub(super) async fn renew(&self, caller: &Caller, identity: &mut Identity) -> Result<(), IdentityError> {
         loop {
             if !identity.is_old {
                 self.wait_for_change(identity).await;
                 identity.is_old = true;
             }
-            let former = std::mem::replace(identity, self.resolve(caller).await?);
+
+            let mut renewed = self.resolve_or_roots(caller).await?;
+            if renewed.error.is_some() {
+                renewed.leaves.clone_from(&identity.leaves);
+            }
+
+            let former = std::mem::replace(identity, renewed);
             if !identity.is_equivalent(&former) {
                 return Ok(());
             }
@@ -167,6 +205,12 @@ impl Identities {
 
     /// Waits until the program's identity may have changed.
     async fn wait_for_change(&self, identity: &mut Identity) {
+        if identity.error.is_some() {
+            // The next attempt follows both a change and a timeout.
+            let _ = timeout(RETRY_INTERVAL, identity.roots.wait_for_change()).await;
+            return;
+        }
+
         let (accessor, deadline) = (identity.accessor, Instant::now() + REFRESH_INTERVAL);
         let renewed = identity.leaves.iter().filter_map(|leaf| {
             let service = leaf.service()?;

@@ -3,7 +3,7 @@
 
 mod resources;
 
-use std::{future::pending, sync::Arc};
+use std::{future::pending, sync::Arc, time::Duration};
 
 use async_stream::try_stream;
 use carrack_authority::redacted::Redacted;
@@ -16,10 +16,12 @@ use carrack_proto::{
     convert::envoy::pack_any,
     envoy_secrets::{DiscoveryRequest, DiscoveryResponse, Node, Secret, secret_discovery_service_server, value::Kind},
 };
+use futures::{StreamExt, stream};
+use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::resources::Resources;
 pub use self::resources::{ROOTS, ROOTS_BY_DOMAIN};
+use self::resources::{Resources, is_trust_bundle};
 use super::{
     identities::{Identities, Identity},
     peer_caller,
@@ -29,6 +31,8 @@ use crate::rpcs::{RpcStream, rpcs};
 const SECRET: &str = "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.Secret";
 /// Maximum number of secrets that one stream may request.
 const NAMES_MAX: usize = 64;
+/// How long the agent waits for the first request of a caller without a certificate, before it refuses the stream.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key in Envoy's node metadata that selects plain roots (`true`) or Envoy's SPIFFE validator (`false`). SPIRE
 /// reads the same key.
@@ -90,6 +94,7 @@ struct Subscription {
     /// block the local root rotation and every other bundle update.
     withheld: Vec<String>,
     was_enforcing_crls: bool,
+    has_had_leaf: bool,
     crls: Option<CrlSubscription>,
     /// The CRLs in the latest response.
     sent_crls: Option<Arc<CrlSet>>,
@@ -107,9 +112,16 @@ impl Subscription {
             version: first.version_info.trim_end_matches(CRL_VERSION_SUFFIX).parse().unwrap_or(0),
             withheld: Vec::new(),
             was_enforcing_crls: first.version_info.ends_with(CRL_VERSION_SUFFIX),
+            has_had_leaf: false,
             crls: None,
             sent_crls: None,
         }
+    }
+
+    /// Returns whether the client has received roots before. Envoy keeps them after an error, so such a stream
+    /// continues while the caller has no certificate. The Workload API also serves roots to every caller.
+    fn updates_roots(&self) -> bool {
+        self.version > 0 && self.names.iter().any(|name| is_trust_bundle(name))
     }
 
     fn resources<'a>(&self, identity: &'a Identity) -> Resources<'a> {
@@ -125,14 +137,27 @@ impl Subscription {
         identity: &Identity,
     ) -> Result<(), Status> {
         let has_roots = || self.is_wildcard || self.names.iter().any(|it| self.resources(identity).has_own_roots(it));
-        let Some(leaf) = identity.leaves.first().filter(|_| wants_crls(&self.node) && has_roots()) else {
+        let leaf = identity.leaves.first();
+        let can_subscribe = leaf.is_some() || self.was_enforcing_crls;
+        if !(can_subscribe && wants_crls(&self.node) && has_roots()) {
             (self.crls, self.sent_crls) = (None, None);
             return Ok(());
-        };
+        }
+
+        // A subscriber is named after its service, so it registers with the servers only once it has a certificate.
+        if leaf.is_some() && !self.has_had_leaf {
+            self.crls = None;
+            self.has_had_leaf = true;
+        }
+
         // The caller chooses no part of the name, so it cannot use up the agent's quota of subscribers.
-        let name = format!("envoy:{}:uid{}", leaf.service().map_or("", |service| service.as_str()), caller.uid);
+        let service = leaf.and_then(|leaf| leaf.service()).map_or("", |service| service.as_str());
+        let name = format!("envoy:{service}:uid{}", caller.uid);
         let crls = self.crls.get_or_insert_with(|| all.subscribe(&name, self.was_enforcing_crls));
-        crls.set_expiry(leaf.not_after);
+        if let Some(leaf) = leaf {
+            crls.set_expiry(leaf.not_after);
+        }
+
         if !crls.wait_for_decision().await {
             return Err(Status::unavailable("the agent has not received the CRLs from a server yet"));
         }
@@ -254,12 +279,21 @@ impl Secrets {
     ) -> Result<Response<RpcStream<DiscoveryResponse>>, Status> {
         let (identities, caller) = (self.0.clone(), peer_caller(&request)?);
         let mut requests = request.into_inner();
-        let mut identity = identities.resolve(&caller).await?;
+        let mut identity = identities.resolve_or_roots(&caller).await?;
+
+        let mut first = None;
+        if let Some(error) = &identity.error {
+            let request = timeout(FIRST_REQUEST_TIMEOUT, requests.message()).await.unwrap_or(Ok(None))?;
+            let request = request.filter(|request| Subscription::new(request.clone()).updates_roots());
+            first = Some(request.ok_or_else(|| error.clone())?);
+        }
+        let mut requests = stream::iter(first.map(Ok)).chain(requests);
+
         Ok(Response::new(Box::pin(try_stream! {
             let mut subscription: Option<Subscription> = None;
             loop {
                 let (request, renewed) = tokio::select! {
-                    request = requests.message() => (Some(request), Ok(())),
+                    request = requests.next() => (Some(request.transpose()), Ok(())),
                     renewed = identities.renew(&caller, &mut identity) => (None, renewed),
                     () = crls_changed(subscription.as_ref()) => (None, Ok(())),
                 };
@@ -280,6 +314,11 @@ impl Secrets {
                 } else if let Some(subscription) = &mut subscription {
                     subscription.withheld.clear();
                 }
+
+                if let Some(error) = &identity.error && !subscription.as_ref().is_some_and(Subscription::updates_roots) {
+                    Err(error.clone())?;
+                }
+
                 let Some(subscription) = &mut subscription else { continue };
                 subscription.select_crls(identities.api_state.state_cache.crls(), &caller, &identity).await?;
                 if let Some(response) = subscription.respond(&caller, &identity)? {

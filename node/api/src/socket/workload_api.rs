@@ -93,8 +93,17 @@ impl WorkloadApi {
         let mut identity = identities.resolve(&caller).await?;
         Ok(Response::new(Box::pin(try_stream! {
             loop {
+                let sent = bundles(&identity.roots);
                 yield svids(&identity);
                 identities.renew(&caller, &mut identity).await?;
+
+                if let Some(error) = identity.error.take() {
+                    // Clients keep their last response after an error, so it must not contain a revoked root.
+                    if bundles(&identity.roots) != sent {
+                        yield svids(&identity);
+                    }
+                    Err(error)?;
+                }
             }
         })))
     }

@@ -65,9 +65,13 @@ impl LeafFileContents {
             (format!("{}.combined.pem", stem(service)), combined),
         ];
         if let Some(password) = password {
-            files.push((format!("{}.p12", stem(service)), pkcs12::encode(self, service, password)?));
+            files.push(self.pkcs12_file(service, password)?);
         }
         Ok(files)
+    }
+
+    pub(super) fn pkcs12_file(&self, service: &Name, password: &str) -> Result<NamedFile, Pkcs12Error> {
+        Ok((format!("{}.p12", stem(service)), pkcs12::encode(self, service, password)?))
     }
 }
 

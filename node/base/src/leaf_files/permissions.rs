@@ -133,6 +133,10 @@ pub struct FileAccess {
 }
 
 impl FileAccess {
+    pub(super) fn owner_uid(&self) -> u32 {
+        self.owner.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), |owner| owner.user)
+    }
+
     pub(super) fn file_mode(&self) -> u32 {
         self.mode.0
     }

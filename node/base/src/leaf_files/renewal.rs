@@ -1,5 +1,7 @@
 //! Keeps one service's certificate files up to date. Separate loops write the next certificate, write the next CRLs,
-//! and run the reload hook. After any failure, the previous files stay in place.
+//! and run the reload hook. While renewals fail, the previous certificate stays in place and its roots are updated.
+
+mod roots;
 
 use std::{convert::Infallible, error::Error, future::pending, path::Path, sync::Arc, time::Duration};
 
@@ -16,6 +18,7 @@ use tokio::{
 };
 use zeroize::Zeroizing;
 
+pub use self::roots::WrittenRoots;
 use super::{
     LeafFileSettings,
     contents::{CHAIN, CRLS, LeafFileContents, ROOTS, leaf_file},
@@ -57,6 +60,10 @@ pub trait LeafFeed: Send {
 
     /// Waits until the files need to be updated, and returns their new contents.
     fn next(&mut self) -> impl Future<Output = Result<LeafFileContents, Self::Error>> + Send;
+
+    /// Waits for roots that replace `written`, and returns them. This must work while [`Self::next`] fails, and must be
+    /// cancel safe. After it has returned roots, `next` must also return a certificate that is unchanged.
+    fn next_roots(&mut self, written: &WrittenRoots) -> impl Future<Output = Result<Vec<Der>, Self::Error>> + Send;
 
     /// Returns whether the error is transient. Transient errors are retried even before the first certificate has been
     /// obtained.
@@ -123,11 +130,15 @@ impl LeafFileWriter {
             Ok(output) => output,
             Err(error) => return error.into(),
         };
-        tokio::select! {
+
+        let error = tokio::select! {
             error = self.renew_leaf(&output, feed, is_patient) => error,
             never = self.update_crls(&output, output.updates.subscribe()) => match never {},
             never = self.reload(&output, output.updates.subscribe()) => match never {},
-        }
+        };
+
+        self.update_roots_before_exit(&output, feed).await;
+        error
     }
 
     fn open(&self) -> Result<Output, FilesError> {
@@ -153,6 +164,8 @@ impl LeafFileWriter {
     ) -> LeafFileUpdateError<F::Error> {
         let (mut until, mut unwritten) = (self.existing_leaf_expiry(), None);
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        let mut written_roots = self.existing_roots();
+
         loop {
             let next = match unwritten.take() {
                 Some(contents) => Ok(contents),
@@ -178,12 +191,19 @@ impl LeafFileWriter {
                     );
                     self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, None);
                     (until, is_patient) = (Some(not_after), true);
+                    written_roots = self.existing_roots();
                     backoff.reset();
                 }
                 Err(error) if is_patient || matches!(error, LeafFileUpdateError::Feed(_)) => {
                     let pause = backoff.next_delay();
                     self.report_update_failure(&error, until, pause);
-                    sleep(pause / 2 + up_to_half(pause, &*self.entropy)).await;
+
+                    let retry_at = Instant::now() + pause / 2 + up_to_half(pause, &*self.entropy);
+                    if self.update_roots_until(retry_at, output, feed, written_roots.as_mut()).await {
+                        // These contents have the previous roots.
+                        unwritten = None;
+                    }
+                    sleep_until(retry_at).await;
                 }
                 Err(error) => return error,
             }

@@ -7,13 +7,13 @@ use carrack_agent::file_feed::FileFeed;
 use carrack_authority::spiffe::Name;
 use carrack_base::{
     crl_subscriptions::{CrlSet, CrlSubscription},
-    leaf_files::{LeafFeed, RELOAD_DURATION, RELOAD_INTERVAL_MIN},
+    leaf_files::{LeafFeed, RELOAD_DURATION, RELOAD_INTERVAL_MIN, WrittenRoots},
     loaded_trust::{self, ProgramTrust},
 };
 use rand::RngExt;
 use tokio::{
     sync::{Mutex, watch},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use super::{AgentWorker, POLL_INTERVAL, crls};
@@ -99,7 +99,7 @@ impl FileWriter {
     async fn renew_leaf(&self, mut feed: FileFeed) {
         loop {
             let Ok(contents) = feed.next().await else {
-                sleep(RETRY_DELAY).await;
+                self.update_roots_until_retry(&mut feed).await;
                 continue;
             };
 
@@ -112,6 +112,17 @@ impl FileWriter {
             let chain = CertificateChain::new(contents.leaf, contents.chain);
             let crls = self.program().written.and_then(|files| files.crls.clone());
             *written_crls = self.write(ProgramFiles { chain, roots: contents.roots, crls });
+        }
+    }
+
+    async fn update_roots_until_retry(&self, feed: &mut FileFeed) {
+        let Some(files) = self.program().written else { return sleep(RETRY_DELAY).await };
+        let written = WrittenRoots::new(&files.chain.leaf, files.roots.clone()).expect("the leaf has no SPIFFE ID");
+
+        if let Ok(roots) = timeout(RETRY_DELAY, feed.next_roots(&written)).await {
+            let roots = roots.expect("failed to read the agent's roots");
+            let mut written_crls = self.written_crls.lock().await;
+            *written_crls = self.write(ProgramFiles { roots, ..Arc::unwrap_or_clone(files) });
         }
     }
 

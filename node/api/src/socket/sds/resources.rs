@@ -69,6 +69,11 @@ fn bundle(domain: &TrustDomain, has_validator: bool) -> Type {
     })
 }
 
+/// Returns whether a secret contains the roots of any trust domain.
+pub(super) fn is_trust_bundle(name: &str) -> bool {
+    name == ROOTS || name == ROOTS_BY_DOMAIN || name.strip_prefix(SCHEME).is_some_and(|rest| !rest.contains('/'))
+}
+
 impl<'a> Resources<'a> {
     pub(super) fn new(identity: &'a Identity, wants_validator: Option<bool>, withheld: &[String]) -> Self {
         let roots = &identity.roots;
@@ -118,7 +123,7 @@ impl<'a> Resources<'a> {
     }
 
     pub(super) fn get(&self, name: &str) -> Option<Secret> {
-        let leaves = &self.identity.leaves;
+        let leaves = if self.identity.error.is_none() { self.identity.leaves.as_slice() } else { &[] };
         let secret = if name == OWN_LEAF {
             certificate(leaves.first()?)
         } else if name == ROOTS_BY_DOMAIN {

@@ -18,7 +18,7 @@ use carrack_base::{
     keys::secret::SecretKey,
     leaf_files::{
         CommandLine, FileAccess, LeafFeed, LeafFileContents, LeafFileProblems, LeafFileSettings, LeafFileUpdateError,
-        LeafFileWriter, Mode, Owner, ReloadHook, ReloadSignal, clone_key,
+        LeafFileWriter, Mode, Owner, ReloadHook, ReloadSignal, WrittenRoots, clone_key,
     },
     loaded_trust::Programs,
     system::{SystemClock, SystemEntropy},
@@ -212,13 +212,21 @@ impl ServerFeed<'_> {
     }
 }
 
+fn decode_roots(bundle: &RootsResponse) -> Result<Vec<Der>, CliError> {
+    let roots: Result<Vec<_>, _> = bundle.roots.iter().map(|root| pem::decode_certificates(&root.root_cert)).collect();
+
+    roots
+        .map(|roots| roots.concat())
+        .map_err(|error| CliError::Certificate { what: "a root certificate".into(), why: error.to_string() })
+}
+
 impl LeafFeed for ServerFeed<'_> {
     type Error = CliError;
 
     async fn next(&mut self) -> Result<LeafFileContents, CliError> {
         loop {
             let (bundle, hash) = self.roots().await?;
-            self.active = bundle.active_root_id;
+            self.active.clone_from(&bundle.active_root_id);
             let is_due = self.held.as_ref().is_none_or(|held| held.due_at(&self.active) <= SystemClock.now());
             let is_due = is_due || self.is_revoked().await;
             if !is_due && hash == self.known {
@@ -227,18 +235,31 @@ impl LeafFeed for ServerFeed<'_> {
             if is_due {
                 self.held = Some(self.sign().await?);
             }
-            let unusable = |error: pem::PemError| CliError::Certificate {
-                what: "a root certificate".into(),
-                why: error.to_string(),
-            };
-            let roots = bundle.roots.iter().map(|root| pem::decode_certificates(&root.root_cert));
-            let roots = roots.collect::<Result<Vec<_>, _>>().map_err(unusable)?.concat();
+            let roots = decode_roots(&bundle)?;
             self.known = hash;
             // A new cross-signed certificate changes the response but not the files.
             let Some(held) = self.held.as_ref().filter(|_| is_due || roots != self.roots) else { continue };
             let (key, leaf, chain) = (clone_key(&held.key), held.leaf.clone(), held.chain.clone());
             self.roots.clone_from(&roots);
             return Ok(LeafFileContents { key, leaf, chain, roots, not_after: held.not_after });
+        }
+    }
+
+    async fn next_roots(&mut self, written: &WrittenRoots) -> Result<Vec<Der>, CliError> {
+        let mut known = None;
+
+        loop {
+            let request = LIST_AGENT_ROOTS.request();
+            let (bundle, hash) = self.client.read_changed(request, known.as_deref(), BLOCKING_WAIT).await?;
+
+            let roots = decode_roots(&bundle)?;
+            if written.is_replaced_by(&bundle.trust_domain, &roots) {
+                self.known = None;
+                self.roots.clear();
+                return Ok(roots);
+            }
+
+            known = hash;
         }
     }
 
