@@ -260,3 +260,21 @@ fn an_agent_with_https_follows_a_rotation_to_a_ca_that_cannot_certify_loopback_a
     let readiness = agent.client().send("GET", "/readyz", None).unwrap();
     assert!(readiness.status == 503 && readiness.body.contains("constraints on IP addresses"), "{}", readiness.body);
 }
+
+#[test]
+fn importing_a_ca_without_crl_sign_prints_a_warning() {
+    let cluster = Cluster::form(1);
+    let company = Company::new();
+    let chain = company.path("chain.p7b");
+    let warning = "lacks the key usage cRLSign";
+    cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
+
+    company.sign("", "");
+    assert!(!cluster.carrack(&["ca", "import", &chain, "--plan"]).expect_output().contains(warning));
+
+    company.sign("", "keyUsage=critical,keyCertSign");
+    assert!(cluster.carrack(&["ca", "import", &chain, "--plan"]).expect_output().contains(warning));
+
+    let imported = cluster.carrack(&["ca", "import", &chain]);
+    assert!(imported.code == Some(0) && imported.errors.contains(warning), "{imported:?}");
+}

@@ -20,6 +20,7 @@ pub enum WarningCode {
     FormerPrimaryWorkloads,
     NoPromotableSecondary,
     UnfencedPromotion,
+    RootWithoutCrlSign,
     #[serde(other)]
     Other,
 }

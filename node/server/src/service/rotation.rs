@@ -81,6 +81,29 @@ pub async fn start(
     Ok(RotationStartResponse { id: proposed.index, partner_wait, warnings })
 }
 
+/// Returns a warning if the key usage of a supplied CA certificate does not allow it to sign CRLs.
+pub(super) fn crl_sign_warning(certificate: &[u8]) -> Option<Warning> {
+    let lacks_crl_sign = CertificateFacts::read(certificate).is_ok_and(|facts| check_crl_signer(&facts).is_err());
+    let message = "The CA certificate lacks the key usage cRLSign, so no program can subscribe to CRLs while it is in \
+                   the trust bundle. To use CRLs, have the certificate reissued with keyCertSign and cRLSign.";
+
+    lacks_crl_sign.then(|| Warning::new(WarningCode::RootWithoutCrlSign, message))
+}
+
+/// Returns a warning if a company CA has certified the root's key without `cRLSign`. The trust bundle then has a
+/// self-signed certificate for the same key, which can sign CRLs.
+fn company_crl_sign_warning(next: &RootSource) -> Option<Warning> {
+    let RootSource::Supplied(root) = next else { return None };
+    let certified = CertificateFacts::read(root.chain.first()?.as_bytes()).ok()?;
+
+    let lacks_crl_sign = certified.key_id == Some(root.id) && check_crl_signer(&certified).is_err();
+    let message = "The CA certificate lacks the key usage cRLSign, so a program that enforces CRLs must trust \
+                   carrack's roots.pem instead of your company's root. To lift that restriction, have the certificate \
+                   reissued with keyCertSign and cRLSign.";
+
+    lacks_crl_sign.then(|| Warning::new(WarningCode::RootWithoutCrlSign, message))
+}
+
 /// Checks a rotation to `next`, and returns its warnings. Every request that changes the root passes through here.
 pub(super) fn review_next_root(
     session: &dyn Session,
@@ -89,13 +112,16 @@ pub(super) fn review_next_root(
     is_cross_signed: bool,
     mode: Mode,
 ) -> Result<Vec<Warning>, ServiceError> {
-    if let RootSource::Supplied(root) = next
-        && state.next_root_needs_crl()
-        && CertificateFacts::read(root.certificate.as_bytes()).is_ok_and(|facts| check_crl_signer(&facts).is_err())
-    {
+    let crl_warning = match next {
+        RootSource::Supplied(root) => crl_sign_warning(root.certificate.as_bytes()),
+        RootSource::Generated { .. } => None,
+    };
+    if crl_warning.is_some() && state.next_root_needs_crl() {
         state.require_no_crl_subscribers("the new root", "its certificate lacks the key usage cRLSign")?;
     }
+
     let mut warnings = post_quantum::review(session, state, next, is_cross_signed, mode)?;
+    warnings.extend(crl_warning.or_else(|| company_crl_sign_warning(next)));
     let active = &active_root(state)?.made;
     warnings.extend(Warning::for_root_key(next.key_kind()).filter(|_| active.key_kind != next.key_kind()));
     let meshes = rotation_warnings(state, active.id, next, is_cross_signed, session.now());
@@ -139,8 +165,8 @@ fn ensure_no_rotation(state: &State) -> Result<(), ServiceError> {
     )))
 }
 
-/// A dry run. Returns the error that starting a rotation would return, or that would stall it later. Otherwise describes
-/// the rotation.
+/// A dry run. Returns the error that starting a rotation would return, or that would stall it later. Otherwise
+/// describes the rotation.
 pub async fn plan(
     session: &dyn Session,
     state: &State,

@@ -22,7 +22,7 @@ use crate::{
     service::{
         ServiceError, Session,
         ca_config::{CaConfigUpdate, store_written_config, write_update},
-        rotation::{Mode, active_root},
+        rotation::{Mode, active_root, crl_sign_warning},
     },
 };
 
@@ -128,6 +128,7 @@ impl RootPlan {
             return Ok(());
         }
         let mut update = read_all()?;
+        report.warnings.extend(crl_sign_warning(certificate.as_bytes()).map(|warning| warning.message));
         // The root determines the key type.
         (update.key_type, update.key_bits) = (None, None);
         if let Some(vault) = &update.outside {
