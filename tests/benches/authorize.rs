@@ -183,6 +183,8 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
         default,
         revocation: None,
         revoked_issuers: &RevokedIssuers::default(),
+        revoked_roots: &BTreeMap::new(),
+        requires_known_issuer: false,
         deleted_namespace: None,
         roots: &[],
         issuers: &[],

@@ -1,5 +1,7 @@
 //! A revoked root whose cross-signed certificate leads to another root in the trust bundle.
 
+mod verifiers;
+
 use std::fs;
 
 use carrack_tests::{cluster::Cluster, leaf::LeafFiles, openssl::openssl, wait};

@@ -1,16 +1,18 @@
 //! Authorizes a connection like Consul's `authorize` endpoint, and adds the certificate checks that Consul omits.
 //! Servers and agents use the same pure function.
 
+use std::collections::BTreeMap;
+
 use super::{ClientId, Decider, DefaultPolicy, Intention, Request, Source, decide};
 use crate::{
-    id::Serial,
+    id::{KeyId, Serial},
     key::Der,
     revocation::{Revocation, RevokedIssuer, RevokedIssuers},
     spiffe::{Name, SpiffeId, SpiffePath, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::{
         CertificateFacts,
-        chain::{Usage, verify_path},
+        chain::{Usage, certified_root_id, verify_path},
         svid::{SvidError, verify_svid},
     },
 };
@@ -54,6 +56,10 @@ pub struct AuthorizationContext<'a> {
     pub revocation: Option<&'a Revocation>,
     /// The revoked issuers whose roots are still trusted.
     pub revoked_issuers: &'a RevokedIssuers,
+    /// The revoked roots and their expiry times. A path through the cross-signed certificate of one is rejected.
+    pub revoked_roots: &'a BTreeMap<KeyId, Timestamp>,
+    /// Whether a local leaf without a chain must verify through `issuers`, because TLS verifiers accept a revoked key.
+    pub requires_known_issuer: bool,
     /// The namespace of the client or the target, if that namespace has been deleted.
     pub deleted_namespace: Option<&'a str>,
     /// The roots of the client's trust domain, to which a presented chain must lead. A client from another trust domain
@@ -211,7 +217,7 @@ fn revoked_issuer_message(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, 
 }
 
 /// Verifies the presented chain, and returns the reason if it is not acceptable. A leaf without a chain is verified
-/// only while some issuer is revoked.
+/// only while TLS verifiers accept a revoked issuer or root.
 ///
 /// Only signatures are trusted. The issuer fields of a certificate prove nothing, because an attacker with a revoked
 /// issuer's key can forge them.
@@ -220,36 +226,52 @@ fn chain_error(
     shown: &PresentedCertificate,
     known: &AuthorizationContext<'_>,
 ) -> Option<(DecisionBasis, String)> {
-    let first = known.revoked_issuers.all().next();
+    let is_local = matches!(client, ClientId::Local(_));
+    let first_revoked_issuer = known.revoked_issuers.all().next();
+
     // A federated trust domain's root may sign leaves directly. Local leaves are always signed by an issuer.
-    let is_verifiable = !shown.above.is_empty() || (shown.is_whole_chain && matches!(client, ClientId::Foreign(_)));
-    if !is_verifiable && first.is_none() {
+    let has_chain = !shown.above.is_empty() || (shown.is_whole_chain && !is_local);
+    let is_checked = has_chain || first_revoked_issuer.is_some() || (is_local && known.requires_known_issuer);
+    if !is_checked {
         return None;
     }
-    let revoked = |der: &Der| {
-        let facts = CertificateFacts::read(der.as_bytes()).ok()?;
-        known.revoked_issuers.find(&facts.public_key.id).cloned()
-    };
-    let above = || shown.above.iter().chain(known.issuers);
-    let sound: Vec<&Der> = above().filter(|der| revoked(der).is_none()).collect();
-    let error = verify_client_chain(client, shown, &sound, known).err()?;
-    let all: Vec<&Der> = above().collect();
-    let issuer = above().find_map(revoked).filter(|_| verify_client_chain(client, shown, &all, known).is_ok());
-    let reason = match (issuer, first) {
-        (Some(issuer), _) => revoked_issuer_message(&issuer, "the revoked issuer signed the client's certificate"),
-        (None, Some(first)) if !is_verifiable => revoked_issuer_message(
-            first,
-            "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass \
-             the client's full certificate chain",
-        ),
-        _ => {
-            return Some((
-                DecisionBasis::Certificate,
-                format!("ClientCert does not chain to a root of its trust domain: {error}"),
-            ));
-        }
-    };
-    Some((DecisionBasis::RevokedIssuer, reason))
+
+    let all: Vec<&Der> = shown.above.iter().chain(known.issuers).collect();
+    let unrevoked: Vec<&Der> = all.iter().copied().filter(|ca| revoked_ca_error(ca, known).is_none()).collect();
+    let error = verify_client_chain(client, shown, &unrevoked, known).err()?;
+
+    let revoked = all.iter().find_map(|ca| revoked_ca_error(ca, known));
+    if revoked.is_some() && verify_client_chain(client, shown, &all, known).is_ok() {
+        return revoked;
+    }
+
+    if has_chain {
+        let reason = format!("ClientCert does not chain to a root of its trust domain: {error}");
+        return Some((DecisionBasis::Certificate, reason));
+    }
+
+    let advice = "ClientCert contains only the leaf, so carrack cannot verify that a different issuer signed it: pass \
+                  the client's full certificate chain";
+    Some(match first_revoked_issuer {
+        Some(issuer) => (DecisionBasis::RevokedIssuer, revoked_issuer_message(issuer, advice)),
+        None => (DecisionBasis::Certificate, format!("a cross-signed root is revoked with all its issuers; {advice}")),
+    })
+}
+
+/// Returns the reason to reject a path through this CA certificate, if it certifies a revoked issuer or root.
+fn revoked_ca_error(ca: &Der, known: &AuthorizationContext<'_>) -> Option<(DecisionBasis, String)> {
+    let facts = CertificateFacts::read(ca.as_bytes()).ok()?;
+
+    if let Some(issuer) = known.revoked_issuers.find(&facts.public_key.id) {
+        let reason = revoked_issuer_message(issuer, "the revoked issuer signed the client's certificate");
+        return Some((DecisionBasis::RevokedIssuer, reason));
+    }
+
+    let root = Some(certified_root_id(&facts)).filter(|root| known.revoked_roots.contains_key(root))?;
+    Some((
+        DecisionBasis::Certificate,
+        format!("the root {root} is revoked; the client's certificate was issued under it"),
+    ))
 }
 
 fn verify_client_chain(
@@ -289,7 +311,7 @@ fn certificate_error(asked: &Connection<'_>, facts: &CertificateFacts, now: Time
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeMap, sync::Arc};
+    use std::sync::Arc;
 
     use super::*;
     use crate::{
@@ -338,6 +360,8 @@ mod tests {
             default,
             revocation,
             revoked_issuers: &revoked_issuers,
+            revoked_roots: &BTreeMap::new(),
+            requires_known_issuer: false,
             deleted_namespace: None,
             roots: &[],
             issuers: &[],
@@ -409,6 +433,8 @@ mod tests {
                 default: DefaultPolicy::Acl(Action::Deny),
                 revocation: None,
                 revoked_issuers: &revoked.into_iter().collect(),
+                revoked_roots: &BTreeMap::new(),
+                requires_known_issuer: is_revoked,
                 deleted_namespace: None,
                 roots: std::slice::from_ref(&self.root.der),
                 issuers,
@@ -476,6 +502,8 @@ mod tests {
                 default: DefaultPolicy::Acl(default),
                 revocation: None,
                 revoked_issuers: &revoked_issuers,
+                revoked_roots: &BTreeMap::new(),
+                requires_known_issuer: false,
                 deleted_namespace: None,
                 roots: &[],
                 issuers: &[],

@@ -290,6 +290,12 @@ pub fn check_cross_cert(
     Err(unsuitable(&facts, reason))
 }
 
+/// Returns the ID of the root that a cross-signed certificate certifies. The holder of that root's key cannot change
+/// it, because the other root has signed the key identifier, and [`check_cross_cert`] has checked it.
+pub fn certified_root_id(cross_cert: &CertificateFacts) -> KeyId {
+    cross_cert.key_id.unwrap_or(cross_cert.public_key.id)
+}
+
 fn expect_at_most(what: &'static str, count: usize, count_max: usize) -> Result<(), ChainError> {
     if count > count_max { Err(ChainError::TooMany { what, count, count_max }) } else { Ok(()) }
 }

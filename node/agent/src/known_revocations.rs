@@ -31,8 +31,8 @@ fn is_lost(until: Timestamp, expiry_cutoff: Option<Timestamp>, now: Timestamp) -
 }
 
 impl KnownRevocations {
-    /// Records the revocations in `bundle`, and applies the earlier ones to it. Returns the roots that the bundle wrongly
-    /// trusts: each was revoked, or has a revoked issuer that the bundle omits.
+    /// Records the revocations in `bundle`, and applies the earlier ones to it. Returns the roots that the bundle
+    /// wrongly trusts: each was revoked, or has a revoked issuer that the bundle omits.
     pub(super) fn apply_to_bundle(&mut self, bundle: &mut BundleUpdate, now: Timestamp) -> BTreeSet<KeyId> {
         self.keys.retain(|_, until| *until >= bundle.expiry_cutoff.unwrap_or_default().min(now));
         self.keys.extend(&bundle.revoked_keys);
@@ -41,6 +41,7 @@ impl KnownRevocations {
         {
             self.keys.remove(&first);
         }
+        bundle.revoked_keys.clone_from(&self.keys);
         bundle.jwt_keys.retain(|key| !self.keys.contains_key(&key.id));
         let mut disputed = self.replace_revoked_roots(&mut bundle.roots);
 
@@ -139,6 +140,18 @@ mod tests {
         assert!(!is_kept(vec![trusted.clone()], Some(Timestamp(201))), "the server has dropped it as expired");
         assert!(!is_kept(vec![trusted.clone()], None), "an older server does not report its cutoff");
         assert!(!is_kept(vec![root(2, RootPhase::Active)], Some(NOW)));
+    }
+
+    #[test]
+    fn a_lost_root_revocation_is_added_to_the_bundle() {
+        let revoked_keys = BTreeMap::from([(KeyId([2; 20]), Timestamp(200))]);
+        let mut known = KnownRevocations::default();
+        known.apply_to_bundle(&mut BundleUpdate { revoked_keys: revoked_keys.clone(), ..told() }, NOW);
+
+        let mut older = told();
+        known.apply_to_bundle(&mut older, NOW);
+
+        assert_eq!(older.revoked_keys, revoked_keys);
     }
 
     #[test]

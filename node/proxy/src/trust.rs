@@ -51,13 +51,14 @@ async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + 
         Err(status) if status.code() == Code::Unimplemented => return watch_bundles(channel, apply).await,
         response => response?.into_inner(),
     };
-    while let Some(Trust { bundles, revoked_serials, revoked_issuers }) = updates.message().await? {
+    while let Some(Trust { bundles, revoked_serials, revoked_issuers, revoked_keys }) = updates.message().await? {
         apply(TrustUpdate {
             bundles: parse_bundles(&bundles)?,
             revoked_serials: revoked_serials
                 .iter()
                 .map(|bytes| parse_id(bytes).map(Serial))
                 .collect::<Result<_, _>>()?,
+            revoked_roots: revoked_keys.iter().map(|bytes| parse_id(bytes).map(KeyId)).collect::<Result<_, _>>()?,
             revoked_issuers: revoked_issuers
                 .iter()
                 .map(|bytes| parse_id(bytes).map(KeyId))

@@ -58,7 +58,7 @@ pub struct BundleUpdate {
     pub default_policy: DefaultPolicy,
     /// The issuers whose leaves must be rejected.
     pub revoked_issuers: RevokedIssuers,
-    /// The IDs and certificates of the issuers of all datacenters. Empty unless an issuer is revoked.
+    /// The IDs and certificates of the issuers of all datacenters. Empty unless a revoked issuer or root is trusted.
     pub issuers: Vec<(KeyId, Der)>,
     /// The issuers that are being phased out. Each maps to the time that an agent has to renew that issuer's leaves,
     /// counted from when it receives the trust bundle.

@@ -82,3 +82,28 @@ fn an_upstream_under_a_revoked_root_is_disconnected() {
     assert_reset(&mut open);
     greet(listen).expect_err("the proxy accepted a root that is no longer in the trust bundle");
 }
+
+#[test]
+fn an_upstream_under_a_cross_signed_revoked_root_is_disconnected() {
+    let host = Host::form();
+    let valid = host.credential("web");
+    host.run("ca rotate --yes --watch");
+    let stolen = host.credential("web");
+    let root = stolen.facts(1).authority_key_id.expect("the issuer has no authority key identifier");
+
+    let [to_valid, to_stolen] = [free_address(), free_address()];
+    let upstreams =
+        format!("--upstream web={to_valid}@{} --upstream web={to_stolen}@{}", valid.serve(""), stolen.serve(""));
+    let api = host.proxy("api", &upstreams);
+    let (mut open, _) = greet(to_stolen).expect("failed to connect while the root was still valid");
+
+    host.run("ca rollback");
+    wait::until("the root to be retired and revoked", || {
+        host.cluster.carrack(&["ca", "revoke", "--root", &root.to_string(), "--force"]).output_or_reason()
+    });
+
+    assert_reset(&mut open);
+    api.wait_for_log(&format!("the issuing CA with key ID {root} is revoked"));
+    greet(to_stolen).expect_err("the proxy accepted a revoked root through its cross-signed certificate");
+    greet(to_valid).expect("the proxy rejected a certificate under the cross-signing root");
+}

@@ -236,7 +236,7 @@ impl State {
         all.cross_signatures.iter().for_each(|signature| self.roots.merge_cross_signature(&self.cluster, signature));
         self.replicate_revoked_issuers(change, &all.issuers);
         self.revocation.replicate_removals(change, &all.datacenters);
-        self.revocation.replicate_issuer_certificates(change, &all.issuer_certificates);
+        self.revocation.replicate_issuer_certificates(change, &self.cluster, &self.roots, &all.issuer_certificates);
         self.revocation.replicate_revoked_servers(change, &all.servers);
 
         let Some(own) = self.cluster.identity().cloned() else { return };

@@ -1,13 +1,14 @@
-//! Lists the issuers of all datacenters. While an issuer is revoked, verifiers receive their certificates, to identify
-//! the issuer of a leaf that arrives without a chain.
+//! Lists the issuers of all datacenters. While a revoked issuer or root is still trusted, verifiers receive their
+//! certificates, to identify the issuer of a leaf that arrives without a chain.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use crate::{
     exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
     id::{KeyId, NodeId},
     key::Der,
     state::State,
+    time::Timestamp,
 };
 
 impl State {
@@ -33,10 +34,24 @@ impl State {
         own.chain(remote).chain(self.revocation.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
     }
 
-    /// Returns the issuer certificates for agents and secondaries, which need them only while an issuer is revoked. If
-    /// they exceed the size limit, the oldest are omitted.
+    /// Returns [`Self::revoked_keys`], and the cross-signed roots that have no tombstone because they were pruned
+    /// before their revocation.
+    pub fn rejected_keys(&self) -> BTreeMap<KeyId, Timestamp> {
+        let cutoff = self.cluster.expiry_cutoff();
+        let unexpired = self.roots.revoked_cross_signatures().filter(|signature| signature.not_after >= cutoff);
+
+        unexpired.map(|signature| (signature.root, signature.not_after)).chain(self.revoked_keys()).collect()
+    }
+
+    /// Returns whether verifiers must identify the issuer of a leaf that arrives without a chain.
+    pub fn shares_issuer_certificates(&self) -> bool {
+        self.revocation.shares_issuer_certificates(&self.cluster, &self.roots)
+    }
+
+    /// Returns the issuer certificates for agents and secondaries, if they need them. If the certificates
+    /// exceed the size limit, the oldest are omitted.
     pub fn shared_issuer_certificates(&self) -> Vec<(KeyId, Der)> {
-        if !self.revocation.shares_issuer_certificates(&self.cluster) {
+        if !self.shares_issuer_certificates() {
             return Vec::new();
         }
         let own = self.issuance.issuers().map(|it| (it.created, it.id, &it.certificate));

@@ -9,13 +9,16 @@ use crate::{
     exposure::{
         CROSS_SIGNATURES_MAX, ISSUER_CERTIFICATES_BYTES_MAX, REMOVED_DATACENTERS_MAX, REVOKED_SERVERS_MAX, Withdrawals,
     },
-    id::KeyId,
+    id::{FeatureLevel, KeyId},
     key::Der,
     levels::{COMPROMISE, EXPOSURE},
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
     state::{ApplyContext, ClusterState, RootsState, check},
 };
+
+/// Verifiers also receive the issuers' certificates while a revoked root is still cross-signed.
+const REVOKED_ROOT_ISSUERS: FeatureLevel = FeatureLevel(5);
 
 impl RevocationState {
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {
@@ -60,14 +63,33 @@ impl RevocationState {
         all.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
     }
 
-    pub(in crate::state) fn shares_issuer_certificates(&self, cluster: &ClusterState) -> bool {
-        cluster.supports(EXPOSURE) && self.revoked_issuers.count() > 0
+    pub(in crate::state) fn shares_issuer_certificates(&self, cluster: &ClusterState, roots: &RootsState) -> bool {
+        let has_revoked_issuer = cluster.supports(EXPOSURE) && self.revoked_issuers.count() > 0;
+        has_revoked_issuer || self.shares_issuers_for_revoked_root(cluster, roots)
+    }
+
+    fn shares_issuers_for_revoked_root(&self, cluster: &ClusterState, roots: &RootsState) -> bool {
+        // A primary at a lower feature level sends none, and an incomplete list would reject valid leaves.
+        let has_all_issuers = cluster.primary().is_none() || !self.replicated_issuers.is_empty();
+        cluster.supports(REVOKED_ROOT_ISSUERS) && has_all_issuers && roots.trusts_removed_revoked_root(cluster)
     }
 
     /// Makes agents and secondaries receive the issuers that this log entry has added.
-    pub(in crate::state) fn publish_issuer_changes(&self, change: &mut ApplyContext, cluster: &ClusterState) {
-        let has_changed = change.has_touched(&WatchKey::Issuers) || change.has_touched(&WatchKey::RemoteIssuers);
-        if has_changed && self.shares_issuer_certificates(cluster) {
+    pub(in crate::state) fn publish_issuer_changes(
+        &self,
+        change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
+    ) {
+        let causes = [WatchKey::Issuers, WatchKey::RemoteIssuers, WatchKey::FeatureLevel(REVOKED_ROOT_ISSUERS)];
+        if !causes.iter().any(|key| change.has_touched(key)) {
+            return;
+        }
+
+        // No log entry marks the expiry of a cross-signed certificate, so verifiers may still have an earlier list.
+        let may_have_shared =
+            cluster.supports(REVOKED_ROOT_ISSUERS) && roots.revoked_cross_signatures().next().is_some();
+        if may_have_shared || self.shares_issuer_certificates(cluster, roots) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
@@ -120,10 +142,13 @@ impl RevocationState {
     pub(in crate::state) fn replicate_issuer_certificates(
         &mut self,
         change: &mut ApplyContext,
+        cluster: &ClusterState,
+        roots: &RootsState,
         certificates: &[(KeyId, Der)],
     ) {
         // The primary sends none after deleting its last revocation, which this datacenter may still need.
-        let is_outdated = certificates.is_empty() && self.revoked_issuers.count() > 0;
+        let is_needed = self.revoked_issuers.count() > 0 || self.shares_issuers_for_revoked_root(cluster, roots);
+        let is_outdated = certificates.is_empty() && is_needed;
 
         if *self.replicated_issuers != certificates && !is_outdated {
             self.replicated_issuers = Arc::new(certificates.to_vec());

@@ -28,6 +28,17 @@ impl RootsState {
         self.cross_signatures.values()
     }
 
+    /// Returns the cross-signatures of the revoked roots that have left the trust bundle.
+    pub(in crate::state) fn revoked_cross_signatures(&self) -> impl Iterator<Item = &CrossSignature> {
+        self.cross_signatures().filter(|signature| signature.is_revoked && self.mesh.find(&signature.root).is_none())
+    }
+
+    /// Returns whether a revoked root has left the trust bundle, but its certificates still verify against it.
+    pub(in crate::state) fn trusts_removed_revoked_root(&self, cluster: &ClusterState) -> bool {
+        let revoked: BTreeSet<_> = self.revoked_cross_signatures().map(|signature| signature.root).collect();
+        !revoked.is_empty() && !revoked.is_disjoint(&self.trusted_roots(cluster))
+    }
+
     /// Returns whether a removed datacenter can sign certificates that verify against the trust bundle. `authorize`
     /// rejects them if their issuer is revoked, but other verifiers do not.
     pub fn is_still_trusted(&self, cluster: &ClusterState, removed: &RemovedDatacenter) -> bool {

@@ -144,7 +144,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
             .map(|bundle| (bundle.trust_domain.clone(), bundle.document.clone()))
             .collect(),
         sequence: state.roots().bundle_sequence(),
-        revoked_keys: state.revoked_keys().collect(),
+        revoked_keys: state.rejected_keys(),
         expiry_cutoff: Some(state.cluster().expiry_cutoff()),
     })
 }

@@ -68,7 +68,8 @@ impl AgentApiState {
             modified: Revision(0),
         });
         let revoked_issuers = &bundle.told.revoked_issuers;
-        let is_any_revoked = revoked_issuers.all().next().is_some();
+        // The servers send the issuers only while TLS verifiers accept a revoked issuer or root.
+        let is_any_revoked = revoked_issuers.count() > 0 || !bundle.told.issuers.is_empty();
         let roots = match &question.client {
             ClientId::Foreign(id) => {
                 federated_roots(bundle.told.federated_bundles.get(id.trust_domain()).map(String::as_str))
@@ -83,6 +84,8 @@ impl AgentApiState {
             default: bundle.told.default_policy,
             revocation: revocation.as_ref(),
             revoked_issuers,
+            revoked_roots: &bundle.told.revoked_keys,
+            requires_known_issuer: is_any_revoked,
             deleted_namespace: question.deleted_namespace(|name| {
                 bundle.told.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
             }),

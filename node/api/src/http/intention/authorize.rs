@@ -182,7 +182,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     let state = view.state();
     crate::http::ca::roots::check_not_on_hold(state)?;
     let revoked_issuers = state.revocation().revoked_issuers();
-    let is_any_revoked = revoked_issuers.all().next().is_some();
+    let is_any_revoked = revoked_issuers.count() > 0 || state.shares_issuer_certificates();
     let roots = match &question.client {
         ClientId::Foreign(id) => partner_roots(state, id.trust_domain()),
         ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
@@ -198,6 +198,8 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
             .and_then(|serial| state.revocation().revoked_leaves().find_by_serial(&serial))
             .map(|found| &**found),
         revoked_issuers,
+        revoked_roots: &question.certificate.as_ref().map(|_| state.rejected_keys()).unwrap_or_default(),
+        requires_known_issuer: is_any_revoked,
         deleted_namespace: question.deleted_namespace(|name| state.access().is_namespace_deleted(name)),
         roots: &roots,
         issuers: &if is_any_revoked { question.issuers(|| state.issuer_certificates()) } else { Vec::new() },

@@ -10,7 +10,7 @@ use carrack_authority::{
     time::Timestamp,
     x509::{
         CertificateFacts,
-        chain::{ChainError, INTERMEDIATES_MAX, Usage, verify_path},
+        chain::{ChainError, INTERMEDIATES_MAX, Usage, certified_root_id, verify_path},
         svid::{SvidError, verify_svid},
     },
 };
@@ -19,6 +19,8 @@ use carrack_authority::{
 const REMEMBERED_SERIALS_MAX: usize = 2 * REVOCATIONS_MAX;
 /// Maximum number of revoked issuers that a proxy remembers.
 const REMEMBERED_ISSUERS_MAX: usize = 2 * REVOKED_ISSUERS_MAX;
+/// Maximum number of revoked roots that a proxy remembers. An agent has the same limit.
+const REMEMBERED_ROOTS_MAX: usize = 4096;
 
 /// The peer of a proxy's mTLS connection.
 #[derive(Clone, Debug)]
@@ -62,6 +64,8 @@ pub struct TrustUpdate {
     pub revoked_serials: BTreeSet<Serial>,
     /// The key IDs of revoked issuers in the local trust domain.
     pub revoked_issuers: BTreeSet<KeyId>,
+    /// The IDs of revoked roots in the local trust domain.
+    pub revoked_roots: BTreeSet<KeyId>,
 }
 
 #[derive(Debug, Default)]
@@ -92,12 +96,16 @@ impl MeshTrust {
 
     pub(super) fn update(&mut self, update: TrustUpdate) {
         let current = &mut self.current;
-        if current.bundles != update.bundles || !update.revoked_issuers.is_subset(&current.revoked_issuers) {
+        let revokes_ca = !update.revoked_issuers.is_subset(&current.revoked_issuers)
+            || !update.revoked_roots.is_subset(&current.revoked_roots);
+        if current.bundles != update.bundles || revokes_ca {
             self.generation += 1;
         }
+
         current.bundles = update.bundles;
         merge_revocations(&mut current.revoked_serials, update.revoked_serials, REMEMBERED_SERIALS_MAX);
         merge_revocations(&mut current.revoked_issuers, update.revoked_issuers, REMEMBERED_ISSUERS_MAX);
+        merge_revocations(&mut current.revoked_roots, update.revoked_roots, REMEMBERED_ROOTS_MAX);
     }
 
     /// Verifies a peer against the bundle of the peer's trust domain.
@@ -136,26 +144,36 @@ impl MeshTrust {
         Ok(())
     }
 
-    /// Verifies a peer in the local trust domain, and requires a path that avoids every revoked issuer. The leaf's
+    /// Verifies a peer in the local trust domain, and requires a path that avoids every revoked CA. The leaf's
     /// authority key identifier proves nothing, because the holder of a stolen issuer key can write any value there.
     fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), String> {
         let (leaf, above) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
         let mut above: Vec<&[u8]> = above.iter().map(Der::as_bytes).collect();
-        let (revoked_issuers, mut revoked) = (&self.current.revoked_issuers, None);
+        let has_revoked_ca = !self.current.revoked_issuers.is_empty() || !self.current.revoked_roots.is_empty();
+        let mut revoked = None;
+
         // Overlong chains and unparsable certificates need no filtering here, because `verify_path` rejects them.
-        if self.checks_revocations_of(peer) && !revoked_issuers.is_empty() && above.len() <= INTERMEDIATES_MAX {
+        if self.checks_revocations_of(peer) && has_revoked_ca && above.len() <= INTERMEDIATES_MAX {
             above.retain(|der| {
-                let key = CertificateFacts::read(der).ok().map(|facts| facts.public_key.id);
-                let key = key.filter(|key| revoked_issuers.contains(key));
+                let key = self.revoked_ca_id(der);
                 revoked = revoked.or(key);
                 key.is_none()
             });
         }
+
         let roots: Vec<&[u8]> = roots.iter().map(Der::as_bytes).collect();
         let verified = verify_path(leaf.as_bytes(), &above, &roots, now, peer.usage).map(drop);
         verified.map_err(|error| {
             revoked.map_or_else(|| error.to_string(), |key| format!("the issuing CA with key ID {key} is revoked"))
         })
+    }
+
+    /// Returns the ID of the revoked issuer or root that a CA certificate certifies.
+    fn revoked_ca_id(&self, certificate: &[u8]) -> Option<KeyId> {
+        let facts = CertificateFacts::read(certificate).ok()?;
+        let issuer = self.current.revoked_issuers.get(&facts.public_key.id);
+
+        issuer.or_else(|| self.current.revoked_roots.get(&certified_root_id(&facts))).copied()
     }
 }
 
