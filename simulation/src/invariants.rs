@@ -175,6 +175,7 @@ impl Invariants {
             Box::new(secrets::stolen_disk_has_no_key::StolenDiskHasNoKey(keys.clone())),
             Box::new(secrets::secrets_stay_in_primary::SecretsStayInPrimary(keys)),
             Box::new(issuance::renewals_jittered::RenewalsJittered::default()),
+            Box::new(revocation::revocation_outlasts_leaf::RevocationOutlastsLeaf::default()),
             Box::new(revocation::revoked_stays_rejected::RevokedStaysRejected::default()),
             Box::new(revocation::status_reports_revoked_trust::StatusReportsRevokedTrust::default()),
         ];

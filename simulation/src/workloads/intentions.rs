@@ -1,7 +1,10 @@
 //! Writes and watches intentions and revocations. Each pair of services has a single writer. A consistent read must
 //! return that writer's last write, or a write whose outcome is unknown (`no_lost_write`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use carrack_authority::time::Timestamp;
 use carrack_client::error_reason::ErrorReason;
@@ -158,7 +161,12 @@ async fn revoke(worker: &mut Worker, writer: &mut Writer) {
     let Some(serial) = held.choose(&mut worker.random).copied() else { return };
     let not_after = worker.shared.book().leaves.get(&serial).map(|leaf| leaf.not_after);
     let Some(not_after) = not_after else { return };
-    let (host, not_after): (String, Timestamp) = (worker.any_server(), not_after);
+
+    // The operator gives a time that is too early for half of the leaves.
+    let error = if serial.0[19] % 2 == 0 { not_after.since(worker.shared.clock.now()) / 2 } else { Duration::ZERO };
+    let not_after: Timestamp = not_after.minus(error);
+
+    let host = worker.any_server();
     let body = json!({"SerialNumber": serial.to_string(), "NotAfter": not_after.to_string(), "Reason": "a test"});
     let path = "/v1/carrack/revocation";
     let call = ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT };

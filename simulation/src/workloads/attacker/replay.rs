@@ -16,7 +16,7 @@ use crate::{
     client::{ApiRequest, ApiResponse, Client},
     invariants::{
         observations::{ClientEvent, Observation, Verdict},
-        revocation::status_reports_revoked_trust::READ_INTERVAL,
+        revocation::{revoked_root_is_denied, status_reports_revoked_trust::READ_INTERVAL},
     },
     random::Stream,
     workloads::{ATTACKER, RESPONSE_TIMEOUT, Worker, agent::AgentWorker},
@@ -110,7 +110,17 @@ impl Verifier<'_> {
         } else {
             return;
         };
+
         let verifier = format!("`authorize` on {}", self.name);
+        if matches!(verdict, Verdict::Accepted) {
+            revoked_root_is_denied::check_acceptance(
+                shared,
+                &verifier,
+                self.datacenter,
+                self.revision,
+                presentation.root,
+            );
+        }
         shared.saw(Observation::Client(ClientEvent::StolenCredentialChecked { verifier, credential, verdict }));
     }
 }

@@ -95,6 +95,8 @@ pub(crate) struct StolenMaterial {
     revoked_servers: BTreeSet<(Name, NodeId)>,
     /// Each revoked credential, with the index of the log entry that revoked it.
     revoked: BTreeMap<Credential, u64>,
+    /// The log index of each `ca revoke --root`. The roots of a revoked server stay trusted until they are drained.
+    revoked_roots: BTreeMap<KeyId, u64>,
     /// The last leaf that was forged with each key, and its expiry.
     forged: BTreeMap<Credential, (Der, Timestamp)>,
 }
@@ -125,7 +127,10 @@ impl StolenMaterial {
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
-                (Command::RevokeRoot { root, .. }, Outcome::Done) => self.steal(Credential::Root(*root), index),
+                (Command::RevokeRoot { root, .. }, Outcome::Done) => {
+                    self.steal(Credential::Root(*root), index);
+                    self.revoked_roots.entry(*root).or_insert(index);
+                }
                 (Command::RevokeIssuer { issuer, .. }, Outcome::Done) => self.steal(Credential::Issuer(*issuer), index),
                 (Command::ReportCompromise { datacenter, node, .. }, Outcome::Done) => {
                     self.revoked_servers.insert((datacenter.clone(), *node));
@@ -173,6 +178,10 @@ impl StolenMaterial {
             let (datacenter, certificate) = (datacenter.clone(), certificate.clone());
             self.issuers.insert(id, SeenIssuer { datacenter, node, root, certificate });
         }
+    }
+
+    pub(crate) fn root_revoked_at(&self, root: &KeyId) -> Option<u64> {
+        self.revoked_roots.get(root).copied()
     }
 
     /// Returns the stolen credentials.

@@ -68,7 +68,13 @@ impl ScriptedOperator {
         match absence {
             Some(absence) => self.end_absence(&absence).await,
             None if change == TrustChange::PromoteWithoutKey => self.forget_former_primary().await,
-            None => status_clears::check(&mut self.status, WAIT_PROBLEMS, "no party is absent").await,
+            None => {
+                status_clears::check(&mut self.status, WAIT_PROBLEMS, "no party is absent").await?;
+                if change == TrustChange::RevokeRoot {
+                    self.revoke_root_while_renewals_fail().await?;
+                }
+                Ok(())
+            }
         }
     }
 

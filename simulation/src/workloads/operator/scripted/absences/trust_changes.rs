@@ -13,6 +13,7 @@ use crate::{
     client::{ApiRequest, Client},
     coverage::CoveragePoint,
     invariants::{
+        revocation::{programs_drop_revoked_roots, revoked_server_cannot_fence::StolenConnection},
         takeover::Subject,
         waits::{
             harm_is_reported, issuance_survives_absence,
@@ -23,6 +24,7 @@ use crate::{
     scenario::absences::TrustChange,
     workloads::{
         PendingLeafRequest, RESPONSE_TIMEOUT,
+        agent::file_program,
         operator::scripted::{Outcome, ScriptedOperator, checks::has_problem, state_of},
     },
     world::{PRIMARY, datacenter_name, shared::Violation},
@@ -88,6 +90,21 @@ impl ScriptedOperator {
         let is_cross_signed = self.chance(2);
         self.rotate_and_watch(is_cross_signed).await?;
         self.force_root_revocation(root).await
+    }
+
+    /// Deletes the token of all programs, and then replaces the root of their certificates.
+    pub(super) async fn revoke_root_while_renewals_fail(&mut self) -> Outcome {
+        let tokens = self.request(PRIMARY, "GET", "/v1/acl/tokens", None).await?;
+        let is_of_programs = |token: &&Value| token["ServiceIdentities"][0]["ServiceName"] == file_program::SERVICE;
+        let token = tokens.as_array().into_iter().flatten().find(is_of_programs);
+        let accessor = token.and_then(|token| token["AccessorID"].as_str()).expect("the programs have no token");
+
+        self.shared.agents.keys().for_each(|host| self.set_healthy(host, false));
+        self.request(PRIMARY, "DELETE", &format!("/v1/acl/token/{accessor}"), None).await?;
+
+        let root = self.settled_root().await?;
+        self.replace_and_revoke(root).await?;
+        self.wait(programs_drop_revoked_roots::NAME, |shared| programs_drop_revoked_roots::check(shared, root)).await
     }
 
     async fn force_root_revocation(&mut self, root: KeyId) -> Outcome {
@@ -211,10 +228,19 @@ impl ScriptedOperator {
             self.pause(10).await;
         }
 
+        let stolen = match server.context().filter(|_| datacenter != PRIMARY) {
+            Some(context) => Some(StolenConnection::open(&self.shared, context).await?),
+            None => None,
+        };
+
         self.note(format!("revokes the server {}", server.host));
         let body = json!({"Datacenter": datacenter_name(datacenter), "NodeID": node.0});
         self.request(PRIMARY, "PUT", "/v1/carrack/ca/server-revocation", Some(body)).await?;
         server.leaves();
+
+        if let Some(stolen) = stolen {
+            stolen.claim_promotion(&self.shared, &server.host).await;
+        }
         waits_end::watch(&mut self.status, |status| is_replaced(status, root)).await?;
 
         // A certificate that its agent cannot renew keeps the root in the trust bundle.
