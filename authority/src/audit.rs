@@ -172,6 +172,7 @@ impl Command {
             Self::SetRotationPeriod { .. } => "rotation.schedule",
             Self::RecordIssuer(_) | Self::RecordRemoteIssuer(_) => "issuer.sign",
             Self::RevokeIssuer { .. } => "issuer.revoke",
+            Self::DrainIssuer(_) | Self::WithdrawIssuer(_) => "issuer.withdraw",
             Self::RevokeLeaf { .. } | Self::RevokeLeaves(_) | Self::Acme(AcmeCommand::Revoke { .. }) => {
                 "certificate.revoke"
             }

@@ -27,7 +27,7 @@ use crate::{
     import::ImportStep,
     intention::{Intention, Party},
     issuance::{Issuance, ServedPod},
-    issuer::{IssuerRequest, SignedIssuer},
+    issuer::{IssuerReference, IssuerRequest, SignedIssuer},
     levels::readers::Reader,
     login::{AuthMethod, BindingRule, LoginGrant, NewLogin, PodBundle},
     member::{Addresses, AdmitServer, JoinToken, ServerCertificate, ServerCertificateRequest},
@@ -612,4 +612,8 @@ pub enum Command {
     LimitPromotion(PromotionLimit),
     /// Replaces [`Self::PutExternalProvider`] for an operator's writes from feature level 5.
     WriteProvider(Box<ProviderWrite>),
+    /// Replaces an issuer of any datacenter, and has its leaves renewed early.
+    DrainIssuer(IssuerReference),
+    /// Has verifiers reject the leaves of an issuer whose key is not compromised.
+    WithdrawIssuer(IssuerReference),
 }

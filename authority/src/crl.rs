@@ -39,7 +39,7 @@ pub const LATE_AFTER: Duration = Duration::from_secs(30);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct CrlVersion {
     pub number: u64,
-    /// `thisUpdate` for an issuer. It is zero for a root, whose CRLs are all empty.
+    /// `thisUpdate` for an issuer. It is zero for a root, whose CRLs with the same number have the same entries.
     pub this_update: Timestamp,
 }
 
@@ -90,9 +90,6 @@ impl CrlRecord {
             signer = ca.public_key.id;
         }
         let CrlContents { number, this_update, entries } = CrlContents::read_signed_by(der.as_bytes(), &ca)?;
-        if issuer.is_none() && !entries.is_empty() {
-            return Err(CrlError::Unexpected("entry in the CRL of a root"));
-        }
         let crl = Crl { signer, root: root.id, number, this_update, not_after: ca.not_after, der };
         let serials = entries.into_keys().map(|serial| (serial, Revision::default())).collect();
         Ok(Self { crl, issuer, serials, created: Revision::default(), modified: Revision::default() })
@@ -292,7 +289,7 @@ impl fmt::Display for CrlGap {
             Self::Issuer { issuer, datacenter } => write!(
                 f,
                 "issuer {issuer} of datacenter {datacenter} has no CRL here; its server is unreachable or no longer has \
-                 the key. Start that server, wait until the issuer's certificates expire, or run `carrack ca revoke \
+                 the key. Start that server, wait until the issuer's certificates expire, or run `carrack ca withdraw \
                  --issuer {issuer}`"
             ),
             Self::Consul => f.write_str(

@@ -4,7 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    id::{KeyId, NodeId, Revision},
+    id::{KeyId, NodeId, Revision, Serial},
     key::{Der, KeyKind},
     time::Timestamp,
 };
@@ -42,6 +42,15 @@ pub struct Issuer {
     pub phase: IssuerPhase,
     pub created: Revision,
     pub modified: Revision,
+}
+
+/// The fields of an issuer's certificate that its withdrawal needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerReference {
+    pub id: KeyId,
+    pub root: KeyId,
+    pub serial: Serial,
+    pub not_after: Timestamp,
 }
 
 /// A server's pending request for an issuer under one root.

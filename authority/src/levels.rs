@@ -177,6 +177,8 @@ pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
 pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 /// The state records which roots each agent and program has loaded, and whether it is connected.
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
+/// An issuer that is not compromised can be withdrawn, and a root's CRL lists its revoked and withdrawn issuers.
+pub const WITHDRAWN_ISSUERS: FeatureLevel = FIFTH;
 /// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
 /// The primary can forbid a secondary's promotion, and records which secondaries have replaced an exposed server CA.
@@ -235,6 +237,8 @@ const LATER_VARIANTS: VariantLevels = &[
     ("WatchKey", "JwtKeys", TRUST),
     ("WatchKey", "ServiceNames", SERVICE_NAMES),
     ("WatchKey", "Tombstones", TOMBSTONES),
+    ("Withdrawn", "DrainedIssuer", WITHDRAWN_ISSUERS),
+    ("Withdrawn", "Issuer", WITHDRAWN_ISSUERS),
 ];
 
 /// The variants that were added to `Rejection` after [`FIRST`]. Rejections are sent to peers but never stored.
@@ -345,6 +349,7 @@ impl Command {
             Self::LimitPromotion(_) => PROMOTION_LIMITS,
             Self::WriteProvider(_) => PROVIDER_CREDENTIALS,
             Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
+            Self::DrainIssuer(_) | Self::WithdrawIssuer(_) => WITHDRAWN_ISSUERS,
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,

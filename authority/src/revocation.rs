@@ -21,6 +21,8 @@ pub const REVOCATIONS_PER_BATCH_MAX: usize = 512;
 /// Maximum number of issuers that are revoked at a time. A compromised server has only a few issuers, and a root should
 /// be replaced instead of revoking all its issuers.
 pub const REVOKED_ISSUERS_MAX: usize = 256;
+/// Maximum number of unexpired issuers that are withdrawn.
+pub const WITHDRAWN_ISSUERS_MAX: usize = 256;
 pub const REASON_BYTES_MAX: usize = 256;
 
 /// A fixed-size key for a revocation, used in change histories and replication cursors.

@@ -11,6 +11,7 @@ use uuid::Uuid;
 use crate::{
     acl::AccessorId,
     id::{Digest, KeyId, Revision},
+    issuer::IssuerReference,
     spiffe::TrustDomain,
     time::Timestamp,
     trust::key_of,
@@ -39,6 +40,10 @@ pub enum Withdrawn {
     Root(KeyId),
     /// The log entries that a recovery lost: the cluster continued from revision `after` at revision `before`.
     Revisions { cluster: Uuid, after: Revision, before: Revision },
+    /// An issuer that must stop signing, and whose leaves are renewed early. They stay valid.
+    DrainedIssuer(KeyId),
+    /// An issuer whose leaves are rejected, although its key is not compromised.
+    Issuer { issuer: IssuerReference, withdrawn_at: Timestamp },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +70,8 @@ impl Withdrawn {
             Self::Revisions { cluster, after, before } => {
                 (5, [&cluster.as_bytes()[..], &number(after.0), &number(before.0)].concat())
             }
+            Self::DrainedIssuer(id) => (6, id.0.into()),
+            Self::Issuer { issuer, .. } => (7, issuer.id.0.into()),
         };
         key_of(b"carrack tombstone v1\0", &[&[kind][..], &name].concat())
     }
@@ -76,6 +83,8 @@ pub struct Tombstones {
     pub(crate) by_key: OrdMap<Uuid, Arc<Tombstone>>,
     tokens_by_expiry: OrdSet<(Timestamp, Uuid)>,
     others_by_expiry: OrdSet<(Timestamp, Uuid)>,
+    /// The withdrawn issuers, by ID. Every `authorize` request with a certificate reads this index.
+    pub(crate) issuers: OrdMap<KeyId, (IssuerReference, Timestamp)>,
 }
 
 impl Tombstones {
@@ -89,23 +98,38 @@ impl Tombstones {
             Withdrawn::Token { .. } => &mut self.tokens_by_expiry,
             _ => &mut self.others_by_expiry,
         };
-        if by_expiry.len() >= TOMBSTONES_MAX
-            && let Some((_, evicted)) = by_expiry.remove_min()
-        {
-            self.by_key.remove(&evicted);
-        }
+        let evicted = if by_expiry.len() >= TOMBSTONES_MAX { by_expiry.get_min().copied() } else { None };
         by_expiry.insert((tombstone.until, key));
+
+        if let Some(evicted) = evicted {
+            self.remove(evicted);
+        }
+        if let Withdrawn::Issuer { issuer, withdrawn_at } = tombstone.subject {
+            self.issuers.insert(issuer.id, (issuer, withdrawn_at));
+        }
+
         self.by_key.insert(key, tombstone);
         true
     }
 
     /// Removes the tombstones that expired before `now`.
     pub(crate) fn expire(&mut self, now: Timestamp) {
-        for by_expiry in [&mut self.tokens_by_expiry, &mut self.others_by_expiry] {
-            while let Some(first) = by_expiry.get_min().copied().filter(|(until, _)| *until < now) {
-                by_expiry.remove(&first);
-                self.by_key.remove(&first.1);
-            }
+        let indexes = [&self.tokens_by_expiry, &self.others_by_expiry];
+        let expired = indexes.into_iter().flat_map(|index| index.iter().take_while(|(until, _)| *until < now));
+
+        for entry in Vec::from_iter(expired.copied()) {
+            self.remove(entry);
+        }
+    }
+
+    fn remove(&mut self, (until, key): (Timestamp, Uuid)) {
+        self.tokens_by_expiry.remove(&(until, key));
+        self.others_by_expiry.remove(&(until, key));
+
+        if let Some(removed) = self.by_key.remove(&key)
+            && let Withdrawn::Issuer { issuer, .. } = removed.subject
+        {
+            self.issuers.remove(&issuer.id);
         }
     }
 

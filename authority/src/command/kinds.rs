@@ -119,6 +119,8 @@ impl Command {
             | Self::AcknowledgeBundle { .. }
             | Self::RecordPodBundle(_)
             | Self::RevokeIssuer { .. }
+            | Self::DrainIssuer(_)
+            | Self::WithdrawIssuer(_)
             | Self::StartRotation(_)
             | Self::ControlRotation { .. }
             | Self::RollBack { .. }
@@ -227,6 +229,8 @@ impl Command {
                 | Self::RevokeLeaves(_)
                 | Self::Dismiss(_)
                 | Self::RevokeIssuer { .. }
+                | Self::DrainIssuer(_)
+                | Self::WithdrawIssuer(_)
                 | Self::ControlRotation { .. }
                 | Self::TaintRoot { .. }
                 | Self::SetRotationPeriod { .. }

@@ -447,6 +447,10 @@ impl IssuanceLog {
         found.find(|record| record.issuance.serial == *serial)
     }
 
+    pub(crate) fn find_by_sequence(&self, sequence: u64) -> Option<&IssuanceRecord> {
+        self.records.find(sequence)
+    }
+
     /// Returns the DNS names of an unexpired leaf, if it has any.
     pub fn names_of(&self, sequence: u64) -> Option<&BTreeSet<LeafName>> {
         self.names.get(&sequence).map(|names| &**names)

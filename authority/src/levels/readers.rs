@@ -84,7 +84,11 @@ impl Change {
             Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
             Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
             Self::DatacentersAndLimits(known, _) if level < PROMOTION_LIMITS => Self::DatacentersAndServers(known),
-            // These variants contain only level 1 types, except for the last five, whose levels are checked above.
+            Self::RevocationsAndTombstones { page, put, mut tombstones } => {
+                tombstones.retain(|tombstone| is_readable(tombstone, level));
+                Self::RevocationsAndTombstones { page, put, tombstones }
+            }
+            // These variants contain only level 1 types, except for the last four, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -95,7 +99,6 @@ impl Change {
             | Self::DatacentersAndLimits(..)
             | Self::PoliciesAndRoles { .. }
             | Self::PoliciesAndNames { .. }
-            | Self::RevocationsAndTombstones { .. }
             | Self::Withdrawals(_)) => whole,
         }
     }

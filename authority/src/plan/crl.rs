@@ -44,7 +44,7 @@ pub fn gap(state: &State) -> Option<CrlGap> {
     let mut issuers = issuers_in_use(state).map(|issuer| (&own.datacenter, issuer.id, issuer.root)).chain(remote);
     let missing = issuers.find(|(_, id, root)| {
         state.revocation().crls().find(id).is_none()
-            && state.revocation().revoked_issuers().find(id).is_none()
+            && !state.revocation().rejects_issuer(id)
             && !state.revocation().was_root_revoked(root)
     });
     let mut used_roots = roots.iter().filter(|root| root.phase != RootPhase::Prepared);
@@ -86,7 +86,7 @@ fn has_consul_certificates(state: &State) -> bool {
     state.roots().mesh().bundle().iter().any(|root| state.access().consul_dependency(root, state.now()).is_some())
 }
 
-pub(super) fn may_sign(state: &State, issuer: &Issuer) -> bool {
+pub(crate) fn may_sign(state: &State, issuer: &Issuer) -> bool {
     issuer.phase == IssuerPhase::Live && !state.revocation().crls().is_pending(&issuer.id)
 }
 

@@ -26,25 +26,40 @@ pub fn early_renewal_windows(state: &State, rate: u64) -> BTreeMap<KeyId, Durati
     let issuers = state
         .issuance()
         .issuers()
-        .filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within)?)));
+        .filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within, rate)?)));
     issuers.collect()
 }
 
 /// Returns the renewal window for one issuer's leaves, or `None` if they need no early renewal.
 pub fn early_renewal_window(state: &State, issuer: &KeyId, rate: u64) -> Option<Duration> {
-    issuer_renewal_window(state, state.issuance().issuer(issuer)?, retired_roots_renewal_window(state, rate))
+    issuer_renewal_window(state, state.issuance().issuer(issuer)?, retired_roots_renewal_window(state, rate), rate)
 }
 
 /// Returns whether an issuer's leaves must be renewed before they expire.
 pub fn needs_early_renewal(state: &State, issuer: &Issuer) -> bool {
-    issuer_renewal_window(state, issuer, Duration::ZERO).is_some()
+    issuer_renewal_window(state, issuer, Duration::ZERO, DEFAULT_RENEWAL_RATE).is_some()
 }
 
-fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Option<Duration> {
+/// Returns whether the leaves of an issuer must be renewed for its withdrawal. A live issuer would sign them again.
+pub fn is_drained_and_retired(state: &State, issuer: &KeyId) -> bool {
+    state.issuance().issuer(issuer).is_some_and(|issuer| issuer.phase == IssuerPhase::Retired)
+        && state.revocation().is_issuer_drained(issuer)
+}
+
+fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration, rate: u64) -> Option<Duration> {
+    if state.revocation().is_issuer_withdrawn(&issuer.id) {
+        return Some(Duration::ZERO);
+    }
+
     if is_retired(state, &issuer.root) {
         // Leaves under a tainted root are renewed immediately.
         return Some(if state.roots().tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
     }
+
+    if is_drained_and_retired(state, &issuer.id) {
+        return Some(time_to_reissue(state, state.issuance().log().counts(&issuer.id).current, rate));
+    }
+
     // Anyone with a removed server's disk has its keys, so its leaves should not stay in use for long.
     let is_of_removed = issuer.phase == IssuerPhase::Retired && state.cluster().member(issuer.node).is_none();
     is_of_removed.then_some(REMOVED_SERVER_RENEWAL_WINDOW)
@@ -54,6 +69,10 @@ fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration) -> Op
 fn retired_roots_renewal_window(state: &State, rate: u64) -> Duration {
     let issuers = state.issuance().issuers().filter(|issuer| is_retired(state, &issuer.root));
     let outstanding: u64 = issuers.map(|issuer| state.issuance().log().counts(&issuer.id).current).sum();
+    time_to_reissue(state, outstanding, rate)
+}
+
+fn time_to_reissue(state: &State, outstanding: u64, rate: u64) -> Duration {
     let rate = reissue_rate(state.roots().ca_config().config.csr_max_per_second, rate);
     Duration::from_millis(outstanding.saturating_mul(1000) / rate)
 }

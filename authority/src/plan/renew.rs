@@ -113,7 +113,9 @@ fn own_issuer(
     match live.max_by_key(|issuer| issuer.created) {
         Some(issuer) => {
             let renew_at = issuer_renewal_time(issuer);
-            if renew_at <= now || is_replaceable_future_issuer(state, issuer, now) {
+            let is_drained = state.revocation().is_issuer_drained(&issuer.id);
+
+            if renew_at <= now || is_drained || is_replaceable_future_issuer(state, issuer, now) {
                 OwnIssuerStatus::Request { root: *root }
             } else {
                 OwnIssuerStatus::Valid { issuer: issuer.id, renew_at }

@@ -1,4 +1,4 @@
-//! Plans the next CRL of an issuer or a root.
+//! Plans the next CRL of an issuer.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,7 +7,6 @@ use crate::{
     crl::Crl,
     id::{KeyId, Serial},
     issuer::Issuer,
-    root::Root,
     rotation::CLOCK_SKEW,
     time::Timestamp,
     x509::{
@@ -35,17 +34,9 @@ pub fn unlisted_revocations(state: &State) -> BTreeMap<KeyId, RevokedSerials> {
     unlisted
 }
 
-/// Returns whether an issuer of this datacenter is revoked, has expired, or has left with its root.
+/// Returns whether an issuer of this datacenter is revoked or withdrawn, has expired, or has left with its root.
 pub fn is_withdrawn(state: &State, issuer: &KeyId) -> bool {
-    state.issuance().issuer(issuer).is_none() || state.revocation().revoked_issuers().find(issuer).is_some()
-}
-
-/// Returns the CRL that `root` must sign, or `None` if its CRL is usable.
-pub fn next_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<CrlContents> {
-    let (previous, clocks) =
-        (state.revocation().crls().find(&root.made.id).map(|it| &it.crl), state.cluster().clock().to_wall_time(now));
-    let is_due = previous.is_none_or(|previous| is_postdated(previous, clocks));
-    (is_due && root.made.not_after > now).then(|| successor(previous, clocks, RevokedSerials::new()))
+    state.issuance().issuer(issuer).is_none() || state.revocation().rejects_issuer(issuer)
 }
 
 /// Returns the CRL that `issuer` must sign, or `None` if its CRL is up to date or is full.
@@ -83,11 +74,11 @@ pub fn next_issuer_crl(
 }
 
 /// Returns whether a CRL was signed while the clocks were so far ahead that verifiers reject it now.
-fn is_postdated(crl: &Crl, clocks: Timestamp) -> bool {
+pub fn is_postdated(crl: &Crl, clocks: Timestamp) -> bool {
     crl.this_update > clocks.plus(CLOCK_SKEW)
 }
 
-fn successor(previous: Option<&Crl>, clocks: Timestamp, mut entries: RevokedSerials) -> CrlContents {
+pub(super) fn successor(previous: Option<&Crl>, clocks: Timestamp, mut entries: RevokedSerials) -> CrlContents {
     // Of two CRLs with the same `thisUpdate`, verifiers use the older one.
     let earliest =
         previous.filter(|it| !is_postdated(it, clocks)).map(|it| it.this_update.plus(Duration::from_secs(1)));

@@ -12,6 +12,7 @@ mod federation;
 mod handback;
 mod import;
 mod issuance;
+mod issuer_withdrawal;
 mod members;
 mod namespace_deletion;
 mod parties;
@@ -183,6 +184,8 @@ impl State {
             Command::RevokeIssuer { issuer, reason, is_forced } => {
                 self.revoke_issuer(change, issuer, reason, *is_forced)
             }
+            Command::DrainIssuer(issuer) => self.drain_issuer(change, issuer),
+            Command::WithdrawIssuer(issuer) => self.withdraw_issuer(change, issuer),
             Command::StartRotation(request) => {
                 self.roots.start_rotation(change, &self.cluster, &self.issuance, request)
             }

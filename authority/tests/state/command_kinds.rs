@@ -126,6 +126,8 @@ command_kinds! {
     Command::Import(ImportStep::Finish),
     Command::RecordPodBundle(..),
     Command::RevokeLeaves(..),
+    Command::DrainIssuer(..),
+    Command::WithdrawIssuer(..),
     Command::RevokeDatacenter { .. },
     Command::Dismiss(Dismissal::Root(..)),
     Command::Dismiss(Dismissal::ProviderCredentials),

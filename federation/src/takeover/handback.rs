@@ -6,7 +6,7 @@ use std::time::Duration;
 use carrack_authority::{
     State,
     id::FeatureLevel,
-    levels::{EXPOSURE, TAKEOVER, TOMBSTONES},
+    levels::{EXPOSURE, TAKEOVER, TOMBSTONES, WITHDRAWN_ISSUERS, readers::is_readable},
     takeover::{HANDBACK_HOLD_MAX, HandbackPart},
 };
 use futures::future::BoxFuture;
@@ -35,9 +35,9 @@ pub async fn hand_back(port: &dyn HandbackPort, state: &State) -> Result<(), Han
     for part in state.handback() {
         let level = level_of(&part);
         match port.send(&part, level).await {
-            // A primary at feature level 3 cannot store this part, and must still receive the others.
+            // A primary at an older feature level cannot store this part, and must still receive the others.
             Err(HandbackError::Rejected(reason)) if level > TAKEOVER => {
-                tracing::warn!(reason, "the primary has not accepted a record of feature level 4");
+                tracing::warn!(reason, "the primary has not accepted a record of a later feature level");
             }
             sent => sent?,
         }
@@ -45,7 +45,7 @@ pub async fn hand_back(port: &dyn HandbackPort, state: &State) -> Result<(), Han
     Ok(())
 }
 
-const fn level_of(part: &HandbackPart) -> FeatureLevel {
+fn level_of(part: &HandbackPart) -> FeatureLevel {
     match part {
         HandbackPart::Ca { .. }
         | HandbackPart::Issuers(_)
@@ -56,7 +56,8 @@ const fn level_of(part: &HandbackPart) -> FeatureLevel {
         HandbackPart::CrossSignatures(_) | HandbackPart::RemovedDatacenter(_) | HandbackPart::RevokedServers(_) => {
             EXPOSURE
         }
-        HandbackPart::Tombstones(_) => TOMBSTONES,
+        HandbackPart::Tombstones(batch) if is_readable(batch, TOMBSTONES) => TOMBSTONES,
+        HandbackPart::Tombstones(_) => WITHDRAWN_ISSUERS,
     }
 }
 

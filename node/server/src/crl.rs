@@ -2,6 +2,7 @@
 //! subscribers. docs/internals/crls.md describes the protocol.
 
 mod delivery;
+mod roots;
 mod signing;
 mod sync;
 
@@ -33,7 +34,7 @@ const FAILURES_BEFORE_LOGGING: u32 = 4;
 pub fn tasks(context: &Arc<ServerContext>, keys: Arc<ServerKeys>) -> Vec<Arc<dyn Task>> {
     let all: [Box<dyn Task>; 4] = [
         Box::new(signing::IssuerCrlTask { context: context.clone(), keys }),
-        Box::new(signing::RootCrlTask(context.clone())),
+        Box::new(roots::RootCrlTask::new(context.clone())),
         Box::new(delivery::DeliveryTask(context.clone())),
         Box::new(sync::SyncTask::new(context.clone())),
     ];

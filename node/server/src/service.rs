@@ -10,6 +10,7 @@ pub mod crl;
 mod error;
 pub mod import;
 pub mod intention;
+pub mod issuer_withdrawal;
 pub mod leaf_revocation;
 pub mod login;
 pub mod parties;

@@ -17,6 +17,7 @@ pub mod rotation;
 pub(crate) mod rotation_plan;
 pub(crate) mod rotation_status;
 pub(crate) mod rotation_watch;
+mod withdraw;
 
 use std::path::PathBuf;
 
@@ -37,6 +38,7 @@ use self::{
     restore_key::RestoreKeyArguments,
     rotation::RotateArguments,
     rotation_watch::ProbeArguments,
+    withdraw::WithdrawArguments,
 };
 use super::{
     client::Client,
@@ -174,7 +176,9 @@ pub enum CaCommand {
         #[arg(long)]
         force: bool,
     },
-    /// List revoked issuers
+    /// Withdraw an issuer whose key is not compromised: renew its certificates, and then reject the old ones everywhere
+    Withdraw(WithdrawArguments),
+    /// List revoked and withdrawn issuers
     Revoked,
     /// Stop `carrack status` from reporting a party that does not respond, a removed datacenter, exposed provider
     /// credentials, or a warning about a root. Nothing is revoked
@@ -252,6 +256,7 @@ impl CaCommand {
             Self::Revoke { issuer, reason, force, .. } => {
                 revoke(issuer.as_deref().unwrap_or_default(), reason, *force, client, output).await
             }
+            Self::Withdraw(arguments) => arguments.run(client, output).await,
             Self::Revoked => revoked(client, output).await,
         }
     }

@@ -62,6 +62,7 @@ fn id_arguments(command: &mut Command) -> Vec<(Kind, Option<&mut String>)> {
         Command::Ca(CaCommand::Revoke { root, issuer, .. }) => {
             vec![(Kind::Root, root.as_mut()), (Kind::Issuer, issuer.as_mut())]
         }
+        Command::Ca(CaCommand::Withdraw(arguments)) => vec![(Kind::Issuer, Some(&mut arguments.issuer))],
         Command::Leaf(LeafCommand::List(it)) => {
             vec![
                 (Kind::Root, it.root.as_mut()),

@@ -20,6 +20,11 @@ impl State {
             Withdrawn::Root(_) => self.roots.note_revoked_root(change, &self.cluster),
             Withdrawn::RootKey(key) => self.roots.adopt_ban(key),
             Withdrawn::JwtKey(key) => self.roots.record_key_removal(change, &self.cluster, key),
+            Withdrawn::DrainedIssuer(id) => self.retire_drained_issuer(change, &id),
+            Withdrawn::Issuer { issuer, .. } => {
+                self.issuance.retire_issuer(change, &issuer.id);
+                self.revocation.announce_crl_withdrawal(change);
+            }
             _ => {}
         }
         true
@@ -69,7 +74,7 @@ impl State {
                 }
                 change.touch(WatchKey::Rotation);
             }
-            Withdrawn::Revisions { .. } => {}
+            Withdrawn::Revisions { .. } | Withdrawn::DrainedIssuer(_) | Withdrawn::Issuer { .. } => {}
         }
         Ok(())
     }

@@ -77,6 +77,8 @@ impl State {
             | Command::AcknowledgeBundle { .. }
             | Command::RecordPodBundle(_)
             | Command::RevokeIssuer { .. }
+            | Command::DrainIssuer(_)
+            | Command::WithdrawIssuer(_)
             | Command::StartRotation(_)
             | Command::PublishRotationRoot { .. }
             | Command::CrossSignRoot { .. }

@@ -4,6 +4,7 @@ use crate::{
     exposure::REVOKED_SERVERS_MAX,
     federation::{EmergencyControls, Page, RemoteIssuer},
     id::Revision,
+    levels::{TOMBSTONES, readers::is_readable},
     revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
     spiffe::Name,
     state::State,
@@ -35,7 +36,11 @@ impl State {
         let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
         parts.extend(recoveries.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
         parts.push(HandbackPart::Ca { position: position.ca, table, controls });
-        parts.extend(withdrawals.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
+
+        // A primary at an older feature level rejects a whole batch that has a newer tombstone.
+        let (older, newer): (Vec<_>, Vec<_>) =
+            withdrawals.into_iter().partition(|tombstone| is_readable(tombstone, TOMBSTONES));
+        parts.extend(older.chunks(TOMBSTONES_PER_BATCH_MAX).chain(newer.chunks(TOMBSTONES_PER_BATCH_MAX)).map(batch));
 
         let issuers = self.issuance.issuers().map(|issuer| RemoteIssuer {
             id: issuer.id,

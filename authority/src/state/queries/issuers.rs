@@ -1,15 +1,23 @@
 //! Lists the issuers of all datacenters. While a revoked issuer or root is still trusted, verifiers receive their
 //! certificates, to identify the issuer of a leaf that arrives without a chain.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use crate::{
     exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
     id::{KeyId, NodeId},
+    issuance::IssuanceRecord,
+    issuer::IssuerReference,
     key::Der,
+    levels::WITHDRAWN_ISSUERS,
+    outcome::Rejection,
     state::State,
     time::Timestamp,
+    x509::CertificateFacts,
 };
+
+/// How long a program may present a leaf after its renewal. Reload hooks run at most every 10 s.
+const RELOAD_ALLOWANCE: Duration = Duration::from_secs(12);
 
 impl State {
     /// Returns whether an issuer of this datacenter's server `node` is revoked.
@@ -32,6 +40,39 @@ impl State {
         let own = self.issuance.issuers().map(|issuer| (issuer.id, &issuer.certificate));
         let remote = self.issuance.remote_issuers().map(|issuer| (issuer.id, &issuer.certificate));
         own.chain(remote).chain(self.revocation.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
+    }
+
+    /// Reads the certificate of an issuer of any datacenter. Only its CRL may remain of an issuer that a takeover has lost.
+    pub fn describe_issuer(&self, id: &KeyId) -> Option<IssuerReference> {
+        let recorded = self.issuer_certificates().find(|(known, _)| known == id).map(|(_, certificate)| certificate);
+        let certificate = recorded.or_else(|| self.revocation.crls().find(id)?.issuer.as_ref())?;
+        let facts = CertificateFacts::read(certificate.as_bytes()).ok()?;
+
+        let own_root = self.issuance.issuer(id).map(|issuer| issuer.root);
+        let remote_root = self.issuance.remote_issuer(id).map(|issuer| issuer.root);
+        let root = own_root.or(remote_root).or(facts.authority_key_id)?;
+
+        Some(IssuerReference { id: *id, root, serial: facts.serial, not_after: facts.not_after })
+    }
+
+    /// Checks that this is the primary, and that every datacenter can read withdrawn issuers and root CRLs with entries.
+    pub fn require_issuer_withdrawals(&self) -> Result<(), Rejection> {
+        self.cluster.require_primary("the withdrawal of an issuer")?;
+        self.cluster.require(WITHDRAWN_ISSUERS)?;
+        self.cluster.require_datacenters(&self.federation, WITHDRAWN_ISSUERS)
+    }
+
+    /// Returns the leaves of a local issuer that programs may still present.
+    pub fn presented_leaves(&self, issuer: KeyId, now: Timestamp) -> impl Iterator<Item = &IssuanceRecord> {
+        let log = self.issuance.log();
+        let is_just_renewed = move |record: &IssuanceRecord| {
+            let successor = record.successor().and_then(|sequence| log.find_by_sequence(sequence));
+            successor.is_some_and(|successor| now.since(successor.recorded_at) < RELOAD_ALLOWANCE)
+        };
+
+        log.for_issuer(issuer)
+            .filter(move |record| record.issuance.not_after >= now)
+            .filter(move |record| log.is_in_use(record) || is_just_renewed(record))
     }
 
     /// Returns [`Self::revoked_keys`], and the cross-signed roots that have no tombstone because they were pruned

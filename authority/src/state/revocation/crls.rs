@@ -26,14 +26,17 @@ impl RevocationState {
     }
 
     pub fn trusted_signers(&self, cluster: &ClusterState, roots: &RootsState) -> TrustedSigners {
+        let revoked = self.revoked_issuers.all().map(|revoked| revoked.issuer);
+        let withdrawn = self.withdrawn_issuers().map(|(issuer, _)| issuer.id);
+
         TrustedSigners {
             roots: roots.mesh().roots.keys().copied().collect(),
-            revoked_issuers: self.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
+            revoked_issuers: revoked.chain(withdrawn).collect(),
             expiry_cutoff: cluster.expiry_cutoff(),
         }
     }
 
-    pub(crate) fn accepts_crl(&self, cluster: &ClusterState, roots: &RootsState, crl: &Crl) -> bool {
+    pub fn accepts_crl(&self, cluster: &ClusterState, roots: &RootsState, crl: &Crl) -> bool {
         self.trusted_signers(cluster, roots).includes(crl)
             && self.crls.find(&crl.signer).is_none_or(|it| it.crl.version() < crl.version())
     }

@@ -14,7 +14,7 @@ use crate::{
     levels::{COMPROMISE, EXPOSURE},
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
-    state::{ApplyContext, ClusterState, RootsState, check},
+    state::{ApplyContext, ClusterState, IssuanceState, RootsState, check},
 };
 
 /// Verifiers also receive the issuers' certificates while a revoked root is still cross-signed.
@@ -74,12 +74,14 @@ impl RevocationState {
         cluster.supports(REVOKED_ROOT_ISSUERS) && has_all_issuers && roots.trusts_removed_revoked_root(cluster)
     }
 
-    /// Makes agents and secondaries receive the issuers that this log entry has added.
+    /// Makes agents and secondaries receive the issuers that this log entry has added, and the renewal window of a
+    /// drained issuer that it has retired.
     pub(in crate::state) fn publish_issuer_changes(
         &self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
         roots: &RootsState,
+        issuance: &IssuanceState,
     ) {
         let causes = [WatchKey::Issuers, WatchKey::RemoteIssuers, WatchKey::FeatureLevel(REVOKED_ROOT_ISSUERS)];
         if !causes.iter().any(|key| change.has_touched(key)) {
@@ -89,7 +91,10 @@ impl RevocationState {
         // No log entry marks the expiry of a cross-signed certificate, so verifiers may still have an earlier list.
         let may_have_shared =
             cluster.supports(REVOKED_ROOT_ISSUERS) && roots.revoked_cross_signatures().next().is_some();
-        if may_have_shared || self.shares_issuer_certificates(cluster, roots) {
+        let has_retired_drained =
+            issuance.issuers().any(|issuer| issuer.modified == change.revision() && self.is_issuer_drained(&issuer.id));
+
+        if may_have_shared || has_retired_drained || self.shares_issuer_certificates(cluster, roots) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
+
 use super::RevocationState;
 use crate::{
     crl::CrlStateRecord,
@@ -14,6 +16,7 @@ use crate::{
             sections::{Section, Sections},
         },
     },
+    tombstone::Withdrawn,
 };
 
 impl RevocationState {
@@ -97,6 +100,14 @@ impl RevocationState {
             StateRecord::RevokedIssuer,
         );
         differences.table(Subject::Revocations, both.map(|part| &part.revocations.by_serial), StateRecord::Revocation);
+
+        for change in self.tombstones.by_key.diff(&after.tombstones.by_key) {
+            if let DiffItem::Add(_, added) = change
+                && matches!(added.subject, Withdrawn::DrainedIssuer(_) | Withdrawn::Issuer { .. })
+            {
+                differences.value(Subject::RevokedIssuers, [None, Some(added.clone())], StateRecord::Tombstone);
+            }
+        }
     }
 
     /// The records have no unique key: two removals of one name have the same revision if a secondary replicates them

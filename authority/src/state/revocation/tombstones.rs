@@ -7,9 +7,11 @@ use crate::{
     acl::Token,
     federation::Table,
     id::KeyId,
+    issuer::IssuerReference,
     levels::TOMBSTONES,
     outcome::WatchKey,
     state::{ApplyContext, ClusterState, RootsState},
+    time::Timestamp,
     tombstone::{NEVER, Tombstone, Tombstones, Withdrawn},
     trust::{FederatedBundle, JwtKey},
 };
@@ -44,6 +46,24 @@ impl RevocationState {
         self.tombstones.contains(&Withdrawn::Root(*root))
     }
 
+    pub fn is_issuer_drained(&self, issuer: &KeyId) -> bool {
+        self.tombstones.contains(&Withdrawn::DrainedIssuer(*issuer))
+    }
+
+    pub fn is_issuer_withdrawn(&self, issuer: &KeyId) -> bool {
+        self.tombstones.issuers.contains_key(issuer)
+    }
+
+    /// Returns each withdrawn issuer with the time of its withdrawal.
+    pub fn withdrawn_issuers(&self) -> impl Iterator<Item = (IssuerReference, Timestamp)> {
+        self.tombstones.issuers.values().copied()
+    }
+
+    /// Returns whether an issuer is revoked or withdrawn.
+    pub fn rejects_issuer(&self, issuer: &KeyId) -> bool {
+        self.revoked_issuers.find(issuer).is_some() || self.is_issuer_withdrawn(issuer)
+    }
+
     pub(in crate::state) fn count_revoked_roots(&self, roots: &RootsState) -> u64 {
         let is_removed_root =
             |subject: &Withdrawn| matches!(subject, Withdrawn::Root(id) if roots.mesh().find(id).is_none());
@@ -71,7 +91,10 @@ impl RevocationState {
         }
 
         // Agents receive these with the trust bundle.
-        if matches!(tombstone.subject, Withdrawn::Root(_) | Withdrawn::JwtKey(_)) {
+        if matches!(
+            tombstone.subject,
+            Withdrawn::Root(_) | Withdrawn::JwtKey(_) | Withdrawn::DrainedIssuer(_) | Withdrawn::Issuer { .. }
+        ) {
             change.touch(WatchKey::RevokedIssuers);
         }
         true

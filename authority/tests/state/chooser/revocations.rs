@@ -1,8 +1,8 @@
 //! Generates the commands that revoke leaves, issuers, servers and datacenters.
 
 use carrack_authority::{
-    Command, State, exposure::Dismissal, id::NodeId, levels::PROVIDER_CREDENTIALS, revocation::Revocation, root::Ca,
-    time::Timestamp,
+    Command, State, exposure::Dismissal, id::NodeId, issuer::IssuerReference, levels::{PROVIDER_CREDENTIALS, WITHDRAWN_ISSUERS},
+    revocation::Revocation, root::Ca, time::Timestamp,
 };
 
 use super::Chooser;
@@ -12,6 +12,13 @@ impl Chooser<'_> {
     pub(super) fn revocation_command(&mut self, state: &State, peer: &State) -> Command {
         let reason = self.reason();
         let removed = self.pick(state.removed_datacenters()).map_or(datacenter_name(peer), |removed| removed.name);
+
+        if state.cluster().supports(WITHDRAWN_ISSUERS) && self.once_in(4) {
+            let id = self.pick(state.issuer_certificates().map(|(id, _)| id)).unwrap_or(key_id("x"));
+            let root = self.any_root(state, Ca::Mesh);
+            let issuer = IssuerReference { id, root, serial: serial(900), not_after: self.now.plus(DAY) };
+            return if self.once_in(2) { Command::DrainIssuer(issuer) } else { Command::WithdrawIssuer(issuer) };
+        }
 
         match self.below(16) {
             0..2 => {

@@ -442,6 +442,9 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&REVOKE_ISSUER, OperatorWrite, revoked_issuers::revoke)
             .audited("issuer.revoke")
             .writes(Table::RevokedIssuers),
+        route(&WITHDRAW_ISSUER, OperatorWrite, revoked_issuers::withdraw)
+            .audited("issuer.withdraw")
+            .writes(Table::Revocations),
         route(&LIST_SERVICE_NAMES, OperatorRead, dns_names::list).scoped(),
         route(&CHANGE_SERVICE_NAMES, OperatorWrite, dns_names::change)
             .audited("dns-names.write")

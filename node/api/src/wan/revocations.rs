@@ -67,6 +67,6 @@ impl WanService {
         if state.cluster().primary() != Some(&peer.datacenter) {
             return Err(Status::permission_denied("only the primary may search this datacenter's issuance log"));
         }
-        find_leaves(request.into_inner(), &state, self.parts.log.cluster_time()).map(Response::new).map_err(malformed)
+        find_leaves(request.into_inner(), &state, self.parts.log.cluster_time()).map(Response::new)
     }
 }

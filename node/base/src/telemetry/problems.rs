@@ -301,8 +301,8 @@ problems! {
          hooks](../guides/programs.md#reload-hooks-and-file-permissions).";
     CrlIncomplete = "crl_incomplete", Critical, Datacenter, "5m":
         "Verifiers subscribe to CRLs, but a root or an issuer has none, or a CRL lacks a revoked certificate.",
-        "Follow the advice in `carrack status`. If an issuer's server is lost or its CRL is full, run `carrack ca revoke \
-         --issuer ID`. See [CRLs](../guides/crls.md).";
+        "Follow the advice in `carrack status`. If an issuer's server is lost or its CRL is full, run `carrack ca \
+         withdraw --issuer ID`. See [CRLs](../guides/crls.md).";
     CrlSubscribersLate = "crl_subscribers_late", Warning, Datacenter, "5m":
         "A verifier has not loaded the current CRLs. It may accept revoked certificates, and new issuers wait for it.",
         "Start its agent, or fix its reload hook. If it no longer enforces CRLs, run `carrack ca crl-subscribers --remove \

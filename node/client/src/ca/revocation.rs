@@ -38,6 +38,9 @@ pub struct BulkRevocationRequest {
 pub struct RevocationStatus {
     pub serial_number: String,
     pub revoked: bool,
+    /// Whether the holder should renew the certificate now, because its issuer is being withdrawn.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub renewal_due: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
@@ -49,6 +52,29 @@ pub struct IssuerRevocationRequest {
     pub reason: String,
     /// Required if the issuer has certificates in use, or belongs to a secondary.
     pub force: bool,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct IssuerWithdrawalRequest {
+    /// Required. The issuer to withdraw.
+    #[serde(rename = "IssuerID")]
+    pub issuer_id: String,
+    /// Withdraws the issuer even if its certificates may be in use.
+    pub force: bool,
+}
+
+#[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct IssuerWithdrawalResponse {
+    /// Whether the issuer is withdrawn. If not, its certificates are being renewed: send the request again.
+    pub withdrawn: bool,
+    /// The number of the issuer's certificates that are in use, up to 10,000.
+    pub in_use_count: u64,
+    /// The oldest 100 of those certificates.
+    pub in_use: Vec<RevokedLeaf>,
+    /// The reason why further certificates may be in use, or `null` if the count is reliable.
+    pub unknown_reason: Option<String>,
 }
 
 /// Names a retired root to taint or revoke.
@@ -175,6 +201,9 @@ pub struct RevokedIssuerEntry {
     pub until: String,
     pub reason: String,
     pub revoked_at: String,
+    /// Whether the issuer was withdrawn with `carrack ca withdraw`, so that its key does not count as compromised.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub withdrawn: bool,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]

@@ -105,10 +105,12 @@ endpoints! {
     DISMISS_PARTIES: PUT "/v1/carrack/ca/parties/dismiss" (PartyDismissalRequest) -> PartyDismissalResponse;
     /// Records the roots that a program of a service has loaded. The program counts as connected for 15 seconds.
     REPORT_PROGRAM: PUT "/v1/carrack/ca/parties/program/{service}" (ProgramReportRequest) -> bool;
-    /// Lists the revoked issuers.
+    /// Lists the revoked and the withdrawn issuers.
     LIST_REVOKED_ISSUERS: GET "/v1/carrack/issuer-revocations" () -> Vec<RevokedIssuerEntry>, BLOCKING;
     /// Revokes an issuer of any datacenter. Its leaves are revoked too, and its server generates a new issuer.
     REVOKE_ISSUER: PUT "/v1/carrack/issuer-revocation" (IssuerRevocationRequest) -> bool;
+    /// Replaces an issuer whose key is not compromised, has its leaves renewed, and withdraws it once none is in use.
+    WITHDRAW_ISSUER: PUT "/v1/carrack/issuer-withdrawal" (IssuerWithdrawalRequest) -> IssuerWithdrawalResponse;
     /// Returns the CRLs of all roots and issuers in PEM format. Fails with 503 if the set is incomplete.
     READ_CRLS: GET "/v1/carrack/crl" () -> Text, BLOCKING;
     /// Returns the CRLs that have changed since `index`, for a subscriber.

@@ -27,7 +27,7 @@ use carrack_authority::{
         ca_common_name,
         certificate::CrossCertProfile,
         chain::{check_cross_cert, check_issuer},
-        crl::{CRL_BACKDATING, CrlContents, check_crl_signer},
+        crl::{CrlContents, check_crl_signer},
         name_text, pem,
         supplied::{SuppliedCertificates, SuppliedError, SuppliedRootRequirements, check_supplied},
         template::{anchor_template, cross_cert_template},
@@ -459,9 +459,18 @@ impl CaProvider for VaultProvider {
 
     fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
         async move {
+            let entries = contents.entries.iter().map(|(serial, revoked_at)| {
+                json!({ "serial_number": serial.to_string(), "revocation_time": revoked_at.floor_to_second().to_string() })
+            });
+
             // Vault sets `thisUpdate` to its own time, and accepts `nextUpdate` only as a duration.
-            let lifetime = root.made.not_after.since(contents.this_update.plus(CRL_BACKDATING)) + CLOCK_SKEW;
-            let body = json!({ "crl_number": contents.number, "next_update": format!("{}s", lifetime.as_secs()) });
+            let lifetime = root.made.not_after.since(contents.this_update) + CLOCK_SKEW;
+            let body = json!({
+                "crl_number": contents.number,
+                "next_update": format!("{}s", lifetime.as_secs()),
+                "revoked_certs": Vec::from_iter(entries),
+            });
+
             let path = self.mount(&format!("issuer/{}/sign-revocation-list", self.reference(root).await?));
             let response = self.request(Method::POST, &path, Some(&body)).await;
             let response = response.map_err(|error| self.refused(format!("{error} (Vault path: {path})")))?;

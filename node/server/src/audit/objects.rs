@@ -13,6 +13,7 @@ use carrack_authority::{
     state::StateRecord,
     takeover::LostServers,
     time::format_go_duration,
+    tombstone::Withdrawn,
 };
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
@@ -159,6 +160,14 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
         }
         StateRecord::RevokedIssuer(it) => {
             (format!("issuer/{}/revocation", it.issuer), json!({ "Reason": it.reason, "Until": it.until.to_string() }))
+        }
+        StateRecord::Tombstone(tombstone) => {
+            let target = match tombstone.subject {
+                Withdrawn::DrainedIssuer(id) => format!("issuer/{id}/drain"),
+                Withdrawn::Issuer { issuer, .. } => format!("issuer/{}/withdrawal", issuer.id),
+                _ => return None,
+            };
+            (target, json!({ "Until": tombstone.until.to_string() }))
         }
         StateRecord::CrossSignature(it) => {
             (format!("root/{}/signer/{}", it.root, it.signed_by), json!({ "Revoked": it.is_revoked }))

@@ -1,5 +1,4 @@
-//! Signs CRLs. Each server signs those of its own issuers, and the primary's leader has the CA provider sign those of
-//! the roots.
+//! Signs the CRLs of this server's issuers.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,9 +8,8 @@ use carrack_authority::{
     issuer::Issuer,
     plan::{
         renew::RECHECK_INTERVAL,
-        sign_crl::{next_issuer_crl, next_root_crl, unlisted_revocations},
+        sign_crl::{next_issuer_crl, unlisted_revocations},
     },
-    root::{Ca, Root},
     x509::{CertificateFacts, crl::CrlContents},
 };
 use carrack_base::keys::server_keys::ServerKeys;
@@ -90,43 +88,5 @@ impl IssuerCrlTask {
         let crl = contents.sign(&CertificateFacts::read(issuer.certificate.as_bytes())?, &*self.keys.signer(&key)?)?;
         let record = CrlRecord::verify(&root.made, Some(issuer.certificate.clone()), crl)?;
         commit(&self.context.replica, Command::Crl(CrlCommand::Publish(record.into()))).await
-    }
-}
-
-pub(super) struct RootCrlTask(pub(super) Arc<ServerContext>);
-
-impl Task for RootCrlTask {
-    fn name(&self) -> &'static str {
-        "sign the CRLs of the roots"
-    }
-
-    fn scope(&self) -> TaskScope {
-        TaskScope::OnLeader
-    }
-
-    fn watches(&self) -> &'static [WatchKey] {
-        &[WatchKey::Roots(Ca::Mesh), WatchKey::CaConfig, WatchKey::Cluster]
-    }
-
-    fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
-        async move {
-            let (state, mut failures) = (&observed.state, ItemFailures::default());
-            for root in state.roots().mesh().bundle() {
-                let has_key = state.cluster().primary().is_none() && !root.made.is_key_lost();
-                if let Some(contents) = next_root_crl(state, &root, self.0.now()).filter(|_| has_key) {
-                    failures.check(format!("root {}", root.made.id), self.sign(state, &root, contents).await);
-                }
-            }
-            failures.into_result(Step::Idle(RECHECK_INTERVAL))
-        }
-        .boxed()
-    }
-}
-
-impl RootCrlTask {
-    async fn sign(&self, state: &State, root: &Root, contents: CrlContents) -> Result<(), StepError> {
-        let crl = self.0.providers.for_root(state, root)?.sign_crl(root, contents).await?;
-        let record = CrlRecord::verify(&root.made, None, crl)?;
-        commit(&self.0.replica, Command::Crl(CrlCommand::Publish(record.into()))).await
     }
 }

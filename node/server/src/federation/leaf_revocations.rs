@@ -8,20 +8,24 @@ use carrack_authority::{
     acl::AccessorId,
     error_text::counted,
     federation::Datacenter,
-    id::Serial,
+    id::{KeyId, Serial},
     issuance::{Grant, IssuanceRecord},
+    issuer::IssuerPhase,
     revocation::{REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
 use carrack_base::grpc_client::call_with_timeout;
+use carrack_client::ca::RevokedLeaf;
 use carrack_proto::{
-    convert::wan::{MalformedMessage, revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire},
+    convert::wan::{
+        MalformedMessage, key_id_from_wire, revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire,
+    },
     wan::{self, FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, find_leaves_request::Subject},
 };
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
-use tonic::Code;
+use tonic::{Code, Status};
 
 use super::wan::WanChannels;
 use crate::reconciler::{PROPOSE_TIMEOUT, Step, StepError, Task, TaskScope};
@@ -83,9 +87,11 @@ impl Task for ForwardRevocationsTask {
 pub enum LeafOwner {
     Identity(SpiffeId),
     Token(AccessorId),
+    /// Selects only the leaves that programs may still present.
+    DrainedIssuer(KeyId),
 }
 
-/// Selects the unexpired leaves of an identity or a token.
+/// Selects the unexpired leaves of an identity, a token or an issuer.
 #[derive(Clone, Debug)]
 pub struct LeafSelector {
     pub owner: LeafOwner,
@@ -101,6 +107,12 @@ pub struct FoundLeaf {
     pub not_after: Timestamp,
 }
 
+impl From<FoundLeaf> for RevokedLeaf {
+    fn from(leaf: FoundLeaf) -> Self {
+        Self { serial_number: leaf.serial.to_string(), identity: leaf.identity, not_after: leaf.not_after.to_string() }
+    }
+}
+
 impl LeafSelector {
     /// Searches this datacenter's issuance log, and returns the oldest leaf first. A truncated result omits revoked
     /// leaves first, so that a repeated request makes progress.
@@ -113,6 +125,7 @@ impl LeafSelector {
                 log.for_identity(&identity).collect()
             }
             LeafOwner::Token(accessor) => log.for_grant(&Grant::Token(*accessor)).collect(),
+            LeafOwner::DrainedIssuer(id) => state.presented_leaves(*id, now).take(REVOKED_AT_ONCE_MAX).collect(),
         };
         records.retain(|record| record.issuance.not_after >= now && self.is_in_namespace(&record.issuance.identity));
         records.sort_by_cached_key(|record| {
@@ -124,6 +137,17 @@ impl LeafSelector {
         leaves
             .map(|it| FoundLeaf { serial: it.serial, identity: it.identity.to_string(), not_after: it.not_after })
             .collect()
+    }
+
+    /// Returns the reason why a search of this datacenter could miss leaves.
+    pub fn incomplete_reason(&self, state: &State) -> Option<&'static str> {
+        let LeafOwner::DrainedIssuer(id) = &self.owner else { return None };
+
+        match state.issuance().issuer(id).map(|issuer| issuer.phase) {
+            Some(IssuerPhase::Retired) => None,
+            Some(IssuerPhase::Live) => Some("the issuer signs until its replacement is ready"),
+            None => Some("the issuer's datacenter has no record of its certificates"),
+        }
     }
 
     fn is_in_namespace(&self, identity: &Identity) -> bool {
@@ -140,6 +164,7 @@ impl LeafSelector {
         let subject = match &self.owner {
             LeafOwner::Identity(id) => Subject::SpiffeId(id.to_string()),
             LeafOwner::Token(accessor) => Subject::Accessor(uuid_to_wire(accessor.0)),
+            LeafOwner::DrainedIssuer(id) => Subject::DrainedIssuer(id.0.to_vec().into()),
         };
         let namespace = self.namespace.as_ref().map(Name::to_string).unwrap_or_default();
         let reached = channels.connect_any(other).await.map_err(|error| error.to_string())?;
@@ -158,25 +183,29 @@ impl LeafSelector {
     }
 }
 
-/// Answers the primary's search of this datacenter's issuance log.
-pub fn find_leaves(
-    request: FindLeavesRequest,
-    state: &State,
-    now: Timestamp,
-) -> Result<FindLeavesResponse, MalformedMessage> {
+fn selector_from_wire(request: FindLeavesRequest) -> Result<LeafSelector, MalformedMessage> {
     let malformed = |what, reason: &dyn ToString| MalformedMessage { what, reason: reason.to_string() };
     let owner = match request.subject.ok_or_else(|| malformed("subject", &"the field is missing"))? {
         Subject::SpiffeId(id) => LeafOwner::Identity(id.parse().map_err(|error| malformed("SPIFFE ID", &error))?),
         Subject::Accessor(id) => LeafOwner::Token(AccessorId(uuid_from_wire("accessor ID", &id)?)),
+        Subject::DrainedIssuer(id) => LeafOwner::DrainedIssuer(key_id_from_wire("issuer", &id)?),
     };
     let namespace = Some(request.namespace).filter(|name| !name.is_empty()).map(|name| Name::parse_namespace(&name));
     let namespace = namespace.transpose().map_err(|error| malformed("namespace", &error))?;
-    let leaf = |it: FoundLeaf| wan::FoundLeaf {
-        serial: it.serial.0.to_vec().into(),
-        identity: it.identity,
-        not_after_ms: it.not_after.0,
+    Ok(LeafSelector { owner, namespace })
+}
+
+/// Responds to the primary's search of this datacenter's issuance log.
+pub fn find_leaves(request: FindLeavesRequest, state: &State, now: Timestamp) -> Result<FindLeavesResponse, Status> {
+    let selector = selector_from_wire(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    if let Some(reason) = selector.incomplete_reason(state) {
+        return Err(Status::failed_precondition(reason));
+    }
+
+    let to_wire = |leaf: FoundLeaf| wan::FoundLeaf {
+        serial: leaf.serial.0.to_vec().into(),
+        identity: leaf.identity,
+        not_after_ms: leaf.not_after.0,
     };
-    Ok(FindLeavesResponse {
-        leaves: LeafSelector { owner, namespace }.search(state, now).into_iter().map(leaf).collect(),
-    })
+    Ok(FindLeavesResponse { leaves: selector.search(state, now).into_iter().map(to_wire).collect() })
 }

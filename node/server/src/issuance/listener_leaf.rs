@@ -11,6 +11,7 @@ use carrack_authority::{
     id::KeyId,
     issuance::Keeper,
     key::KeyKind,
+    plan::reissue::is_drained_and_retired,
     plan::renew::{RECHECK_INTERVAL, renew_at},
     root::{Ca, RootPhase},
     spiffe::{Identity, SpiffeId, SpiffePath},
@@ -139,5 +140,6 @@ impl ListenerLeafTask {
 fn is_issuer_trusted(state: &State, issuer: &KeyId) -> bool {
     let root = state.issuance().issuer(issuer).and_then(|issuer| state.roots().mesh().find(&issuer.root));
     root.is_some_and(|root| root.phase == RootPhase::Active)
-        && state.revocation().revoked_issuers().find(issuer).is_none()
+        && !state.revocation().rejects_issuer(issuer)
+        && !is_drained_and_retired(state, issuer)
 }

@@ -90,7 +90,7 @@ impl LeafSource for LocalLeafSource {
         if leaf.service().is_some_and(|service| applied.state.access().is_namespace_deleted(service.namespace())) {
             return LeafTrust::Untrusted;
         }
-        let is_revoked = applied.state.revocation().revoked_issuers().find(&leaf.issuer).is_some();
+        let is_revoked = applied.state.revocation().rejects_issuer(&leaf.issuer);
         let root = applied
             .state
             .issuance()

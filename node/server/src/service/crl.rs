@@ -1,6 +1,6 @@
 //! Admits CRL subscribers, and reports which of them enforce a revocation.
 
-use std::time::Duration;
+use std::{fmt::Display, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
@@ -10,11 +10,14 @@ use carrack_authority::{
     },
     error_text::counted,
     id::{KeyId, Revision, Serial},
+    levels::WITHDRAWN_ISSUERS,
     plan::{
         crl::{gap, start_gap},
+        root_crl::unlisted_issuers,
         sign_crl::{is_withdrawn, unlisted_revocations},
         waits::{Presence, Waits},
     },
+    root::Root,
     time::Timestamp,
     x509::crl::CRL_ENTRIES_MAX,
 };
@@ -119,10 +122,42 @@ fn unlisted_reason(state: &State, issuer: &KeyId) -> String {
         }
         Some(server) => format!("only server {} can sign that CRL, so check that it is running", server.name),
     };
-    format!(
-        "{cause}. `carrack ca revoke --issuer {issuer} --force` makes the subscribers reject all certificates of the \
-         issuer"
-    )
+
+    format!("{cause}. {}", issuer_advice(state, issuer))
+}
+
+/// Recommends the command that has verifiers reject all certificates of an issuer.
+pub(super) fn issuer_advice(state: &State, issuer: impl Display) -> String {
+    if state.cluster().supports(WITHDRAWN_ISSUERS) {
+        format!(
+            "`carrack ca withdraw --issuer {issuer}` renews the issuer's certificates, and then has verifiers reject \
+             all of the old ones"
+        )
+    } else {
+        format!("`carrack ca revoke --issuer {issuer} --force` has verifiers reject all certificates of the issuer")
+    }
+}
+
+/// Describes the revoked and withdrawn issuers that the CRL of `root` does not list.
+fn incomplete_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<String> {
+    let id = root.made.id;
+    let unlisted = unlisted_issuers(state, &id);
+    let (issuer, _) = unlisted.iter().find(|(_, (_, revoked_at))| now.since(*revoked_at) >= SIGNING_GRACE)?;
+
+    let remedy = if state.cluster().primary().is_some() {
+        "`carrack status` in the primary datacenter shows the reason".into()
+    } else if state.require_issuer_withdrawals().is_err() {
+        "Run `carrack upgrade finish` in every datacenter".into()
+    } else if root.made.is_key_lost() {
+        format!("The root's key is lost: run `carrack ca restore-key`, or `carrack ca revoke --root {id}`")
+    } else {
+        "The CA provider must be available to sign it. A CRL from Vault is published 5 minutes later".into()
+    };
+
+    Some(format!(
+        "the CRL of root {id} does not list issuer {issuer} yet, so subscribers that use GnuTLS accept that issuer's \
+         certificates. {remedy}"
+    ))
 }
 
 /// Describes the revoked certificates that no CRL lists, and whose issuer this datacenter does not know.
@@ -193,5 +228,8 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
         },
     )));
     problems.extend(Code::CrlIncomplete.each(untraced_revocations(state, now)));
+
+    let roots = state.roots().mesh().bundle();
+    problems.extend(Code::CrlIncomplete.each(roots.iter().filter_map(|root| incomplete_root_crl(state, root, now))));
     problems
 }

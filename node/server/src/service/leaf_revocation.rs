@@ -151,11 +151,7 @@ async fn commit_revocations(
             continue;
         }
 
-        report.revoked.push(RevokedLeaf {
-            serial_number: leaf.serial.to_string(),
-            identity: leaf.identity,
-            not_after: leaf.not_after.to_string(),
-        });
+        report.revoked.push(RevokedLeaf::from(leaf));
     }
 
     for batch in revocations.chunks(REVOCATIONS_PER_BATCH_MAX) {

@@ -21,6 +21,7 @@ pub(crate) enum Change {
     Taint,
     RootRevocation,
     IssuerRevocation,
+    IssuerWithdrawal,
     LeafRevocation,
 }
 
@@ -30,7 +31,8 @@ impl Change {
             Self::Halt | Self::Unhalt => "halt",
             Self::Taint | Self::RootRevocation => "roots",
             Self::IssuerRevocation => "issuers",
-            Self::LeafRevocation => "leaves",
+            // Withdrawn issuers are replicated in the table of revoked leaves.
+            Self::LeafRevocation | Self::IssuerWithdrawal => "leaves",
         }
     }
 
@@ -48,6 +50,7 @@ impl Change {
                 "may still accept certificates from the revoked issuer, and may keep issuing with that issuer if \
                  one of its own servers holds it"
             }
+            Self::IssuerWithdrawal => "may still accept certificates from the withdrawn issuer",
             Self::LeafRevocation => "may still accept a revoked certificate",
         }
     }

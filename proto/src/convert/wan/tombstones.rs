@@ -4,6 +4,7 @@ use carrack_authority::{
     acl::AccessorId,
     federation::{Change, Page},
     id::{Digest, Revision},
+    issuer::IssuerReference,
     revocation::Revocation,
     time::Timestamp,
     tombstone::{Tombstone, Withdrawn},
@@ -11,7 +12,7 @@ use carrack_authority::{
 
 use super::{
     MalformedMessage, key_id_from_wire, malformed_field, page_from_wire, page_to_wire, revocation_from_wire,
-    revocation_to_wire, uuid_from_wire, uuid_to_wire,
+    revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire,
 };
 use crate::wan::{self, tombstone::Subject};
 
@@ -51,7 +52,16 @@ fn tombstone_to_wire(tombstone: &Tombstone) -> wan::Tombstone {
         Withdrawn::Revisions { cluster, after, before } => {
             Subject::Revisions(wan::LostRevisions { cluster: uuid_to_wire(*cluster), after: after.0, before: before.0 })
         }
+        Withdrawn::DrainedIssuer(id) => Subject::DrainedIssuer(id.0.to_vec().into()),
+        Withdrawn::Issuer { issuer, withdrawn_at } => Subject::Issuer(wan::WithdrawnIssuer {
+            id: issuer.id.0.to_vec().into(),
+            root: issuer.root.0.to_vec().into(),
+            serial: issuer.serial.0.to_vec().into(),
+            not_after_ms: issuer.not_after.0,
+            withdrawn_at_ms: withdrawn_at.0,
+        }),
     };
+
     wan::Tombstone { until_ms: tombstone.until.0, subject: Some(subject) }
 }
 
@@ -74,6 +84,17 @@ fn tombstone_from_wire(tombstone: wan::Tombstone) -> Result<Tombstone, Malformed
             after: Revision(lost.after),
             before: Revision(lost.before),
         },
+        Subject::DrainedIssuer(id) => Withdrawn::DrainedIssuer(key_id_from_wire("drained issuer", &id)?),
+        Subject::Issuer(withdrawn) => Withdrawn::Issuer {
+            issuer: IssuerReference {
+                id: key_id_from_wire("withdrawn issuer", &withdrawn.id)?,
+                root: key_id_from_wire("root of a withdrawn issuer", &withdrawn.root)?,
+                serial: serial_from_wire(&withdrawn.serial)?,
+                not_after: Timestamp(withdrawn.not_after_ms),
+            },
+            withdrawn_at: Timestamp(withdrawn.withdrawn_at_ms),
+        },
     };
+
     Ok(Tombstone { subject, until: Timestamp(tombstone.until_ms) })
 }

@@ -11,6 +11,7 @@ use carrack_authority::{
     },
     federation::{Change, Cursor, ReplicationUpdate, Table},
     id::{Digest, KeyId, NodeId, Revision, Serial},
+    issuer::IssuerReference,
     login::{Login, LoginGrant, NewLogin},
     mesh::{LinkerdAnchors, MeshConfirmation, MeshTrust, ProxyAnnouncement, ProxyCount, ProxyReport, RootProxies},
     revocation::Revocation,
@@ -98,6 +99,7 @@ pub(crate) fn commands() -> Vec<Command> {
     all.into_iter()
         .chain(super::crls::commands())
         .chain(super::parties::commands())
+        .chain([Command::DrainIssuer(WITHDRAWN_ISSUER), Command::WithdrawIssuer(WITHDRAWN_ISSUER)])
         .chain([for_node])
         .chain(super::common_names::commands())
         .chain(super::acme::commands())
@@ -129,6 +131,15 @@ pub(crate) fn tombstones() -> Vec<Tombstone> {
         Withdrawn::Revisions { cluster: Uuid::from_u128(31), after: Revision(32), before: Revision(33) },
     ];
     subjects.map(|subject| Tombstone { subject, until: Timestamp(34) }).into()
+}
+
+const WITHDRAWN_ISSUER: IssuerReference =
+    IssuerReference { id: KeyId([60; 20]), root: ROOT, serial: Serial([61; 20]), not_after: Timestamp(62) };
+
+fn issuer_tombstones() -> [Tombstone; 2] {
+    let withdrawn = Withdrawn::Issuer { issuer: WITHDRAWN_ISSUER, withdrawn_at: Timestamp(63) };
+    [Withdrawn::DrainedIssuer(WITHDRAWN_ISSUER.id), withdrawn]
+        .map(|subject| Tombstone { subject, until: Timestamp(64) })
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
@@ -166,6 +177,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain(others)
         .chain(super::crls::records())
         .chain(super::parties::records())
+        .chain(issuer_tombstones().map(|tombstone| StateRecord::Tombstone(tombstone.into())))
         .chain([StateRecord::ProvenNode(Digest([56; 32]), proven_node())])
         .chain(super::common_names::records())
         .chain(super::acme::records())

@@ -7,6 +7,7 @@ use carrack_authority::{
     State, WatchKey,
     id::Serial,
     issuance::IssuanceRecord,
+    plan::reissue::is_drained_and_retired,
     revocation::{Revocation, RevocationKey},
 };
 use carrack_client::ca::{LeafEntry, LeavesResponse, RevocationEntry, RevocationStatus};
@@ -83,10 +84,14 @@ pub(crate) async fn revocation_status(request: RequestContext) -> Reply<Revocati
     let serial =
         serial(number.ok_or_else(|| HttpError::BadRequest("the query parameter `serial` is missing".into()))?)?;
     let (view, index) = request.watched_any(&[WatchKey::Revocations, WatchKey::RevokedIssuers]).await?;
-    let issuer = view.state().issuance().log().find(&serial).map(|record| record.issuance.issuer);
-    let revoked = view.state().revocation().revoked_leaves().find_by_serial(&serial).is_some()
-        || issuer.is_some_and(|issuer| view.state().revocation().revoked_issuers().find(&issuer).is_some());
-    let response = request.json(&RevocationStatus { serial_number: serial.to_string(), revoked })?;
+    let state = view.state();
+
+    let issuer = state.issuance().log().find(&serial).map(|record| record.issuance.issuer);
+    let revoked = state.revocation().revoked_leaves().find_by_serial(&serial).is_some()
+        || issuer.is_some_and(|issuer| state.revocation().rejects_issuer(&issuer));
+    let renewal_due = issuer.is_some_and(|issuer| is_drained_and_retired(state, &issuer));
+
+    let response = request.json(&RevocationStatus { serial_number: serial.to_string(), revoked, renewal_due })?;
     Ok(response.with_index(index).with_freshness(view.freshness))
 }
 

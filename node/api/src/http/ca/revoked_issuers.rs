@@ -1,10 +1,12 @@
-//! Handlers that list and revoke issuers of any datacenter. A revoked issuer can no longer sign, and its leaves are
-//! rejected.
+//! Handlers that list, revoke and withdraw issuers of any datacenter. Such an issuer can no longer sign, and its leaves
+//! are rejected.
 
-use carrack_authority::{Command, WatchKey, revocation::RevokedIssuer};
+use carrack_authority::{Command, WatchKey, issuer::IssuerReference, revocation::RevokedIssuer, time::Timestamp};
 use carrack_base::log;
-use carrack_client::ca::{IssuerRevocationRequest, RevokedIssuerEntry};
-use carrack_server::service::compromise::exposure::key_id;
+use carrack_client::ca::{
+    IssuerRevocationRequest, IssuerWithdrawalRequest, IssuerWithdrawalResponse, RevokedIssuerEntry,
+};
+use carrack_server::service::{compromise::exposure::key_id, issuer_withdrawal};
 
 use crate::http::{error::HttpError, request::context::RequestContext, response::Reply};
 
@@ -12,8 +14,9 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<RevokedIssuerEntry>> {
     request
         .read(WatchKey::RevokedIssuers, |view| {
-            let all = view.state().revocation().revoked_issuers().all();
-            Ok(all.map(|revoked| entry(revoked)).collect::<Vec<_>>())
+            let revocation = view.state().revocation();
+            let revoked = revocation.revoked_issuers().all().map(|revoked| entry(revoked));
+            Ok(revoked.chain(revocation.withdrawn_issuers().map(withdrawn_entry)).collect::<Vec<_>>())
         })
         .await
 }
@@ -25,7 +28,27 @@ fn entry(revoked: &RevokedIssuer) -> RevokedIssuerEntry {
         until: revoked.until.to_string(),
         reason: revoked.reason.clone(),
         revoked_at: revoked.revoked_at.to_string(),
+        withdrawn: false,
     }
+}
+
+fn withdrawn_entry((issuer, withdrawn_at): (IssuerReference, Timestamp)) -> RevokedIssuerEntry {
+    RevokedIssuerEntry {
+        issuer: issuer.id.to_string(),
+        root: issuer.root.to_string(),
+        until: issuer.not_after.to_string(),
+        reason: "withdrawn; the key is not compromised".into(),
+        revoked_at: withdrawn_at.to_string(),
+        withdrawn: true,
+    }
+}
+
+/// `PUT /v1/carrack/issuer-withdrawal`
+pub(crate) async fn withdraw(
+    request: RequestContext,
+    body: IssuerWithdrawalRequest,
+) -> Reply<IssuerWithdrawalResponse> {
+    request.json(&issuer_withdrawal::withdraw(&request, body).await?)
 }
 
 /// `PUT /v1/carrack/issuer-revocation`: revokes an issuer of any datacenter. Runs in the primary. The issuer's server

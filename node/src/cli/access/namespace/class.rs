@@ -156,6 +156,7 @@ impl NamespaceClass {
             | CaCommand::Resume { .. }
             | CaCommand::Rollback { .. }
             | CaCommand::Taint { .. }
+            | CaCommand::Withdraw(_)
             | CaCommand::Schedule { .. }
             | CaCommand::Revoke { .. } => DatacenterWide,
         }

@@ -1,0 +1,121 @@
+//! `carrack ca withdraw`: waits until an issuer's certificates are renewed, and withdraws the issuer.
+
+use std::time::Duration;
+
+use carrack_authority::error_text::counted;
+use carrack_client::{
+    ca::{IssuerWithdrawalRequest, IssuerWithdrawalResponse},
+    endpoints::WITHDRAW_ISSUER,
+};
+use clap::Args;
+use tokio::time::{Instant, sleep};
+
+use super::confirmation::{Change, Confirmation};
+use crate::cli::{
+    client::Client,
+    error::CliError,
+    output::{Format, Output, visible},
+};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
+
+#[derive(Clone, Debug, Args)]
+pub struct WithdrawArguments {
+    /// ID of the issuer, as shown by `carrack status`
+    #[arg(long, value_name = "ID")]
+    pub issuer: String,
+    /// How long to wait for the renewals. The command then lists the remaining certificates, and fails
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::duration::parse)]
+    timeout: Duration,
+    /// Withdraw the issuer immediately. Its certificates in use are rejected until they are renewed
+    #[arg(long, conflicts_with = "timeout")]
+    force: bool,
+}
+
+impl WithdrawArguments {
+    pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        let response = self.wait_for_renewals(client, output).await?;
+        if !response.withdrawn {
+            return self.report_timeout(&response, output);
+        }
+
+        let confirmation = Confirmation::wait(Change::IssuerWithdrawal, client).await;
+        if output.format() == Format::Json {
+            return output.json(&confirmation.added_to(&response));
+        }
+
+        print_certificates("Now rejected", &response, output)?;
+        output.line(&format!(
+            "The issuer {} is withdrawn {}. CRL subscribers, `carrack proxy` and `authorize` requests with ClientCert \
+             reject its certificates.",
+            visible(&self.issuer),
+            confirmation.scope()
+        ))?;
+        confirmation.print(output)
+    }
+
+    async fn wait_for_renewals(
+        &self,
+        client: &Client,
+        output: &mut Output<'_>,
+    ) -> Result<IssuerWithdrawalResponse, CliError> {
+        let request = IssuerWithdrawalRequest { issuer_id: self.issuer.clone(), force: self.force };
+        let started = Instant::now();
+        let mut last_progress = String::new();
+
+        loop {
+            let response = client.send(WITHDRAW_ISSUER.with_body(&request)).await?.value;
+            if response.withdrawn || started.elapsed() >= self.timeout {
+                return Ok(response);
+            }
+
+            let progress = describe_progress(&response);
+            if progress != last_progress {
+                output.note(&format!("waiting for renewals: {progress}"));
+                last_progress = progress;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn report_timeout(&self, response: &IssuerWithdrawalResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+        match output.format() {
+            Format::Json => output.json(response)?,
+            Format::Table => print_certificates("In use", response, output)?,
+        }
+
+        let text = format!(
+            "the issuer is not withdrawn: {}. Renew its certificates and run this command again, or have them rejected \
+             with `carrack ca withdraw --issuer {} --force`",
+            describe_progress(response),
+            visible(&self.issuer)
+        );
+        Err(CliError::Pending { text })
+    }
+}
+
+fn describe_progress(response: &IssuerWithdrawalResponse) -> String {
+    match &response.unknown_reason {
+        Some(reason) => visible(reason).to_string(),
+        None => format!("it has {} in use", counted(response.in_use_count, "certificate")),
+    }
+}
+
+fn print_certificates(
+    heading: &str,
+    response: &IssuerWithdrawalResponse,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    if response.in_use.is_empty() {
+        return Ok(());
+    }
+
+    let rows =
+        response.in_use.iter().map(|leaf| [&leaf.serial_number, &leaf.identity, &leaf.not_after].map(String::clone));
+    output.table([heading, "Identity", "Valid until"], rows)?;
+
+    if response.in_use_count > response.in_use.len() as u64 {
+        output.line("`carrack leaf list --issuer ID` in the issuer's datacenter lists the others.")?;
+    }
+    Ok(())
+}
