@@ -15,6 +15,8 @@ use crate::{
 pub const AGENTS_MAX: usize = 100_000;
 /// Maximum number of unused, unexpired agent tokens. It is sized for provisioning a rack of hosts at a time.
 pub const AGENT_TOKENS_MAX: usize = 1_024;
+/// A login for a node name with this many unused agent tokens cannot use the second half of the table.
+pub const AGENT_TOKENS_PER_NODE_RESERVED: usize = 8;
 /// Maximum TTL of an agent token, which limits the exposure of an unused secret.
 pub const AGENT_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
 

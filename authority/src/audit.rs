@@ -173,9 +173,10 @@ impl Command {
             Self::RecordIssuer(_) | Self::RecordRemoteIssuer(_) => "issuer.sign",
             Self::RevokeIssuer { .. } => "issuer.revoke",
             Self::DrainIssuer(_) | Self::WithdrawIssuer(_) => "issuer.withdraw",
-            Self::RevokeLeaf { .. } | Self::RevokeLeaves(_) | Self::Acme(AcmeCommand::Revoke { .. }) => {
-                "certificate.revoke"
-            }
+            Self::RevokeLeaf { .. }
+            | Self::RevokeLeaves(_)
+            | Self::RevokeForwardedLeaves(..)
+            | Self::Acme(AcmeCommand::Revoke { .. }) => "certificate.revoke",
             Self::BootstrapAcl { .. } => "token.bootstrap",
             Self::PutToken { .. } | Self::PutLoginToken { .. } | Self::RecordLogin(_) => "token.write",
             Self::ExtendLogins { .. } => "token.extend",

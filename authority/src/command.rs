@@ -616,4 +616,6 @@ pub enum Command {
     DrainIssuer(IssuerReference),
     /// Has verifiers reject the leaves of an issuer whose key is not compromised.
     WithdrawIssuer(IssuerReference),
+    /// Like [`Self::RevokeLeaves`], within the share of the secondary that has forwarded the revocations.
+    RevokeForwardedLeaves(Name, Vec<Revocation>),
 }

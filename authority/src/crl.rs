@@ -19,6 +19,7 @@ use self::subscriber::{Subscriber, SubscriberId, SubscriberList, Subscribers};
 use crate::{
     id::{KeyId, Revision, Serial},
     key::Der,
+    party::ProgramToken,
     root::NewRoot,
     spiffe::Name,
     time::Timestamp,
@@ -168,6 +169,8 @@ pub enum CrlCommand {
     Unsubscribe(SubscriberId),
     /// Lets pending issuers sign.
     ReleaseIssuers(BTreeSet<KeyId>),
+    /// Like [`Self::Subscribe`], for a verifier without an agent.
+    SubscribeWithToken(Subscriber, ProgramToken),
 }
 
 /// The snapshot records of [`Crls`].
@@ -178,6 +181,8 @@ pub enum CrlStateRecord {
     Report(Arc<DatacenterCrlReport>, Timestamp),
     Subscriber(Subscriber),
     Delivery(Arc<CrlDelivery>),
+    /// Follows the subscriber's own record.
+    SubscriberToken(SubscriberId, ProgramToken),
 }
 
 /// The tables of CRLs, reports and subscribers. Cloning is cheap: the maps are persistent.
@@ -235,16 +240,22 @@ impl Crls {
         let crls = self.by_signer.values().cloned().map(CrlStateRecord::Crl);
         let reports = self.reports.values().map(|(report, at)| CrlStateRecord::Report(report.clone(), *at));
         let subscribers = self.subscribers.after(None).cloned().map(CrlStateRecord::Subscriber);
+        let tokens =
+            self.subscribers.tokens.iter().map(|(id, token)| CrlStateRecord::SubscriberToken(id.clone(), *token));
         let delivery = Some(self.delivery.clone()).filter(|it| **it != CrlDelivery::default());
-        crls.chain(reports).chain(subscribers).chain(delivery.map(CrlStateRecord::Delivery))
+        crls.chain(reports).chain(subscribers).chain(tokens).chain(delivery.map(CrlStateRecord::Delivery))
     }
 
-    /// Inserts a snapshot record, and returns whether it replaces an earlier one.
+    /// Inserts a snapshot record, and returns whether it replaces an earlier one or refers to a missing one.
     pub(crate) fn restore(&mut self, record: CrlStateRecord) -> bool {
         match record {
             CrlStateRecord::Crl(record) => self.by_signer.insert(record.crl.signer, record).is_some(),
             CrlStateRecord::Report(it, at) => self.reports.insert(it.datacenter.clone(), (it, at)).is_some(),
-            CrlStateRecord::Subscriber(subscriber) => self.subscribers.put(subscriber).is_some(),
+            CrlStateRecord::Subscriber(subscriber) => self.subscribers.put(subscriber, None).is_some(),
+            CrlStateRecord::SubscriberToken(id, token) => {
+                let subscriber = self.subscribers.find(&id).filter(|_| !self.subscribers.tokens.contains_key(&id));
+                subscriber.cloned().and_then(|subscriber| self.subscribers.put(subscriber, Some(token))).is_none()
+            }
             CrlStateRecord::Delivery(delivery) => std::mem::replace(&mut self.delivery, delivery) != Arc::default(),
         }
     }

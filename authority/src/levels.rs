@@ -179,6 +179,8 @@ pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
 /// An issuer that is not compromised can be withdrawn, and a root's CRL lists its revoked and withdrawn issuers.
 pub const WITHDRAWN_ISSUERS: FeatureLevel = FIFTH;
+/// No datacenter, token or login identity can fill the tables of revocations, CRL subscribers, logins or JWT-SVID keys.
+pub const TENANT_SHARES: FeatureLevel = FIFTH;
 /// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
 /// The primary can forbid a secondary's promotion, and records which secondaries have replaced an exposed server CA.
@@ -202,6 +204,8 @@ const LATER_VARIANTS: VariantLevels = &[
     ("Change", "PoliciesAndRoles", ROLES),
     ("Change", "RevocationsAndTombstones", TOMBSTONES),
     ("Change", "Withdrawals", EXPOSURE),
+    ("CrlCommand", "SubscribeWithToken", TENANT_SHARES),
+    ("CrlStateRecord", "SubscriberToken", TENANT_SHARES),
     ("Dismissal", "ProviderCredentials", PROVIDER_CREDENTIALS),
     ("Grant", "Server", PROXIES),
     ("Grant", "ServiceAccount", POD_CERTIFICATES),
@@ -350,6 +354,7 @@ impl Command {
             Self::WriteProvider(_) => PROVIDER_CREDENTIALS,
             Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
             Self::DrainIssuer(_) | Self::WithdrawIssuer(_) => WITHDRAWN_ISSUERS,
+            Self::RevokeForwardedLeaves(..) => TENANT_SHARES,
             Self::RevokeLeaves(_) => LEAF_REVOCATIONS,
             Self::RevokeDatacenter { .. } | Self::Dismiss(_) => EXPOSURE,
             Self::RecordLogin(_) | Self::ExtendLogins { .. } => LOGIN_ATTRIBUTES,
@@ -441,6 +446,7 @@ impl StateRecord {
             | Self::RemovedDatacenter(_)
             | Self::RevokedServer(_)
             | Self::ReplicatedIssuer(..) => EXPOSURE,
+            Self::ChargedRevocation(..) => TENANT_SHARES,
             Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
             Self::LeafPod(..) => RELEASED_LEAVES,

@@ -7,6 +7,7 @@ pub mod agent;
 pub mod audit;
 pub mod backoff;
 pub mod ca_config;
+pub mod capacity;
 pub mod clock;
 pub mod command;
 pub mod compromise;

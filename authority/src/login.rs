@@ -37,6 +37,8 @@ pub const SUBJECT_BYTES_MAX: usize = 256;
 pub const ATTRIBUTES_BYTES_MAX: usize = 16 * 1024;
 /// Maximum number of login tokens per auth method, so that one method cannot fill the token table.
 pub const LOGINS_PER_METHOD_MAX: usize = 50_000;
+/// An identity with this many login tokens cannot use the last tenth of an auth method's limit.
+pub const LOGINS_PER_SUBJECT_RESERVED: usize = 500;
 
 /// An identity provider that is trusted to authenticate workloads.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

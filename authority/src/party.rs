@@ -2,14 +2,19 @@
 //! because its programs keep using the roots that they loaded last.
 
 mod id;
+mod program;
 mod table;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::program::ProgramCounts;
 pub use self::{
     id::{InvalidPartyId, PartyId},
+    program::{
+        PROGRAMS_MAX, PROGRAMS_PER_NAMESPACE_MAX, PROGRAMS_PER_SERVICE_MAX, PROGRAMS_PER_TOKEN_MAX, ProgramToken,
+    },
     table::Parties,
 };
 use crate::{
@@ -26,10 +31,6 @@ pub const REPORT_TIMEOUT: Duration = Duration::from_secs(15);
 pub const PARTIES_PER_COMMAND_MAX: usize = 256;
 /// Maximum size of each set in a [`LoadedTrust`]. The programs of one agent can have different trust bundles.
 pub const REPORTED_ROOTS_MAX: usize = 3 * ROOTS_MAX;
-/// Maximum number of programs without an agent in a datacenter.
-pub const PROGRAMS_MAX: usize = 100_000;
-pub const PROGRAMS_PER_NAMESPACE_MAX: usize = 10_000;
-pub const PROGRAMS_PER_SERVICE_MAX: usize = 5_000;
 
 /// The roots that a party and its programs use.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,6 +86,8 @@ pub struct PartyRecord {
     pub expires_at: Timestamp,
     /// Whether an operator has dismissed the party since its last change.
     pub is_dismissed: bool,
+    /// `None` unless the party is a program without an agent.
+    pub token: Option<ProgramToken>,
 }
 
 impl PartyRecord {
@@ -108,6 +111,8 @@ pub struct PartyReport {
     pub trust: Arc<LoadedTrust>,
     /// The expiry of the certificate of a program without an agent. Zero for other parties.
     pub expires_at: Timestamp,
+    /// `None` unless the party is a program without an agent.
+    pub token: Option<ProgramToken>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

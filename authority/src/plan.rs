@@ -13,6 +13,7 @@ pub mod partner_wait;
 pub mod reissue;
 pub mod renew;
 pub mod restore;
+pub mod revoked_programs;
 pub mod root_crl;
 pub mod rotate;
 pub mod seal;

@@ -16,6 +16,12 @@ use crate::{
 /// Maximum number of leaves that are revoked at a time. A compromised issuer should be revoked as a whole, not leaf by
 /// leaf.
 pub const REVOCATIONS_MAX: usize = 100_000;
+/// A request that revokes many leaves stops when the table has this many. The rest is the reserve.
+pub const BULK_REVOCATIONS_MAX: usize = 80_000;
+/// Forwarded and ACME revocations stop when the table has this many. The rest is for operators.
+pub const DELEGATED_REVOCATIONS_MAX: usize = 90_000;
+/// A request that revokes at most this many leaves of a datacenter may use the reserve.
+pub const SMALL_REVOCATION_MAX: usize = 100;
 /// Maximum number of leaves that one command revokes. The batch fits in a request between datacenters.
 pub const REVOCATIONS_PER_BATCH_MAX: usize = 512;
 /// Maximum number of issuers that are revoked at a time. A compromised server has only a few issuers, and a root should

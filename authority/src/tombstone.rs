@@ -133,6 +133,10 @@ impl Tombstones {
         }
     }
 
+    pub(crate) fn count_tokens(&self) -> usize {
+        self.tokens_by_expiry.len()
+    }
+
     pub fn contains(&self, subject: &Withdrawn) -> bool {
         !self.by_key.is_empty() && self.by_key.contains_key(&subject.key())
     }

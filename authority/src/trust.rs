@@ -24,6 +24,10 @@ pub const JWT_SVID_TTL_MAX: Duration = Duration::from_secs(3600);
 pub const JWT_KEY_GRACE_PERIOD: Duration = Duration::from_secs(2 * 3600);
 /// Maximum number of JWT keys per server: the current key, the next one, and two that the server has lost.
 pub const KEYS_PER_SERVER_MAX: usize = 4;
+/// Maximum number of JWT-SVID keys of one secondary, which could otherwise keep reporting new servers.
+pub const KEYS_PER_SECONDARY_MAX: usize = 256;
+/// Maximum number of JWT-SVID keys in a federation.
+pub const JWT_KEYS_MAX: usize = 4096;
 /// Maximum size of a stored public key. An RSA-4096 key takes less than 600 bytes.
 pub const PUBLIC_KEY_BYTES_MAX: usize = 1024;
 /// Maximum number of federated trust domains.

@@ -14,6 +14,7 @@ use super::{
 };
 use crate::{
     acme::Acme,
+    capacity::TenantCounts,
     id::{Digest, Revision},
     login::Login,
     spiffe::Name,
@@ -29,6 +30,7 @@ pub struct Acl {
     pub(crate) tokens: OrdMap<AccessorId, Arc<Token>>,
     /// The verified identity behind each token that a login in this datacenter created.
     pub(crate) login_subjects: OrdMap<AccessorId, Arc<str>>,
+    pub(crate) logins_by_subject: TenantCounts<Arc<str>>,
     /// The attributes of those logins. Tokens from below feature level 4 and imported tokens have none.
     pub(crate) recorded_logins: OrdMap<AccessorId, Arc<Login>>,
     /// The login tokens whose extension waits for the leader to evaluate the binding rules.
@@ -69,8 +71,20 @@ impl Acl {
         self.tokens.insert(token.accessor, token);
     }
 
+    /// Records the identity of a login. If the token already has one, keeps it and returns it.
+    pub(crate) fn add_login_subject(&mut self, accessor: AccessorId, subject: Arc<str>) -> Option<Arc<str>> {
+        if let Some(known) = self.login_subjects.get(&accessor) {
+            return Some(known.clone());
+        }
+
+        self.logins_by_subject.increment(subject.clone());
+        self.login_subjects.insert(accessor, subject)
+    }
+
     pub(crate) fn delete_token(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
-        self.login_subjects.remove(&accessor);
+        if let Some(subject) = self.login_subjects.remove(&accessor) {
+            self.logins_by_subject.decrement(subject);
+        }
         self.recorded_logins.remove(&accessor);
         self.due_logins.remove(&accessor);
         self.acme.delete_credential(accessor);

@@ -141,6 +141,10 @@ impl Acme {
         self.compromised_keys.range((key, Serial([0; 20]))..).next().is_some_and(|(found, _)| *found == key)
     }
 
+    pub(crate) const fn total(&self, resource: Resource) -> usize {
+        self.total[resource as usize]
+    }
+
     pub(crate) fn owner(&self, credential: AccessorId) -> Option<Owner> {
         Some(Owner::new(credential, &self.credential(credential)?.service))
     }

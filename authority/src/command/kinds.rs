@@ -173,6 +173,7 @@ impl Command {
             | Self::DisableJoinSecret
             | Self::AdmitServerWithSecret(_)
             | Self::RevokeLeaves(_)
+            | Self::RevokeForwardedLeaves(..)
             | Self::RevokeDatacenter { .. }
             | Self::Dismiss(_)
             | Self::RecordLogin(_)
@@ -227,6 +228,7 @@ impl Command {
                 | Self::AdmitAgent { .. }
                 | Self::RevokeLeaf { .. }
                 | Self::RevokeLeaves(_)
+                | Self::RevokeForwardedLeaves(..)
                 | Self::Dismiss(_)
                 | Self::RevokeIssuer { .. }
                 | Self::DrainIssuer(_)
@@ -249,6 +251,7 @@ impl Command {
                 | Self::ActivateJoinSecret { .. }
                 | Self::AdmitServerWithSecret(_)
                 | Self::Crl(CrlCommand::Publish(_) | CrlCommand::Report(_) | CrlCommand::Subscribe(_))
+                | Self::Crl(CrlCommand::SubscribeWithToken(..))
         )
     }
 }

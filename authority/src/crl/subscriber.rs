@@ -6,12 +6,18 @@ use std::{fmt, ops::Bound, sync::Arc};
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use crate::{agent::LAGGING_NAMED_MAX, id::Revision, spiffe::Name, time::Timestamp};
+use crate::{
+    agent::LAGGING_NAMED_MAX,
+    id::Revision,
+    party::{ProgramCounts, ProgramToken},
+    spiffe::Name,
+    time::Timestamp,
+};
 
 /// Maximum number of subscribers in a datacenter. The second half is reserved for those of agents.
 pub const SUBSCRIBERS_MAX: usize = 200_000;
 pub const SUBSCRIBERS_PER_AGENT_MAX: usize = 1024;
-/// Maximum number of subscribers without an agent in one namespace.
+/// Maximum number of subscribers without an agent in one namespace, below feature level 5.
 pub const SUBSCRIBERS_PER_NAMESPACE_MAX: usize = 10_000;
 pub const SUBSCRIBER_ID_BYTES_MAX: usize = 1024;
 
@@ -112,6 +118,8 @@ pub struct Subscribers {
     pub(crate) by_id: OrdMap<SubscriberId, Subscriber>,
     by_revision: OrdMap<(Revision, SubscriberId), Subscriber>,
     by_expiry: OrdSet<(Timestamp, SubscriberId)>,
+    pub(crate) tokens: OrdMap<SubscriberId, ProgramToken>,
+    pub(crate) programs: ProgramCounts,
 }
 
 impl Subscribers {
@@ -139,8 +147,16 @@ impl Subscribers {
         self.by_id.range(SubscriberId(prefix.into())..).map(|(id, _)| id).take_while(move |id| id.0.starts_with(prefix))
     }
 
-    pub(crate) fn put(&mut self, subscriber: Subscriber) -> Option<Subscriber> {
+    /// Stores a subscriber. Its token changes only together with its certificate.
+    pub(crate) fn put(&mut self, subscriber: Subscriber, token: Option<ProgramToken>) -> Option<Subscriber> {
+        let previous_token = self.tokens.get(&subscriber.id).copied();
         let previous = self.remove(&subscriber.id);
+
+        let is_renewed = previous.as_ref().is_some_and(|previous| previous.expires_at < subscriber.expires_at);
+        let token = previous_token.filter(|_| !is_renewed).or(token);
+        self.tokens.extend(token.map(|token| (subscriber.id.clone(), token)));
+        self.programs.add(&subscriber.id, token);
+
         self.by_revision.insert((subscriber.acknowledged, subscriber.id.clone()), subscriber.clone());
         self.by_expiry.insert((subscriber.expires_at, subscriber.id.clone()));
         self.by_id.insert(subscriber.id.clone(), subscriber);
@@ -151,6 +167,7 @@ impl Subscribers {
         let removed = self.by_id.remove(id)?;
         self.by_revision.remove(&(removed.acknowledged, id.clone()));
         self.by_expiry.remove(&(removed.expires_at, id.clone()));
+        self.programs.remove(id, self.tokens.remove(id));
         Some(removed)
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use super::{KeyRemoval, PartyId, PartyRecord};
+use super::{KeyRemoval, PartyId, PartyRecord, ProgramCounts};
 use crate::{crl::subscriber::SubscriberId, id::KeyId, time::Timestamp};
 
 /// Number of recent key removals that are remembered.
@@ -17,6 +17,7 @@ pub struct Parties {
     /// All parties except the registered agents and servers, whose records last until their removal.
     by_expiry: OrdSet<(Timestamp, PartyId)>,
     pub(crate) key_removals: OrdMap<KeyId, KeyRemoval>,
+    pub(crate) programs: ProgramCounts,
 }
 
 impl Parties {
@@ -38,10 +39,6 @@ impl Parties {
         self.key_removals.get(key).copied().unwrap_or_default()
     }
 
-    pub(crate) fn count_expiring(&self) -> usize {
-        self.by_expiry.len()
-    }
-
     pub(crate) fn programs_with_prefix(&self, prefix: String) -> impl Iterator<Item = &PartyRecord> {
         let later = self.by_id.range(PartyId::Program(SubscriberId(prefix.as_str().into()))..);
         let matching = later.take_while(move |(id, _)| matches!(id, PartyId::Program(id) if id.0.starts_with(&prefix)));
@@ -54,6 +51,10 @@ impl Parties {
         if matches!(party.id, PartyId::Program(_) | PartyId::Datacenter(_)) || party.has_left() {
             self.by_expiry.insert((party.expires_at, party.id.clone()));
         }
+        if let PartyId::Program(id) = &party.id {
+            self.programs.add(id, party.token);
+        }
+
         self.by_id.insert(party.id.clone(), party);
         previous
     }
@@ -61,6 +62,10 @@ impl Parties {
     pub(crate) fn remove(&mut self, id: &PartyId) -> Option<Arc<PartyRecord>> {
         let removed = self.by_id.remove(id)?;
         self.by_expiry.remove(&(removed.expires_at, id.clone()));
+
+        if let PartyId::Program(id) = id {
+            self.programs.remove(id, removed.token);
+        }
         Some(removed)
     }
 

@@ -300,6 +300,9 @@ impl State {
             Command::DisableJoinSecret => Ok(self.cluster.retire_join_secret(change, Retirement::Disabled)),
             Command::AdmitServerWithSecret(server) => self.cluster.admit_server_with_secret(change, server),
             Command::RevokeLeaves(revocations) => self.revoke_leaves(change, revocations),
+            Command::RevokeForwardedLeaves(datacenter, revocations) => {
+                self.revoke_within_share(change, datacenter, revocations)
+            }
             Command::RevokeDatacenter { name, includes_member, reason } => {
                 self.revoke_datacenter(change, name, *includes_member, reason)
             }

@@ -260,6 +260,8 @@ pub enum StateRecord {
     /// A revoked server of a secondary that has since replaced its server CA.
     ReplacedServerCa(RevokedServer),
     CredentialHistory(Arc<CredentialHistory>),
+    /// A revocation that uses the named datacenter's share of the table's reserve.
+    ChargedRevocation(Serial, Name),
 }
 
 impl StateRecord {

@@ -18,6 +18,7 @@ mod leaves;
 mod lifecycle;
 mod records;
 pub(super) mod removed_datacenters;
+mod reserve;
 mod tombstones;
 
 use std::{collections::BTreeSet, sync::Arc};
@@ -41,6 +42,8 @@ pub struct RevocationState {
     revocations: Revocations,
     /// In a secondary, the revocations of its own leaves that the primary does not have yet.
     unforwarded_revocations: Arc<BTreeSet<Serial>>,
+    /// The forwarded and ACME revocations in the table's reserve, each with the datacenter whose share it uses.
+    charged_revocations: OrdMap<Serial, Name>,
     revoked_issuers: RevokedIssuers,
     /// In a secondary, the issuer certificates of all datacenters while an issuer is revoked.
     replicated_issuers: Arc<Vec<(KeyId, Der)>>,

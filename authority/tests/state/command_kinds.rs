@@ -128,6 +128,8 @@ command_kinds! {
     Command::RevokeLeaves(..),
     Command::DrainIssuer(..),
     Command::WithdrawIssuer(..),
+    Command::RevokeForwardedLeaves(..),
+    Command::Crl(CrlCommand::SubscribeWithToken(..)),
     Command::RevokeDatacenter { .. },
     Command::Dismiss(Dismissal::Root(..)),
     Command::Dismiss(Dismissal::ProviderCredentials),

@@ -50,7 +50,7 @@ fn load(state: &mut State) {
     apply(state, loaded(state, "nginx"));
 }
 
-fn with_crls(now: Timestamp) -> State {
+pub(crate) fn with_crls(now: Timestamp) -> State {
     let mut state = issuing();
     raise(&mut state);
     // The second entry ends the grace period after the jump in cluster time.

@@ -8,6 +8,7 @@ mod agents;
 mod audit;
 mod banned_roots;
 mod bounds;
+mod capacity;
 mod chooser;
 mod command_kinds;
 mod compromised;

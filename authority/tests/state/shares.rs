@@ -30,7 +30,7 @@ fn upgrade(state: &mut State) {
 }
 
 /// Applies the commands in one entry, and returns how many were accepted. The others must have reached a limit.
-fn accepted(state: &mut State, commands: impl Iterator<Item = Command>) -> usize {
+pub(crate) fn accepted(state: &mut State, commands: impl Iterator<Item = Command>) -> usize {
     let proposals = commands.map(|command| Proposal { proposer: NodeId(1), command }).collect();
     let outcomes = state.apply(state.index() + 1, &Entry { stamp: START, proposals }).outcomes;
     let is_accepted = |outcome: &&Outcome| match outcome {

@@ -44,7 +44,7 @@ fn apply(state: &mut State, command: PartyCommand) {
 }
 
 fn report_trust(state: &mut State, trust: LoadedTrust) {
-    let report = PartyReport { id: agent(), trust: trust.into(), expires_at: Timestamp::EPOCH };
+    let report = PartyReport { id: agent(), trust: trust.into(), expires_at: Timestamp::EPOCH, token: None };
     apply(state, PartyCommand::Report(vec![report]));
 }
 
@@ -285,6 +285,7 @@ fn one_service_cannot_fill_the_table_of_programs() {
         id: PartyId::Program(SubscriberId::for_service(&name(service), &number.to_string())),
         trust: Default::default(),
         expires_at: START.plus(HOUR),
+        token: None,
     };
     let mut state = with_agent();
 

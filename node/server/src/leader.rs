@@ -3,6 +3,7 @@
 //! the `authority` crate, and acts on it.
 
 pub mod compromise;
+pub mod dismiss_programs;
 pub mod federated_bundles;
 pub mod fence;
 pub mod initialize;

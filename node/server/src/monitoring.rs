@@ -1,6 +1,7 @@
 //! Metrics, alerts, and the reports behind `carrack status`.
 
 pub mod alerts;
+pub mod capacity;
 pub mod denial_history;
 pub mod meshes;
 pub mod metrics_task;

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use carrack_authority::capacity::{TABLES, WhenFull};
 use carrack_base::config::key::{AGENT, SERVER, Schema};
 use clap::{Arg, Command, CommandFactory as _};
 
@@ -71,4 +72,33 @@ fn settings(schema: &Schema) -> String {
         writeln!(table, "| {} | {} | {default} | {} |", code(key.name), code(&flag), prose(key.about)).unwrap();
     }
     table
+}
+
+#[test]
+fn the_page_on_limits_has_every_table() {
+    let mut page = String::from("| `table` label | records | limit | share per tenant | warning | at the limit |\n");
+    page.push_str("|---|---|---|---|---|---|\n");
+
+    for table in TABLES {
+        let shares: Vec<_> =
+            table.shares.iter().map(|(count, tenant)| format!("{} {tenant}", grouped(*count))).collect();
+        let shares = if shares.is_empty() { "only operators add records".into() } else { shares.join("; ") };
+
+        let (warning, effect) = match table.when_full {
+            WhenFull::Fails { remedy } => ("status, log", format!("Requests fail. {remedy}")),
+            WhenFull::RefusesOperator => ("log", "The operator's command fails".into()),
+            WhenFull::Evicts => ("log", "A new record replaces an old one".into()),
+            WhenFull::Reports { problem } => ("log", format!("`carrack status` reports `{problem}`")),
+        };
+
+        let limit = grouped(table.limit);
+        writeln!(page, "| `{}` | {} | {limit} | {shares} | {warning} | {effect} |", table.name, table.records).unwrap();
+    }
+
+    expect_tables("reference/limits.md", &[("tables", page)]);
+}
+
+/// Formats a number with thousands separators.
+fn grouped(number: usize) -> String {
+    if number < 1000 { number.to_string() } else { format!("{},{:03}", grouped(number / 1000), number % 1000) }
 }

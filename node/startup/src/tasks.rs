@@ -37,6 +37,7 @@ use carrack_server::{
     issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::ListenerLeafTask},
     leader::{
         compromise::CompromiseTask,
+        dismiss_programs::DismissProgramsTask,
         federated_bundles::FederatedBundlesTask,
         fence::{FenceTask, SecondPrimaryTask},
         initialize::InitializeTask,
@@ -108,6 +109,7 @@ impl ServerBuilder {
         if let Some(remove_after) = self.config.agent_remove_after {
             all.push(Arc::new(RemoveAgentsTask { context: context.clone(), remove_after }));
         }
+        all.push(Arc::new(DismissProgramsTask(context.clone())));
         all.extend(carrack_server::crl::tasks(context, self.keys.clone()));
         all.push(Arc::new(FenceTask::new(context.clone())));
         all.push(Arc::new(SecondPrimaryTask(context.clone())));

@@ -14,6 +14,7 @@ impl Acl {
             roles: _,
             bootstrapped: _,
             login_subjects: _,
+            logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
             annotations: _,
@@ -42,6 +43,7 @@ impl Acl {
             roles: _,
             // Each datacenter has its own.
             login_subjects: _,
+            logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
             annotations: _,
@@ -71,6 +73,7 @@ impl Acl {
             roles: _,
             // These are deleted with their objects.
             login_subjects: _,
+            logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
             annotations: _,
@@ -100,6 +103,7 @@ impl Acl {
             roles: _,
             // Each datacenter has its own.
             login_subjects: _,
+            logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
             bootstrapped: _,
@@ -127,6 +131,7 @@ impl Acl {
             roles: _,
             // These are deleted with their objects.
             login_subjects: _,
+            logins_by_subject: _,
             recorded_logins: _,
             due_logins: _,
             annotations: _,

@@ -26,6 +26,10 @@ impl AccessState {
         self.imported.keys()
     }
 
+    pub(crate) fn count_imported(&self) -> usize {
+        self.imported.len()
+    }
+
     /// Returns a dependency if Consul may still have unexpired certificates under a root.
     pub(crate) fn consul_dependency(&self, root: &Root, now: Timestamp) -> Option<RootDependency> {
         let migration =

@@ -129,7 +129,7 @@ impl AccessState {
         if !self.acl.tokens.contains_key(&accessor) {
             return Err(contradiction(format!("the login identity of token {accessor}"), "the token does not exist"));
         }
-        ensure_unique("a token's login identity", self.acl.login_subjects.insert(accessor, subject))
+        ensure_unique("a token's login identity", self.acl.add_login_subject(accessor, subject))
     }
 
     fn put_shadowed_token_record(&mut self, token: Arc<Token>) -> Result<(), InvalidSnapshot> {

@@ -7,13 +7,14 @@ use crate::{
     acl::{
         AccessorId, Acl, NodeIdentity, PolicyId, ServiceIdentity, Token,
         annotations::AclObjectId,
+        namespace::reserve,
         policy::DESCRIPTION_BYTES_MAX,
         token::{TOKEN_LINKS_MAX, TOKENS_MAX},
     },
     federation::Table,
     id::Revision,
-    levels::{PERMISSIONS, ROLES},
-    login::SUBJECT_BYTES_MAX,
+    levels::{PERMISSIONS, ROLES, TENANT_SHARES},
+    login::{LOGINS_PER_METHOD_MAX, LOGINS_PER_SUBJECT_RESERVED, SUBJECT_BYTES_MAX},
     outcome::{Outcome, Rejection, WatchKey},
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,
@@ -107,9 +108,26 @@ impl AccessState {
             let reason = format!("it needs an auth method, and a subject of at most {SUBJECT_BYTES_MAX} bytes");
             return Err(check::invalid("the login token", reason));
         }
+
+        let subject = Arc::from(subject);
+        if cluster.supports(TENANT_SHARES) {
+            self.check_login_share(token, &subject)?;
+        }
+
         let outcome = self.put_token(change, cluster, Revision::default(), token)?;
-        self.acl.login_subjects.entry(token.accessor).or_insert_with(|| subject.into());
+        self.acl.add_login_subject(token.accessor, subject);
         Ok(outcome)
+    }
+
+    /// Keeps a workload that logs in repeatedly from locking the others out of its auth method.
+    fn check_login_share(&self, token: &Token, subject: &Arc<str>) -> Result<(), Rejection> {
+        let logins = token.auth_method.as_ref().map_or(0, |method| self.acl.login_token_count(method));
+        if logins < LOGINS_PER_METHOD_MAX - reserve(LOGINS_PER_METHOD_MAX) {
+            return Ok(());
+        }
+
+        let what = "login tokens of one identity, while its auth method is nearly full";
+        check::has_capacity(what, self.acl.logins_by_subject.get(subject), LOGINS_PER_SUBJECT_RESERVED)
     }
 
     /// Returns whether a token is writable. Built-in tokens are read-only, except that the anonymous token can be given

@@ -6,7 +6,11 @@ use std::sync::Arc;
 
 use super::ClusterState;
 use crate::{
-    agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENTS_MAX, Agent, AgentToken, ProvenNode},
+    acl::namespace::reserve,
+    agent::{
+        AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AGENT_TOKENS_PER_NODE_RESERVED, AGENTS_MAX, Agent, AgentToken,
+        ProvenNode,
+    },
     id::Digest,
     levels::readers::Reader,
     outcome::{Outcome, Rejection, WatchKey},
@@ -44,6 +48,22 @@ impl ClusterState {
     /// Returns the agent token whose secret has this digest.
     pub fn agent_token(&self, secret: &Digest) -> Option<&AgentToken> {
         self.agent_tokens.get(secret)
+    }
+
+    /// Checks that an agent's login leaves capacity for other nodes and for operators. The state machine does not know
+    /// who requested an agent token, so the API calls this.
+    pub fn check_agent_login(&self, node: &Name) -> Result<(), Rejection> {
+        let unused: Vec<_> = self.agent_tokens.values().filter(|token| token.consumed.is_none()).collect();
+        if unused.len() >= AGENT_TOKENS_MAX / 2 {
+            let of_node = unused.iter().filter(|token| token.node == *node).count();
+            check::has_capacity("unused agent tokens of one node name", of_node, AGENT_TOKENS_PER_NODE_RESERVED)?;
+        }
+
+        if self.agent(node).is_some() {
+            return Ok(());
+        }
+        let what = "agents (the rest are reserved for the tokens that operators create)";
+        check::has_capacity(what, self.agents.len(), AGENTS_MAX - reserve(AGENTS_MAX))
     }
 
     pub(in crate::state) fn create_agent_token(

@@ -3,6 +3,7 @@
 use crate::{
     acme::{AcmeCommand, Finalization, Owner, Resource},
     id::{NodeId, Serial},
+    levels::TENANT_SHARES,
     outcome::{Outcome, Rejection},
     revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
     state::{ApplyContext, State, check},
@@ -66,7 +67,13 @@ impl State {
             Resource::Revocations,
             batch.len(),
         )?;
-        self.revoke_leaves(change, &batch)?;
+
+        let identity = self.cluster.identity().filter(|_| self.cluster.supports(TENANT_SHARES));
+        match identity.map(|identity| identity.datacenter.clone()) {
+            Some(datacenter) => self.revoke_within_share(change, &datacenter, &batch)?,
+            None => self.revoke_leaves(change, &batch)?,
+        };
+
         for record in Vec::from_iter(batch.iter().filter_map(|it| self.issuance.acme_revocation(&it.serial, reason))) {
             self.access.put_acme_revocation(record);
         }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    crl::CrlCommand,
+    crl::{CrlCommand, subscriber::Subscriber},
     id::KeyId,
     issuer::IssuerPhase,
     outcome::{Outcome, Rejection, WatchKey},
-    party::PartyId,
+    party::{PartyId, ProgramToken},
     plan::crl::{knows_datacenters, start_gap},
     root::Ca,
     state::{ApplyContext, State},
@@ -24,11 +24,8 @@ impl State {
             CrlCommand::Report(report) => {
                 self.revocation.record_crl_report(change, &self.cluster, &self.federation, report)?
             }
-            CrlCommand::Subscribe(subscriber) => {
-                if let Some(subscriber) = self.updated_subscriber(subscriber)? {
-                    self.revocation.put_crl_subscriber(change, subscriber);
-                }
-            }
+            CrlCommand::Subscribe(report) => self.subscribe(change, report, None)?,
+            CrlCommand::SubscribeWithToken(report, token) => self.subscribe(change, report, Some(*token))?,
             CrlCommand::Unsubscribe(id) => {
                 self.revocation.remove_crl_subscriber(change, id)?;
                 self.roots.remove_party(change, &PartyId::Program(id.clone()));
@@ -36,6 +33,18 @@ impl State {
             CrlCommand::ReleaseIssuers(issuers) => self.release_issuers(change, issuers),
         }
         Ok(Outcome::Done)
+    }
+
+    fn subscribe(
+        &mut self,
+        change: &mut ApplyContext,
+        report: &Subscriber,
+        token: Option<ProgramToken>,
+    ) -> Result<(), Rejection> {
+        if let Some(subscriber) = self.updated_subscriber(report, token)? {
+            self.revocation.put_crl_subscriber(change, subscriber, token);
+        }
+        Ok(())
     }
 
     /// Lets pending issuers sign, and retires the issuers that they replace.

@@ -8,6 +8,7 @@ use crate::{
     join_secret::Retirement,
     outcome::{Outcome, Rejection},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, Revocation, RevokedIssuer},
+    spiffe::Name,
     state::{ApplyContext, State, check},
     time::Timestamp,
 };
@@ -85,6 +86,20 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let written = self.revocation.add_revocations(change, &self.cluster, revocations)?;
         self.note_revoked_leaves(change, &written);
+        Ok(Outcome::Done)
+    }
+
+    /// Revokes leaves for a secondary or, with this datacenter's own name, for an ACME client.
+    pub(super) fn revoke_within_share(
+        &mut self,
+        change: &mut ApplyContext,
+        datacenter: &Name,
+        revocations: &[Revocation],
+    ) -> Result<Outcome, Rejection> {
+        let charged = self.revocation.check_share(&self.federation, datacenter, revocations)?;
+
+        self.revoke_leaves(change, revocations)?;
+        self.revocation.charge(datacenter, &charged);
         Ok(Outcome::Done)
     }
 

@@ -12,7 +12,7 @@ use crate::{
     command::Command,
     federation::{Page, Table},
     id::{KeyId, NodeId},
-    levels::COMPROMISED_JWT_KEYS,
+    levels::{COMPROMISED_JWT_KEYS, TENANT_SHARES},
     outcome::{Outcome, Rejection, WatchKey},
     spiffe::Name,
     state::{
@@ -20,14 +20,10 @@ use crate::{
     },
     tombstone::Withdrawn,
     trust::{
-        JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SERVER_MAX,
-        PUBLIC_KEY_BYTES_MAX, ReplicatedRecord, can_sign_jwts,
+        JWT_KEY_GRACE_PERIOD, JWT_KEY_SIGNING_PERIOD, JWT_KEYS_MAX, JWT_SVID_TTL_MAX, JwtKey, KEYS_PER_SECONDARY_MAX,
+        KEYS_PER_SERVER_MAX, PUBLIC_KEY_BYTES_MAX, ReplicatedRecord, can_sign_jwts,
     },
 };
-
-/// Maximum number of JWT signing keys in total. It allows a current and a next key for every server in the largest
-/// federation.
-pub(in crate::state) const JWT_KEYS_MAX: usize = 4096;
 
 impl IssuanceState {
     /// Returns the published JWT-SVID signing keys of all datacenters.
@@ -100,6 +96,12 @@ impl IssuanceState {
         check::has_capacity("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
         let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
         check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
+
+        if cluster.supports(TENANT_SHARES) && !cluster.is_own_datacenter(datacenter) {
+            let of_secondary = self.jwt_keys().filter(|key| key.datacenter == *datacenter).count();
+            check::has_capacity("JWT-SVID signing keys of one secondary", of_secondary, KEYS_PER_SECONDARY_MAX)?;
+        }
+
         let signs_until = change.now.plus(JWT_KEY_SIGNING_PERIOD);
         let key = JwtKey {
             signs_until,

@@ -1,9 +1,12 @@
 //! Determines whether a verifier may subscribe to CRLs, and which changes its subscription rules out.
 
 use crate::{
-    crl::subscriber::{SUBSCRIBERS_MAX, SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_PER_NAMESPACE_MAX, Subscriber},
-    levels::CRLS,
+    crl::subscriber::{
+        SUBSCRIBERS_MAX, SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_PER_NAMESPACE_MAX, Subscriber, SubscriberId,
+    },
+    levels::{CRLS, TENANT_SHARES},
     outcome::Rejection,
+    party::ProgramToken,
     plan::crl::first_subscription_gap,
     state::{State, check, revocation::crl_subscribers::check_subscriber_id},
 };
@@ -27,7 +30,11 @@ impl State {
     }
 
     /// Returns the record that a subscriber's report produces, or `None` if the report changes nothing.
-    pub fn updated_subscriber(&self, report: &Subscriber) -> Result<Option<Subscriber>, Rejection> {
+    pub fn updated_subscriber(
+        &self,
+        report: &Subscriber,
+        token: Option<ProgramToken>,
+    ) -> Result<Option<Subscriber>, Rejection> {
         self.cluster.require(CRLS)?;
         check_subscriber_id(&report.id)?;
         let mut updated = Subscriber {
@@ -53,13 +60,24 @@ impl State {
         if let Some(gap) = first_subscription_gap(self) {
             return refused(gap.to_string());
         }
-        let (owner, owner_max, total_max) = if report.id.has_agent() {
+
+        self.check_subscriber_capacity(&report.id, token)?;
+        Ok(Some(updated))
+    }
+
+    fn check_subscriber_capacity(&self, id: &SubscriberId, token: Option<ProgramToken>) -> Result<(), Rejection> {
+        let all = &self.revocation.crls().subscribers;
+        if !id.has_agent() && self.cluster.supports(TENANT_SHARES) {
+            check::has_capacity("CRL subscribers", all.count(), SUBSCRIBERS_MAX)?;
+            return all.programs.check("CRL subscribers", id, token);
+        }
+
+        let (owner, owner_max, total_max) = if id.has_agent() {
             ("CRL subscribers of one agent", SUBSCRIBERS_PER_AGENT_MAX, SUBSCRIBERS_MAX)
         } else {
             ("CRL subscribers of one namespace", SUBSCRIBERS_PER_NAMESPACE_MAX, SUBSCRIBERS_MAX / 2)
         };
         check::has_capacity("CRL subscribers", all.count(), total_max)?;
-        check::has_capacity(owner, all.with_owner_of(&report.id).count(), owner_max)?;
-        Ok(Some(updated))
+        check::has_capacity(owner, all.with_owner_of(id).count(), owner_max)
     }
 }

@@ -71,6 +71,7 @@ impl State {
             | Command::DeleteServiceIntentions { .. }
             | Command::RevokeLeaf { .. }
             | Command::RevokeLeaves(_)
+            | Command::RevokeForwardedLeaves(..)
             | Command::RevokeDatacenter { .. }
             | Command::Dismiss(_)
             | Command::ExtendLogins { .. }

@@ -159,6 +159,7 @@ impl State {
             | StateRecord::RevokedServer(_)
             | StateRecord::ReplicatedIssuer(..)
             | StateRecord::UnforwardedRevocation(_)
+            | StateRecord::ChargedRevocation(..)
             | StateRecord::Tombstone(_)
             | StateRecord::Crl(_) => self.revocation.load_record(record),
 

@@ -102,6 +102,7 @@ pub(in crate::state) enum Section {
     ForbiddenPromotions,
     ReplacedServerCas,
     CredentialHistory,
+    ChargedRevocations,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

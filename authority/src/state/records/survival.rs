@@ -105,6 +105,7 @@ impl StateRecord {
             | Self::LeafNames(..)
             | Self::LeafPod(..)
             | Self::UnforwardedRevocation(_)
+            | Self::ChargedRevocation(..)
             | Self::Flow(_)
             | Self::Clock(_)
             | Self::RolledBack(_)

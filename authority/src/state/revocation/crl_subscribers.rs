@@ -11,6 +11,7 @@ use crate::{
     id::KeyId,
     issuer::IssuerPhase,
     outcome::{Rejection, WatchKey},
+    party::ProgramToken,
     redacted::Redacted,
     spiffe::Name,
     state::{ApplyContext, ClusterState, IssuanceState, check},
@@ -46,8 +47,13 @@ impl RevocationState {
         }
     }
 
-    pub(in crate::state) fn put_crl_subscriber(&mut self, change: &mut ApplyContext, subscriber: Subscriber) {
-        self.crls.subscribers.put(subscriber);
+    pub(in crate::state) fn put_crl_subscriber(
+        &mut self,
+        change: &mut ApplyContext,
+        subscriber: Subscriber,
+        token: Option<ProgramToken>,
+    ) {
+        self.crls.subscribers.put(subscriber, token);
         change.touch(WatchKey::CrlSubscribers);
     }
 

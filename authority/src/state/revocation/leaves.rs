@@ -151,6 +151,7 @@ impl RevocationState {
 
         for serial in &expired {
             self.stop_forwarding(serial);
+            self.charged_revocations.remove(serial);
             change.touch(WatchKey::Revocations);
         }
         expired

@@ -11,6 +11,7 @@ impl RevocationState {
         let Self {
             // A recovery undoes no withdrawal. Handbacks or the primary supply the later ones.
             revocations: _,
+            charged_revocations: _,
             unforwarded_revocations: _,
             revoked_issuers: _,
             replicated_issuers: _,
@@ -31,6 +32,7 @@ impl RevocationState {
             crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
             // A promotion undoes no withdrawal.
             revocations: _,
+            charged_revocations: _,
             revoked_issuers: _,
             revoked_servers: _,
             removed_datacenters: _,
@@ -54,6 +56,7 @@ impl RevocationState {
             crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
             // The datacenter sends these to the new primary.
             revocations: _,
+            charged_revocations: _,
             unforwarded_revocations: _,
             revoked_issuers: _,
             revoked_servers: _,
@@ -75,6 +78,7 @@ impl RevocationState {
             crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
             // A removal undoes no withdrawal, and does not stop the response to a compromise.
             revocations: _,
+            charged_revocations: _,
             unforwarded_revocations: _,
             revoked_issuers: _,
             replicated_issuers: _,
@@ -90,6 +94,7 @@ impl RevocationState {
             crls: Crls { by_signer: _, reports: _, subscribers: _, delivery: _ },
             // A deletion undoes no withdrawal.
             revocations: _,
+            charged_revocations: _,
             unforwarded_revocations: _,
             revoked_issuers: _,
             replicated_issuers: _,

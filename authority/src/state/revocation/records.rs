@@ -24,6 +24,7 @@ impl RevocationState {
         let Self {
             revocations,
             unforwarded_revocations,
+            charged_revocations,
             revoked_issuers,
             replicated_issuers,
             crls,
@@ -49,6 +50,10 @@ impl RevocationState {
             Section::UnforwardedRevocations,
             unforwarded_revocations.iter().copied().map(StateRecord::UnforwardedRevocation),
         );
+        sections.add(
+            Section::ChargedRevocations,
+            charged_revocations.iter().map(|(serial, name)| StateRecord::ChargedRevocation(*serial, name.clone())),
+        );
         sections.add(Section::Tombstones, tombstones.by_key.values().cloned().map(StateRecord::Tombstone));
         sections.add(Section::Crls, crls.to_records().map(StateRecord::Crl));
     }
@@ -68,6 +73,9 @@ impl RevocationState {
                 "an unforwarded revocation",
                 Arc::make_mut(&mut self.unforwarded_revocations).replace(serial),
             ),
+            StateRecord::ChargedRevocation(serial, datacenter) => {
+                ensure_unique("a charged revocation", self.charged_revocations.insert(serial, datacenter))
+            }
             StateRecord::Tombstone(it) => ensure_unique("a tombstone", (!self.tombstones.insert(it)).then_some(())),
             StateRecord::Crl(record) => ensure_unique("a CRL record", self.crls.restore(record).then_some(())),
             _ => unreachable!("`State::put_record` passes each record to its owner"),

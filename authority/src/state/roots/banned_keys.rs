@@ -30,6 +30,10 @@ impl RootsState {
         self.tainted.values()
     }
 
+    pub(crate) fn count_banned_keys(&self) -> usize {
+        self.banned_root_keys.len()
+    }
+
     /// Permanently bans the key of a root that is in the trust bundle. The ban list cannot be full, because
     /// [`Self::check_not_banned`] checked for space when the root was added.
     pub(in crate::state) fn ban_root_key(&mut self, change: &mut ApplyContext, cluster: &ClusterState, root: &KeyId) {

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use super::RootsState;
 use crate::{
+    crl::subscriber::SubscriberId,
     id::{KeyId, NodeId},
     levels::LOADED_TRUST,
     outcome::{Rejection, WatchKey},
     party::{
-        KeyRemoval, LoadedTrust, PROGRAMS_MAX, PROGRAMS_PER_NAMESPACE_MAX, PROGRAMS_PER_SERVICE_MAX, Parties,
-        PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport, REPORTED_ROOTS_MAX,
+        KeyRemoval, LoadedTrust, Parties, PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport,
+        REPORTED_ROOTS_MAX,
     },
     spiffe::Name,
     state::{ApplyContext, ClusterState, check, revocation::crl_subscribers::check_subscriber_id},
@@ -49,32 +50,20 @@ impl RootsState {
             PartyId::Program(_) if self.parties.find(&report.id).is_some() => Ok(None),
             PartyId::Program(id) if let Some(service) = id.service() => {
                 check_subscriber_id(id)?;
-                self.find_room_for_program(&service, cluster.now())
+
+                let Err(full) = self.parties.programs.check("programs", id, report.token) else { return Ok(None) };
+                self.longest_disconnected_program(&service, cluster.now()).map(Some).ok_or(full)
             }
             _ => Err(check::not_found("the reporting party")),
         }
     }
 
     /// Deleted pods stay recorded until their certificates expire, and must not keep their successors out.
-    fn find_room_for_program(&self, service: &Name, now: Timestamp) -> Result<Option<PartyId>, Rejection> {
-        let total = self.parties.count_expiring();
-        if total < PROGRAMS_PER_SERVICE_MAX {
-            return Ok(None);
-        }
+    fn longest_disconnected_program(&self, service: &Name, now: Timestamp) -> Option<PartyId> {
+        let programs = self.parties.programs_with_prefix(SubscriberId::for_service(service, "").to_string());
+        let disconnected = programs.filter_map(|party| Some((party.disconnected_for(now)?, &party.id)));
 
-        let namespace = service.namespace();
-        let in_namespace = self.parties.programs_with_prefix(format!("service/{namespace}/")).count();
-        let of_service: Vec<_> =
-            self.parties.programs_with_prefix(format!("service/{namespace}/{}/", service.local())).collect();
-
-        let capacity = check::has_capacity("programs without an agent", total, PROGRAMS_MAX)
-            .and(check::has_capacity("programs of one namespace", in_namespace, PROGRAMS_PER_NAMESPACE_MAX))
-            .and(check::has_capacity("programs of one service", of_service.len(), PROGRAMS_PER_SERVICE_MAX));
-        let Err(full) = capacity else { return Ok(None) };
-
-        let disconnected = of_service.iter().filter_map(|party| Some((party.disconnected_for(now)?, &party.id)));
-        let (_, longest) = disconnected.max().ok_or(full)?;
-        Ok(Some(longest.clone()))
+        disconnected.max().map(|(_, id)| id.clone())
     }
 
     /// Skips an invalid report, because one removed agent must not fail the reports of the others in its batch.
@@ -94,14 +83,16 @@ impl RootsState {
             self.parties.remove(&replaced);
         }
 
-        let known_expiry = self.parties.find(&report.id).map_or(Timestamp::EPOCH, |party| party.expires_at);
+        // The token changes only together with the certificate.
+        let unrenewed = self.parties.find(&report.id).filter(|party| party.expires_at >= report.expires_at);
         let party = PartyRecord {
             id: report.id.clone(),
             trust: report.trust.clone(),
             connection: PartyConnection::Connected(server),
             last_contact: change.revision(),
-            expires_at: report.expires_at.max(known_expiry),
+            expires_at: unrenewed.map_or(report.expires_at, |party| party.expires_at),
             is_dismissed: false,
+            token: unrenewed.map_or(report.token, |party| party.token),
         };
         self.put_party(change, party);
     }
@@ -145,6 +136,7 @@ impl RootsState {
             last_contact: change.revision(),
             expires_at,
             is_dismissed: false,
+            token: None,
         };
         self.put_party(change, party);
     }

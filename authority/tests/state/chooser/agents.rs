@@ -53,7 +53,7 @@ impl Chooser<'_> {
 
         let server = self.any_node(state);
         let expires_at = self.now.plus(HOUR);
-        let report = |id| PartyReport { id, trust: state.roots().current_trust().into(), expires_at };
+        let report = |id| PartyReport { id, trust: state.roots().current_trust().into(), expires_at, token: None };
         let disconnect = |id| PartyDisconnection { id, server, last_contact: Revision(state.index()) };
 
         Command::Party(match self.below(3) {

@@ -7,6 +7,8 @@ use carrack_authority::{
     crl::subscriber::{Subscriber, SubscriberId},
     crl::{Crl, CrlCommand, CrlGap, CrlRecord, DatacenterCrlReport},
     id::{KeyId, Revision},
+    levels::TENANT_SHARES,
+    party::ProgramToken,
     plan::crl,
     root::Ca,
 };
@@ -33,6 +35,10 @@ impl Chooser<'_> {
                 self.crl(state, signer)
             }
             1..3 => self.crl_report(state, peer),
+            3 | 4 if state.cluster().supports(TENANT_SHARES) => {
+                let subscriber = Subscriber::new(id, state.revisions().crl_revision(), self.now.plus(DAY));
+                CrlCommand::SubscribeWithToken(subscriber, ProgramToken::from(&management_token()))
+            }
             3..6 => CrlCommand::Subscribe(Subscriber::new(
                 id,
                 self.expected(Some(state.revisions().crl_revision())),

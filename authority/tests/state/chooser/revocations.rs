@@ -1,8 +1,14 @@
 //! Generates the commands that revoke leaves, issuers, servers and datacenters.
 
 use carrack_authority::{
-    Command, State, exposure::Dismissal, id::NodeId, issuer::IssuerReference, levels::{PROVIDER_CREDENTIALS, WITHDRAWN_ISSUERS},
-    revocation::Revocation, root::Ca, time::Timestamp,
+    Command, State,
+    exposure::Dismissal,
+    id::NodeId,
+    issuer::IssuerReference,
+    levels::{PROVIDER_CREDENTIALS, TENANT_SHARES, WITHDRAWN_ISSUERS},
+    revocation::Revocation,
+    root::Ca,
+    time::Timestamp,
 };
 
 use super::Chooser;
@@ -24,6 +30,9 @@ impl Chooser<'_> {
             0..2 => {
                 let Revocation { serial, until, .. } = self.revocation(state);
                 Command::RevokeLeaf { serial, until, reason }
+            }
+            2 if state.cluster().supports(TENANT_SHARES) => {
+                Command::RevokeForwardedLeaves(datacenter_name(peer), vec![self.revocation(state)])
             }
             2..4 => Command::RevokeLeaves((0..=self.below(2)).map(|_| self.revocation(state)).collect()),
             4..6 => {

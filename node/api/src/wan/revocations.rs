@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command,
-    levels::LEAF_REVOCATIONS,
-    revocation::{REVOCATIONS_MAX, Revocation},
+    levels::{LEAF_REVOCATIONS, TENANT_SHARES},
+    revocation::{DELEGATED_REVOCATIONS_MAX, Revocation},
 };
 use carrack_base::log;
 use carrack_federation::Log;
@@ -13,7 +13,7 @@ use carrack_proto::{
     convert::wan::revocation_from_wire,
     wan::{FindLeavesRequest, FindLeavesResponse, ForwardRevocationsRequest, ForwardRevocationsResponse},
 };
-use carrack_server::federation::leaf_revocations::{REVOKED_AT_ONCE_MAX, find_leaves};
+use carrack_server::federation::leaf_revocations::find_leaves;
 use tonic::{Request, Response, Status};
 
 use super::{WanService, malformed, peer};
@@ -36,15 +36,22 @@ impl WanService {
         if all.iter().any(|revocation| state.issuance().log().find(&revocation.serial).is_some()) {
             return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
         }
+
         // A compromised secondary must not be able to fill the table.
-        if state.revocation().revoked_leaves().count() + all.len() > REVOCATIONS_MAX - REVOKED_AT_ONCE_MAX {
+        let has_shares = state.cluster().supports(TENANT_SHARES);
+        if !has_shares && state.revocation().revoked_leaves().count() + all.len() > DELEGATED_REVOCATIONS_MAX {
             return Err(Status::failed_precondition(
                 "the remaining revocations are reserved for the primary's operators",
             ));
         }
         log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = all.len(), "a secondary has forwarded \
             its revocations");
-        if state.cluster().supports(LEAF_REVOCATIONS) {
+        if has_shares {
+            // The secondary sends the rest again. If none fits, the state machine's rejection gives the reason.
+            let capacity = state.revocation().capacity_for(state.federation(), &peer.datacenter);
+            let admitted = all.into_iter().take(capacity.max(1)).collect();
+            self.record(Command::RevokeForwardedLeaves(peer.datacenter, admitted)).await?;
+        } else if state.cluster().supports(LEAF_REVOCATIONS) {
             self.record(Command::RevokeLeaves(all)).await?;
         } else {
             for Revocation { serial, until, reason, .. } in all.into_iter().filter(|it| it.until > state.now()) {

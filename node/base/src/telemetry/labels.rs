@@ -263,6 +263,11 @@ pub(super) struct ProblemLabels {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct CapacityLabels {
+    pub(super) table: &'static str,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct AuditLabels {
     pub(super) log: &'static str,
 }

@@ -299,6 +299,9 @@ problems! {
         "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
         "Run `carrack agent cache` on that host for the cause. See [reload \
          hooks](../guides/programs.md#reload-hooks-and-file-permissions).";
+    TableNearlyFull = "table_nearly_full", Warning, Datacenter, "5m":
+        "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail.",
+        "Follow the advice in `carrack status`. See [limits](../reference/limits.md).";
     CrlIncomplete = "crl_incomplete", Critical, Datacenter, "5m":
         "Verifiers subscribe to CRLs, but a root or an issuer has none, or a CRL lacks a revoked certificate.",
         "Follow the advice in `carrack status`. If an issuer's server is lost or its CRL is full, run `carrack ca \

@@ -114,7 +114,8 @@ impl AgentReporter {
     }
 
     fn store(&self, trust: LoadedTrust, expires_at: Option<Instant>) {
-        let report = PartyReport { id: self.id.clone(), trust: Arc::new(trust), expires_at: Timestamp::EPOCH };
+        let report =
+            PartyReport { id: self.id.clone(), trust: Arc::new(trust), expires_at: Timestamp::EPOCH, token: None };
         store(&self.context, report, self.stream, expires_at);
     }
 }

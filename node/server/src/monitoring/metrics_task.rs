@@ -20,7 +20,7 @@ use carrack_base::{
 use carrack_raft::{Role, Status};
 use tokio::{sync::watch, time::Instant};
 
-use super::{alerts, supplied_certificates};
+use super::{alerts, capacity::CapacityWarnings, supplied_certificates};
 use crate::{acme, cluster::clock_problems, context::ServerContext};
 
 /// The refresh interval of metrics that are not updated by events. It is half of a typical scrape interval.
@@ -32,6 +32,7 @@ const AGENT_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 /// Refreshes the metrics until `stopped` becomes `true`.
 pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
     let mut alarms = ExpiryAlarms::default();
+    let mut capacity_warnings = CapacityWarnings::default();
     let mut look_at_agents = Instant::now();
     loop {
         let status = context.replica.status();
@@ -57,6 +58,7 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
             context
                 .metrics
                 .set_overdue_acme_certificates(acme::monitoring::overdue_counts(&context.replica.state().state, now));
+            capacity_warnings.observe(&context.replica.state().state);
             look_at_agents = Instant::now() + AGENT_SCAN_INTERVAL;
         }
         let pause = tokio::time::timeout(REFRESH_INTERVAL, stopped.wait_for(|stopped| *stopped));

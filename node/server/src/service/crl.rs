@@ -10,7 +10,8 @@ use carrack_authority::{
     },
     error_text::counted,
     id::{KeyId, Revision, Serial},
-    levels::WITHDRAWN_ISSUERS,
+    levels::{TENANT_SHARES, WITHDRAWN_ISSUERS},
+    party::ProgramToken,
     plan::{
         crl::{gap, start_gap},
         root_crl::unlisted_issuers,
@@ -41,13 +42,21 @@ const ISSUERS_NAMED_MAX: usize = 16;
 pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
     server: &ServerContext,
     subscriber: Subscriber,
+    token: Option<ProgramToken>,
     commit: impl FnOnce(Command) -> F,
 ) -> Result<Revision, ServiceError> {
     // Another server may have sent the acknowledged set. After a restore, no server reaches its revision.
     let caught_up = server.replica.wait_index(subscriber.acknowledged.0, Instant::now() + START_WAIT).await;
     let mut applied = caught_up.unwrap_or_else(|| server.replica.state());
-    if applied.state.updated_subscriber(&subscriber)?.is_some() {
-        let index = commit(Command::Crl(CrlCommand::Subscribe(subscriber))).await?;
+
+    let token = token.filter(|_| applied.state.cluster().supports(TENANT_SHARES));
+    if applied.state.updated_subscriber(&subscriber, token)?.is_some() {
+        let command = match token {
+            Some(token) => CrlCommand::SubscribeWithToken(subscriber, token),
+            None => CrlCommand::Subscribe(subscriber),
+        };
+        let index = commit(Command::Crl(command)).await?;
+
         let lagging = || ServiceError::Unavailable("this server has not applied the CRL subscription yet".into());
         applied = server.replica.wait_index(index, Instant::now() + START_WAIT).await.ok_or_else(lagging)?;
     }

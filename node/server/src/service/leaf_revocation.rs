@@ -2,18 +2,18 @@
 //! and the primary commits all others. Each `state` must come from the session's committed view.
 
 use carrack_authority::{
-    Command, State,
+    Command, Rejection, State,
     ca_config::LEAF_TTL_MAX,
     id::Serial,
     issuance::BACKDATING,
     levels::LEAF_REVOCATIONS,
-    revocation::{REVOCATIONS_PER_BATCH_MAX, Revocation},
+    revocation::{BULK_REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, SMALL_REVOCATION_MAX},
     time::Timestamp,
 };
 use carrack_client::ca::{LeafRevocations, RevokedLeaf, UnreachedDatacenter};
 use futures::future::join_all;
 
-use super::{ServiceError, Session, compromise::exposure::trusted_removed_datacenters};
+use super::{ServiceError, Session, compromise::exposure::trusted_removed_datacenters, crl::issuer_advice};
 use crate::federation::leaf_revocations::{FoundLeaf, LeafSelector, REVOKED_AT_ONCE_MAX};
 
 /// The datacenter that committed the revocation of one leaf.
@@ -154,9 +154,36 @@ async fn commit_revocations(
         report.revoked.push(RevokedLeaf::from(leaf));
     }
 
-    for batch in revocations.chunks(REVOCATIONS_PER_BATCH_MAX) {
-        session.propose(Command::RevokeLeaves(batch.to_vec())).await?;
-    }
+    propose_in_batches(session, &revocations).await
+}
 
+/// Commits revocations. A large number of them stops with an error at the reserve of the table.
+async fn propose_in_batches(session: &dyn Session, revocations: &[Revocation]) -> Result<(), ServiceError> {
+    let may_use_reserve = revocations.len() <= SMALL_REVOCATION_MAX;
+    let mut applied = session.server().replica.state();
+    let mut remaining = revocations;
+
+    while !remaining.is_empty() {
+        let capacity = if may_use_reserve { remaining.len() } else { applied.state.revocation().unreserved_capacity() };
+        if capacity == 0 {
+            return Err(reserve_reached(&applied.state, remaining.len()).into());
+        }
+
+        let (batch, rest) = remaining.split_at(remaining.len().min(capacity).min(REVOCATIONS_PER_BATCH_MAX));
+        let proposed = session.propose(Command::RevokeLeaves(batch.to_vec())).await?;
+
+        applied = session.latest_state_after(proposed.index).await;
+        remaining = rest;
+    }
     Ok(())
+}
+
+fn reserve_reached(state: &State, unrevoked: usize) -> Rejection {
+    let what = format!(
+        "at least {unrevoked} matching certificates are NOT revoked. Delete their token, and find their issuers with \
+         `carrack leaf list --format json`. {}. The rest of the revocation table is reserved for single certificates, \
+         so more bulk revocations",
+        issuer_advice(state, "ID")
+    );
+    Rejection::LimitReached { what, limit: BULK_REVOCATIONS_MAX as u64 }
 }

@@ -7,7 +7,7 @@ use carrack_authority::{
     crl::subscriber::SubscriberId,
     id::KeyId,
     levels::LOADED_TRUST,
-    party::{LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord, PartyReport},
+    party::{LoadedTrust, PARTIES_PER_COMMAND_MAX, PartyCommand, PartyId, PartyRecord, PartyReport, ProgramToken},
     redacted::Redacted,
     spiffe::Name,
     time::Timestamp,
@@ -27,6 +27,7 @@ pub fn report_program(
     service: &Name,
     request: &ProgramReportRequest,
     expires_at: Timestamp,
+    token: Option<ProgramToken>,
 ) -> Result<(), ServiceError> {
     state.cluster().require(LOADED_TRUST)?;
     state.access().check_namespace(service.namespace())?;
@@ -43,7 +44,7 @@ pub fn report_program(
 
     let id = PartyId::Program(SubscriberId::for_service(service, &request.name));
     let expires_at = limit_expiry(state, &id, expires_at, server.now());
-    let report = PartyReport { id, trust: Arc::new(trust), expires_at };
+    let report = PartyReport { id, trust: Arc::new(trust), expires_at, token };
 
     state.roots().check_party_report(state.cluster(), &report)?;
     party_reports::receive(server, report);

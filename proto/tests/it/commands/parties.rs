@@ -4,16 +4,28 @@ use std::sync::Arc;
 
 use carrack_authority::{
     Command,
-    crl::subscriber::SubscriberId,
+    acl::AccessorId,
+    crl::{
+        CrlCommand, CrlStateRecord,
+        subscriber::{Subscriber, SubscriberId},
+    },
     id::{KeyId, NodeId, Revision},
     party::{
         KeyRemoval, LoadedTrust, PartyCommand, PartyConnection, PartyDisconnection, PartyId, PartyRecord, PartyReport,
+        ProgramToken,
     },
     state::StateRecord,
     time::Timestamp,
 };
+use uuid::Uuid;
 
 use super::name;
+
+const TOKEN: ProgramToken = ProgramToken { accessor: AccessorId(Uuid::from_u128(16)), expires_at: Some(Timestamp(17)) };
+
+fn program() -> SubscriberId {
+    SubscriberId::for_service(&name("web"), "nginx")
+}
 
 fn trust() -> Arc<LoadedTrust> {
     Arc::new(LoadedTrust {
@@ -25,17 +37,22 @@ fn trust() -> Arc<LoadedTrust> {
     })
 }
 
-pub(super) fn commands() -> [Command; 3] {
-    let program = PartyId::Program(SubscriberId::for_service(&name("web"), "nginx"));
-    let report = PartyReport { id: program, trust: trust(), expires_at: Timestamp(5) };
+pub(super) fn commands() -> [Command; 4] {
+    let subscriber = Subscriber::new(program(), Revision(18), Timestamp(19));
+    let report =
+        PartyReport { id: PartyId::Program(program()), trust: trust(), expires_at: Timestamp(5), token: Some(TOKEN) };
     let lost = PartyDisconnection { id: PartyId::Server(name("a")), server: NodeId(6), last_contact: Revision(7) };
     let dismissed = vec![PartyId::Agent(name("host")), PartyId::Datacenter(name("dc1"))];
 
-    [PartyCommand::Report(vec![report]), PartyCommand::Disconnect(vec![lost]), PartyCommand::Dismiss(dismissed)]
-        .map(Command::Party)
+    [
+        Command::Party(PartyCommand::Report(vec![report])),
+        Command::Party(PartyCommand::Disconnect(vec![lost])),
+        Command::Party(PartyCommand::Dismiss(dismissed)),
+        Command::Crl(CrlCommand::SubscribeWithToken(subscriber, TOKEN)),
+    ]
 }
 
-pub(super) fn records() -> [StateRecord; 4] {
+pub(super) fn records() -> [StateRecord; 5] {
     let party = |connection| {
         StateRecord::Party(Arc::new(PartyRecord {
             id: PartyId::Agent(name("host")),
@@ -44,6 +61,7 @@ pub(super) fn records() -> [StateRecord; 4] {
             last_contact: Revision(8),
             expires_at: Timestamp(9),
             is_dismissed: true,
+            token: Some(TOKEN),
         }))
     };
 
@@ -52,5 +70,6 @@ pub(super) fn records() -> [StateRecord; 4] {
         party(PartyConnection::Disconnected(Timestamp(11))),
         party(PartyConnection::Left(Timestamp(15))),
         StateRecord::KeyRemoval(KeyId([12; 20]), KeyRemoval { revision: Revision(13), at: Timestamp(14) }),
+        StateRecord::Crl(CrlStateRecord::SubscriberToken(program(), TOKEN)),
     ]
 }

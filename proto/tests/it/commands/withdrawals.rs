@@ -100,6 +100,10 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain(super::crls::commands())
         .chain(super::parties::commands())
         .chain([Command::DrainIssuer(WITHDRAWN_ISSUER), Command::WithdrawIssuer(WITHDRAWN_ISSUER)])
+        .chain([Command::RevokeForwardedLeaves(
+            name("dc2"),
+            vec![Revocation::new(Serial([65; 20]), Timestamp(66), "")],
+        )])
         .chain([for_node])
         .chain(super::common_names::commands())
         .chain(super::acme::commands())
@@ -151,6 +155,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::RevokedServer(RevokedServer { cluster: Uuid::from_u128(19), node: NodeId(20) }),
         StateRecord::ReplicatedIssuer(KeyId([21; 20]), der("issuer")),
         StateRecord::UnforwardedRevocation(Serial([22; 20])),
+        StateRecord::ChargedRevocation(Serial([67; 20]), name("dc2")),
         StateRecord::Login(ACCESSOR, login().into()),
         StateRecord::DueLogin(ACCESSOR),
         StateRecord::Modified(WatchKey::DueLogins, Revision(23)),

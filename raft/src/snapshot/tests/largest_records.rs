@@ -348,6 +348,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::KeyRemoval(..)
         | StateRecord::RevokedServer(..)
         | StateRecord::UnforwardedRevocation(..)
+        | StateRecord::ChargedRevocation(..)
         | StateRecord::DueLogin(..)
         | StateRecord::Tombstone(..)
         | StateRecord::HandbackHold

@@ -75,7 +75,7 @@ impl AgentsService {
             Ok(proposed.index)
         };
         let subscriber = Subscriber::new(id, Revision(acknowledged), Timestamp(expires_at_ms));
-        match crl::subscribe(&self.context, subscriber, commit).await {
+        match crl::subscribe(&self.context, subscriber, None, commit).await {
             Ok(revision) => Ok(Response::new(CrlAdmission { revision: revision.0 })),
             Err(error @ (ServiceError::Rejected(_) | ServiceError::Conflict(_))) => {
                 Err(Status::failed_precondition(error.to_string()))

@@ -11,6 +11,7 @@ use carrack_authority::{
     },
     id::Revision,
     levels::CRLS,
+    party::ProgramToken,
     plan::crl::gap,
     time::Timestamp,
     x509::pem,
@@ -30,7 +31,7 @@ use tokio::time::{Instant, sleep};
 use super::{leaves::serial, roots::check_not_on_hold};
 use crate::http::{
     error::HttpError,
-    request::context::RequestContext,
+    request::context::{RequestContext, StateView},
     response::{Reply, ResponseBuilder},
 };
 
@@ -95,13 +96,21 @@ pub(crate) async fn subscribe(request: RequestContext, body: CrlSubscriptionRequ
     }
     let expires_at = parse_expiry(&body.expires_at)?;
     let service = request.service()?;
-    request.committed_view().await?.state().access().check_namespace(service.namespace())?;
+
+    let view = request.committed_view().await?;
+    view.state().access().check_namespace(service.namespace())?;
+
     let subscriber =
         Subscriber::new(SubscriberId::for_service(service, &body.name), Revision(body.acknowledged), expires_at);
     let session: &dyn Session = &request;
     let commit = |command| async { Ok(session.propose(command).await?.index) };
-    let revision = crl::subscribe(session.server(), subscriber, commit).await?;
+    let revision = crl::subscribe(session.server(), subscriber, program_token(&view), commit).await?;
     request.json(&CrlSubscriptionResponse { revision: revision.0 })
+}
+
+/// Returns `None` for an anonymous caller.
+pub(super) fn program_token(view: &StateView) -> Option<ProgramToken> {
+    view.token().ok().map(|token| ProgramToken::from(token.as_ref()))
 }
 
 pub(super) fn parse_expiry(text: &str) -> Result<Timestamp, HttpError> {

@@ -3,7 +3,7 @@
 use carrack_client::ca::{PartyDismissalRequest, PartyDismissalResponse, ProgramReportRequest};
 use carrack_server::service::{Session, parties};
 
-use super::crls::parse_expiry;
+use super::crls::{parse_expiry, program_token};
 use crate::http::{request::context::RequestContext, response::Reply};
 
 /// `PUT /v1/carrack/ca/parties/dismiss`
@@ -17,6 +17,13 @@ pub(crate) async fn report_program(request: RequestContext, body: ProgramReportR
     // Every program reports every few seconds, so this does not cost a round trip to the leader.
     let view = request.local_view()?;
 
-    parties::report_program(request.server(), view.state(), request.service()?, &body, expires_at)?;
+    parties::report_program(
+        request.server(),
+        view.state(),
+        request.service()?,
+        &body,
+        expires_at,
+        program_token(&view),
+    )?;
     request.respond_true()
 }

@@ -106,6 +106,7 @@ fn update_gauges(request: &RequestContext) {
     if counted_at.is_none_or(|time| time.elapsed() >= PROBLEM_COUNT_TTL) {
         metrics.set_problems(context.identity.datacenter.as_str(), &problems::list(context, &applied.state));
         metrics.set_waits(&waits(&applied.state, context.now(), &context.wait_presence()), context.now());
+        metrics.set_table_usage(&applied.state);
         *counted_at = Some(Instant::now());
     }
 }

@@ -118,10 +118,12 @@ pub(crate) fn authorize(
         | Command::PromotePaused => {
             require(RequiredPermission::Management)?;
         }
-        Command::Crl(CrlCommand::Subscribe(subscriber)) => match subscriber.id.service() {
-            Some(service) => require(RequiredPermission::ServiceWrite(&service))?,
-            None => require(RequiredPermission::OperatorWrite)?,
-        },
+        Command::Crl(CrlCommand::Subscribe(subscriber) | CrlCommand::SubscribeWithToken(subscriber, _)) => {
+            match subscriber.id.service() {
+                Some(service) => require(RequiredPermission::ServiceWrite(&service))?,
+                None => require(RequiredPermission::OperatorWrite)?,
+            }
+        }
         // Everything else, including any command added later, changes the datacenter as a whole.
         _ => require(RequiredPermission::OperatorWrite)?,
     }

@@ -1,11 +1,11 @@
 //! Metrics for the problems in `carrack status`, and for the audit log.
 
-use carrack_authority::time::Timestamp;
+use carrack_authority::{State, capacity::TABLES, time::Timestamp};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 
 use super::{Metrics, register::MetricRegistry};
 use crate::telemetry::{
-    labels::{AuditLabels, ProblemLabels},
+    labels::{AuditLabels, CapacityLabels, ProblemLabels},
     problems::{Problem, ProblemCode},
 };
 
@@ -37,6 +37,8 @@ pub(super) struct AlertMetrics {
     mismatched_settings: Gauge,
     backup_failing: Gauge,
     last_backup: Gauge,
+    table_records: Family<CapacityLabels, Gauge>,
+    table_limit: Family<CapacityLabels, Gauge>,
 }
 
 impl AlertMetrics {
@@ -63,6 +65,13 @@ impl AlertMetrics {
         registry.register("backup_failing", help, self.backup_failing.clone());
         let help = "Unix time of this server's newest scheduled backup; 0 if there is none";
         registry.register("backup_last_success_timestamp_seconds", help, self.last_backup.clone());
+
+        registry.register("table_records", "Records in each replicated table", self.table_records.clone());
+        registry.register(
+            "table_limit",
+            "Maximum number of records in each replicated table",
+            self.table_limit.clone(),
+        );
     }
 }
 
@@ -73,6 +82,16 @@ impl Metrics {
             let count = problems.iter().filter(|problem| problem.code == *code).count();
             let labels = ProblemLabels { code: code.as_str(), datacenter: datacenter.into() };
             self.alerts.problems.get_or_create(&labels).set(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+    }
+
+    pub fn set_table_usage(&self, state: &State) {
+        let to_gauge = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
+
+        for table in TABLES {
+            let labels = CapacityLabels { table: table.name };
+            self.alerts.table_records.get_or_create(&labels).set(to_gauge((table.count)(state)));
+            self.alerts.table_limit.get_or_create(&labels).set(to_gauge(table.limit));
         }
     }
 

@@ -117,6 +117,7 @@ fn fill(metrics: &Metrics) {
     metrics.count_refused_handshake(Port::Raft, "not_a_server");
     metrics.set_queue_depth(Queue::Signing, 0);
     metrics.set_problems("dc1", &[]);
+    metrics.set_table_usage(&carrack_authority::State::default());
     metrics.count_audit_record("changes");
     let wait = Wait {
         kind: WaitKind::RevokedRoot,

@@ -39,6 +39,8 @@ pub async fn bound_node(
     nodes.dedup();
     match nodes.as_slice() {
         [node] => {
+            view.state().cluster().check_agent_login(node)?;
+
             log::info!(
                 method = name.as_str(),
                 node = node.as_str(),

@@ -25,7 +25,7 @@ use crate::{
     context::ServerContext,
     leader::rotate::ROTATE,
     monitoring::{
-        alerts, meshes,
+        alerts, capacity, meshes,
         metrics_task::watched_certificates,
         reports::{self, settings},
         supplied_certificates, waits,
@@ -83,6 +83,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::ServerRefused.each(refused_servers(context, state)));
     problems.extend(Code::StateDiverged.each(context.replica.unresolved_divergence()));
     problems.extend(Code::StorageNotDurable.each(context.replica.durability_warning().map(str::to_owned)));
+    problems.extend(capacity::problems(state));
     problems.extend(Code::DiskLow.each(low_disk_servers(context, state)));
     let replica_status = context.replica.status();
     if clock_problems::not_yet_valid_problem(state, context.now(), &replica_status).is_none() {

@@ -257,6 +257,10 @@ async fn revoke_all(
     let (mut result, mut outcome) = (LeafRevocations::default(), Ok(()));
     match client.send(REVOKE_LEAVES.with_body(&body)).await {
         Ok(response) => result = response.value,
+        // Revoking the certificates one by one would use up the table's reserve.
+        Err(error) if matches!(&error, CliError::Refused { ids, .. } if ids.code.as_deref() == Some("limit_reached")) => {
+            return Err(error);
+        }
         Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
             let text = if status == 409 { &text } else { "a server runs an older release" };
             output.note(&format!(
@@ -295,7 +299,7 @@ async fn revoke_all(
     if result.is_truncated && outcome.is_ok() {
         let text = format!(
             "revoked {REVOKED_AT_ONCE_MAX} certificates, which is the limit for one command, and more may match; \
-             run it again, or revoke their issuers with `carrack ca revoke --issuer`"
+             run it again, or withdraw their issuers with `carrack ca withdraw --issuer`"
         );
         return Err(CliError::Pending { text });
     }
