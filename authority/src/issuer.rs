@@ -48,6 +48,8 @@ pub struct Issuer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct IssuerReference {
     pub id: KeyId,
+    /// The authority key identifier in the issuer's leaves. It can differ from `id` under an external CA provider.
+    pub key_identifier: KeyId,
     pub root: KeyId,
     pub serial: Serial,
     pub not_after: Timestamp,

@@ -5,6 +5,7 @@ mod datacenters;
 mod files;
 mod issuers;
 mod recovery;
+mod withdrawal;
 
 use std::{
     fs,

@@ -44,6 +44,8 @@ use crate::{
     x509::crl::CRL_ENTRIES_MAX,
 };
 
+#[expect(clippy::cast_possible_truncation, reason = "the quota fits in 32 bits")]
+const CERTIFICATES_PER_TOKEN: usize = ISSUANCES_PER_TOKEN_MAX as usize;
 const PER_NAMESPACE: &str = "per namespace other than `default`";
 const WITHOUT_OPERATORS: &str = "in total for tenants";
 const PROGRAM_SHARES: &[(usize, &str)] = &[
@@ -63,7 +65,7 @@ pub const TABLES: &[TableLimit] = &[
         records: "unexpired certificates",
         limit: ISSUANCES_MAX,
         shares: &[
-            (ISSUANCES_PER_TOKEN_MAX as usize, "per token or service account"),
+            (CERTIFICATES_PER_TOKEN, "per token or service account"),
             (share(ISSUANCES_MAX), PER_NAMESPACE),
             (ISSUANCES_MAX - reserve(ISSUANCES_MAX), WITHOUT_OPERATORS),
         ],

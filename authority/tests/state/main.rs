@@ -56,4 +56,5 @@ mod transcript;
 mod trust;
 mod unused_tokens;
 mod waits;
+mod withdrawn_issuers;
 mod world;

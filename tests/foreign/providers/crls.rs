@@ -20,6 +20,7 @@ fn a_root_in_an_hsm_signs_a_crl() {
     wait_for_crl_file(&host);
     let (module, pin) = (format!("Module={}", softhsm()), format!("PinFile={}", hsm.pin.display()));
     change_provider(&cluster, &["ca", "config", "Provider=pkcs11", &module, "TokenLabel=roots", &pin]);
+    withdraw_active_issuer(&cluster);
     verify_root_crl(&cluster, &host);
 }
 
@@ -66,6 +67,8 @@ fn extend_policy(program: &Path) {
         serde_json::json!([])
     );
 
+    // The withdrawal does not wait until Vault signs the CRL.
+    withdraw_active_issuer(&cluster);
     vault.allow("carrack", policy);
     verify_root_crl(&cluster, &host);
     wait_for_refusal("does not backdate");
@@ -83,7 +86,19 @@ fn change_provider(cluster: &Cluster, command: &[&str]) {
     wait::until("a new active root", || wait::holds(active()? != old, || cluster.carrack(&["ca", "status"]).output));
 }
 
-/// Checks the active root's CRL with OpenSSL and `pkilint`. The CRL must not expire before the root.
+fn withdraw_active_issuer(cluster: &Cluster) {
+    let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
+    let status = cluster.any().status(&cluster.token).expect("failed to read the status");
+
+    let mut issuers = status["Ca"]["Issuers"].as_array().into_iter().flatten();
+    let issuer =
+        issuers.find(|issuer| issuer["RootId"] == roots["ActiveRootID"]).and_then(|issuer| issuer["Id"].as_str());
+    cluster
+        .carrack(&["ca", "withdraw", "--issuer", issuer.expect("the root has no issuer"), "--force"])
+        .expect_output();
+}
+
+/// Checks the active root's CRL with OpenSSL and `pkilint`. The CRL must list an issuer, and not expire before the root.
 fn verify_root_crl(cluster: &Cluster, host: &Host) {
     let (client, root_file, crl_file) = (cluster.any().client(), host.path("root.pem"), host.path("root.crl"));
     let roots = client.read("/v1/connect/ca/roots").expect("failed to read the roots");
@@ -93,12 +108,14 @@ fn verify_root_crl(cluster: &Cluster, host: &Host) {
     let crl = wait::until("the root's CRL", || {
         let changes = client.with_token(&cluster.token).read("/v1/carrack/crl/changes")?;
         let crl = changes["Changed"].as_array().into_iter().flatten().find(|crl| crl["Signer"] == root["ID"]);
-        crl.cloned().ok_or_else(|| cluster.any().log_tail())
+        crl.filter(|crl| crl["Number"] != 1).cloned().ok_or_else(|| cluster.any().log_tail())
     });
     for (file, pem) in [(&root_file, &root["RootCert"]), (&crl_file, &crl["PEM"])] {
         fs::write(file, pem.as_str().expect("the PEM field is missing")).expect("failed to write a test file");
     }
     expect_openssl(&["verify", "-crl_check_all", "-CRLfile", &crl_file, "-CAfile", &root_file, &root_file]);
+    assert!(expect_openssl(&["crl", "-in", &crl_file, "-noout", "-text"]).contains("Serial Number: "));
+
     let date = |kind, file, field| {
         let line = expect_openssl(&[kind, "-in", file, "-noout", "-dateopt", "iso_8601", field]);
         line.split_once('=').expect("openssl printed no date").1.to_owned()

@@ -67,7 +67,7 @@ fn a_revocation_is_reported_while_its_server_is_down_and_revoking_an_issuer_with
     cluster.server("c").kill();
     let output = cluster.carrack(&["leaf", "revoke", &of_c.serial]).expect_output();
     assert_contains(&output, &format!("the CRL lacks the certificate {}: only server c can sign", of_c.serial));
-    wait_for_problem(&cluster, "crl_incomplete", &format!("carrack ca revoke --issuer {}", of_c.issuer));
+    wait_for_problem(&cluster, "crl_incomplete", &format!("carrack ca withdraw --issuer {}", of_c.issuer));
     assert_contains(&cluster.carrack(&["status", "--quiet"]).output, &of_c.serial);
     verifier.assert(&of_c, VALID);
     cluster.server("c").start(Start::Again);

@@ -17,10 +17,9 @@ use crate::{
     state::{
         ApplyContext, State, check,
         federation::{bundles::check_bundle, datacenters::check_servers},
-        issuance::jwt_keys::JWT_KEYS_MAX,
     },
     tombstone::Tombstone,
-    trust::{BUNDLES_MAX, FederatedBundle, JwtKey, PUBLIC_KEY_BYTES_MAX},
+    trust::{BUNDLES_MAX, FederatedBundle, JWT_KEYS_MAX, JwtKey, PUBLIC_KEY_BYTES_MAX},
 };
 
 impl State {

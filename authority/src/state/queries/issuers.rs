@@ -52,7 +52,8 @@ impl State {
         let remote_root = self.issuance.remote_issuer(id).map(|issuer| issuer.root);
         let root = own_root.or(remote_root).or(facts.authority_key_id)?;
 
-        Some(IssuerReference { id: *id, root, serial: facts.serial, not_after: facts.not_after })
+        let key_identifier = facts.key_id.unwrap_or(*id);
+        Some(IssuerReference { id: *id, key_identifier, root, serial: facts.serial, not_after: facts.not_after })
     }
 
     /// Checks that this is the primary, and that every datacenter can read withdrawn issuers and root CRLs with entries.

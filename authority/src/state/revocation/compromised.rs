@@ -85,7 +85,7 @@ impl RevocationState {
     }
 
     /// Returns the most recently revoked servers of all datacenters, newest first.
-    pub(in crate::state) fn revoked_servers(&self) -> &[RevokedServer] {
+    pub(crate) fn revoked_servers(&self) -> &[RevokedServer] {
         &self.revoked_servers
     }
 

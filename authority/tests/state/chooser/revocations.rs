@@ -22,7 +22,8 @@ impl Chooser<'_> {
         if state.cluster().supports(WITHDRAWN_ISSUERS) && self.once_in(4) {
             let id = self.pick(state.issuer_certificates().map(|(id, _)| id)).unwrap_or(key_id("x"));
             let root = self.any_root(state, Ca::Mesh);
-            let issuer = IssuerReference { id, root, serial: serial(900), not_after: self.now.plus(DAY) };
+            let issuer =
+                IssuerReference { id, key_identifier: id, root, serial: serial(900), not_after: self.now.plus(DAY) };
             return if self.once_in(2) { Command::DrainIssuer(issuer) } else { Command::WithdrawIssuer(issuer) };
         }
 

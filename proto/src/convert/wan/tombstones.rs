@@ -55,6 +55,7 @@ fn tombstone_to_wire(tombstone: &Tombstone) -> wan::Tombstone {
         Withdrawn::DrainedIssuer(id) => Subject::DrainedIssuer(id.0.to_vec().into()),
         Withdrawn::Issuer { issuer, withdrawn_at } => Subject::Issuer(wan::WithdrawnIssuer {
             id: issuer.id.0.to_vec().into(),
+            key_identifier: issuer.key_identifier.0.to_vec().into(),
             root: issuer.root.0.to_vec().into(),
             serial: issuer.serial.0.to_vec().into(),
             not_after_ms: issuer.not_after.0,
@@ -88,6 +89,7 @@ fn tombstone_from_wire(tombstone: wan::Tombstone) -> Result<Tombstone, Malformed
         Subject::Issuer(withdrawn) => Withdrawn::Issuer {
             issuer: IssuerReference {
                 id: key_id_from_wire("withdrawn issuer", &withdrawn.id)?,
+                key_identifier: key_id_from_wire("key identifier of a withdrawn issuer", &withdrawn.key_identifier)?,
                 root: key_id_from_wire("root of a withdrawn issuer", &withdrawn.root)?,
                 serial: serial_from_wire(&withdrawn.serial)?,
                 not_after: Timestamp(withdrawn.not_after_ms),

@@ -137,8 +137,13 @@ pub(crate) fn tombstones() -> Vec<Tombstone> {
     subjects.map(|subject| Tombstone { subject, until: Timestamp(34) }).into()
 }
 
-const WITHDRAWN_ISSUER: IssuerReference =
-    IssuerReference { id: KeyId([60; 20]), root: ROOT, serial: Serial([61; 20]), not_after: Timestamp(62) };
+const WITHDRAWN_ISSUER: IssuerReference = IssuerReference {
+    id: KeyId([60; 20]),
+    key_identifier: KeyId([59; 20]),
+    root: ROOT,
+    serial: Serial([61; 20]),
+    not_after: Timestamp(62),
+};
 
 fn issuer_tombstones() -> [Tombstone; 2] {
     let withdrawn = Withdrawn::Issuer { issuer: WITHDRAWN_ISSUER, withdrawn_at: Timestamp(63) };

@@ -258,7 +258,8 @@ async fn revoke_all(
     match client.send(REVOKE_LEAVES.with_body(&body)).await {
         Ok(response) => result = response.value,
         // Revoking the certificates one by one would use up the table's reserve.
-        Err(error) if matches!(&error, CliError::Refused { ids, .. } if ids.code.as_deref() == Some("limit_reached")) => {
+        Err(error) if matches!(&error, CliError::Refused { ids, .. } if ids.code.as_deref() == Some("limit_reached")) =>
+        {
             return Err(error);
         }
         Err(CliError::Refused { status: status @ (404 | 405 | 409), text, .. }) => {
