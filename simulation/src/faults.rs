@@ -295,6 +295,8 @@ pub enum OperatorAction {
     RevokeServer,
     /// Runs the manual's recovery procedure for a compromised root, issuer or server.
     RespondTo(Compromised),
+    /// Withdraws an issuer of the datacenter.
+    WithdrawIssuer,
 }
 
 /// The root, issuer or server that the simulated operator treats as compromised.
@@ -394,6 +396,7 @@ impl Fault {
             Self::Operator(OperatorAction::RotateServerCa) => "rotation of the server CA",
             Self::Operator(OperatorAction::RevokeServer) => "revocation of a server",
             Self::Operator(OperatorAction::RespondTo(_)) => "compromise procedure",
+            Self::Operator(OperatorAction::WithdrawIssuer) => "withdrawal of an issuer",
             Self::Agent(_, fault) => fault.class(),
         }
     }

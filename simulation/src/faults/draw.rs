@@ -83,6 +83,7 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     plan.extend(rotations::plan_server_ca_rotations(scenario, &mut seed.stream("rotations of server CAs")));
     plan.extend(rotations::plan_server_revocation(scenario, &mut seed.stream("stolen servers")));
     plan.extend(rotations::plan_compromise(scenario, &mut seed.stream("compromise procedures")));
+    plan.extend(rotations::plan_issuer_withdrawal(scenario, &mut seed.stream("issuer withdrawals")));
     rotations::repeat_rollbacks(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::add_withheld_vote(&mut plan, scenario, &mut seed.stream("held votes"));
     rotations::add_rollback_race(&mut plan, scenario, &mut seed.stream("rollback races"));

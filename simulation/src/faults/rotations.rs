@@ -73,6 +73,17 @@ pub(super) fn plan_compromise(scenario: &Scenario, random: &mut Stream) -> Optio
     })
 }
 
+/// Plans the withdrawal of an issuer. Applies to half of the simulation runs with CRL subscribers.
+pub(super) fn plan_issuer_withdrawal(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
+    (scenario.has_crl_subscribers && random.random_ratio(1, 2)).then(|| PlannedFault {
+        number: 0,
+        at: scenario.chaos.mul_f64(random.random_range(0.3..0.9)),
+        lasts: Duration::ZERO,
+        datacenter: random.random_range(0..scenario.datacenters()),
+        fault: Fault::Operator(OperatorAction::WithdrawIssuer),
+    })
+}
+
 /// Repeats half of the rollbacks within a second, as if two operators had sent the same command. Uses its own random
 /// stream, so it does not change a seed's other faults.
 pub(super) fn repeat_rollbacks(plan: &mut Vec<PlannedFault>, random: &mut Stream) {

@@ -163,6 +163,7 @@ impl CrlModel {
         let roots = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
         self.withdrawn.extend(roots.filter(|root| after.roots().mesh().find(root).is_none()));
         self.withdrawn.extend(after.revocation().revoked_issuers().all().map(|revoked| revoked.issuer));
+        self.withdrawn.extend(after.revocation().withdrawn_issuers().map(|(issuer, _)| issuer.id));
         for issuer in after.issuance().issuers() {
             let history = self.issuers.entry(issuer.id).or_insert_with(|| {
                 let facts = CertificateFacts::read(issuer.certificate.as_bytes()).expect("an issuer is unreadable");

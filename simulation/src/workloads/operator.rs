@@ -257,6 +257,7 @@ impl Operator {
             }
             OperatorJob::Do(_, OperatorAction::RevokeServer) => self.revoke_server().await,
             OperatorJob::Do(_, OperatorAction::RespondTo(compromised)) => self.respond_to(compromised).await,
+            OperatorJob::Do(at, OperatorAction::WithdrawIssuer) => self.withdraw_issuer(at).await,
             OperatorJob::Do(at, OperatorAction::RollBack) => self.roll_back(at, deadline).await,
             OperatorJob::Do(at, OperatorAction::ForceRotation) => self.force_rotation(at, deadline).await,
             OperatorJob::Undo(at, OperatorAction::SetTimeBack) => self.set_time_back(at, deadline).await,

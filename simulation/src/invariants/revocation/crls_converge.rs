@@ -1,6 +1,7 @@
 //! Invariant: after the faults are healed, every verifier's CRLs list the revoked leaves and omit the revoked issuers
 //! and removed roots (docs/internals/crls.md). A revoked leaf is exempt if its issuer's server is down or has lost its
-//! disk. At no time does a verifier load a withdrawn CRL again after it has dropped it.
+//! disk. At no time does a verifier load a withdrawn CRL again after it has dropped it. A root's CRL lists its
+//! withdrawn issuers.
 
 use carrack_authority::{State, id::KeyId};
 
@@ -48,6 +49,13 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
     if let Some(signer) = verifier.crls.keys().find(|signer| is_withdrawn(model, state, signer)) {
         return Err(format!("still has the withdrawn CRL of {signer}"));
     }
+
+    for (issuer, _) in state.revocation().withdrawn_issuers() {
+        if verifier.crls.get(&issuer.root).is_some_and(|listed| !listed.contains(&issuer.serial)) {
+            return Err(format!("has a CRL of root {} that omits the withdrawn issuer {}", issuer.root, issuer.id));
+        }
+    }
+
     for (history, [id, root]) in model.issuers_in_use() {
         let issuer = model.states.get(&history.datacenter).and_then(|home| home.issuance().issuer(&id));
         let server = issuer.and_then(|issuer| running_server(shared, history.datacenter, issuer.node));
@@ -72,7 +80,7 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
 /// Returns whether `signer` is a revoked issuer, a removed root, or an issuer under a removed root.
 fn is_withdrawn(model: &CrlModel, state: &State, signer: &KeyId) -> bool {
     let root = model.issuers.get(signer).map_or(signer, |issuer| &issuer.root);
-    state.revocation().revoked_issuers().find(signer).is_some()
+    state.revocation().rejects_issuer(signer)
         || (model.withdrawn.contains(root) && state.roots().mesh().find(root).is_none())
 }
 

@@ -57,6 +57,20 @@ impl Operator {
         self.revoke_root(root).await
     }
 
+    /// Drains an issuer of `datacenter`, and then forces its withdrawal, because some workloads never renew.
+    pub(super) async fn withdraw_issuer(&mut self, datacenter: usize) -> Result<(), String> {
+        let deadline = self.optional_step_deadline();
+        let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/status", None).await?.json();
+
+        let issuers = status["Ca"]["Issuers"].as_array().ok_or("the status lists no issuers")?;
+        let issuer = issuers.choose(&mut self.random).ok_or("the datacenter has no issuer")?;
+
+        for force in [false, true] {
+            self.revoke("issuer-withdrawal", json!({"IssuerID": issuer["Id"], "Force": force})).await?;
+        }
+        Ok(())
+    }
+
     /// Revokes a removed server of a secondary through the API. The datacenters' leaders must complete the rest of the
     /// response without the operator.
     async fn revoke_server_of_secondary(&mut self) -> Result<(), String> {
