@@ -19,6 +19,7 @@ mod namespaces;
 mod nesting;
 mod openapi;
 mod permissions;
+mod revocation_reserve;
 mod security;
 mod selectors;
 mod topics;

@@ -115,7 +115,7 @@ fn own_issuer(
             let renew_at = issuer_renewal_time(issuer);
             let is_drained = state.revocation().is_issuer_drained(&issuer.id);
 
-            if renew_at <= now || is_drained || is_replaceable_future_issuer(state, issuer, now) {
+            if renew_at <= now || is_replaceable_future_issuer(state, issuer, now) || is_drained {
                 OwnIssuerStatus::Request { root: *root }
             } else {
                 OwnIssuerStatus::Valid { issuer: issuer.id, renew_at }

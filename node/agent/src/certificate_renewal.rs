@@ -74,7 +74,7 @@ impl CertificateRenewalTask {
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
         let kept = self.directory.credential(&*self.key_maker);
         let mut root = kept.ok().and_then(|kept| chain_root_id(&kept.chain_pem));
-        // The time at which the certificate's root was first seen to be inactive.
+        // The time at which the certificate was first seen to need an early renewal.
         let mut left_at = None;
         // If the clock is far ahead, a new certificate is due immediately. Its renewal is deferred until this time.
         let mut rests_until = Timestamp::EPOCH;
@@ -131,11 +131,13 @@ impl CertificateRenewalTask {
         let in_time = regular_renewal_time(&facts, spread);
         // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
         let in_time = if in_time <= self.state_cache.now() { in_time.max(rests_until) } else { in_time };
-        if root == Some(active.made.id) {
+
+        let within = self.shown.issuer().and_then(|issuer| bundle.told.leaving.get(&issuer).copied());
+        if root == Some(active.made.id) && within.is_none() {
             return Some(in_time);
         }
+
         // Spread the renewals like those of leaves, because all agents of the datacenter renew now.
-        let within = self.shown.issuer().and_then(|issuer| bundle.told.leaving.get(&issuer).copied());
         let left_at = *left_at.get_or_insert(self.state_cache.now());
         let paced = left_at.plus(within.unwrap_or_default() / u32::from(u8::MAX) * u32::from(spread));
         Some(paced.min(in_time))

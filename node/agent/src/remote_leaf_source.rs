@@ -221,7 +221,8 @@ impl LeafSource for RemoteLeafSource {
         if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
             return LeafTrust::Untrusted;
         }
-        let is_revoked = bundle.told.revoked_issuers.find(&leaf.issuer).is_some();
+        let is_revoked = bundle.told.revoked_issuers.find(&leaf.issuer).is_some()
+            || bundle.told.revoked_keys.contains_key(&leaf.issuer);
         let root = bundle.roots().iter().find(|known| known.made.id == leaf.root);
         match root.map(|root| root.phase) {
             Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,

@@ -44,9 +44,12 @@ impl StateCache {
     /// recovered server has lost.
     pub(crate) fn update_crls(&self, revision: Revision, changed: Vec<Crl>) {
         let Some(bundle) = self.bundle() else { return };
+
+        // The revoked keys include the withdrawn issuers.
+        let revoked_issuers = bundle.told.revoked_issuers.all().map(|revoked| revoked.issuer);
         let trusted = TrustedSigners {
             roots: bundle.roots().iter().map(|root| root.made.id).collect(),
-            revoked_issuers: bundle.told.revoked_issuers.all().map(|revoked| revoked.issuer).collect(),
+            revoked_issuers: revoked_issuers.chain(bundle.told.revoked_keys.keys().copied()).collect(),
             expiry_cutoff: bundle.told.expiry_cutoff.unwrap_or_default(),
         };
         self.crls.update(revision, changed, &trusted);

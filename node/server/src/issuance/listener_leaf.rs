@@ -136,7 +136,8 @@ impl ListenerLeafTask {
     }
 }
 
-/// Returns whether leaves from this issuer will stay trusted: its root is the active root, and it is not revoked.
+/// Returns whether leaves from this issuer will stay trusted: its root is the active root, and it is neither
+/// revoked nor being withdrawn.
 fn is_issuer_trusted(state: &State, issuer: &KeyId) -> bool {
     let root = state.issuance().issuer(issuer).and_then(|issuer| state.roots().mesh().find(&issuer.root));
     root.is_some_and(|root| root.phase == RootPhase::Active)
