@@ -181,6 +181,10 @@ pub const LOADED_TRUST: FeatureLevel = FIFTH;
 pub const WITHDRAWN_ISSUERS: FeatureLevel = FIFTH;
 /// No datacenter, token or login identity can fill the tables of revocations, CRL subscribers, logins or JWT-SVID keys.
 pub const TENANT_SHARES: FeatureLevel = FIFTH;
+/// Verifiers also receive the issuers' certificates while a revoked root is still cross-signed.
+pub const REVOKED_ROOT_ISSUERS: FeatureLevel = FIFTH;
+/// The datacenter that issued a leaf extends a received revocation that would expire before the leaf.
+pub const EXTENDED_REVOCATIONS: FeatureLevel = FIFTH;
 /// A promotion can pause the rotation that replaces a lost root key, and a handback preserves that pause.
 pub const PAUSED_PROMOTION: FeatureLevel = FIFTH;
 /// The primary can forbid a secondary's promotion, and records which secondaries have replaced an exposed server CA.

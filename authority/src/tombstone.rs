@@ -83,7 +83,7 @@ pub struct Tombstones {
     pub(crate) by_key: OrdMap<Uuid, Arc<Tombstone>>,
     tokens_by_expiry: OrdSet<(Timestamp, Uuid)>,
     others_by_expiry: OrdSet<(Timestamp, Uuid)>,
-    /// The withdrawn issuers, by ID. Every `authorize` request with a certificate reads this index.
+    /// The withdrawn issuers, by ID.
     pub(crate) issuers: OrdMap<KeyId, (IssuerReference, Timestamp)>,
 }
 

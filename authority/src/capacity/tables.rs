@@ -32,6 +32,7 @@ use crate::{
     login::{LOGINS_PER_METHOD_MAX, LOGINS_PER_SUBJECT_RESERVED, METHODS_MAX, RULES_MAX},
     member::{JOIN_TOKENS_MAX, MEMBERS_MAX, REMOVED_MEMBERS_MAX},
     party::{PROGRAMS_MAX, PROGRAMS_PER_NAMESPACE_MAX, PROGRAMS_PER_SERVICE_MAX, PROGRAMS_PER_TOKEN_MAX},
+    promotion::FORBIDDEN_PROMOTIONS_MAX,
     revocation::{
         BULK_REVOCATIONS_MAX, DELEGATED_REVOCATIONS_MAX, REVOCATIONS_MAX, REVOKED_ISSUERS_MAX, WITHDRAWN_ISSUERS_MAX,
     },
@@ -427,6 +428,14 @@ pub const TABLES: &[TableLimit] = &[
         shares: &[],
         when_full: Evicts,
         count: |state| state.removed_datacenters().len(),
+    },
+    TableLimit {
+        name: "forbidden_promotions",
+        records: "datacenters that may not be promoted",
+        limit: FORBIDDEN_PROMOTIONS_MAX,
+        shares: &[],
+        when_full: RefusesOperator,
+        count: |state| state.federation().forbidden_promotions().len(),
     },
 ];
 

@@ -56,8 +56,8 @@ pub struct AuthorizationContext<'a> {
     pub revocation: Option<&'a Revocation>,
     /// The revoked issuers whose roots are still trusted.
     pub revoked_issuers: &'a RevokedIssuers,
-    /// The revoked roots and their expiry times. A path through the cross-signed certificate of one is rejected.
-    pub revoked_roots: &'a BTreeMap<KeyId, Timestamp>,
+    /// The revoked roots and the withdrawn issuers, with their expiry times. A path through one of them is rejected.
+    pub revoked_keys: &'a BTreeMap<KeyId, Timestamp>,
     /// Whether a local leaf without a chain must verify through `issuers`, because TLS verifiers accept a revoked key.
     pub requires_known_issuer: bool,
     /// The namespace of the client or the target, if that namespace has been deleted.
@@ -205,7 +205,23 @@ fn denial_before_intentions(
             .map(|first| (DecisionBasis::RevokedIssuer, revoked_issuer_message(first, how)));
     };
     let wrong = certificate_error(asked, &shown.facts, known.now).map(|reason| (DecisionBasis::Certificate, reason));
-    wrong.or_else(|| chain_error(asked.client, shown, known))
+    wrong
+        .or_else(|| withdrawn_issuer_error(asked.client, shown, known))
+        .or_else(|| chain_error(asked.client, shown, known))
+}
+
+/// The key of a withdrawn issuer is not compromised, so the leaf's authority key identifier is reliable.
+fn withdrawn_issuer_error(
+    client: &ClientId,
+    presented: &PresentedCertificate,
+    context: &AuthorizationContext<'_>,
+) -> Option<(DecisionBasis, String)> {
+    let issuer = presented.facts.authority_key_id?;
+    let is_withdrawn = matches!(client, ClientId::Local(_)) && context.revoked_keys.contains_key(&issuer);
+
+    is_withdrawn.then(|| {
+        (DecisionBasis::RevokedIssuer, format!("the issuer {issuer} of the client's certificate is withdrawn"))
+    })
 }
 
 fn reason_suffix(reason: &str) -> String {
@@ -267,7 +283,7 @@ fn revoked_ca_error(ca: &Der, known: &AuthorizationContext<'_>) -> Option<(Decis
         return Some((DecisionBasis::RevokedIssuer, reason));
     }
 
-    let root = Some(certified_root_id(&facts)).filter(|root| known.revoked_roots.contains_key(root))?;
+    let root = Some(certified_root_id(&facts)).filter(|root| known.revoked_keys.contains_key(root))?;
     Some((
         DecisionBasis::Certificate,
         format!("the root {root} is revoked; the client's certificate was issued under it"),
@@ -360,7 +376,7 @@ mod tests {
             default,
             revocation,
             revoked_issuers: &revoked_issuers,
-            revoked_roots: &BTreeMap::new(),
+            revoked_keys: &BTreeMap::new(),
             requires_known_issuer: false,
             deleted_namespace: None,
             roots: &[],
@@ -433,7 +449,7 @@ mod tests {
                 default: DefaultPolicy::Acl(Action::Deny),
                 revocation: None,
                 revoked_issuers: &revoked.into_iter().collect(),
-                revoked_roots: &BTreeMap::new(),
+                revoked_keys: &BTreeMap::new(),
                 requires_known_issuer: is_revoked,
                 deleted_namespace: None,
                 roots: std::slice::from_ref(&self.root.der),
@@ -502,7 +518,7 @@ mod tests {
                 default: DefaultPolicy::Acl(default),
                 revocation: None,
                 revoked_issuers: &revoked_issuers,
-                revoked_roots: &BTreeMap::new(),
+                revoked_keys: &BTreeMap::new(),
                 requires_known_issuer: false,
                 deleted_namespace: None,
                 roots: &[],

@@ -58,7 +58,7 @@ async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + 
                 .iter()
                 .map(|bytes| parse_id(bytes).map(Serial))
                 .collect::<Result<_, _>>()?,
-            revoked_roots: revoked_keys.iter().map(|bytes| parse_id(bytes).map(KeyId)).collect::<Result<_, _>>()?,
+            revoked_keys: revoked_keys.iter().map(|bytes| parse_id(bytes).map(KeyId)).collect::<Result<_, _>>()?,
             revoked_issuers: revoked_issuers
                 .iter()
                 .map(|bytes| parse_id(bytes).map(KeyId))

@@ -73,7 +73,7 @@ pub struct BundleUpdate {
     pub federated_bundles: BTreeMap<TrustDomain, String>,
     /// The bundle's sequence number. It increases exactly when the set of roots or JWT keys changes.
     pub sequence: u64,
-    /// The revoked roots and JWT-SVID keys, with the time at which each would have expired.
+    /// The revoked roots, withdrawn issuers and revoked JWT-SVID keys, with the time at which each would have expired.
     pub revoked_keys: BTreeMap<KeyId, Timestamp>,
     /// The server has dropped the revocations that expired before this time. `None` from an older server.
     pub expiry_cutoff: Option<Timestamp>,

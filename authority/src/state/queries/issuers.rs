@@ -76,13 +76,18 @@ impl State {
             .filter(move |record| log.is_in_use(record) || is_just_renewed(record))
     }
 
-    /// Returns [`Self::revoked_keys`], and the cross-signed roots that have no tombstone because they were pruned
-    /// before their revocation.
+    /// Returns [`Self::revoked_keys`], the withdrawn issuers, and the cross-signed roots that have no tombstone because
+    /// they were pruned before their revocation.
     pub fn rejected_keys(&self) -> BTreeMap<KeyId, Timestamp> {
         let cutoff = self.cluster.expiry_cutoff();
         let unexpired = self.roots.revoked_cross_signatures().filter(|signature| signature.not_after >= cutoff);
+        let roots = unexpired.map(|signature| (signature.root, signature.not_after));
 
-        unexpired.map(|signature| (signature.root, signature.not_after)).chain(self.revoked_keys()).collect()
+        let withdrawn = self.revocation.withdrawn_issuers();
+        let issuers =
+            withdrawn.flat_map(|(issuer, _)| [issuer.id, issuer.key_identifier].map(|id| (id, issuer.not_after)));
+
+        roots.chain(issuers).chain(self.revoked_keys()).collect()
     }
 
     /// Returns whether verifiers must identify the issuer of a leaf that arrives without a chain.

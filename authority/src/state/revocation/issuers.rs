@@ -9,16 +9,13 @@ use crate::{
     exposure::{
         CROSS_SIGNATURES_MAX, ISSUER_CERTIFICATES_BYTES_MAX, REMOVED_DATACENTERS_MAX, REVOKED_SERVERS_MAX, Withdrawals,
     },
-    id::{FeatureLevel, KeyId},
+    id::KeyId,
     key::Der,
-    levels::{COMPROMISE, EXPOSURE},
+    levels::{COMPROMISE, EXPOSURE, REVOKED_ROOT_ISSUERS},
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOKED_ISSUERS_MAX, RevokedIssuer, RevokedIssuers},
     state::{ApplyContext, ClusterState, IssuanceState, RootsState, check},
 };
-
-/// Verifiers also receive the issuers' certificates while a revoked root is still cross-signed.
-const REVOKED_ROOT_ISSUERS: FeatureLevel = FeatureLevel(5);
 
 impl RevocationState {
     pub const fn revoked_issuers(&self) -> &RevokedIssuers {

@@ -8,16 +8,14 @@ use super::RevocationState;
 use crate::{
     ca_config::LEAF_TTL_MAX,
     federation::Table,
-    id::{FeatureLevel, Revision, Serial},
+    id::{Revision, Serial},
     issuance::BACKDATING,
+    levels::EXTENDED_REVOCATIONS,
     outcome::{Rejection, WatchKey},
     revocation::{REASON_BYTES_MAX, REVOCATIONS_MAX, REVOCATIONS_PER_BATCH_MAX, Revocation, Revocations},
     state::{ApplyContext, ClusterState, check},
     time::Timestamp,
 };
-
-/// The datacenter that issued a leaf extends a received revocation that would expire before the leaf.
-const EXTENDED_REVOCATIONS: FeatureLevel = FeatureLevel(5);
 
 impl RevocationState {
     /// Returns the revoked leaf certificates.

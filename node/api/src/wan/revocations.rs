@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use carrack_authority::{
-    Command,
+    Command, State,
     levels::{LEAF_REVOCATIONS, TENANT_SHARES},
     revocation::{DELEGATED_REVOCATIONS_MAX, Revocation},
+    spiffe::Name,
 };
 use carrack_base::log;
 use carrack_federation::Log;
@@ -20,6 +21,23 @@ use super::{WanService, malformed, peer};
 
 /// How long a search waits for the leader to confirm that this server's state is current.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the revocations that fit into a secondary's share. The secondary sends the others again. If none fits, returns
+/// all of them, so that the state machine's rejection gives the reason.
+fn within_share(state: &State, datacenter: &Name, revocations: Vec<Revocation>) -> Vec<Revocation> {
+    let capacity = state.revocation().capacity_for(state.federation(), datacenter);
+
+    // Extending a stored revocation needs no capacity.
+    let is_stored =
+        |revocation: &Revocation| state.revocation().revoked_leaves().find_by_serial(&revocation.serial).is_some();
+    let (stored, new): (Vec<_>, Vec<_>) = revocations.into_iter().partition(is_stored);
+
+    if stored.is_empty() && capacity == 0 {
+        new
+    } else {
+        stored.into_iter().chain(new.into_iter().take(capacity)).collect()
+    }
+}
 
 impl WanService {
     pub(super) async fn forward_revocations(
@@ -47,9 +65,7 @@ impl WanService {
         log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = all.len(), "a secondary has forwarded \
             its revocations");
         if has_shares {
-            // The secondary sends the rest again. If none fits, the state machine's rejection gives the reason.
-            let capacity = state.revocation().capacity_for(state.federation(), &peer.datacenter);
-            let admitted = all.into_iter().take(capacity.max(1)).collect();
+            let admitted = within_share(&state, &peer.datacenter, all);
             self.record(Command::RevokeForwardedLeaves(peer.datacenter, admitted)).await?;
         } else if state.cluster().supports(LEAF_REVOCATIONS) {
             self.record(Command::RevokeLeaves(all)).await?;

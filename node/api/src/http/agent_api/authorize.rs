@@ -84,7 +84,7 @@ impl AgentApiState {
             default: bundle.told.default_policy,
             revocation: revocation.as_ref(),
             revoked_issuers,
-            revoked_roots: &bundle.told.revoked_keys,
+            revoked_keys: &bundle.told.revoked_keys,
             requires_known_issuer: is_any_revoked,
             deleted_namespace: question.deleted_namespace(|name| {
                 bundle.told.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)

@@ -198,7 +198,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
             .and_then(|serial| state.revocation().revoked_leaves().find_by_serial(&serial))
             .map(|found| &**found),
         revoked_issuers,
-        revoked_roots: &question.certificate.as_ref().map(|_| state.rejected_keys()).unwrap_or_default(),
+        revoked_keys: &question.certificate.as_ref().map(|_| state.rejected_keys()).unwrap_or_default(),
         requires_known_issuer: is_any_revoked,
         deleted_namespace: question.deleted_namespace(|name| state.access().is_namespace_deleted(name)),
         roots: &roots,

@@ -19,8 +19,8 @@ use carrack_authority::{
 const REMEMBERED_SERIALS_MAX: usize = 2 * REVOCATIONS_MAX;
 /// Maximum number of revoked issuers that a proxy remembers.
 const REMEMBERED_ISSUERS_MAX: usize = 2 * REVOKED_ISSUERS_MAX;
-/// Maximum number of revoked roots that a proxy remembers. An agent has the same limit.
-const REMEMBERED_ROOTS_MAX: usize = 4096;
+/// Maximum number of revoked keys that a proxy remembers. An agent has the same limit.
+const REMEMBERED_KEYS_MAX: usize = 4096;
 
 /// The peer of a proxy's mTLS connection.
 #[derive(Clone, Debug)]
@@ -64,8 +64,8 @@ pub struct TrustUpdate {
     pub revoked_serials: BTreeSet<Serial>,
     /// The key IDs of revoked issuers in the local trust domain.
     pub revoked_issuers: BTreeSet<KeyId>,
-    /// The IDs of revoked roots in the local trust domain.
-    pub revoked_roots: BTreeSet<KeyId>,
+    /// The IDs of revoked roots and withdrawn issuers in the local trust domain.
+    pub revoked_keys: BTreeSet<KeyId>,
 }
 
 #[derive(Debug, Default)]
@@ -97,7 +97,7 @@ impl MeshTrust {
     pub(super) fn update(&mut self, update: TrustUpdate) {
         let current = &mut self.current;
         let revokes_ca = !update.revoked_issuers.is_subset(&current.revoked_issuers)
-            || !update.revoked_roots.is_subset(&current.revoked_roots);
+            || !update.revoked_keys.is_subset(&current.revoked_keys);
         if current.bundles != update.bundles || revokes_ca {
             self.generation += 1;
         }
@@ -105,7 +105,7 @@ impl MeshTrust {
         current.bundles = update.bundles;
         merge_revocations(&mut current.revoked_serials, update.revoked_serials, REMEMBERED_SERIALS_MAX);
         merge_revocations(&mut current.revoked_issuers, update.revoked_issuers, REMEMBERED_ISSUERS_MAX);
-        merge_revocations(&mut current.revoked_roots, update.revoked_roots, REMEMBERED_ROOTS_MAX);
+        merge_revocations(&mut current.revoked_keys, update.revoked_keys, REMEMBERED_KEYS_MAX);
     }
 
     /// Verifies a peer against the bundle of the peer's trust domain.
@@ -149,7 +149,7 @@ impl MeshTrust {
     fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), String> {
         let (leaf, above) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
         let mut above: Vec<&[u8]> = above.iter().map(Der::as_bytes).collect();
-        let has_revoked_ca = !self.current.revoked_issuers.is_empty() || !self.current.revoked_roots.is_empty();
+        let has_revoked_ca = !self.current.revoked_issuers.is_empty() || !self.current.revoked_keys.is_empty();
         let mut revoked = None;
 
         // Overlong chains and unparsable certificates need no filtering here, because `verify_path` rejects them.
@@ -173,7 +173,7 @@ impl MeshTrust {
         let facts = CertificateFacts::read(certificate).ok()?;
         let issuer = self.current.revoked_issuers.get(&facts.public_key.id);
 
-        issuer.or_else(|| self.current.revoked_roots.get(&certified_root_id(&facts))).copied()
+        issuer.or_else(|| self.current.revoked_keys.get(&certified_root_id(&facts))).copied()
     }
 }
 

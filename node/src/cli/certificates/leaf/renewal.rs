@@ -196,12 +196,12 @@ impl ServerFeed<'_> {
         })
     }
 
-    /// Returns whether the current certificate is revoked. Errors count as not revoked: older servers lack the route,
-    /// and an unreachable server is queried again later.
-    async fn is_revoked(&self) -> bool {
+    /// Returns whether the current certificate is revoked, or its issuer is being withdrawn. An error counts as `false`:
+    /// older servers lack the route, and an unreachable server is queried again later.
+    async fn must_be_replaced(&self) -> bool {
         let Some(held) = &self.held else { return false };
         let response = self.client.send(READ_REVOCATION.request().query("serial", held.serial)).await;
-        response.is_ok_and(|response| response.revoked)
+        response.is_ok_and(|response| response.revoked || response.renewal_due)
     }
 
     /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.
@@ -228,7 +228,7 @@ impl LeafFeed for ServerFeed<'_> {
             let (bundle, hash) = self.roots().await?;
             self.active.clone_from(&bundle.active_root_id);
             let is_due = self.held.as_ref().is_none_or(|held| held.due_at(&self.active) <= SystemClock.now());
-            let is_due = is_due || self.is_revoked().await;
+            let is_due = is_due || self.must_be_replaced().await;
             if !is_due && hash == self.known {
                 continue;
             }
