@@ -1,6 +1,7 @@
 //! Real verifiers enforce carrack's CRLs with the recipes from `docs/guides/crls.md`, and `pkilint` checks the CRLs.
 
 mod availability;
+mod libraries;
 mod peer;
 mod verifiers;
 
