@@ -183,7 +183,7 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
         default,
         revocation: None,
         revoked_issuers: &RevokedIssuers::default(),
-        revoked_roots: &BTreeMap::new(),
+        revoked_keys: &BTreeMap::new(),
         requires_known_issuer: false,
         deleted_namespace: None,
         roots: &[],

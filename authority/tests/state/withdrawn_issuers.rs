@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     Command, State,
     crl::Crl,
-    federation::{Change, Table, read::next_update},
+    federation::{Change, Table, next_update},
     id::{FeatureLevel, NodeId},
     issuer::IssuerReference,
     levels::readers::{Reader, is_readable},

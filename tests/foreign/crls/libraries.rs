@@ -63,6 +63,6 @@ fn node_and_gnutls_reject_revoked_certificates() {
     cluster.carrack(&["ca", "revoke", "--issuer", record["Issuer"].as_str().unwrap(), "--force"]).expect_output();
 
     wait_for_verdicts(&revoked, false);
-    wait::until("Node.js to reject the issuer", || wait::holds(under_issuer.request(address).is_err(), String::new));
+    wait_for_verdicts(&under_issuer, false);
     wait_for_verdicts(&valid, true);
 }
