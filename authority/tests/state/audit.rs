@@ -18,7 +18,8 @@ const BOOKKEEPING: &str = "Head RemovedMember IssuerRequest Issuance Modified Re
     JoinTokenBy AdmittedBy WrittenCaConfig SourceOrder NamesOfIssuance BundleVersion Flow RemovedBy PartnerPolling \
     BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject Annotations \
     Imported PodBundle CrossSignature RevokedServer ReplicatedIssuer UnforwardedRevocation Login DueLogin Tombstone \
-    FormerTakeover HandbackHold MeshTrust ProxyReport ProvenNode LeafNames LeafPod Party KeyRemoval ReplacedServerCa";
+    FormerTakeover HandbackHold MeshTrust ProxyReport ProvenNode LeafNames LeafPod Party KeyRemoval ReplacedServerCa \
+    ChargedRevocation";
 
 /// Checks that [`State::differences`] finds every record that a comparison of two full snapshots finds.
 pub(crate) fn check_differences(transition: &Transition) {
@@ -55,6 +56,7 @@ fn missing_from<'a>(others: &[StateRecord], records: &'a [StateRecord]) -> Vec<&
 fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
     match record {
         StateRecord::Crl(CrlStateRecord::Crl(_) | CrlStateRecord::Report(..) | CrlStateRecord::Delivery(_))
+        | StateRecord::Crl(CrlStateRecord::SubscriberToken(..))
         | StateRecord::Acme(AcmeRecord::Order(_) | AcmeRecord::Revocation(_) | AcmeRecord::DeletedCredential(..)) => {
             true
         }

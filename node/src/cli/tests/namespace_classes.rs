@@ -51,6 +51,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "ca resume",
     "ca rollback",
     "ca taint: --root aa",
+    "ca withdraw: --issuer aa",
     "ca schedule: off",
     "ca revoke: --issuer aa",
     "jwt revoke: 1",

@@ -474,6 +474,14 @@ groups:
         annotations:
           summary: "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire."
           runbook_url: docs/operations/troubleshooting.md#agent_files_failing
+      - alert: CarrackTableNearlyFull
+        expr: max without (instance, pod) (carrack_problems{code="table_nearly_full"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A replicated table has reached 75 % of its limit. At the limit, clients or revocations fail."
+          runbook_url: docs/operations/troubleshooting.md#table_nearly_full
       - alert: CarrackCrlIncomplete
         expr: max without (instance, pod) (carrack_problems{code="crl_incomplete"}) > 0
         for: 5m
