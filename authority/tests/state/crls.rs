@@ -22,6 +22,7 @@ use carrack_authority::{
 use crate::{
     federation::admit_dc2,
     rotations::{acknowledge, done, refused},
+    withdrawn_issuers::first_issuer,
     world::*,
 };
 
@@ -222,4 +223,19 @@ fn the_names_and_the_number_of_subscribers_are_bounded() {
     assert!(!subscribe(&mut state, "b"));
     let other = SubscriberId::for_agent(&name("host2"), "b");
     apply(&mut state, CrlCommand::Subscribe(Subscriber::new(other, Revision(0), START.plus(DAY))));
+}
+
+#[test]
+fn a_drained_issuer_signs_until_the_subscribers_have_the_crl_of_its_replacement() {
+    let mut state = with_crls(START);
+    load(&mut state);
+
+    done(&mut state, Command::DrainIssuer(first_issuer()));
+    issuer_under(&mut state, "root 1", "issuer b");
+    publish(&mut state, "root 1", "issuer b", 1);
+    assert_eq!(release_after(&state, LATE_AFTER), None);
+    assert!(can_sign(&state, "issuer a"));
+
+    load(&mut state);
+    assert_eq!(release_after(&state, Duration::ZERO), Some(Release::Delivered));
 }

@@ -24,7 +24,7 @@ use crate::{
     world::*,
 };
 
-fn first_issuer() -> IssuerReference {
+pub(crate) fn first_issuer() -> IssuerReference {
     let id = key_id("issuer a");
     IssuerReference { id, key_identifier: id, root: key_id("root 1"), serial: serial(900), not_after: START.plus(DAY) }
 }

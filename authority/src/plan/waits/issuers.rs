@@ -103,8 +103,9 @@ impl<'a> Waits<'a> {
         let needed_until = self.now.plus(self.state.roots().ca_config().config.leaf_ttl).min(new.not_after);
 
         let is_usable = |old: &Issuer| {
-            // A server replaces an issuer early only if it cannot sign with it, for example because the key is lost.
+            // A server replaces an issuer early only if it is drained, or unusable, for example because its key is lost.
             let is_abandoned = issuer_renewal_time(old) > self.now
+                && !self.state.revocation().is_issuer_drained(&old.id)
                 && self.pending_issuers().any(|next| next.issuer.node == old.node && next.issuer.root == old.root);
             let is_present = !self.presence.absent_servers.contains(&old.node);
 

@@ -17,7 +17,8 @@ use crate::cli::{
     output::{Format, Output, visible},
 };
 
-const POLL_INTERVAL: Duration = Duration::from_secs(3);
+/// Each request has a record in the audit log.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Args)]
 pub struct WithdrawArguments {
@@ -28,7 +29,7 @@ pub struct WithdrawArguments {
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = carrack_authority::duration::parse)]
     timeout: Duration,
     /// Withdraw the issuer immediately. Its certificates in use are rejected until they are renewed
-    #[arg(long, conflicts_with = "timeout")]
+    #[arg(long)]
     force: bool,
 }
 
@@ -36,7 +37,7 @@ impl WithdrawArguments {
     pub(super) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let response = self.wait_for_renewals(client, output).await?;
         if !response.withdrawn {
-            return self.report_timeout(&response, output);
+            return Self::report_timeout(&response, output);
         }
 
         let confirmation = Confirmation::wait(Change::IssuerWithdrawal, client).await;
@@ -78,17 +79,17 @@ impl WithdrawArguments {
         }
     }
 
-    fn report_timeout(&self, response: &IssuerWithdrawalResponse, output: &mut Output<'_>) -> Result<(), CliError> {
+    fn report_timeout(response: &IssuerWithdrawalResponse, output: &mut Output<'_>) -> Result<(), CliError> {
         match output.format() {
             Format::Json => output.json(response)?,
             Format::Table => print_certificates("In use", response, output)?,
         }
 
+        let remedy = if response.unknown_reason.is_some() { "Resolve that" } else { "Renew those certificates" };
         let text = format!(
-            "the issuer is not withdrawn: {}. Renew its certificates and run this command again, or have them rejected \
-             with `carrack ca withdraw --issuer {} --force`",
-            describe_progress(response),
-            visible(&self.issuer)
+            "the issuer is not withdrawn: {}. {remedy} and run this command again, or use --force to have the issuer's \
+             certificates rejected now",
+            describe_progress(response)
         );
         Err(CliError::Pending { text })
     }

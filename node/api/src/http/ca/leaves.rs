@@ -53,7 +53,8 @@ fn entry(state: &State, record: &IssuanceRecord) -> LeafEntry {
         sequence: record.sequence,
         superseded: record.successor().is_some(),
         released: record.is_released(),
-        revoked: state.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_some(),
+        revoked: state.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_some()
+            || state.revocation().is_issuer_withdrawn(&issuance.issuer),
     }
 }
 
