@@ -196,11 +196,11 @@ fn servers_that_sign(
     let (state, now) = (&applied.before, applied.after.now());
     let siblings = || state.issuance().issuers().filter(|issuer| issuer.root == new.root);
     let is_usable = |old: &Issuer| {
-        // A server replaces an issuer before its renewal time only if it cannot sign with it.
+        // A server replaces an issuer before its renewal time only if it is drained or unusable.
         let is_replaced = siblings().any(|it| it.node == old.node && it.created > old.created);
         may_sign(state, old)
             && old.not_after >= now.plus(state.roots().ca_config().config.leaf_ttl)
-            && !(is_replaced && now < issuer_renewal_time(old))
+            && !(is_replaced && now < issuer_renewal_time(old) && !state.revocation().is_issuer_drained(&old.id))
             && (shared.clock.micros() < UNREACHABLE_AFTER_MICROS
                 || is_reachable(shared, history.datacenter, old.node, &applied.host))
     };
