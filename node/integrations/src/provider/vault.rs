@@ -459,8 +459,10 @@ impl CaProvider for VaultProvider {
 
     fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
         async move {
+            // Without `extensions`, Vault appends an empty SEQUENCE to the entry, which RFC 5280 does not allow.
             let entries = contents.entries.iter().map(|(serial, revoked_at)| {
-                json!({ "serial_number": serial.to_string(), "revocation_time": revoked_at.floor_to_second().to_string() })
+                let revoked_at = revoked_at.floor_to_second().to_string();
+                json!({ "serial_number": serial.to_string(), "revocation_time": revoked_at, "extensions": [] })
             });
 
             // Vault sets `thisUpdate` to its own time, and accepts `nextUpdate` only as a duration.
