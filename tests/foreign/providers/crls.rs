@@ -98,7 +98,8 @@ fn withdraw_active_issuer(cluster: &Cluster) {
         .expect_output();
 }
 
-/// Checks the active root's CRL with OpenSSL and `pkilint`. The CRL must list an issuer, and not expire before the root.
+/// Checks the active root's CRL with OpenSSL and `pkilint`. The CRL must list an issuer, and not expire before the
+/// root.
 fn verify_root_crl(cluster: &Cluster, host: &Host) {
     let (client, root_file, crl_file) = (cluster.any().client(), host.path("root.pem"), host.path("root.crl"));
     let roots = client.read("/v1/connect/ca/roots").expect("failed to read the roots");

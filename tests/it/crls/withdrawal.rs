@@ -2,14 +2,24 @@
 
 use std::fs;
 
-use carrack_tests::{cluster::Cluster, gnutls, http::Http, renewal::Renewal, server::Start, wait};
+use carrack_tests::{
+    cluster::Cluster,
+    gnutls,
+    http::Http,
+    renewal::Renewal,
+    server::{Server, Start},
+    wait,
+};
 use serde_json::json;
 
 use super::{
     Leaf, NO_CRL, VALID, Verifier, assert_contains, client, subscribe, temporary_directory, text,
     wait_for_acknowledgement,
 };
-use crate::agent::{agent, expect_leaf};
+use crate::{
+    agent::{agent, expect_leaf},
+    backups::Operator,
+};
 
 #[track_caller]
 fn wait_for_gnutls(verifier: &Verifier, leaf: &Leaf, expected: bool) {
@@ -115,6 +125,27 @@ fn a_secondarys_only_issuer_is_withdrawn_after_its_certificates_are_renewed() {
     }
     wait_until_healthy(&primary);
     wait_until_healthy(&secondary);
+}
+
+#[test]
+fn an_issuer_from_before_a_recovery_is_withdrawn_only_with_force() {
+    let operator = Operator::new();
+    let mut cluster = operator.form(1);
+    let backup = operator.save(&cluster, "old.snap");
+    let unlogged = Leaf::issue(cluster.any(), &cluster.token, "api");
+
+    cluster.kill_all();
+    let mut recovered = Server::new("recovered", operator.directory());
+    recovered.recover_command(&backup, &operator.path("recovery.key")).run().expect_output();
+    recovered.start(Start::Again);
+    recovered.wait_until_ready();
+    cluster.servers = vec![recovered];
+
+    let refused = cluster.carrack(&["ca", "withdraw", "--issuer", &unlogged.issuer, "--timeout", "0s"]);
+    assert_eq!(refused.code, Some(1), "{refused:?}");
+    assert_contains(&refused.errors, "a recovery has lost the records");
+
+    cluster.carrack(&["ca", "withdraw", "--issuer", &unlogged.issuer, "--force"]).expect_output();
 }
 
 #[test]

@@ -103,7 +103,8 @@ impl<'a> Waits<'a> {
         let needed_until = self.now.plus(self.state.roots().ca_config().config.leaf_ttl).min(new.not_after);
 
         let is_usable = |old: &Issuer| {
-            // A server replaces an issuer early only if it is drained, or unusable, for example because its key is lost.
+            // A server replaces an issuer early only if it is drained, or unusable, for example because its key is
+            // lost.
             let is_abandoned = issuer_renewal_time(old) > self.now
                 && !self.state.revocation().is_issuer_drained(&old.id)
                 && self.pending_issuers().any(|next| next.issuer.node == old.node && next.issuer.root == old.root);

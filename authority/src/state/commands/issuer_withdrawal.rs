@@ -42,8 +42,9 @@ impl State {
         check::has_capacity("withdrawn issuers", others.count(), WITHDRAWN_ISSUERS_MAX)
     }
 
-    /// Retires a drained issuer of this datacenter, unless no other one can sign. Its replacement would then sign before
-    /// the CRL subscribers have loaded the new CRL. The last issuer is therefore replaced as in an ordinary renewal.
+    /// Retires a drained issuer of this datacenter, unless no other one can sign. Its replacement would then sign
+    /// before the CRL subscribers have loaded the new CRL. The last issuer is therefore replaced as in an ordinary
+    /// renewal.
     pub(super) fn retire_drained_issuer(&mut self, change: &mut ApplyContext, id: &KeyId) {
         let Some(root) = self.issuance.issuer(id).map(|issuer| issuer.root) else { return };
 

@@ -7,11 +7,12 @@ use crate::{
     exposure::{ISSUER_CERTIFICATES_BYTES_MAX, IssuerSummary},
     id::{KeyId, NodeId},
     issuance::IssuanceRecord,
-    issuer::IssuerReference,
+    issuer::{Issuer, IssuerReference},
     key::Der,
     levels::WITHDRAWN_ISSUERS,
     outcome::Rejection,
     state::State,
+    takeover::LostServers,
     time::Timestamp,
     x509::CertificateFacts,
 };
@@ -42,7 +43,8 @@ impl State {
         own.chain(remote).chain(self.revocation.replicated_issuers().iter().map(|(id, certificate)| (*id, certificate)))
     }
 
-    /// Reads the certificate of an issuer of any datacenter. Only its CRL may remain of an issuer that a takeover has lost.
+    /// Reads the certificate of an issuer of any datacenter. Only its CRL may remain of an issuer that a takeover has
+    /// lost.
     pub fn describe_issuer(&self, id: &KeyId) -> Option<IssuerReference> {
         let recorded = self.issuer_certificates().find(|(known, _)| known == id).map(|(_, certificate)| certificate);
         let certificate = recorded.or_else(|| self.revocation.crls().find(id)?.issuer.as_ref())?;
@@ -56,11 +58,19 @@ impl State {
         Some(IssuerReference { id: *id, key_identifier, root, serial: facts.serial, not_after: facts.not_after })
     }
 
-    /// Checks that this is the primary, and that every datacenter can read withdrawn issuers and root CRLs with entries.
+    /// Checks that this is the primary, and that every datacenter can read withdrawn issuers and root CRLs with
+    /// entries.
     pub fn require_issuer_withdrawals(&self) -> Result<(), Rejection> {
         self.cluster.require_primary("the withdrawal of an issuer")?;
         self.cluster.require(WITHDRAWN_ISSUERS)?;
         self.cluster.require_datacenters(&self.federation, WITHDRAWN_ISSUERS)
+    }
+
+    /// Returns whether this datacenter was recovered from a backup, after which a local issuer may have signed leaves.
+    pub fn predates_recovery(&self, issuer: &Issuer) -> bool {
+        self.recovery
+            .takeovers()
+            .any(|takeover| matches!(takeover.lost, LostServers::Own(_)) && issuer.created < takeover.revision)
     }
 
     /// Returns the leaves of a local issuer that programs may still present.

@@ -22,8 +22,8 @@ use super::{WanService, malformed, peer};
 /// How long a search waits for the leader to confirm that this server's state is current.
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the revocations that fit into a secondary's share. The secondary sends the others again. If none fits, returns
-/// all of them, so that the state machine's rejection gives the reason.
+/// Returns the revocations that fit into a secondary's share. The secondary sends the others again. If none fits,
+/// returns all of them, so that the state machine's rejection gives the reason.
 fn within_share(state: &State, datacenter: &Name, revocations: Vec<Revocation>) -> Vec<Revocation> {
     let capacity = state.revocation().capacity_for(state.federation(), datacenter);
 

@@ -101,7 +101,8 @@ impl RootCrlTask {
         Ok(())
     }
 
-    /// Returns the root's next CRL. A later revocation does not replace an unpublished CRL, which would restart its wait.
+    /// Returns the root's next CRL. A later revocation does not replace an unpublished CRL, which would restart its
+    /// wait.
     async fn next_signed(&self, state: &State, root: &Root) -> Result<Option<Arc<CrlRecord>>, StepError> {
         if let Some(record) = lock(&self.unpublished).get(&root.made.id) {
             return Ok(Some(record.clone()));

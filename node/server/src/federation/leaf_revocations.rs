@@ -143,9 +143,12 @@ impl LeafSelector {
     pub fn incomplete_reason(&self, state: &State) -> Option<&'static str> {
         let LeafOwner::DrainedIssuer(id) = &self.owner else { return None };
 
-        match state.issuance().issuer(id).map(|issuer| issuer.phase) {
-            Some(IssuerPhase::Retired) => None,
-            Some(IssuerPhase::Live) => Some("the issuer signs until its replacement is ready"),
+        match state.issuance().issuer(id) {
+            Some(issuer) if issuer.phase == IssuerPhase::Live => {
+                Some("the issuer signs until its replacement is ready")
+            }
+            Some(issuer) if state.predates_recovery(issuer) => Some("a recovery has lost the records after the backup"),
+            Some(_) => None,
             None => Some("the issuer's datacenter has no record of its certificates"),
         }
     }

@@ -46,9 +46,13 @@ impl WithdrawArguments {
         }
 
         print_certificates("Now rejected", &response, output)?;
+        if let Some(reason) = &response.unknown_reason {
+            output.note(&format!("unlisted certificates may have been in use: {}", visible(reason)));
+        }
+
         output.line(&format!(
-            "The issuer {} is withdrawn {}. CRL subscribers, `carrack proxy` and `authorize` requests with ClientCert \
-             reject its certificates.",
+            "The issuer {} is withdrawn {}. `carrack proxy` and `authorize` requests with ClientCert reject its \
+             certificates. CRL subscribers do so once they have loaded the change; see `carrack status`.",
             visible(&self.issuer),
             confirmation.scope()
         ))?;
@@ -85,10 +89,9 @@ impl WithdrawArguments {
             Format::Table => print_certificates("In use", response, output)?,
         }
 
-        let remedy = if response.unknown_reason.is_some() { "Resolve that" } else { "Renew those certificates" };
         let text = format!(
-            "the issuer is not withdrawn: {}. {remedy} and run this command again, or use --force to have the issuer's \
-             certificates rejected now",
+            "the withdrawal is not complete: {}. Run this command again to wait longer, or use --force to have the \
+             issuer's certificates rejected now",
             describe_progress(response)
         );
         Err(CliError::Pending { text })
@@ -98,7 +101,7 @@ impl WithdrawArguments {
 fn describe_progress(response: &IssuerWithdrawalResponse) -> String {
     match &response.unknown_reason {
         Some(reason) => visible(reason).to_string(),
-        None => format!("it has {} in use", counted(response.in_use_count, "certificate")),
+        None => format!("the issuer has {} in use", counted(response.in_use_count, "certificate")),
     }
 }
 

@@ -16,7 +16,11 @@ pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<RevokedIss
         .read(WatchKey::RevokedIssuers, |view| {
             let revocation = view.state().revocation();
             let revoked = revocation.revoked_issuers().all().map(|revoked| entry(revoked));
-            Ok(revoked.chain(revocation.withdrawn_issuers().map(withdrawn_entry)).collect::<Vec<_>>())
+            let withdrawn = revocation
+                .withdrawn_issuers()
+                .filter(|(issuer, _)| revocation.revoked_issuers().find(&issuer.id).is_none());
+
+            Ok(revoked.chain(withdrawn.map(withdrawn_entry)).collect::<Vec<_>>())
         })
         .await
 }
