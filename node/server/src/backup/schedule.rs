@@ -189,19 +189,41 @@ impl BackupFiles {
     }
 }
 
-/// Returns the path of the newest scheduled backup in `directory`, of any server. Fails if the backups belong to
-/// several datacenters, or to several clusters that had the same name.
-pub fn newest_backup(directory: &Path) -> io::Result<PathBuf> {
-    let names = backup_names(directory)?;
-    let newest = names.iter().max_by_key(|name| (time_in_name(name), *name));
-    let newest = newest.ok_or_else(|| io::Error::other("the directory contains no scheduled backup"))?;
-    match names.iter().filter(|name| cluster_in_name(name) != cluster_in_name(newest)).max_by_key(|it| time_in_name(it))
-    {
+/// The reason why no backup in a directory could be chosen.
+#[derive(Debug, thiserror::Error)]
+pub enum FindBackupError {
+    #[error(transparent)]
+    Unreadable(#[from] io::Error),
+    #[error("the directory contains no scheduled backup")]
+    Empty,
+    #[error("it has only backups of other datacenters or CAs, and none of the cluster {cluster_id}")]
+    OtherClusters { cluster_id: String },
+    #[error(
+        "it has backups of different datacenters or CAs, such as {newest} and {other}; compare their roots with \
+         `carrack snapshot inspect`, and pass one file"
+    )]
+    Ambiguous { newest: String, other: String },
+}
+
+/// Returns the path of the newest scheduled backup in `directory`, of any server. With a `cluster_id`, the backups of
+/// other clusters are ignored. Without one, all backups must belong to the same cluster.
+pub fn newest_backup(directory: &Path, cluster_id: Option<&str>) -> Result<PathBuf, FindBackupError> {
+    let mut names = backup_names(directory)?;
+    names.sort_by_cached_key(|name| (time_in_name(name), name.clone()));
+    let newest = names.last().ok_or(FindBackupError::Empty)?;
+
+    if let Some(cluster_id) = cluster_id {
+        let short_id = cluster_id.split('-').next().unwrap_or_default();
+        let infix = format!("-{short_id}-");
+        return match names.iter().rfind(|name| name.contains(&infix)) {
+            Some(name) => Ok(directory.join(name)),
+            None => Err(FindBackupError::OtherClusters { cluster_id: cluster_id.into() }),
+        };
+    }
+
+    match names.iter().rfind(|name| cluster_in_name(name) != cluster_in_name(newest)) {
+        Some(other) => Err(FindBackupError::Ambiguous { newest: newest.clone(), other: other.clone() }),
         None => Ok(directory.join(newest)),
-        Some(other) => Err(io::Error::other(format!(
-            "it has backups of different datacenters or CAs, such as {newest} and {other}; compare their roots with \
-             `carrack snapshot inspect`, and pass one file"
-        ))),
     }
 }
 
@@ -257,13 +279,13 @@ mod tests {
     #[test]
     fn the_newest_backup_is_chosen_by_the_time_in_its_name() {
         let directory = tempfile::tempdir().unwrap();
-        assert!(newest_backup(directory.path()).is_err());
+        assert!(newest_backup(directory.path(), None).is_err());
         let names =
             ["carrack-dc1-0-a-1970-01-02T00-00-00Z.snap", "carrack-dc1-0-T-1970-01-01T23-00-00Z.snap", "z.snap"];
         for name in names {
             fs::write(directory.path().join(name), "").unwrap();
         }
-        assert_eq!(newest_backup(directory.path()).unwrap(), directory.path().join(names[0]));
+        assert_eq!(newest_backup(directory.path(), None).unwrap(), directory.path().join(names[0]));
     }
 
     #[test]
@@ -271,11 +293,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let save = |start: &str| fs::write(directory.path().join(format!("{start}-1970-01-01T00-00-00Z.snap")), "");
         save("carrack-eu-west-0123abcd-a").and_then(|()| save("carrack-eu-west-0123abcd-deadbeef-b")).unwrap();
-        assert!(newest_backup(directory.path()).is_ok());
+        assert!(newest_backup(directory.path(), None).is_ok());
         let has = |name| backup_of(&Name::parse("datacenter", name).unwrap(), directory.path()).unwrap().is_some();
         assert_eq!(["eu-west", "eu", "dc1"].map(has), [true, false, false]);
         save("carrack-eu-west-ffffffff-a").unwrap();
-        assert!(newest_backup(directory.path()).unwrap_err().to_string().contains("different datacenters or CAs"));
+        assert!(
+            newest_backup(directory.path(), None).unwrap_err().to_string().contains("different datacenters or CAs")
+        );
     }
 
     #[test]

@@ -18,7 +18,8 @@ use crate::cli::{
 /// The arguments of `carrack ca restore-key`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RestoreKeyArguments {
-    /// Backup of the former primary that contains the key, or the settings of the CA provider that holds it
+    /// Backup of the former primary that contains the key, or the settings of the CA provider that holds it. A
+    /// directory of its scheduled backups selects the newest
     #[arg(long, value_name = "FILE", requires = "recovery_key", required_unless_present = "private_key")]
     snapshot: Option<PathBuf>,
     /// age key file of a recovery recipient of that backup
@@ -35,7 +36,7 @@ pub struct RestoreKeyArguments {
 impl RestoreKeyArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
-        let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
+        let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key, None, output)).transpose()?;
         let (mut lost, mut restored) = (roots_without_key(client).await?, Vec::new());
         if let Some((file, id)) = self.private_key.as_deref().zip(self.root.as_ref()) {
             let private_key = Some(files::secret_text(file)?.to_string());

@@ -4,7 +4,7 @@ mod inspect;
 mod recover;
 
 use std::{
-    io::Read,
+    io::{self, Read},
     path::{Path, PathBuf},
 };
 
@@ -14,7 +14,9 @@ use carrack_client::{
     backup::RestoreResponse,
     endpoints::{PLAN_RESTORE, READ_LEADER, RESTORE_BACKUP, SAVE_BACKUP},
 };
-use carrack_server::backup::{ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive};
+use carrack_server::backup::{
+    ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive, schedule::newest_backup,
+};
 use clap::Subcommand;
 use serde_json::json;
 
@@ -64,6 +66,22 @@ impl SnapshotCommand {
             Self::Restore { file, plan } => restore(file, *plan, client, output).await,
         }
     }
+}
+
+/// Returns `path`, or the newest scheduled backup in it if it is a directory. `cluster_id` selects one datacenter's
+/// backups in a directory that several datacenters share.
+fn find_backup(path: &Path, cluster_id: Option<&str>, output: &mut Output<'_>) -> Result<PathBuf, CliError> {
+    if path == Path::new(files::STANDARD_INPUT) || !path.is_dir() {
+        return Ok(path.into());
+    }
+
+    let file = newest_backup(path, cluster_id).map_err(|error| CliError::File {
+        action: "find a backup in",
+        path: path.into(),
+        source: io::Error::other(error),
+    })?;
+    output.note(&format!("using the newest backup, {}", file.display()));
+    Ok(file)
 }
 
 /// Reads a backup. Of any other file it returns only the first bytes, which the verification then rejects.

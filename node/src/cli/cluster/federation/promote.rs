@@ -31,7 +31,7 @@ pub struct PromoteArguments {
     #[arg(long)]
     plan: bool,
     /// Backup of the lost primary that contains the key of the active root, or the settings of its CA provider. Without
-    /// it, the root is replaced
+    /// it, the root is replaced. A directory of scheduled backups selects that primary's newest
     #[arg(long, value_name = "FILE", requires = "recovery_key")]
     snapshot: Option<PathBuf>,
     /// age key file of a recovery recipient of that backup
@@ -55,7 +55,8 @@ impl PromoteArguments {
         let mut response = read_promotion(client, self.without_fencing).await?;
         let plan = response.value.clone();
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
-        let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key)).transpose()?;
+        let primary_id = Some(plan.former_primary_cluster_id.as_str()).filter(|id| !id.is_empty());
+        let backup = backup.map(|(path, recovery_key)| unlock(path, recovery_key, primary_id, output)).transpose()?;
         let is_of_primary = |backup: &UnlockedBackup| backup.head.cluster.to_string() == plan.former_primary_cluster_id;
         if self.auth_methods && !backup.as_ref().is_some_and(is_of_primary) {
             let what = format!("the backup is not of the former primary `{}` of this federation", plan.former_primary);

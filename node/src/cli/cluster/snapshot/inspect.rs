@@ -20,7 +20,7 @@ use carrack_server::backup::{
 };
 use serde::Serialize;
 
-use super::{read_archive, unusable};
+use super::{find_backup, read_archive, unusable};
 use crate::cli::{
     error::CliError,
     files,
@@ -30,7 +30,7 @@ use crate::cli::{
 /// The arguments of `carrack snapshot inspect`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct InspectArguments {
-    /// Backup to inspect, or - for standard input
+    /// Backup to inspect, a directory of scheduled backups to use the newest, or - for standard input
     file: PathBuf,
     /// age key file. Checks that the key decrypts every CA key in the backup, and that those keys authenticate it
     #[arg(long, value_name = "FILE")]
@@ -73,11 +73,13 @@ struct RootSummary {
 impl InspectArguments {
     pub fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         let identities = self.recovery_key.as_deref().map(read_recovery_key).transpose()?;
-        let archive = read_archive(&self.file)?;
-        let backup = Backup::verify(&archive).map_err(unusable(&self.file))?;
-        let state = backup.state().map_err(unusable(&self.file))?;
+        let file = find_backup(&self.file, None, output)?;
+        let archive = read_archive(&file)?;
+
+        let backup = Backup::verify(&archive).map_err(unusable(&file))?;
+        let state = backup.state().map_err(unusable(&file))?;
         let recovered = identities.map(|keys| secrets::recover((&backup, &state), &keys, &AgeSealer, &AwsLcKeyFactory));
-        let summary = summarize(&backup, &state, recovered.transpose().map_err(unusable(&self.file))?.as_ref());
+        let summary = summarize(&backup, &state, recovered.transpose().map_err(unusable(&file))?.as_ref());
         if output.format() == Format::Json { output.json(&summary) } else { print(summary, output) }
     }
 }

@@ -22,12 +22,13 @@ use carrack_base::{
 use carrack_ports::WallClock;
 use carrack_server::{
     ServerPorts,
-    backup::{file::Backup, recover::UnlockedBackup, schedule::newest_backup, secrets},
+    backup::{file::Backup, recover::UnlockedBackup, secrets},
 };
 use carrack_startup::{RecoverError, RecoverOptions, Recovered, advertised_addresses, drill, recover};
 use serde_json::json;
 
 use super::{
+    find_backup,
     inspect::{read_recovery_key, succession_warning},
     read_archive, unusable,
 };
@@ -62,10 +63,18 @@ pub struct RecoverArguments {
     config: ConfigArgs<ServerFlags>,
 }
 
-/// Verifies a backup, and decrypts its secrets with a recovery key.
-pub(in crate::cli) fn unlock(file: &Path, recovery_key: &Path) -> Result<UnlockedBackup, CliError> {
+/// Verifies a backup, and decrypts its secrets with a recovery key. [`find_backup`] describes `path` and `cluster_id`.
+pub(in crate::cli) fn unlock(
+    path: &Path,
+    recovery_key: &Path,
+    cluster_id: Option<&str>,
+    output: &mut Output<'_>,
+) -> Result<UnlockedBackup, CliError> {
     harden_process();
-    let (identities, archive) = (read_recovery_key(recovery_key)?, read_archive(file)?);
+    let file = &find_backup(path, cluster_id, output)?;
+    let identities = read_recovery_key(recovery_key)?;
+    let archive = read_archive(file)?;
+
     let backup = Backup::verify(&archive).map_err(unusable(file))?;
     let state = backup.state().map_err(unusable(file))?;
     let secrets =
@@ -81,16 +90,7 @@ impl RecoverArguments {
                 Format::Table => output.line("The data directory was already recovered; nothing was changed."),
             };
         }
-        let mut file = self.file.clone();
-        if file.is_dir() {
-            file = newest_backup(&file).map_err(|source| CliError::File {
-                action: "find a backup in",
-                path: file,
-                source,
-            })?;
-            output.note(&format!("using the newest backup, {}", file.display()));
-        }
-        let backup = unlock(&file, &self.recovery_key)?;
+        let backup = unlock(&self.file, &self.recovery_key, None, output)?;
         let later_roots =
             self.trust_root.as_deref().map(|path| read_roots(path, &backup)).transpose()?.unwrap_or_default();
         let setup = |what| move |source: std::io::Error| CliError::Setup { what, source: source.into() };
