@@ -1,10 +1,12 @@
 //! Backups of a datacenter's replicated state: their file format, and how a server saves, schedules and restores them.
 
 pub(crate) mod archive;
+pub mod directory;
 pub mod drill;
 pub mod error;
 pub mod file;
 pub mod recover;
+mod recovery_data;
 pub mod restore;
 pub mod schedule;
 pub mod secrets;

@@ -26,7 +26,7 @@ use carrack_base::{
 };
 use carrack_ports::error_chain::describe;
 use carrack_server::{
-    backup::schedule::backup_of,
+    backup::directory::backup_of,
     cluster::member_record::SERVER_KEY_KIND,
     enroll::{
         federation_token::FederationTokenText, formation_client::PeerClient, join::JoiningServer,

@@ -1,36 +1,43 @@
-//! Saves backups into a directory at a fixed interval, and deletes the oldest ones.
+//! Saves a regular backup at a fixed interval, and an extra backup when the newest one lacks [`RecoveryData`].
 //!
-//! The file names record when the backups were taken, so a restart neither delays the schedule nor adds a backup.
+//! The schedule is derived from the files in the directory, so a restart neither delays nor adds a backup.
 
 use std::{
-    fs, io,
-    path::{Path, PathBuf},
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use carrack_authority::{
-    WatchKey,
+    State, WatchKey,
     plan::{seal::can_unseal_everything, server_ca::lacks_succession_key},
     root::Ca,
-    spiffe::Name,
     time::Timestamp,
 };
 use carrack_base::{config::BackupSettings, log};
-use carrack_ports::{Directory, Files, error_chain::describe};
+use carrack_ports::error_chain::describe;
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
-use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 use tokio::time::Instant;
 
-use super::{error::BackupError, save};
+use super::{
+    directory::{BackupDirectory, BackupFile, BackupKind},
+    error::BackupError,
+    file::Backup,
+    recovery_data::RecoveryData,
+    save,
+};
 use crate::{
     context::ServerContext,
     monitoring::reports::lock,
     reconciler::{Step, StepError, Task, TaskScope},
 };
 
-const EXTENSION: &str = ".snap";
+/// The minimum interval between two extra backups.
+const EXTRA_INTERVAL_MIN: Duration = Duration::from_secs(30);
+/// The resolution of the time in a file name, which decides which backup is the newest.
+const NAME_RESOLUTION: Duration = Duration::from_secs(1);
+/// Interval between comparisons of the recovery data. Tokens and replication progress change too often to watch.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The longest pause between two checks of the directory, and before a failed backup is retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a backup waits for a leader. It covers the election after all servers have restarted.
@@ -72,48 +79,145 @@ impl ScheduleStatus {
     }
 }
 
+/// Returns the kind of the next backup, and the time at which it is due. `existing` is sorted by time, and
+/// `is_outdated` says whether its last file lacks recovery data.
+fn next_backup(existing: &[BackupFile], is_outdated: bool, interval: Duration, now: Timestamp) -> BackupFile {
+    let after_newest = |kind, delay| {
+        let newest = existing.iter().rfind(|file| file.kind == kind);
+        newest.map_or(now, |file| file.taken_at.plus(delay))
+    };
+
+    let regular_at = after_newest(BackupKind::Regular, interval);
+    let extra_at = now
+        .max(after_newest(BackupKind::Extra, EXTRA_INTERVAL_MIN))
+        .max(after_newest(BackupKind::Regular, NAME_RESOLUTION));
+
+    if is_outdated && extra_at < regular_at {
+        BackupFile { taken_at: extra_at, kind: BackupKind::Extra }
+    } else {
+        BackupFile { taken_at: regular_at, kind: BackupKind::Regular }
+    }
+}
+
 /// The task that saves this server's scheduled backups.
 pub struct BackupTask {
     context: Arc<ServerContext>,
-    files: BackupFiles,
+    directory: BackupDirectory,
     settings: BackupSettings,
+    /// The backup that was last saved or read, with its recovery data.
+    known_backup: Mutex<Option<(BackupFile, RecoveryData)>>,
+    /// The time of the next check of the directory, which applies while the recovery data has this value.
+    next_check: Mutex<Option<(Instant, RecoveryData)>>,
 }
 
 impl BackupTask {
     /// Returns the task, or `None` if no backup directory is configured.
     pub fn new(context: Arc<ServerContext>, settings: BackupSettings) -> Option<Self> {
-        let own = &context.identity;
-        // The cluster ID keeps a rebuilt datacenter of the same name from deleting the backups of the lost one.
-        let prefix = format!("carrack-{}-{:08x}-{}-", own.datacenter, own.cluster.as_fields().0, own.name);
-        let files = BackupFiles { directory: settings.directory.clone()?, prefix };
-        Some(Self { context, files, settings })
+        let directory = BackupDirectory::new(settings.directory.clone()?, &context.identity);
+        Some(Self { context, directory, settings, known_backup: Mutex::default(), next_check: Mutex::default() })
+    }
+
+    /// Saves a backup if one is due, and records the result for `status`. Returns the time of the next check.
+    async fn check(&self, current: &RecoveryData) -> Instant {
+        let result = self.save_if_due(current).await.map_err(|error| describe(&*error));
+        if let Err(error) = &result {
+            log::warn!(error, "a scheduled backup failed and will be retried");
+        }
+        lock(&self.context.backups.schedule.0).error = result.clone().err();
+
+        Instant::now() + result.unwrap_or(self.settings.interval).min(CHECK_INTERVAL)
     }
 
     /// Saves a backup if one is due. Returns the time until the next one.
-    async fn save_if_due(&self) -> Result<Duration, StepError> {
-        let (backups, replica) = (&self.context.backups, &self.context.replica);
-        let (now, files) = (replica.cluster_time().floor_to_second(), self.files.clone());
-        lock(&backups.schedule.0).due_at.get_or_insert(now);
-        let newest =
-            backups.on_worker(move || Ok(files.open_and_list(now).map_err(|error| files.failed(error))?.1.pop()));
-        let newest = newest.await?;
-        let due_at = newest.map_or(now, |newest| newest.plus(self.settings.interval));
-        self.record(newest, due_at);
-        if due_at > now {
-            return Ok(due_at.since(now));
+    async fn save_if_due(&self, current: &RecoveryData) -> Result<Duration, StepError> {
+        let now = self.now();
+        // If the file system hangs, the backup becomes overdue.
+        lock(&self.context.backups.schedule.0).due_at = Some(now);
+
+        let directory = self.directory.clone();
+        let mut existing = self.context.backups.on_worker(move || directory.list(now)).await?;
+        let saved = match existing.last() {
+            Some(newest) => self.read_recovery_data(*newest).await,
+            None => None,
+        };
+
+        let next = self.schedule_next(&existing, saved.as_ref() != Some(current), now);
+        if next.taken_at > now {
+            return Ok(next.taken_at.since(now));
         }
-        let state = replica.read_linearizable(Instant::now() + READ_TIMEOUT).await?.state.clone();
-        let archive = save(&self.context, state).await?;
-        let (now, files, retain) = (replica.cluster_time().floor_to_second(), self.files.clone(), self.settings.retain);
-        backups.on_worker(move || files.store(now, &archive, retain).map_err(|error| files.failed(error))).await?;
-        log::info!(file = %self.files.directory.join(self.files.name(now)).display(), "saved a scheduled backup");
-        self.record(Some(now), now.plus(self.settings.interval));
-        Ok(self.settings.interval)
+
+        // The local state can be older than the newest backup after a restart, so the data is compared again.
+        let state = self.context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await?.state.clone();
+        let latest = self.extract_recovery_data(state.clone()).await?;
+        if next.kind == BackupKind::Regular || saved.as_ref() != Some(&latest) {
+            let file = self.save_file(state, next.kind).await?;
+            *lock(&self.known_backup) = Some((file, latest));
+            existing.push(file);
+        }
+
+        let now = self.now();
+        Ok(self.schedule_next(&existing, false, now).taken_at.since(now))
     }
 
-    fn record(&self, last_success: Option<Timestamp>, due_at: Timestamp) {
+    /// Returns the next backup, and records the schedule for `status`.
+    fn schedule_next(&self, existing: &[BackupFile], is_outdated: bool, now: Timestamp) -> BackupFile {
+        let next = next_backup(existing, is_outdated, self.settings.interval, now);
+
         let mut results = lock(&self.context.backups.schedule.0);
-        (results.last_success, results.due_at) = (last_success, Some(due_at));
+        results.last_success = existing.last().map(|file| file.taken_at);
+        results.due_at = Some(next.taken_at);
+        next
+    }
+
+    async fn save_file(&self, state: State, kind: BackupKind) -> Result<BackupFile, BackupError> {
+        let archive = save(&self.context, state).await?;
+
+        let file = BackupFile { taken_at: self.now(), kind };
+        let directory = self.directory.clone();
+        let retain = self.settings.retain;
+        self.context.backups.on_worker(move || directory.store(file, &archive, retain)).await?;
+
+        log::info!(file = %self.directory.path_of(file).display(), "saved a scheduled backup");
+        Ok(file)
+    }
+
+    /// Returns the recovery data in a backup, or `None` if the file is unusable.
+    async fn read_recovery_data(&self, file: BackupFile) -> Option<RecoveryData> {
+        if let Some((known, data)) = &*lock(&self.known_backup)
+            && *known == file
+        {
+            return Some(data.clone());
+        }
+
+        let directory = self.directory.clone();
+        let backups = &self.context.backups;
+        let read = async {
+            // A file system that hangs must not block `snapshot save`, so only the decoding is exclusive.
+            let archive = backups.on_worker(move || directory.read(file)).await?;
+            backups.exclusively(move || Ok(RecoveryData::new(&Backup::verify(&archive)?.state()?))).await
+        };
+
+        match read.await {
+            Ok(data) => {
+                *lock(&self.known_backup) = Some((file, data.clone()));
+                Some(data)
+            }
+            Err(error) => {
+                let path = self.directory.path_of(file);
+                let error = describe(&error);
+                log::warn!(file = %path.display(), error, "cannot read the newest backup, so another one is due");
+                None
+            }
+        }
+    }
+
+    /// Uses a worker thread, because the extraction visits every token.
+    async fn extract_recovery_data(&self, state: State) -> Result<RecoveryData, BackupError> {
+        self.context.backups.on_worker(move || Ok(RecoveryData::new(&state))).await
+    }
+
+    fn now(&self) -> Timestamp {
+        self.context.replica.cluster_time().floor_to_second()
     }
 }
 
@@ -136,125 +240,21 @@ impl Task for BackupTask {
             // A new datacenter has no root or succession key to back up yet, and a new server cannot sign a backup yet.
             let is_incomplete = state.roots().mesh().active().is_none() || lacks_succession_key(state);
             if is_incomplete || !can_unseal_everything(state, self.context.identity.node) {
-                return Ok(Step::Idle(self.settings.interval.min(CHECK_INTERVAL)));
+                return Ok(Step::Idle(self.settings.interval.min(POLL_INTERVAL)));
             }
-            let saved = self.save_if_due().await.map_err(|error| describe(&*error));
-            if let Err(error) = &saved {
-                log::warn!(error, "a scheduled backup failed and will be retried");
-            }
-            lock(&self.context.backups.schedule.0).error = saved.clone().err();
-            Ok(Step::Idle(saved.unwrap_or(self.settings.interval).min(CHECK_INTERVAL)))
+
+            let current = self.extract_recovery_data(state.clone()).await?;
+            let planned = lock(&self.next_check).take();
+            let check_at = match planned {
+                Some((check_at, data)) if data == current && Instant::now() < check_at => check_at,
+                _ => self.check(&current).await,
+            };
+            *lock(&self.next_check) = Some((check_at, current));
+
+            Ok(Step::Idle(check_at.saturating_duration_since(Instant::now()).min(POLL_INTERVAL)))
         }
         .boxed()
     }
-}
-
-/// One server's backup files. The directory may also contain other files, such as the backups of other servers.
-#[derive(Clone)]
-struct BackupFiles {
-    directory: PathBuf,
-    prefix: String,
-}
-
-impl BackupFiles {
-    /// Returns the file name for a backup. It has no colons, which some file systems and `scp` treat specially.
-    fn name(&self, taken_at: Timestamp) -> String {
-        format!("{}{}{EXTENSION}", self.prefix, taken_at.to_string().replace(':', "-"))
-    }
-
-    fn time_in(&self, name: &str) -> Option<Timestamp> {
-        time_in_name(name).filter(|taken_at| self.name(*taken_at) == name)
-    }
-
-    /// Returns the times of the backups, oldest first. Backups from a clock that was ahead are ignored, so that they
-    /// neither suspend the schedule nor displace newer backups.
-    fn open_and_list(&self, now: Timestamp) -> io::Result<(Directory, Vec<Timestamp>)> {
-        let directory = Directory::open_shared(&self.directory, &self.prefix)?;
-        let times =
-            directory.list()?.iter().filter_map(|name| self.time_in(name)).filter(|time| *time <= now).collect();
-        Ok((directory, times))
-    }
-
-    /// Writes a backup durably, and only then deletes the oldest ones beyond `retain`.
-    fn store(&self, now: Timestamp, archive: &[u8], retain: u64) -> io::Result<()> {
-        let (directory, mut older) = self.open_and_list(now)?;
-        directory.replace(&self.name(now), archive)?;
-        older.retain(|time| *time < now);
-        let mut obsolete = older.iter().rev().zip(1..).filter(|(_, newer_files)| *newer_files >= retain);
-        obsolete.try_for_each(|(time, _)| directory.remove(&self.name(*time)))
-    }
-
-    fn failed(&self, error: io::Error) -> BackupError {
-        BackupError::Save(format!("the directory {} cannot be used: {error}", self.directory.display()).into())
-    }
-}
-
-/// The reason why no backup in a directory could be chosen.
-#[derive(Debug, thiserror::Error)]
-pub enum FindBackupError {
-    #[error(transparent)]
-    Unreadable(#[from] io::Error),
-    #[error("the directory contains no scheduled backup")]
-    Empty,
-    #[error("it has only backups of other datacenters or CAs, and none of the cluster {cluster_id}")]
-    OtherClusters { cluster_id: String },
-    #[error(
-        "it has backups of different datacenters or CAs, such as {newest} and {other}; compare their roots with \
-         `carrack snapshot inspect`, and pass one file"
-    )]
-    Ambiguous { newest: String, other: String },
-}
-
-/// Returns the path of the newest scheduled backup in `directory`, of any server. With a `cluster_id`, the backups of
-/// other clusters are ignored. Without one, all backups must belong to the same cluster.
-pub fn newest_backup(directory: &Path, cluster_id: Option<&str>) -> Result<PathBuf, FindBackupError> {
-    let mut names = backup_names(directory)?;
-    names.sort_by_cached_key(|name| (time_in_name(name), name.clone()));
-    let newest = names.last().ok_or(FindBackupError::Empty)?;
-
-    if let Some(cluster_id) = cluster_id {
-        let short_id = cluster_id.split('-').next().unwrap_or_default();
-        let infix = format!("-{short_id}-");
-        return match names.iter().rfind(|name| name.contains(&infix)) {
-            Some(name) => Ok(directory.join(name)),
-            None => Err(FindBackupError::OtherClusters { cluster_id: cluster_id.into() }),
-        };
-    }
-
-    match names.iter().rfind(|name| cluster_in_name(name) != cluster_in_name(newest)) {
-        Some(other) => Err(FindBackupError::Ambiguous { newest: newest.clone(), other: other.clone() }),
-        None => Ok(directory.join(newest)),
-    }
-}
-
-/// Returns the name of a scheduled backup in `directory` that a datacenter with this name has saved.
-pub fn backup_of(datacenter: &Name, directory: &Path) -> io::Result<Option<String>> {
-    let is_own = |name: &String| cluster_in_name(name).is_some_and(|(found, _)| found == datacenter.as_str());
-    match backup_names(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        names => Ok(names?.into_iter().filter(is_own).max()),
-    }
-}
-
-fn backup_names(directory: &Path) -> io::Result<Vec<String>> {
-    let entries = fs::read_dir(directory)?.collect::<io::Result<Vec<_>>>()?;
-    let names = entries.iter().filter_map(|entry| entry.file_name().into_string().ok());
-    Ok(names.filter(|name| time_in_name(name).is_some()).collect())
-}
-
-/// Returns the datacenter and the first eight digits of the cluster ID in the name of a backup.
-fn cluster_in_name(name: &str) -> Option<(&str, &str)> {
-    let name = name.strip_prefix("carrack-")?;
-    name.match_indices('-').find_map(|(at, _)| {
-        let (id, _) = name[at + 1..].split_once('-')?;
-        (id.len() == 8 && id.bytes().all(|digit| digit.is_ascii_hexdigit())).then(|| (&name[..at], id))
-    })
-}
-
-fn time_in_name(name: &str) -> Option<Timestamp> {
-    let (start, time) = name.strip_suffix(EXTENSION)?.rsplit_once('T')?;
-    let date = start.get(start.len().checked_sub("1970-01-01".len())?..)?;
-    OffsetDateTime::parse(&format!("{date}T{}", time.replace('-', ":")), &Rfc3339).ok().map(Timestamp::from_date_time)
 }
 
 #[cfg(test)]
@@ -262,44 +262,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retention_deletes_only_the_oldest_backups_of_this_server() {
-        let directory = tempfile::tempdir().unwrap();
-        let files = BackupFiles { directory: directory.path().into(), prefix: "carrack-dc1-0-a-".into() };
-        let at = Timestamp::from_seconds;
-        let others = ["carrack-dc1-0-a-b-1970-01-01T00-00-01Z.snap", "carrack-dc1-0-a-keep.snap", "b.unfinished"];
-        let from_the_future = files.name(at(900));
-        for name in others.into_iter().chain([&*from_the_future]) {
-            fs::write(directory.path().join(name), "").unwrap();
-        }
-        (1..=4).for_each(|second| files.store(at(second), b"backup", 2).unwrap());
-        assert_eq!(files.open_and_list(at(5)).unwrap().1, [at(3), at(4)]);
-        assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 6);
-    }
+    fn extra_backups_are_rate_limited_and_do_not_move_the_schedule() {
+        let interval = Duration::from_secs(3600);
+        let regular = |seconds| BackupFile { taken_at: Timestamp::from_seconds(seconds), kind: BackupKind::Regular };
+        let extra = |seconds| BackupFile { kind: BackupKind::Extra, ..regular(seconds) };
 
-    #[test]
-    fn the_newest_backup_is_chosen_by_the_time_in_its_name() {
-        let directory = tempfile::tempdir().unwrap();
-        assert!(newest_backup(directory.path(), None).is_err());
-        let names =
-            ["carrack-dc1-0-a-1970-01-02T00-00-00Z.snap", "carrack-dc1-0-T-1970-01-01T23-00-00Z.snap", "z.snap"];
-        for name in names {
-            fs::write(directory.path().join(name), "").unwrap();
+        for (existing, is_outdated, expected) in [
+            (vec![], true, regular(5000)),
+            (vec![regular(4000)], false, regular(7600)),
+            (vec![regular(4000)], true, extra(5000)),
+            (vec![regular(5000)], true, extra(5001)),
+            (vec![regular(4000), extra(4990)], true, extra(5020)),
+            (vec![regular(4000), extra(4990)], false, regular(7600)),
+            (vec![regular(1410), extra(4990)], true, regular(5010)),
+            (vec![regular(1000)], true, regular(4600)),
+        ] {
+            let next = next_backup(&existing, is_outdated, interval, Timestamp::from_seconds(5000));
+            assert_eq!(next, expected, "{existing:?}, outdated: {is_outdated}");
         }
-        assert_eq!(newest_backup(directory.path(), None).unwrap(), directory.path().join(names[0]));
-    }
-
-    #[test]
-    fn backups_of_two_clusters_are_ambiguous_and_belong_only_to_their_datacenter() {
-        let directory = tempfile::tempdir().unwrap();
-        let save = |start: &str| fs::write(directory.path().join(format!("{start}-1970-01-01T00-00-00Z.snap")), "");
-        save("carrack-eu-west-0123abcd-a").and_then(|()| save("carrack-eu-west-0123abcd-deadbeef-b")).unwrap();
-        assert!(newest_backup(directory.path(), None).is_ok());
-        let has = |name| backup_of(&Name::parse("datacenter", name).unwrap(), directory.path()).unwrap().is_some();
-        assert_eq!(["eu-west", "eu", "dc1"].map(has), [true, false, false]);
-        save("carrack-eu-west-ffffffff-a").unwrap();
-        assert!(
-            newest_backup(directory.path(), None).unwrap_err().to_string().contains("different datacenters or CAs")
-        );
     }
 
     #[test]

@@ -15,7 +15,7 @@ use carrack_client::{
     endpoints::{PLAN_RESTORE, READ_LEADER, RESTORE_BACKUP, SAVE_BACKUP},
 };
 use carrack_server::backup::{
-    ARCHIVE_BYTES_MAX, START_BYTES, error::BackupError, file::Backup, may_be_archive, schedule::newest_backup,
+    ARCHIVE_BYTES_MAX, START_BYTES, directory::newest_backup, error::BackupError, file::Backup, may_be_archive,
 };
 use clap::Subcommand;
 use serde_json::json;
