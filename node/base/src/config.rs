@@ -6,6 +6,7 @@
 
 pub mod agent;
 mod audit;
+mod backup;
 mod files;
 mod formation;
 mod https;
@@ -13,6 +14,7 @@ pub mod key;
 pub mod key_encryption;
 pub mod layers;
 mod listeners;
+mod paths;
 pub mod problem;
 pub mod rate;
 mod read;
@@ -367,6 +369,7 @@ impl<C> LoadedConfig<C> {
 pub fn load(layers: &Layers, purpose: Purpose) -> Result<LoadedConfig, ConfigError> {
     let mut loaded = load_as(layers, &key::SERVER, |reader| validate::config(reader, purpose), Config::values)?;
     loaded.warnings.extend(unused::server_warnings(&loaded, layers));
+    loaded.warnings.extend(backup::warning(&loaded.config));
     loaded.warnings.extend(key_encryption::warnings(&loaded.config));
     Ok(loaded)
 }

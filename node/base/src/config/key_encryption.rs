@@ -1,16 +1,10 @@
 //! The settings that encrypt a server's private keys on disk: the location of the wrapping key, and of its predecessor.
 
-use std::{
-    collections::BTreeMap,
-    fmt, fs,
-    os::unix::fs::MetadataExt,
-    path::{Path, PathBuf, absolute},
-    str::FromStr,
-};
+use std::{collections::BTreeMap, fmt, fs, os::unix::fs::MetadataExt, path::Path, str::FromStr};
 
 use carrack_authority::redacted::Redacted;
 
-use super::{Config, key::SEPARATOR, read::Reader};
+use super::{Config, key::SEPARATOR, paths::resolve, read::Reader};
 
 pub const WRAPPING_KEY: &str = "key_encryption.wrapping_key";
 pub const PREVIOUS_WRAPPING_KEY: &str = "key_encryption.previous_wrapping_key";
@@ -203,11 +197,6 @@ fn read_key(reader: &mut Reader, name: &'static str, data_dir: Option<&Path>) ->
         reader.add_problem(name, &why, "move the file to another disk or to memory");
     }
     Some(key)
-}
-
-/// Resolves the symbolic links in a path that may not exist yet.
-fn resolve(path: &Path) -> PathBuf {
-    fs::canonicalize(path).or_else(|_| absolute(path)).unwrap_or_else(|_| path.into())
 }
 
 #[cfg(test)]
