@@ -100,8 +100,13 @@ fn a_backup_opens_without_the_wrapping_key_and_is_recovered_without_a_plaintext_
     let recover = |server: &Server| server.recover_command(&backup, &operator.path("recovery.key")).run();
     expect_failure(&recover(&server), "cannot read the wrapping key");
     set_wrapping_keys(&mut server, (&new, None));
-    recover(&server).expect_output();
+    let encrypted = recover(&server);
+    assert!(encrypted.code == Some(0) && !encrypted.errors.contains("plaintext"), "{encrypted:?}");
     assert_no_key(&server.data_directory(), &needles);
+
+    let plaintext = recover(&Server::new("unprotected", operator.directory()));
+    assert!(plaintext.code == Some(0) && plaintext.errors.contains("are in plaintext"), "{plaintext:?}");
+
     let validate = |key: &str| {
         let data = server.data_directory().display().to_string();
         Carrack::new(["config", "validate", "--strict", "--data-dir", &data, "--wrapping-key", key]).run()
@@ -130,4 +135,27 @@ fn config_init_generates_a_wrapping_key_and_never_replaces_one() {
         fs::read_to_string(&key).unwrap()
     };
     assert_eq!(init("first"), init("second"));
+}
+
+#[test]
+fn a_sole_server_that_has_lost_its_wrapping_key_passes_the_ca_to_a_new_server() {
+    let operator = Operator::new();
+    let key_file = operator.directory().join("wrapping-key");
+    let mut cluster = Cluster::form_with(1, &["--wrapping-key", &write_wrapping_key(&key_file)]);
+
+    // Only the new server can use the replaced key.
+    write_wrapping_key(&key_file);
+    wait_for_problem(cluster.any(), &cluster.token, "wrapping_key_unavailable", Some("keep the server running"));
+
+    operator.save(&cluster, "dc1.snap");
+    cluster.add("b");
+    wait::until("the removal of the old server", || {
+        let output = cluster.servers[1].carrack(&cluster.token, &["members", "remove", "a"]).output_or_reason()?;
+        wait::holds(output.contains("is removed"), || output)
+    });
+
+    cluster.kill_all();
+    cluster.server("b").start(Start::Again);
+    cluster.server("b").wait_until_ready();
+    cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
 }

@@ -153,8 +153,7 @@ pub enum KeyStoreError {
     Missing { slot: KeySlot },
     /// The file with the encrypted keys cannot be decoded or authenticated.
     #[error(
-        "keys/{} cannot be used: {reason}. Restore that file, or replace this server \
-         (docs/operations/key-encryption.md)",
+        "keys/{} cannot be used: {reason}. Restore that file. If it is lost, see docs/operations/key-encryption.md",
         KeySlot::Encrypted
     )]
     Damaged { reason: String },

@@ -39,6 +39,11 @@ use crate::cli::{
     server::settings::{ConfigArgs, ServerFlags},
 };
 
+/// A backup does not record whether its servers encrypted their keys, so every plaintext recovery gets this warning.
+const PLAINTEXT_WARNING: &str = "the private keys in the data directory are in plaintext, because it was recovered \
+    without a wrapping key. If the lost servers used key encryption, erase the directory, and repeat the recovery with \
+    the server's --config or --wrapping-key (docs/operations/key-encryption.md)";
+
 /// The arguments of `carrack snapshot recover`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RecoverArguments {
@@ -102,7 +107,7 @@ impl RecoverArguments {
         } else {
             let options = self.options(&backup, later_roots, output)?;
             let recovered = runtime.block_on(recover(&backup, &options, &ports)).map_err(failed)?;
-            print_recovery(&backup, &recovered, &options.data_dir, output)?;
+            print_recovery(&backup, &recovered, &options, output)?;
         }
         output.flush()
     }
@@ -214,13 +219,19 @@ async fn run_drill(
 fn print_recovery(
     backup: &UnlockedBackup,
     recovered: &Recovered,
-    data_dir: &Path,
+    options: &RecoverOptions,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let (state, identity, taken_at) = (&backup.state, &recovered.identity, backup.head.taken_at.floor_to_second());
     let age = SystemClock.now().since(taken_at).as_secs();
     let root = state.roots().mesh().active().map(|root| root.made.id.to_string());
     let lost = losses(backup);
+
+    let mut warnings = warnings(backup);
+    if !recovered.is_repeated && options.key_encryption.wrapping_key.is_none() {
+        warnings.push(PLAINTEXT_WARNING.into());
+    }
+
     if output.format() == Format::Json {
         return output.json(&json!({
             "Datacenter": identity.datacenter.as_str(),
@@ -232,10 +243,11 @@ fn print_recovery(
             "AgeSeconds": age,
             "Changed": !recovered.is_repeated,
             "Lost": lost,
-            "Warnings": warnings(backup),
+            "Warnings": warnings,
         }));
     }
-    warnings(backup).iter().for_each(|warning| output.note(warning));
+
+    warnings.iter().for_each(|warning| output.note(warning));
     if recovered.is_repeated {
         output.note("this data directory was already recovered from the same backup, and was not changed");
     }
@@ -244,7 +256,7 @@ fn print_recovery(
         identity.datacenter,
         identity.trust_domain,
         identity.name,
-        data_dir.display()
+        options.data_dir.display()
     ))?;
     let age = format_short_duration(Duration::from_secs(age));
     output.line(&format!("\nThe backup is from {taken_at}, {age} ago. Since then:"))?;
