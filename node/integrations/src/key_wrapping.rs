@@ -3,9 +3,12 @@
 mod file;
 mod pkcs11;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use carrack_base::config::key_encryption::{WrappingBackend, WrappingKey};
+use carrack_base::{
+    config::key_encryption::{WrappingBackend, WrappingKey},
+    log,
+};
 use carrack_ports::{Entropy, Workers};
 use futures::future::BoxFuture;
 use zeroize::Zeroizing;
@@ -38,6 +41,30 @@ pub trait KeyWrapper: Send + Sync {
 
     /// Decrypts and authenticates the result of [`Self::wrap`].
     fn unwrap<'a>(&'a self, ciphertext: &'a [u8]) -> BoxFuture<'a, Result<Zeroizing<Vec<u8>>, WrapError>>;
+
+    /// Describes how the key can be used without the server's credentials, if the last call has revealed that. Such a
+    /// key is not refused, because existing data depends on it.
+    fn exposure(&self) -> Option<String> {
+        None
+    }
+}
+
+/// Stores the result of [`KeyWrapper::exposure`], and logs it when it changes.
+#[derive(Default)]
+pub(crate) struct KeyExposure(Mutex<Option<String>>);
+
+impl KeyExposure {
+    pub(crate) fn get(&self) -> Option<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn set(&self, problem: Option<String>) {
+        let mut stored = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if problem.is_some() && problem != *stored {
+            log::warn!(problem, "a wrapping key is exposed");
+        }
+        *stored = problem;
+    }
 }
 
 /// Validates the settings of a wrapping key and creates its client, without contacting the backend.

@@ -4,7 +4,7 @@ use carrack_authority::redacted::Redacted;
 use cryptoki::{
     error::Error,
     mechanism::{Mechanism, aead::GcmParams},
-    object::{Attribute, ObjectClass, ObjectHandle},
+    object::{Attribute, AttributeType, ObjectClass, ObjectHandle},
 };
 use zeroize::Zeroizing;
 
@@ -52,6 +52,11 @@ pub(crate) fn decrypt(
         }
         result => result,
     }
+}
+
+pub(crate) fn is_usable_without_pin(opened: &TokenSession, label: &str) -> Result<bool, SessionError> {
+    let attributes = opened.session.get_attributes(find_key(opened, label)?, &[AttributeType::Private])?;
+    Ok(attributes == [Attribute::Private(false)])
 }
 
 fn gcm(iv: &mut [u8]) -> Result<Mechanism<'_>, Error> {

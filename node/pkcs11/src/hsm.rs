@@ -115,6 +115,11 @@ impl Hsm {
     ) -> Result<Zeroizing<Vec<u8>>, HsmError> {
         self.login.with_session(|opened| cipher::decrypt(opened, label, probe_iv, encrypted))
     }
+
+    /// Returns whether the AES key with this CKA_LABEL is a public object, which a session can use without a login.
+    pub fn is_usable_without_pin(&self, label: &str) -> Result<bool, HsmError> {
+        self.login.with_session(|opened| cipher::is_usable_without_pin(opened, label))
+    }
 }
 
 fn check_label_unused(opened: &TokenSession, label: &str) -> Result<(), SessionError> {

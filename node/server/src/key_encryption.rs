@@ -62,8 +62,8 @@ pub enum KeyEncryptionError {
     WrongKey { encrypted_with: String, reason: String },
     #[error(
         "the data directory's identity file says that the private keys are encrypted, but keys/{} is missing. \
-         Plaintext key files are not accepted in its place. Restore that file, or replace this server \
-         (docs/operations/key-encryption.md)",
+         Plaintext key files are not accepted in its place. Restore that file. If it is lost, see \
+         docs/operations/key-encryption.md",
         KeySlot::Encrypted
     )]
     FileMissing,
@@ -225,6 +225,11 @@ impl KeyEncryption {
     pub(crate) fn restart_problem(&self) -> Option<String> {
         let problem = lock(&self.problem).clone()?;
         Some(format!("a restart would fail, so keep the server running: {problem}"))
+    }
+
+    /// Returns the problem to report if the wrapping key can be used without this server's credentials.
+    pub(crate) fn exposure_problem(&self) -> Option<String> {
+        self.keys.current.as_ref()?.exposure()
     }
 
     async fn check(&self) -> Result<(), KeyEncryptionError> {

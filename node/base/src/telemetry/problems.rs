@@ -176,7 +176,12 @@ problems! {
     WrappingKeyUnavailable = "wrapping_key_unavailable", Warning, Datacenter, "5m":
         "A server could not decrypt its private keys after a restart. It keeps working while it runs.",
         "Do not restart the server that `carrack status` names. Restore its [wrapping \
-         key](key-encryption.md#failures), or its access to Vault or the HSM.";
+         key](key-encryption.md#failures), or its access to Vault or the HSM. If the key is lost, [move the CA to new \
+         servers](key-encryption.md#a-wrapping-key-is-lost) while that server is still running.";
+    WrappingKeyExposed = "wrapping_key_exposed", Warning, Datacenter, "5m":
+        "A server's wrapping key works without the HSM's PIN, or Vault tokens that can use it are accumulating.",
+        "Change to an [HSM key that needs the PIN](key-encryption.md#an-hsm), or add `auth/token/revoke-self` to the \
+         [Vault policy](key-encryption.md#vault-or-openbao).";
     KeysNotEncrypted = "keys_not_encrypted", Warning, Datacenter, "5m":
         "A server stores its private keys in plaintext, although it or another server of the datacenter has a wrapping \
          key.",

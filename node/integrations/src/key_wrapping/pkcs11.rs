@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use carrack_base::{
     config::key_encryption::WrappingKey,
     input_file::{read_text, trim_trailing_blank_lines},
+    log,
 };
 use carrack_pkcs11::{Hsm, HsmError, HsmTokenConfig, IV_BYTES};
 use carrack_ports::{Entropy, Workers, error_chain::format_chain};
@@ -12,7 +13,7 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
-use super::{KeyWrapper, WrapError, Wrapped};
+use super::{KeyExposure, KeyWrapper, WrapError, Wrapped};
 use crate::provider::pkcs11::{HsmThreads, PIN_BYTES_MAX};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
@@ -21,15 +22,32 @@ pub(super) struct HsmWrapper {
     key: WrappingKey,
     entropy: Arc<dyn Entropy>,
     threads: HsmThreads,
+    exposure: KeyExposure,
 }
 
 impl HsmWrapper {
     pub(super) fn new(key: &WrappingKey, entropy: Arc<dyn Entropy>, workers: Arc<dyn Workers>) -> Self {
-        Self { key: key.clone(), entropy, threads: HsmThreads::new(workers) }
+        Self { key: key.clone(), entropy, threads: HsmThreads::new(workers), exposure: KeyExposure::default() }
     }
 
     fn setting(&self, name: &str) -> String {
         self.key.attribute(name).unwrap_or_default().into()
+    }
+
+    fn location(&self) -> String {
+        format!("the key `{}` in the HSM token `{}`", self.setting("KeyLabel"), self.setting("TokenLabel"))
+    }
+
+    fn record_exposure(&self, is_usable_without_pin: Result<bool, HsmError>) {
+        match is_usable_without_pin {
+            Ok(false) => self.exposure.set(None),
+            Ok(true) => self.exposure.set(Some(format!(
+                "{} decrypts without the PIN, because its CKA_PRIVATE is false; generate a key with --private, and \
+                 change to that wrapping key (docs/operations/key-encryption.md)",
+                self.location()
+            ))),
+            Err(error) => log::warn!(error = format_chain(&error), "cannot read the attributes of the wrapping key"),
+        }
     }
 
     /// Logs in, and runs `work` with the key's label and a random IV.
@@ -64,14 +82,27 @@ impl KeyWrapper for HsmWrapper {
         let data_key = Zeroizing::new(data_key.to_vec());
         async move {
             let ciphertext = self.call(move |hsm, label, iv| hsm.encrypt(label, iv, &data_key)).await?;
-            let (label, token) = (self.setting("KeyLabel"), self.setting("TokenLabel"));
-            Ok(Wrapped { wrapping_key: format!("the key `{label}` in the HSM token `{token}`"), ciphertext })
+            Ok(Wrapped { wrapping_key: self.location(), ciphertext })
         }
         .boxed()
     }
 
     fn unwrap<'a>(&'a self, ciphertext: &'a [u8]) -> BoxFuture<'a, Result<Zeroizing<Vec<u8>>, WrapError>> {
         let ciphertext = ciphertext.to_vec();
-        self.call(move |hsm, label, iv| hsm.decrypt(label, iv, &ciphertext)).boxed()
+        async move {
+            let call = self.call(move |hsm, label, iv| {
+                let data_key = hsm.decrypt(label, iv, &ciphertext)?;
+                Ok((data_key, hsm.is_usable_without_pin(label)))
+            });
+            let (data_key, is_usable_without_pin) = call.await?;
+
+            self.record_exposure(is_usable_without_pin);
+            Ok(data_key)
+        }
+        .boxed()
+    }
+
+    fn exposure(&self) -> Option<String> {
+        self.exposure.get()
     }
 }

@@ -2,6 +2,7 @@
 //! signs leaves.
 
 mod connection;
+mod lockout;
 mod next_root;
 mod permissions;
 mod session;
@@ -102,7 +103,7 @@ impl VaultProvider {
     pub(crate) fn new(id: &str, settings: VaultSettings, ports: &ExternalProviderPorts) -> Self {
         let settings = Arc::new(settings);
         let connection = Arc::new(Connection::new(settings.clone()));
-        let session = Session::new(settings.clone(), connection.clone());
+        let session = Session::new(settings.clone(), connection.clone(), Arc::default());
         Self {
             id: id.into(),
             settings,

@@ -37,6 +37,10 @@ impl Wrapper {
         Ok(DataKey::new(&*bytes, WrappedDataKey { backend, wrapping_key, ciphertext: wrapped.ciphertext })?)
     }
 
+    pub(super) fn exposure(&self) -> Option<String> {
+        self.client.exposure()
+    }
+
     fn unusable(&self, source: WrapError) -> KeyEncryptionError {
         KeyEncryptionError::Unusable { setting: self.setting, source }
     }

@@ -19,7 +19,7 @@ use std::{
 use carrack_authority::{
     State,
     federation::{DATACENTERS_MAX, Datacenter, Table},
-    id::{Digest, NodeId},
+    id::{Digest, FeatureLevel, NodeId},
     member::{MEMBERS_MAX, Member},
     root::ROOTS_MAX,
     spiffe::Name,
@@ -47,6 +47,8 @@ const REPORT_TTL: Duration = Duration::from_secs(60);
 const NOT_ISSUING_GRACE: Duration = Duration::from_secs(30);
 /// The maximum length of a reported problem. Longer ones are truncated.
 const TEXT_CHARACTERS_MAX: usize = 2048;
+/// The feature level from which a server reports an exposed wrapping key to the other servers.
+const KEY_EXPOSURE_REPORTS: FeatureLevel = FeatureLevel(5);
 
 /// The reports that one server has received.
 #[derive(Default)]
@@ -177,6 +179,21 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         key_encryption: own_key_encryption(context),
         wrapping_key_problem: context.key_encryption.as_ref().and_then(|it| it.restart_problem()),
         plaintext_keys_problem: context.key_encryption.as_ref().and_then(|it| it.plaintext_problem()),
+        exposed_wrapping_key_problem: own_key_exposure(context)
+            .filter(|_| context.replica.state().state.cluster().supports(KEY_EXPOSURE_REPORTS)),
+    }
+}
+
+fn own_key_exposure(context: &ServerContext) -> Option<String> {
+    context.key_encryption.as_ref()?.exposure_problem()
+}
+
+/// Returns one problem for each server of this datacenter whose wrapping key can be used without its credentials.
+pub fn exposed_wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<String> {
+    if state.cluster().supports(KEY_EXPOSURE_REPORTS) {
+        server_problems(context, state, |report| report.exposed_wrapping_key_problem.clone())
+    } else {
+        own_key_exposure(context).into_iter().collect()
     }
 }
 
@@ -394,6 +411,7 @@ fn bounded_response(mut response: ReportResponse) -> ReportResponse {
     response.issuing_problem = response.issuing_problem.as_deref().map(shorten);
     response.key_encryption = response.key_encryption.as_deref().map(shorten);
     response.wrapping_key_problem = response.wrapping_key_problem.as_deref().map(shorten);
+    response.exposed_wrapping_key_problem = response.exposed_wrapping_key_problem.as_deref().map(shorten);
     response.plaintext_keys_problem = response.plaintext_keys_problem.as_deref().map(shorten);
     response.pod_signer_problem = response.pod_signer_problem.as_deref().map(shorten);
     response

@@ -202,6 +202,14 @@ groups:
         annotations:
           summary: "A server could not decrypt its private keys after a restart. It keeps working while it runs."
           runbook_url: docs/operations/troubleshooting.md#wrapping_key_unavailable
+      - alert: CarrackWrappingKeyExposed
+        expr: max without (instance, pod) (carrack_problems{code="wrapping_key_exposed"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A server's wrapping key works without the HSM's PIN, or Vault tokens that can use it are accumulating."
+          runbook_url: docs/operations/troubleshooting.md#wrapping_key_exposed
       - alert: CarrackKeysNotEncrypted
         expr: max without (instance, pod) (carrack_problems{code="keys_not_encrypted"}) > 0
         for: 5m

@@ -29,6 +29,7 @@ use tokio::{sync::Mutex, time::sleep};
 use zeroize::Zeroizing;
 
 use super::{
+    lockout::RETRY_MINUTES,
     settings::VaultSettings,
     tls::{self, TlsFiles},
 };
@@ -65,6 +66,18 @@ pub(super) enum VaultError {
         /// Vault's error message.
         why: String,
     },
+    /// Vault rejected a secret ID or a password, and counts that toward a lockout.
+    #[error(
+        "Vault rejected the credentials ({what}: {why}); replace them. To avoid Vault's user lockout, unchanged \
+         credentials are retried only every {RETRY_MINUTES} minutes"
+    )]
+    LoginRejected { what: String, why: String },
+    /// Vault denied a login with a secret ID or a password, possibly because of a lockout.
+    #[error(
+        "Vault denied the login ({what}: {why}); check the auth method's mount path and its allowed addresses, and \
+         whether `vault read sys/locked-users` lists the role or user"
+    )]
+    LoginDenied { what: String, why: String },
     /// Vault denied the request, but did not report the token as invalid.
     #[error("Vault does not allow {what}: {why}")]
     Forbidden {
@@ -82,6 +95,8 @@ pub(super) enum VaultError {
         what: String,
         /// Vault's error message.
         why: String,
+        /// The HTTP status of the response.
+        status: u16,
         /// Whether the response is a 404 without an error message, which is how Vault returns an empty list.
         is_empty_list: bool,
     },
@@ -167,6 +182,7 @@ impl Connection {
             _ => Err(VaultError::Refused {
                 what: what(),
                 why: why(),
+                status,
                 is_empty_list: status == 404 && message().is_none(),
             }),
         }

@@ -12,6 +12,7 @@ use tokio::{sync::Mutex, time::Instant};
 
 use super::{
     connection::{Connection, VaultError, VaultRequest, read},
+    lockout::LockoutGuard,
     settings::{Login, VaultSettings},
 };
 use crate::provider::secret::Secret;
@@ -30,6 +31,7 @@ const LEASE_ROUNDING: Duration = Duration::from_secs(2);
 pub(super) struct Session {
     settings: Arc<VaultSettings>,
     connection: Arc<Connection>,
+    lockout: Arc<LockoutGuard>,
     held: Mutex<Option<SessionToken>>,
 }
 
@@ -40,6 +42,8 @@ struct SessionToken {
     renew_at: Option<Instant>,
     ends_at: Option<Instant>,
     is_renewable: bool,
+    /// Whether this session has created the token, and Vault keeps it after its use.
+    needs_revocation: bool,
     /// The TTL that a renewal grants unless the max TTL caps it.
     full_ttl: Duration,
     limit: Option<FinalExpiry>,
@@ -72,7 +76,7 @@ impl SessionToken {
             true => (None, None),
             false => (Some(now + life / 2), Some(now + life)),
         };
-        Self { token, renew_at, ends_at, is_renewable, full_ttl: life, limit: None }
+        Self { token, renew_at, ends_at, is_renewable, needs_revocation: false, full_ttl: life, limit: None }
     }
 
     /// Builds the state of a configured token from the `data` of a `lookup-self` response.
@@ -109,13 +113,13 @@ impl SessionToken {
             _ => Some(FinalExpiry { expires_at, notice: EXPIRY_NOTICE }),
         };
         let limit = limit.filter(|limit| expires_at <= limit.expires_at.plus(RENEWED_TTL_MIN));
-        Self { full_ttl: self.full_ttl, limit, ..renewed }
+        Self { needs_revocation: self.needs_revocation, full_ttl: self.full_ttl, limit, ..renewed }
     }
 }
 
 impl Session {
-    pub(super) fn new(settings: Arc<VaultSettings>, connection: Arc<Connection>) -> Self {
-        Self { settings, connection, held: Mutex::const_new(None) }
+    pub(super) fn new(settings: Arc<VaultSettings>, connection: Arc<Connection>, lockout: Arc<LockoutGuard>) -> Self {
+        Self { settings, connection, lockout, held: Mutex::const_new(None) }
     }
 
     /// Returns the current token, logging in first if necessary.
@@ -216,23 +220,43 @@ impl Session {
                     Err(trouble) => Err(trouble),
                 }
             }
-            Login::Method { .. } => {
-                let login = self.settings.login.method().map_err(VaultError::Unavailable)?;
-                let login = login.ok_or_else(|| VaultError::Unavailable("no AuthMethod is configured".into()))?;
-                let given = login.given.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
-                let mut body: Map<String, Value> = given.collect();
-                for (name, path) in login.in_files {
-                    body.insert(name.into(), read(path.as_ref()).await?.trim().into());
-                }
-                let answer = self.request(&login.path, None, Some(&Value::Object(body))).await?;
-                let auth = &answer["auth"];
-                let token = auth["client_token"].as_str().filter(|token| !token.is_empty());
-                let token = token
-                    .ok_or_else(|| VaultError::Unavailable("Vault accepted the login but returned no token".into()))?;
-                let token = Arc::new(token.to_owned().into());
-                Ok(SessionToken::new(token, &auth["lease_duration"], auth["renewable"] == true))
-            }
+            Login::Method { kind, .. } => self.log_in_with_method(kind).await,
         }
+    }
+
+    async fn log_in_with_method(&self, kind: &str) -> Result<SessionToken, VaultError> {
+        let login = self.settings.login.method().map_err(VaultError::Unavailable)?;
+        let login = login.ok_or_else(|| VaultError::Unavailable("no AuthMethod is configured".into()))?;
+
+        let literals = login.given.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
+        let mut body: Map<String, Value> = literals.collect();
+        for (name, path) in login.in_files {
+            body.insert(name.into(), read(path.as_ref()).await?.trim().into());
+        }
+        let body = Value::Object(body);
+
+        let response = self.lockout.log_in(kind, &body, self.request(&login.path, None, Some(&body))).await?;
+        let auth = &response["auth"];
+        let Some(token) = auth["client_token"].as_str().filter(|token| !token.is_empty()) else {
+            return Err(VaultError::Unavailable("Vault accepted the login but returned no token".into()));
+        };
+
+        let token = Arc::new(token.to_owned().into());
+        // Vault does not store a batch token, and deletes a single-use token after its use.
+        let needs_revocation = auth["token_type"] != "batch" && auth["num_uses"] != 1;
+        Ok(SessionToken {
+            needs_revocation,
+            ..SessionToken::new(token, &auth["lease_duration"], auth["renewable"] == true)
+        })
+    }
+
+    /// Revokes the token from this session's login, which Vault would otherwise store until it expires.
+    pub(super) async fn log_out(&self) -> Result<(), VaultError> {
+        let held = self.held.lock().await.take();
+        if let Some(held) = held.filter(|held| held.needs_revocation) {
+            self.request("auth/token/revoke-self", Some(&held.token), Some(&json!({}))).await?;
+        }
+        Ok(())
     }
 
     pub(super) async fn request(

@@ -1,6 +1,9 @@
 //! What a Vault with one root answers to whom, and what is said of it. It answers from a list, as Vault 1.21 does.
 
-use std::sync::Arc;
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering},
+};
 
 use axum::{Router, body::Bytes, extract::Request, http::StatusCode, response::IntoResponse};
 use carrack_authority::key::KeyKind;
@@ -8,10 +11,13 @@ use carrack_base::{keys::aws_lc::AwsLcKeyFactory, system::SystemEntropy};
 use carrack_ports::NamedThreads;
 use serde_json::{Value, json};
 
-use super::{settings::Login, *};
-use crate::provider::{
-    Adoption,
-    testing::{DAY, Fixture, NOW},
+use super::{settings::Login, transit::TransitWrapper, *};
+use crate::{
+    key_wrapping::KeyWrapper,
+    provider::{
+        Adoption,
+        testing::{DAY, Fixture, NOW},
+    },
 };
 
 const RIGHTS: [&str; 4] =
@@ -170,4 +176,41 @@ async fn an_unusable_default_issuer_does_not_block_an_automatic_rotation() {
     request.history.adoption = Adoption::Optional;
     let keyless = Fake { has_no_key: true, ..fake }.provider("good").await;
     assert!(keyless.check_next_root(&request).await.unwrap().starts_with("a new root that is generated"));
+}
+
+#[tokio::test]
+async fn the_provider_and_the_wrapping_key_send_each_rejected_secret_id_once() {
+    let logins = Arc::new(AtomicUsize::new(0));
+    let counter = logins.clone();
+    let reject = move |_: Bytes| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        async { (StatusCode::BAD_REQUEST, r#"{"errors": ["invalid role or secret ID"]}"#) }
+    };
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(reject)).await });
+
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().display().to_string();
+    let key = format!("vault:Address={address},KeyName=k,AuthMethod=approle,RoleIDFile={path},SecretIDFile={path}");
+    let wrapper = TransitWrapper::new(&key.parse().unwrap()).unwrap();
+
+    let parameters = ["role_id_file_path", "secret_id_file_path"].map(|name| (name.into(), path.clone().into()));
+    let login = Login::Method { kind: "approle".into(), mount: "approle".into(), parameters: parameters.into() };
+    let settings = VaultSettings { address, root_path: "roots".into(), login, ..VaultSettings::default() };
+    let ports = ExternalProviderPorts {
+        maker: Arc::new(AwsLcKeyFactory),
+        entropy: Arc::new(SystemEntropy),
+        workers: Arc::new(NamedThreads),
+    };
+    let provider = VaultProvider::new("vault", settings, &ports);
+
+    for secret_id in ["stale", "changed"] {
+        std::fs::write(&path, secret_id).unwrap();
+        for _ in 0..5 {
+            assert!(wrapper.wrap(b"data key").await.is_err());
+            assert!(provider.check_health(None).await.is_err());
+        }
+        assert_eq!(logins.swap(0, Ordering::Relaxed), 2, "{secret_id}");
+    }
 }

@@ -10,10 +10,11 @@ use zeroize::Zeroizing;
 
 use super::{
     connection::{Connection, VaultError, read},
+    lockout::LockoutGuard,
     session::Session,
     settings::{Login, VaultSettings, check_path},
 };
-use crate::key_wrapping::{KeyWrapper, WrapError, Wrapped};
+use crate::key_wrapping::{KeyExposure, KeyWrapper, WrapError, Wrapped};
 
 /// Phrases in Vault's errors which mean that the key cannot decrypt the ciphertext. Any other error may be transient.
 const WRONG_KEY: [&str; 3] = ["message authentication failed", "invalid ciphertext", "key not found"];
@@ -23,6 +24,8 @@ pub(crate) struct TransitWrapper {
     settings: VaultSettings,
     key_name: String,
     password_file: Option<String>,
+    lockout: Arc<LockoutGuard>,
+    exposure: KeyExposure,
 }
 
 impl TransitWrapper {
@@ -44,7 +47,13 @@ impl TransitWrapper {
         check_path("TransitPath", &settings.root_path)?;
         check_path("KeyName", &key_name)?;
         settings.check()?;
-        Ok(Self { settings, key_name, password_file: get("PasswordFile") })
+        Ok(Self {
+            settings,
+            key_name,
+            password_file: get("PasswordFile"),
+            lockout: Arc::default(),
+            exposure: KeyExposure::default(),
+        })
     }
 
     /// Logs in, sends one request to the key, and returns the `data` of the response.
@@ -54,17 +63,30 @@ impl TransitWrapper {
             let password = read(path.as_ref()).await?;
             parameters.insert("password".into(), trim_trailing_blank_lines(&password).to_owned().into());
         }
+
         let settings = Arc::new(settings);
-        let session = Session::new(settings.clone(), Arc::new(Connection::new(settings.clone())));
-        let (token, path) = (session.token().await?, format!("{}/{operation}/{}", settings.root_path, self.key_name));
+        let connection = Arc::new(Connection::new(settings.clone()));
+        let session = Session::new(settings, connection, self.lockout.clone());
+        let token = session.token().await?;
+
+        let path = format!("{}/{operation}/{}", self.settings.root_path, self.key_name);
         let response = session.request(&path, Some(&token), Some(body)).await;
-        // Vault would otherwise store the token of every periodic check until it expires.
-        if matches!(settings.login, Login::Method { .. })
-            && let Err(error) = session.request("auth/token/revoke-self", Some(&token), Some(&json!({}))).await
-        {
-            log::debug!(%error, "cannot revoke a Vault token after its use");
-        }
+        self.log_out(&session).await;
+
         Ok(response?["data"].take())
+    }
+
+    async fn log_out(&self, session: &Session) {
+        match session.log_out().await {
+            // An invalid token has already expired.
+            Ok(()) | Err(VaultError::Unauthenticated { .. }) => self.exposure.set(None),
+            Err(VaultError::Forbidden { .. }) => self.exposure.set(Some(format!(
+                "each check of {} leaves a valid token in Vault, because the server may not revoke it; grant `update` \
+                 on auth/token/revoke-self in the Vault policy",
+                self.location()
+            ))),
+            Err(error) => log::warn!(%error, "cannot revoke a Vault token, which stays valid until it expires"),
+        }
     }
 
     fn location(&self) -> String {
@@ -148,6 +170,10 @@ impl KeyWrapper for TransitWrapper {
             data_key.map(Zeroizing::new).ok_or_else(|| self.invalid_response())
         }
         .boxed()
+    }
+
+    fn exposure(&self) -> Option<String> {
+        self.exposure.get()
     }
 }
 

@@ -71,6 +71,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
     problems.extend(Code::WrappingKeyUnavailable.each(reports::wrapping_key_problems(context, state)));
+    problems.extend(Code::WrappingKeyExposed.each(reports::exposed_wrapping_key_problems(context, state)));
     problems.extend(Code::KeysNotEncrypted.each(reports::plaintext_keys_problems(context, state)));
     problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
     problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));
