@@ -83,9 +83,11 @@ assert guest.run("systemctl reload carrack-server", check=False).returncode != 0
 guest.shell("cat /srv/server.toml >/etc/carrack/server.toml; systemctl is-active carrack-server")
 
 print("encrypt the keys with a systemd credential")
-(use_credential,) = code_blocks("operations/key-encryption.md", "A systemd credential")
+generate_key, use_credential = code_blocks("operations/key-encryption.md", "A systemd credential")
 # The guest has no TPM.
-guest.shell(use_credential.replace("tpm2", "host"))
+use_credential = use_credential.replace("--with-key=tpm2 --tpm2-pcrs=7", "--with-key=host")
+guest.shell(generate_key)
+guest.shell(use_credential)
 wait("encrypted keys", lambda: guest.shell("ls /var/lib/carrack/keys") == "keys.enc")
 guest.shell("systemctl reload carrack-server")
 wait("a certificate with encrypted keys", lambda: guest.shell(first_certificate))

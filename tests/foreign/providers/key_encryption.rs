@@ -19,6 +19,7 @@ use crate::programs::code_blocks;
 
 const GUIDE: &str = include_str!("../../../docs/operations/key-encryption.md");
 const UNAVAILABLE: &str = "wrapping_key_unavailable";
+const EXPOSED: &str = "wrapping_key_exposed";
 
 #[track_caller]
 fn post(vault: &VaultServer, path: &str, body: &Value) -> Value {
@@ -44,6 +45,28 @@ fn write(directory: &TempDir, name: &str, text: &str) -> String {
     path.display().to_string()
 }
 
+fn documented_keygen() -> String {
+    code_blocks(GUIDE, "An HSM").remove(0)
+}
+
+/// Runs a `pkcs11-tool` command for the test's token. The last value of a repeated flag applies.
+fn generate_hsm_key(directory: &TempDir, label: &str, command: &str) {
+    let mut generate = Command::new("pkcs11-tool");
+    generate.args(command.split_whitespace().skip(1));
+    generate.args(["--module", softhsm(), "--token-label", "roots", "--pin", PIN, "--label", label]);
+    generate.env("SOFTHSM2_CONF", directory.path().join("softhsm2.conf"));
+
+    let output = generate.output().expect("failed to run pkcs11-tool");
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn restart_with_keys(server: &mut Server, key: &str, previous: Option<&str>) {
+    server.kill();
+    set_wrapping_keys(server, (key, previous));
+    server.start(Start::Again);
+    server.wait_until_ready();
+}
+
 /// Starts the server, and checks that it is live and explains why it waits.
 #[track_caller]
 fn start_waiting(server: &mut Server, phrase: &str) {
@@ -61,11 +84,7 @@ fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
     let directory = TempDir::new().unwrap();
     let (hsm, bao) = (Hsm::new(directory.path()), start_transit(&openbao()));
     for label in ["carrack", "other"] {
-        let mut generate = Command::new("pkcs11-tool");
-        generate.args(["--module", softhsm(), "--token-label", "roots", "--login", "--pin", PIN]);
-        generate.args(["--keygen", "--key-type", "AES:32", "--sensitive", "--label", label]);
-        let output = generate.env("SOFTHSM2_CONF", directory.path().join("softhsm2.conf")).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        generate_hsm_key(&directory, label, &documented_keygen());
     }
     let token = write(&directory, "token", &bao.token("carrack"));
     let in_bao = |name| format!("vault:Address={},KeyName={name},TokenFile={token}", bao.address);
@@ -161,4 +180,57 @@ fn a_server_logs_in_to_vault_and_moves_to_a_new_version_of_its_transit_key() {
         // A token can outlive each of the four processes that were stopped during a check. One more is the root token.
         wait::holds(accessors["data"]["keys"].as_array().is_some_and(|keys| keys.len() <= 5), || accessors.to_string())
     });
+}
+
+#[test]
+#[ignore = "run by .ci/full providers"]
+fn an_hsm_key_that_needs_no_pin_is_reported_until_the_documented_key_replaces_it() {
+    let directory = TempDir::new().unwrap();
+    let hsm = Hsm::new(directory.path());
+    generate_hsm_key(&directory, "public", &documented_keygen().replace("--private", ""));
+    generate_hsm_key(&directory, "documented", &documented_keygen());
+    let in_hsm =
+        |name| format!("pkcs11:Module={},TokenLabel=roots,KeyLabel={name},PinFile={}", softhsm(), hsm.pin.display());
+    let mut cluster = Cluster::form_with_binary(&hsm.program, 2);
+
+    restart_with_keys(cluster.server("b"), &in_hsm("public"), None);
+    wait_for_problem(&cluster.servers[0], &cluster.token, EXPOSED, Some("on server b, the key `public`"));
+
+    restart_with_keys(cluster.server("b"), &in_hsm("documented"), Some(&in_hsm("public")));
+    wait_for_problem(&cluster.servers[1], &cluster.token, EXPOSED, None);
+}
+
+#[test]
+#[ignore = "run by .ci/full providers"]
+fn a_rejected_password_and_tokens_that_cannot_be_revoked_are_reported() {
+    for program in [vault(), openbao()] {
+        let directory = TempDir::new().unwrap();
+        let vault = start_transit(&program);
+        let user = json!({ "password": "valid", "token_policies": ["carrack"], "token_no_default_policy": true });
+        post(&vault, "sys/auth/userpass", &json!({ "type": "userpass" }));
+        post(&vault, "auth/userpass/users/ca", &user);
+
+        let password = write(&directory, "password", "stale");
+        let login = format!("AuthMethod=userpass,Username=ca,PasswordFile={password}");
+        let key = format!("vault:Address={},KeyName=carrack,{login}", vault.address);
+        let mut cluster = Cluster::form(1);
+        cluster.kill_all();
+        set_wrapping_keys(cluster.server("a"), (&key, None));
+        start_waiting(cluster.server("a"), "To avoid Vault's user lockout");
+
+        write(&directory, "password", "valid");
+        cluster.server("a").wait_until_ready();
+        wait_for_problem(cluster.any(), &cluster.token, EXPOSED, None);
+
+        vault.allow("carrack", r#"path "transit/+/carrack" { capabilities = ["update"] }"#);
+        restart_with_keys(cluster.server("a"), &key, None);
+        wait_for_problem(cluster.any(), &cluster.token, EXPOSED, Some("auth/token/revoke-self"));
+
+        // Neither kind of token remains in Vault.
+        for settings in [json!({ "token_num_uses": 1 }), json!({ "token_num_uses": 0, "token_type": "batch" })] {
+            post(&vault, "auth/userpass/users/ca", &settings);
+            restart_with_keys(cluster.server("a"), &key, None);
+            wait_for_problem(cluster.any(), &cluster.token, EXPOSED, None);
+        }
+    }
 }
