@@ -23,6 +23,7 @@ use crate::{
     intention::{Intention, IntentionKey},
     key::Der,
     member::MEMBERS_MAX,
+    mesh::LinkerdAnchors,
     revocation::{Revocation, RevokedIssuer},
     root::Root,
     rotation::TaintedRoot,
@@ -235,6 +236,22 @@ pub struct EmergencyControls {
     pub tainted: Vec<TaintedRoot>,
 }
 
+/// The primary's settings for rotations. A secondary needs them once it is promoted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotationSettings {
+    pub period: Option<Duration>,
+    pub linkerd: LinkerdAnchors,
+    pub istio: Option<IstioAnchors>,
+}
+
+/// The trust bundle that an operator has confirmed for every Istio proxy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IstioAnchors {
+    pub roots: BTreeSet<KeyId>,
+    /// Whether the confirmation is newer than the last revocation of a root.
+    pub is_after_revocation: bool,
+}
+
 /// The payload of a replication update for one table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
@@ -316,9 +333,20 @@ pub enum Change {
     },
     /// Like [`Self::DatacentersAndServers`], with the names of the datacenters whose promotion is forbidden.
     DatacentersAndLimits(Vec<KnownDatacenter>, BTreeSet<Name>),
+    /// Like [`Self::CaAndSwitches`], with rotation settings that differ from the defaults.
+    CaAndSettings(Box<CaTable>, EmergencyControls, RotationSettings),
 }
 
 impl Change {
+    /// Returns the CA table, in the form that every release can read if the rotation settings are the defaults.
+    pub fn ca(table: CaTable, controls: EmergencyControls, settings: RotationSettings) -> Self {
+        if settings == RotationSettings::default() {
+            Self::CaAndSwitches(Box::new(table), controls)
+        } else {
+            Self::CaAndSettings(Box::new(table), controls, settings)
+        }
+    }
+
     /// Converts [`Self::PoliciesAndNames`] to the variant with the lowest feature level that can hold its records.
     #[must_use]
     pub fn into_oldest_form(self) -> Self {

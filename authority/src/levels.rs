@@ -193,6 +193,8 @@ pub const PROMOTION_LIMITS: FeatureLevel = FIFTH;
 pub const PROVIDER_CREDENTIALS: FeatureLevel = FIFTH;
 /// A leaving agent logs out, and a leaf is no longer in use once its agent has left or its pod has terminated.
 pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
+/// Secondaries replicate the rotation schedule and the meshes' confirmed anchors, and keep them in a promotion.
+pub const ROTATION_SETTINGS: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -203,6 +205,7 @@ impl FeatureLevel {
 /// records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
     ("Actor", "ResolvedToken", AUDIT_ACTORS),
+    ("Change", "CaAndSettings", ROTATION_SETTINGS),
     ("Change", "DatacentersAndLimits", PROMOTION_LIMITS),
     ("Change", "PoliciesAndNames", COMMON_NAMES),
     ("Change", "PoliciesAndRoles", ROLES),

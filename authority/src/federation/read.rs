@@ -66,7 +66,9 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
             let (trust_domain, config) = (cluster.trust_domain.clone(), state.roots().ca_config().config);
             let tainted = state.roots().tainted_roots().cloned().collect();
             let switches = EmergencyControls { is_halted: cluster.is_halted, tainted };
-            Change::CaAndSwitches(Box::new(CaTable { trust_domain, config, roots, activation }), switches)
+            let settings = state.roots().rotation_settings(state.cluster());
+
+            Change::ca(CaTable { trust_domain, config, roots, activation }, switches, settings)
         }),
         Table::Datacenters => whole_table_update(state, table, from, || {
             let own = state.own_datacenter().map(|datacenter| (datacenter, Some(state.cluster().own_servers())));

@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    COMMON_NAMES, EXPOSURE, FIRST, PERMISSIONS, PROMOTION_LIMITS, ROLES, SERVICE_NAMES, TOMBSTONES, TRUST, nested,
+    COMMON_NAMES, EXPOSURE, FIRST, PERMISSIONS, PROMOTION_LIMITS, ROLES, ROTATION_SETTINGS, SERVICE_NAMES, TOMBSTONES,
+    TRUST, nested,
 };
 use crate::{
     acl::{PolicyId, Token},
@@ -83,12 +84,15 @@ impl Change {
             }
             Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
             Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
+            Self::CaAndSettings(table, controls, _) if level < ROTATION_SETTINGS => {
+                Self::CaAndSwitches(table, controls)
+            }
             Self::DatacentersAndLimits(known, _) if level < PROMOTION_LIMITS => Self::DatacentersAndServers(known),
             Self::RevocationsAndTombstones { page, put, mut tombstones } => {
                 tombstones.retain(|tombstone| is_readable(tombstone, level));
                 Self::RevocationsAndTombstones { page, put, tombstones }
             }
-            // These variants contain only level 1 types, except for the last four, whose levels are checked above.
+            // These variants contain only level 1 types, except for the last five, whose levels are checked above.
             whole @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
@@ -96,6 +100,7 @@ impl Change {
             | Self::DatacentersAndServers(_)
             | Self::Revocations { .. }
             | Self::RevokedIssuers(_)
+            | Self::CaAndSettings(..)
             | Self::DatacentersAndLimits(..)
             | Self::PoliciesAndRoles { .. }
             | Self::PoliciesAndNames { .. }

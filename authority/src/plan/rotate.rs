@@ -8,9 +8,10 @@ use crate::{
     State,
     id::{KeyId, Revision},
     key::KeyKind,
-    levels::{CLOCKS, EXPOSURE},
+    levels::{CLOCKS, EXPOSURE, ROTATION_SETTINGS},
     root::{Root, RootPhase},
     rotation::{ACK_TIMEOUT, EXPIRY_PERCENT, RootSource, RotationCause, RotationRequest},
+    takeover::LostServers,
     time::Timestamp,
     x509::supplied::{can_cross_sign, has_parent_ca, is_generated},
 };
@@ -126,22 +127,42 @@ fn next_step(state: &State, now: Timestamp) -> Option<RotationStep> {
     Some(RotationStep::Activate { root: root.made.id, expected: root.modified, expected_active: active })
 }
 
-/// The reason why the schedule does not rotate the active root. An operator must rotate it instead.
+/// The reason why the schedule does not rotate the active root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScheduleBlocker {
     /// The root is an intermediate under the operator's own CA, and a generated successor would not chain to that CA.
     UnderExternalCa,
     /// The root's path length constraint does not allow cross-signing, so verifiers without an agent would fail.
     CannotCrossSign,
+    /// The root's key was lost in a takeover, so the root cannot cross-sign its successor.
+    KeyLost,
+    /// A datacenter has not reattached since a takeover, and would not receive the next root.
+    AwaitsReattachment,
 }
 
 /// Returns the reason why scheduled rotation is blocked, or `None` if there is no schedule or nothing blocks it.
 pub fn schedule_blocker(state: &State) -> Option<ScheduleBlocker> {
-    state
-        .roots()
-        .rotation_period()
-        .and_then(|_| state.roots().mesh().active())
-        .and_then(|active| root_schedule_blocker(active))
+    state.roots().rotation_period()?;
+    let active = state.roots().mesh().active()?;
+
+    root_schedule_blocker(active).or_else(|| takeover_schedule_blocker(state, active))
+}
+
+fn takeover_schedule_blocker(state: &State, active: &Root) -> Option<ScheduleBlocker> {
+    if !state.cluster().supports(ROTATION_SETTINGS) || state.cluster().primary().is_some() {
+        return None;
+    }
+    if active.made.is_key_lost() {
+        return Some(ScheduleBlocker::KeyLost);
+    }
+
+    let takeover = state.recovery().takeover()?;
+    let awaits_secondary = state.recovery().awaited_handbacks().next().is_some();
+    let awaits_former_primary = matches!(takeover.lost, LostServers::Primary(..))
+        && !takeover.is_dismissed
+        && !state.federation().has_rejoined(&takeover.lost);
+
+    (awaits_secondary || awaits_former_primary).then_some(ScheduleBlocker::AwaitsReattachment)
 }
 
 fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
@@ -180,9 +201,10 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
             None => true,
             // A root that is not currently valid would not cross-sign anyway, so its path length does not matter.
             Some(ScheduleBlocker::CannotCrossSign) => has_ended || begins_later,
-            Some(ScheduleBlocker::UnderExternalCa) => false,
+            Some(_) => false,
         };
-    let scheduled = || state.roots().rotation_period().and_then(|period| due_cause(active, period, now));
+
+    let scheduled = || due_cause(state, active, now);
     let after_revocation = replaces_cross_signer(state, active).then_some(RotationCause::SignedRevokedRoot);
     let cause = if begins_later { Some(RotationCause::NotYetValid) } else { after_revocation.or_else(scheduled) };
     let cause = cause.filter(|_| is_free)?;
@@ -202,10 +224,16 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     })
 }
 
-fn due_cause(active: &Root, period: Duration, now: Timestamp) -> Option<RotationCause> {
-    if active.phase_since.plus(period) <= now {
-        return Some(RotationCause::Schedule);
+fn due_cause(state: &State, active: &Root, now: Timestamp) -> Option<RotationCause> {
+    let period = state.roots().rotation_period()?;
+
+    // A missing datacenter delays the schedule, but must not let the root expire.
+    match takeover_schedule_blocker(state, active) {
+        None if active.phase_since.plus(period) <= now => return Some(RotationCause::Schedule),
+        Some(ScheduleBlocker::KeyLost) => return None,
+        _ => {}
     }
+
     // Count from the activation. A root generated while cluster time was ahead is dated hours earlier, and its TTL may
     // be no longer than that gap.
     let from = active.made.not_before.max(active.phase_since);

@@ -32,6 +32,7 @@ mod replication;
 mod rollback;
 pub(super) mod root_sets;
 mod rotation;
+mod rotation_settings;
 mod succession;
 mod warnings;
 

@@ -363,7 +363,9 @@ impl SecondaryMachine {
     /// Removes rejected roots from a message but keeps the halt flag and the tainted roots, so that a global halt still
     /// applies here.
     fn without_refused_roots(&mut self, state: &State, heard: ReplicationMessage) -> ReplicationMessage {
-        let Change::CaAndSwitches(ca, switches) = &heard.change else { return heard };
+        let (Change::CaAndSwitches(ca, switches) | Change::CaAndSettings(ca, switches, _)) = &heard.change else {
+            return heard;
+        };
         let refused = state.roots().root_refusal(state.cluster(), ca);
         let alone = refused.is_some().then(|| state.roots().switches_only_change(state.cluster(), ca, switches));
         if refused != self.status.refused_roots {

@@ -5,6 +5,7 @@ mod digest;
 pub(super) mod intentions;
 mod names;
 pub mod rotation;
+mod rotation_settings;
 mod tombstones;
 mod trust;
 pub(super) mod withdrawals;
@@ -117,6 +118,10 @@ pub fn follow_response_to_wire(
         Change::Nothing => None,
         Change::Ca(ca) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, &EmergencyControls::default()))),
         Change::CaAndSwitches(ca, switches) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, switches))),
+        Change::CaAndSettings(ca, controls, settings) => {
+            let rotation_settings = Some(rotation_settings::to_wire(settings));
+            Some(wan::follow_response::Change::Ca(wan::CaTable { rotation_settings, ..ca_to_wire(ca, controls) }))
+        }
         Change::Datacenters(datacenters) => {
             let datacenters = datacenters.iter().map(|datacenter| datacenter_to_wire(datacenter, None)).collect();
             let table = wan::DatacentersTable { datacenters, forbidden_promotions: Vec::new() };
@@ -181,10 +186,11 @@ pub fn follow_response_from_wire(
     let (to, is_all) = (cursor_from_wire(response.to)?, response.is_all);
     let change = match response.change {
         None => Change::Nothing,
-        Some(wan::follow_response::Change::Ca(ca)) => {
+        Some(wan::follow_response::Change::Ca(mut ca)) => {
             let is_halted = ca.is_halted;
             let tainted = ca.tainted.iter().map(tainted_from_wire).collect::<Result<_, _>>()?;
-            Change::CaAndSwitches(Box::new(ca_from_wire(ca)?), EmergencyControls { is_halted, tainted })
+            let settings = rotation_settings::from_wire(&ca.rotation_settings.take().unwrap_or_default())?;
+            Change::ca(ca_from_wire(ca)?, EmergencyControls { is_halted, tainted }, settings)
         }
         Some(wan::follow_response::Change::Datacenters(table)) => {
             let datacenters = table.datacenters.into_iter().map(datacenter_from_wire);
@@ -233,6 +239,7 @@ fn ca_to_wire(ca: &CaTable, switches: &EmergencyControls) -> wan::CaTable {
         activation: ca.activation,
         is_halted: switches.is_halted,
         tainted: switches.tainted.iter().map(tainted_to_wire).collect(),
+        rotation_settings: None,
     }
 }
 

@@ -6,8 +6,11 @@ use std::collections::BTreeSet;
 use crate::{
     acl::{PolicyId, Role},
     exposure::Withdrawals,
-    federation::{self, CaTable, Datacenter, KnownDatacenter, Page, ReplicationUpdate, Table},
+    federation::{
+        self, CaTable, Datacenter, EmergencyControls, KnownDatacenter, Page, ReplicationUpdate, RotationSettings, Table,
+    },
     id::KeyId,
+    mesh::{ANCHORS_MAX, LinkerdAnchors},
     outcome::{Outcome, Rejection},
     plan::compromise::had_server_root,
     promotion::FORBIDDEN_PROMOTIONS_MAX,
@@ -35,10 +38,11 @@ impl State {
         match heard {
             federation::Change::Nothing => {}
             federation::Change::Ca(ca) => self.replicate_ca(change, ca),
-            federation::Change::CaAndSwitches(ca, switches) => {
-                self.replicate_ca(change, ca);
-                self.cluster.replicate_halt(change, switches.is_halted);
-                self.roots.replicate_taints(change, &self.cluster, switches);
+            federation::Change::CaAndSwitches(ca, controls) => {
+                self.replicate_ca_table(change, ca, controls, &RotationSettings::default())
+            }
+            federation::Change::CaAndSettings(ca, controls, settings) => {
+                self.replicate_ca_table(change, ca, controls, settings)
             }
             federation::Change::Datacenters(datacenters) => {
                 self.federation.replicate_datacenters(change, &self.cluster, &datacenters.iter().collect::<Vec<_>>())
@@ -89,12 +93,10 @@ impl State {
         match (heard, table) {
             (federation::Change::Nothing, _) => Ok(()),
             (federation::Change::Ca(ca), Table::Ca) => self.roots.check_ca(&self.cluster, ca),
-            (federation::Change::CaAndSwitches(ca, switches), Table::Ca) => {
-                check::at_most("tainted roots", switches.tainted.len(), ROOTS_MAX)?;
-                let mut reasons = switches.tainted.iter().map(|tainted| &tainted.reason);
-                reasons
-                    .try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
-                self.roots.check_ca(&self.cluster, ca)
+            (federation::Change::CaAndSwitches(ca, controls), Table::Ca) => self.check_ca_table(ca, controls),
+            (federation::Change::CaAndSettings(ca, controls, settings), Table::Ca) => {
+                check_anchors(settings)?;
+                self.check_ca_table(ca, controls)
             }
             (federation::Change::Datacenters(datacenters), Table::Datacenters) => {
                 self.federation.check_datacenters(&self.cluster, &datacenters.iter().collect::<Vec<_>>())
@@ -138,6 +140,15 @@ impl State {
         }
     }
 
+    fn check_ca_table(&self, ca: &CaTable, controls: &EmergencyControls) -> Result<(), Rejection> {
+        check::at_most("tainted roots", controls.tainted.len(), ROOTS_MAX)?;
+        for tainted in &controls.tainted {
+            check::text("the reason for tainting a root", &tainted.reason, REASON_BYTES_MAX)?;
+        }
+
+        self.roots.check_ca(&self.cluster, ca)
+    }
+
     fn check_known_datacenters(&self, known: &[KnownDatacenter]) -> Result<(), Rejection> {
         self.federation.check_datacenters(&self.cluster, &datacenters_of(known))?;
 
@@ -156,6 +167,19 @@ impl State {
         self.federation.replicate_datacenters(change, &self.cluster, &datacenters_of(known));
         self.federation.replicate_servers(change, known);
         self.federation.set_forbidden_promotions(change, forbidden_promotions);
+    }
+
+    fn replicate_ca_table(
+        &mut self,
+        change: &mut ApplyContext,
+        ca: &CaTable,
+        controls: &EmergencyControls,
+        settings: &RotationSettings,
+    ) {
+        self.replicate_ca(change, ca);
+        self.cluster.replicate_halt(change, controls.is_halted);
+        self.roots.replicate_taints(change, &self.cluster, controls);
+        self.roots.replicate_rotation_settings(change, &self.cluster, settings);
     }
 
     fn replicate_ca(&mut self, change: &mut ApplyContext, ca: &CaTable) {
@@ -245,6 +269,16 @@ impl State {
             }
         }
     }
+}
+
+fn check_anchors(settings: &RotationSettings) -> Result<(), Rejection> {
+    if let LinkerdAnchors::Confirmed(anchors) = &settings.linkerd {
+        check::at_most("trust anchors of Linkerd", anchors.len(), ANCHORS_MAX)?;
+    }
+    if let Some(anchors) = &settings.istio {
+        check::at_most("trust anchors of Istio", anchors.roots.len(), ANCHORS_MAX)?;
+    }
+    Ok(())
 }
 
 fn datacenters_of(known: &[KnownDatacenter]) -> Vec<&Datacenter> {

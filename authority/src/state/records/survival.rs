@@ -60,6 +60,9 @@ impl StateRecord {
             Self::SourceOrder(..) | Self::AuthMethod(_) | Self::BindingRule(_) => (false, true, true, Never),
             // Only the primary decides which secondaries can be promoted.
             Self::ForbiddenPromotion(_) => (true, true, false, Never),
+            // These are replicated from feature level 5.
+            Self::RotationPeriod(_) => (true, true, false, Never),
+            Self::MeshTrust(_) => (true, true, false, Derived),
             // The header has the CA configuration, and the datacenter's record has the halt flag.
             Self::Head(_) | Self::ReplicatedIssuer(..) | Self::PendingActivation(_) => (true, true, false, Derived),
             Self::Cluster(_)
@@ -85,7 +88,6 @@ impl StateRecord {
             | Self::Takeover(_)
             | Self::FormerTakeover(_)
             | Self::AwaitedHandback(_)
-            | Self::MeshTrust(_)
             | Self::Party(_)
             | Self::KeyRemoval(..)
             | Self::HandbackHold => (false, true, false, Derived),
@@ -109,7 +111,6 @@ impl StateRecord {
             | Self::Flow(_)
             | Self::Clock(_)
             | Self::RolledBack(_)
-            | Self::RotationPeriod(_)
             | Self::RequestedRoot(_)
             | Self::CredentialHistory(_)
             | Self::WrittenCaConfig(_)

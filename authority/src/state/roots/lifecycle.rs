@@ -96,6 +96,8 @@ impl RootsState {
             pending_activation: _,
             // The replicas become the originals.
             config: _,
+            rotation_period: _,
+            mesh_trust: _,
             tainted: _,
             banned_root_keys: _,
             cross_signatures: _,
@@ -112,7 +114,6 @@ impl RootsState {
             rotation: _,
             last_rotation: _,
             taken_back: _,
-            rotation_period: _,
             standings: _,
             proxy_reports: _,
             // These describe this datacenter.
@@ -121,7 +122,6 @@ impl RootsState {
             succession_key: _,
             acknowledgements: _,
             parties: _,
-            mesh_trust: _,
             partner_polling: _,
             bundle_version: _,
         } = self;

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use super::RootsState;
 use crate::{
     id::{KeyId, Revision},
-    levels::MESH_TRUST,
+    levels::{MESH_TRUST, ROTATION_SETTINGS},
     mesh::{
         ANCHORS_MAX, LinkerdAnchors, MeshConfirmation, MeshKind, MeshTrust, ProxyAnnouncement, ProxyCount, ProxyReport,
     },
@@ -97,6 +97,11 @@ impl RootsState {
                 Arc::make_mut(&mut self.mesh_trust).linkerd = LinkerdAnchors::Confirmed(anchors);
             }
             MeshConfirmation::Istio => Arc::make_mut(&mut self.mesh_trust).istio = Some((bundle, change.revision())),
+        }
+
+        // This key makes the primary send its CA table again, without waking the clients that watch the roots.
+        if cluster.supports(ROTATION_SETTINGS) {
+            change.touch(WatchKey::Cluster);
         }
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)

@@ -48,7 +48,7 @@ impl RootsState {
         let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.made.id == tainted.root);
         let own = self.tainted_roots().filter(|tainted| !is_known(tainted)).cloned();
         let tainted = switches.tainted.iter().cloned().chain(own).collect();
-        Change::CaAndSwitches(Box::new(ca), EmergencyControls { tainted, ..switches.clone() })
+        Change::ca(ca, EmergencyControls { tainted, ..switches.clone() }, self.rotation_settings(cluster))
     }
 
     /// Returns the CA table that this secondary last accepted from the primary.

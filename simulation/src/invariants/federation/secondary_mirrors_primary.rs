@@ -96,7 +96,7 @@ impl SecondaryMirrorsPrimary {
                 Err(format!("the secondary published its own root {}; only the primary may publish roots", root.id))
             }
             (Command::ReplicateFromPrimary(update), Outcome::Done) => {
-                if let Change::Ca(ca) | Change::CaAndSwitches(ca, _) = &update.change {
+                if let Change::Ca(ca) | Change::CaAndSwitches(ca, _) | Change::CaAndSettings(ca, ..) = &update.change {
                     self.check_roots(ca)?;
                 }
                 if let Change::Tokens { put, .. } = &update.change

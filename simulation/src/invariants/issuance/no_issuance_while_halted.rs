@@ -165,7 +165,7 @@ impl NoIssuanceWhileHalted {
     ) -> Result<(), String> {
         let (micros, heard_at) = (context.shared.clock.micros(), applied.after.now());
         let expected = self.datacenters.entry(context.datacenter).or_default();
-        if let Change::CaAndSwitches(_, switches) = &update.change {
+        if let Change::CaAndSwitches(_, switches) | Change::CaAndSettings(_, switches, _) = &update.change {
             expected.is_primary_halted = switches.is_halted;
             let mut newly_replicated =
                 self.halts.range(..=update.to.revision).filter(|(at, _)| **at > expected.replicated_revision);

@@ -60,7 +60,7 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
             Some((root.id, ExpectedActiveRoot::Named(Some(*expected_active))))
         }
         Command::ReplicateFromPrimary(followed) if ca == Ca::Mesh => match &followed.change {
-            Change::Ca(table) | Change::CaAndSwitches(table, _) => {
+            Change::Ca(table) | Change::CaAndSwitches(table, _) | Change::CaAndSettings(table, ..) => {
                 // A secondary datacenter may replicate a root activation now and apply it later, with
                 // `FollowActivation`.
                 active(table.roots.iter())

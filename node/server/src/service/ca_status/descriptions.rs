@@ -123,6 +123,13 @@ pub(super) const fn describe_schedule_block(held: ScheduleBlocker) -> &'static s
             "the active root is signed by your own external CA, and an automatically generated root would not be; \
              supply the next root with `carrack ca config PrivateKey=@FILE RootCert=@FILE`"
         }
+        ScheduleBlocker::KeyLost => {
+            "the active root's key is lost; `carrack status` shows how to restore or replace it"
+        }
+        ScheduleBlocker::AwaitsReattachment => {
+            "a datacenter has not reattached since the promotion or recovery; reattach or remove it, and run \
+             `carrack ca dismiss-lost-servers` if the former primary is destroyed"
+        }
         ScheduleBlocker::CannotCrossSign => {
             "the active root's path length constraint does not allow cross-signing the next root, so clients that \
              verify certificates without an agent would fail; to rotate anyway, run `carrack ca rotate \
