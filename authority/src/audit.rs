@@ -147,6 +147,7 @@ impl Command {
             Self::Reattach { .. } => "primary.reattach",
             Self::Supersede { .. } => "primary.supersede",
             Self::LimitPromotion(PromotionLimit::Forbid(_) | PromotionLimit::Allow(_)) => "promotion-policy.write",
+            Self::Switchover(_) => "primary.switchover",
             Self::DismissLostServers => "takeover.dismiss",
             Self::EndHandbackHold => "takeover.resume",
             Self::RestoreRootKey { .. } => "root.restore-key",

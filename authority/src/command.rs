@@ -41,6 +41,7 @@ use crate::{
     rotation::{RotationControl, RotationRequest, Standing},
     service_names::NameAssignment,
     spiffe::{Name, TrustDomain, service_name},
+    switchover::SwitchoverCommand,
     takeover::{HandbackPart, RootKeyLocation},
     time::Timestamp,
     traffic::TrafficObservation,
@@ -618,4 +619,5 @@ pub enum Command {
     WithdrawIssuer(IssuerReference),
     /// Like [`Self::RevokeLeaves`], within the share of the secondary that has forwarded the revocations.
     RevokeForwardedLeaves(Name, Vec<Revocation>),
+    Switchover(Box<SwitchoverCommand>),
 }

@@ -195,6 +195,8 @@ pub const PROVIDER_CREDENTIALS: FeatureLevel = FIFTH;
 pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
 /// Secondaries replicate the rotation schedule and the meshes' confirmed anchors, and keep them in a promotion.
 pub const ROTATION_SETTINGS: FeatureLevel = FIFTH;
+/// A running primary can transfer its role to a secondary.
+pub const SWITCHOVER: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -357,6 +359,7 @@ impl Command {
             Self::Import(_) => IMPORT,
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
             Self::PromotePaused => PAUSED_PROMOTION,
+            Self::Switchover(_) => SWITCHOVER,
             Self::LimitPromotion(_) => PROMOTION_LIMITS,
             Self::WriteProvider(_) => PROVIDER_CREDENTIALS,
             Self::RecordPodLeaf(..) | Self::Release { .. } => RELEASED_LEAVES,
@@ -457,6 +460,7 @@ impl StateRecord {
             Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
             Self::LeafPod(..) => RELEASED_LEAVES,
+            Self::Switchover(_) => SWITCHOVER,
             Self::ForbiddenPromotion(_) | Self::ReplacedServerCa(_) => PROMOTION_LIMITS,
             Self::CredentialHistory(_) => PROVIDER_CREDENTIALS,
             Self::Tombstone(_) => TOMBSTONES,

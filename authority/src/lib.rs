@@ -45,6 +45,7 @@ pub mod service_names;
 pub mod spiffe;
 pub mod stable_text;
 pub mod state;
+pub mod switchover;
 pub mod takeover;
 pub mod time;
 pub mod tombstone;

@@ -303,6 +303,12 @@ pub enum Rejection {
         /// The number of outdated agents that are not listed in `agents`.
         more: u64,
     },
+    /// The command would change global data during a switchover.
+    #[error(
+        "global data is frozen while the primary role moves to `{to}`; retry in a few seconds. If that switchover was \
+         interrupted, `carrack status` shows how to complete or abandon it"
+    )]
+    WritesFrozen { to: Name },
 }
 
 /// Lists the datacenters and agent hosts that need a newer release, for an error message.
@@ -359,6 +365,7 @@ impl Rejection {
             Self::AgentTokenRefused { .. } => "agent_token_refused",
             Self::LevelTooLow { .. } => "level_too_low",
             Self::ReadersTooOld { .. } => "readers_too_old",
+            Self::WritesFrozen { .. } => "writes_frozen",
         }
     }
 }

@@ -85,7 +85,7 @@ impl State {
         for (position, proposal) in entry.proposals.iter().enumerate() {
             let before = (transitions.is_some() && proposal.command.audit_action().is_some()).then(|| self.clone());
 
-            let decided = self.decide(&mut change, proposal.proposer, &proposal.command);
+            let decided = self.decide_unless_frozen(&mut change, proposal.proposer, &proposal.command);
             self.store_pending(&mut change);
 
             if let (Some(transitions), Some(before), Ok(_)) = (&mut transitions, before, &decided) {

@@ -10,6 +10,7 @@ use carrack_authority::{
     key::Der,
     root::RootPhase,
     spiffe::Name,
+    switchover::SwitchoverPhase,
     x509::csr::{CsrLimits, VerifiedIssuerCsr},
 };
 use futures::Stream;
@@ -87,6 +88,9 @@ pub fn stream_table(
         let mut due = Instant::now();
         let (began, mut compared_at) = (Instant::now(), None::<Instant>);
         loop {
+            // A switchover can make this datacenter a secondary while the stream is open.
+            require_primary(&state)?;
+
             let primary_revision = Revision(state.index());
             if let Some(TableUpdate { change, to, is_all }) = next_update(&state, table, &cursor) {
                 cursor = to;
@@ -156,6 +160,12 @@ pub fn check_may_replicate(state: &State, datacenter: &Name) -> Result<(), Prima
 }
 
 fn require_primary(state: &State) -> Result<(), PrimaryError> {
+    if let Some(switchover) = state.recovery().switchover_in(SwitchoverPhase::Fenced) {
+        return Err(refused(format!(
+            "the primary role is moving to `{}`; if `carrack federation switchover` was interrupted, repeat it there",
+            switchover.to
+        )));
+    }
     if let Some(promoted) = state.cluster().superseded_by() {
         return Err(refused(format!(
             "`{promoted}` was promoted and has replaced this primary; reattach with a federation token from \

@@ -183,7 +183,7 @@ impl Scenario {
             has_node_pods: seed % 64 == 53,
             plan: Vec::new(),
         };
-        if takeover::is_takeover_seed(seed) {
+        if takeover::is_takeover_seed(seed) || scenario.has_switchover() {
             return scenario.with_takeover();
         }
         if proxies::is_proxy_seed(seed) {

@@ -6,6 +6,7 @@ mod promote;
 pub(crate) mod recover;
 mod refused_promotions;
 mod schedule;
+mod switchover;
 mod withdrawals;
 
 use std::{fs, path::Path};

@@ -9,6 +9,7 @@ use crate::{
     crl::CrlCommand,
     issuance::Issuance,
     service_names::NameAssignment,
+    switchover::SwitchoverCommand,
     x509::leaf_name::{LeafName, leaf_names, only_dns_names},
 };
 
@@ -18,6 +19,12 @@ impl From<NameAssignment> for Command {
         let Some(names) = only_dns_names(&assignment.names) else { return Self::AssignNames(assignment) };
         let NameAssignment { expected, service, takes_over, .. } = assignment;
         Self::PutServiceNames { expected, service, names, takes_over }
+    }
+}
+
+impl From<SwitchoverCommand> for Command {
+    fn from(step: SwitchoverCommand) -> Self {
+        Self::Switchover(Box::new(step))
     }
 }
 
@@ -164,6 +171,7 @@ impl Command {
             | Self::Promote { .. }
             | Self::PromotePaused
             | Self::LimitPromotion(_)
+            | Self::Switchover(_)
             | Self::Reattach { .. }
             | Self::ReattachDatacenter(_)
             | Self::MergeHandback { .. }

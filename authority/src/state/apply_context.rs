@@ -122,6 +122,11 @@ impl ApplyContext {
         std::mem::take(&mut self.tombstones)
     }
 
+    /// Returns whether the current command has changed a record that secondaries replicate incrementally.
+    pub(super) fn has_replicated_changes(&self) -> bool {
+        !self.replicated_records.is_empty() || !self.tombstones.is_empty()
+    }
+
     /// Returns whether this entry has changed a table.
     pub(super) fn has_touched(&self, key: &WatchKey) -> bool {
         self.touched.contains(key)

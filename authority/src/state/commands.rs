@@ -9,6 +9,7 @@ mod crls;
 mod datacenter_removal;
 mod expiry;
 mod federation;
+mod freeze;
 mod handback;
 mod import;
 mod issuance;
@@ -26,6 +27,7 @@ mod restore;
 mod revocation;
 mod root_removal;
 mod rotation;
+mod switchover;
 mod takeover;
 mod tombstones;
 
@@ -274,6 +276,7 @@ impl State {
             Command::SetSuccessionKey(key) => self.roots.set_succession_key(change, &self.cluster, key.as_deref()),
             Command::Promote { root_key } => self.promote(change, root_key.as_ref(), false),
             Command::PromotePaused => self.promote(change, None, true),
+            Command::Switchover(step) => self.switch_over(change, step),
             Command::LimitPromotion(limit) => self.limit_promotion(change, limit),
             Command::Reattach { primary, is_successor } => self.reattach(change, primary, *is_successor),
             Command::ReattachDatacenter(admit) => self.reattach_datacenter(change, admit),

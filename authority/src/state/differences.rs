@@ -11,6 +11,7 @@ pub type RecordChange = (Option<StateRecord>, Option<StateRecord>);
 /// default target.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
+    Switchover,
     Identity,
     Primary,
     SupersededBy,

@@ -17,6 +17,7 @@ mod progress;
 mod promotion_limits;
 mod records;
 mod replication;
+mod switchover;
 
 use std::{collections::BTreeSet, sync::Arc};
 

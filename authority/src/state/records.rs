@@ -50,6 +50,7 @@ use crate::{
     rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
     service_names::{AssignedNames, ServiceNames},
     spiffe::Name,
+    switchover::Switchover,
     takeover::{ReplicaPosition, Takeover},
     time::Timestamp,
     tombstone::Tombstone,
@@ -262,6 +263,7 @@ pub enum StateRecord {
     CredentialHistory(Arc<CredentialHistory>),
     /// A revocation that uses the named datacenter's share of the table's reserve.
     ChargedRevocation(Serial, Name),
+    Switchover(Arc<Switchover>),
 }
 
 impl StateRecord {

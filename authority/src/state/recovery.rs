@@ -1,4 +1,4 @@
-//! The progress of a takeover or a restore. A takeover begins with a recovery from a backup or with a promotion.
+//! The progress of a takeover, a switchover or a restore. A takeover begins with a recovery or a promotion.
 //!
 //! # Invariants
 //!
@@ -6,12 +6,14 @@
 //!   under a root in the trust bundle or an operator has dismissed them.
 //! - From feature level 4, the lost servers of recent takeovers are remembered, so that they are fenced if they return.
 //! - The handback hold exists only during a takeover.
+//! - A primary that a switchover has fenced stays fenced until it reattaches, or an operator removes the target.
 //! - At most one restore is staged, and its chunks have no gap.
 
 mod handback;
 mod lifecycle;
 mod records;
 mod staged_restore;
+mod switchover;
 mod takeover;
 
 use std::sync::Arc;
@@ -21,6 +23,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::{
     restore::StagedChunk,
     spiffe::Name,
+    switchover::Switchover,
     takeover::{ReplicaPosition, Takeover},
 };
 
@@ -38,4 +41,6 @@ pub struct RecoveryState {
     has_handback_hold: bool,
     /// In a reattached secondary, its position in the former primary's log.
     former_position: Option<ReplicaPosition>,
+    /// A finished switchover stays recorded, because an unreachable secondary learns of it later.
+    switchover: Option<Arc<Switchover>>,
 }

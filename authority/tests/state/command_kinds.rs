@@ -107,6 +107,7 @@ command_kinds! {
     Command::SetSuccessionKey(..),
     Command::Promote { .. },
     Command::PromotePaused,
+    Command::Switchover(..),
     Command::LimitPromotion(PromotionLimit::Forbid(..)),
     Command::LimitPromotion(PromotionLimit::Allow(..)),
     Command::LimitPromotion(PromotionLimit::ConfirmServerCa { .. }),

@@ -172,6 +172,16 @@ pub(crate) fn setup_steps(level: FeatureLevel) -> Vec<Step> {
     steps
 }
 
+/// Returns the datacenters after [`setup_steps`].
+pub(crate) fn federation_at(level: u32) -> [State; 3] {
+    let mut scenario = Scenario::default();
+    for step in setup_steps(FeatureLevel(level)) {
+        scenario.sites[step.site].perform(&step.operation);
+    }
+
+    scenario.sites.map(|site| site.state)
+}
+
 fn bootstrap_secondary(site: usize, primary: &State) -> Command {
     let mut bootstrap = bootstrap();
     bootstrap.cluster = Uuid::from_u128(100 + site as u128);

@@ -41,7 +41,10 @@ pub enum PromotionError {
     Rejected(#[from] Rejection),
     #[error("this secondary has no record of its primary yet")]
     UnknownPrimary,
-    #[error("the primary `{0}` is reachable, and a federation must have only one primary; stop its servers first")]
+    #[error(
+        "the primary `{0}` is reachable, and a federation must have only one primary; stop its servers first, or run \
+         `carrack federation switchover`"
+    )]
     PrimaryReachable(Name),
     #[error(
         "datacenter `{other}` has already been promoted, and a federation must have only one primary; run `carrack \

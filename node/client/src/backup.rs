@@ -78,6 +78,9 @@ pub struct PromotionResponse {
     /// Whether the rotation that replaces a lost root key pauses before it activates the new root.
     #[serde(default)]
     pub paused: bool,
+    /// In a plan, a description of each kind of record that only the former primary has.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub lost: Vec<String>,
     #[serde(flatten)]
     pub warnings: Warnings,
 }

@@ -23,6 +23,7 @@ pub mod intention;
 pub mod node;
 mod request;
 pub mod status;
+pub mod switchover;
 pub mod url;
 pub mod value;
 pub mod vault;

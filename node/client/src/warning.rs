@@ -21,6 +21,7 @@ pub enum WarningCode {
     NoPromotableSecondary,
     UnfencedPromotion,
     RootWithoutCrlSign,
+    RetiredRootKey,
     #[serde(other)]
     Other,
 }

@@ -6,4 +6,5 @@ pub mod handback;
 pub mod leaf_revocations;
 pub mod refresh_hint;
 pub mod secondary;
+pub mod switchover;
 pub mod wan;

@@ -18,6 +18,7 @@ pub mod promotion;
 pub mod restore;
 pub mod rotation;
 pub mod status;
+pub mod switchover;
 
 use std::sync::Arc;
 

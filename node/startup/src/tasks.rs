@@ -32,6 +32,7 @@ use carrack_server::{
         leaf_revocations::ForwardRevocationsTask,
         refresh_hint::RefreshHintTask,
         secondary::replicate_from_primary,
+        switchover::SwitchoverTask,
         wan::{PrimaryWanClient, ReplicaLog, WanChannels},
     },
     issuance::{issuer_renewal::OwnIssuerTask, jwt_key_task::JwtKeyTask, listener_leaf::ListenerLeafTask},
@@ -113,6 +114,7 @@ impl ServerBuilder {
         all.extend(carrack_server::crl::tasks(context, self.keys.clone()));
         all.push(Arc::new(FenceTask::new(context.clone())));
         all.push(Arc::new(SecondPrimaryTask(context.clone())));
+        all.push(Arc::new(SwitchoverTask(context.clone())));
         all.push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
             all.push(after_setup(Arc::new(ReattachTask::new(log, contact))));

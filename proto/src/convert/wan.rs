@@ -6,6 +6,7 @@ pub(super) mod intentions;
 mod names;
 pub mod rotation;
 mod rotation_settings;
+pub mod switchover;
 mod tombstones;
 mod trust;
 pub(super) mod withdrawals;

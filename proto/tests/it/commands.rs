@@ -533,7 +533,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 121, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 122, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -545,7 +545,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 96, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 97, "a new kind of record needs its golden bytes");
 }
 
 #[test]

@@ -9,13 +9,17 @@ use carrack_authority::{
         rules::{Access, Resource, Scope},
     },
     ca_config::CaConfig,
-    federation::{CaTable, Change, Cursor, Datacenter, EmergencyControls, KnownDatacenter, KnownServers, Page, Table},
+    federation::{
+        CaTable, Change, Cursor, Datacenter, EmergencyControls, IstioAnchors, KnownDatacenter, KnownServers, Page,
+        RotationSettings, Table,
+    },
     id::{Digest, KeyId, NodeId, Revision},
     intention::{
         Action, Effect, Intention, IntentionKey, Party, Pattern, Permission,
         permission::{ClaimTest, HeaderTest, JwtProvider, JwtRequirement, Method, PathTest, ValueTest},
     },
     key::{Der, KeyKind, PublicKey},
+    mesh::LinkerdAnchors,
     revocation::RevokedIssuer,
     root::{CrossCert, NewRoot, Root, RootPhase},
     rotation::TaintedRoot,
@@ -226,6 +230,12 @@ fn changes() -> Vec<Change> {
     };
     let endless = Token { expires_at: None, ..token.clone() };
     let pages = [None, Some(Page { after: None, upto: Some(id(18)) }), Some(Page { after: Some(id(19)), upto: None })];
+    let with_settings =
+        [LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed([KeyId([37; 20])].into())].map(|linkerd| {
+            let istio = Some(IstioAnchors { roots: [KeyId([38; 20])].into(), is_after_revocation: true });
+            let settings = RotationSettings { period: Some(Duration::from_secs(39)), linkerd, istio };
+            Change::ca(ca.clone(), EmergencyControls::default(), settings)
+        });
     let ca = |switches: EmergencyControls| Change::CaAndSwitches(Box::new(ca.clone()), switches);
     let tainted =
         TaintedRoot { root: KeyId([34; 20]), reason: "stolen".into(), tainted_at: Timestamp(35), is_compromised: true };
@@ -241,6 +251,7 @@ fn changes() -> Vec<Change> {
         changes.push(Change::Intentions { page, put: intentions(), deleted: vec![IntentionKey(id(29))] });
     }
     changes.push(limited);
+    changes.extend(with_settings);
     let text = |text: &str| text.parse().unwrap();
     let names = vec![ServiceNames {
         service: name("web"),

@@ -19,7 +19,10 @@ use carrack_authority::{
 
 use self::mesh::Verifiers;
 pub(crate) use self::mesh::{check_mesh, has_forged_path};
-use super::observations::{AppliedEntry, Observation};
+use super::{
+    federation::switchover_is_safe,
+    observations::{AppliedEntry, Observation},
+};
 use crate::{
     coverage::CoveragePoint,
     world::{PRIMARY, datacenter_name, shared::RunContext},
@@ -144,6 +147,9 @@ impl TakeoverInvariants {
         book.stolen.observe(if after.cluster().primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
         let record = &mut book.takeover;
         record.states.insert(datacenter, after.clone());
+        if shared.scenario.has_switchover() {
+            switchover_is_safe::check_states(shared, &record.states);
+        }
         record.seen_roots.extend(after.roots().mesh().bundle().iter().map(|root| root.made.id));
         for (subject, committed) in &mut record.withdrawals {
             match (subject.is_trusted_by(before), subject.is_trusted_by(after)) {

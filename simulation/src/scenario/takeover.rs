@@ -12,7 +12,7 @@ use crate::{
     random::Seed,
 };
 
-/// The number of consecutive seeds that share a kind of scenario: ordinary, takeovers, mesh proxies or absences.
+/// The number of consecutive seeds that share a kind of scenario, such as takeovers or mesh proxies.
 pub const SEEDS_PER_BLOCK: u64 = 1_000_000;
 
 /// Returns whether a seed loses and replaces a whole datacenter (a takeover). Every eighth block of 1,000,000 seeds
@@ -24,7 +24,7 @@ pub const fn is_takeover_seed(seed: u64) -> bool {
 impl Scenario {
     pub(super) fn with_takeover(mut self) -> Self {
         let random = &mut Seed(self.seed).stream("takeover scenario");
-        let secondaries = [0, 1, 1, 2, 2, 2][random.random_range(0..6)];
+        let secondaries = [0, 1, 1, 2, 2, 2][random.random_range(0..6)].max(usize::from(self.has_switchover()));
         let mut size = || if random.random_ratio(1, 2) { 3 } else { 1 };
         self.servers = size();
         let secondaries = Vec::from_iter((0..secondaries).map(|number| if number == 0 { size() } else { 1 }));
@@ -40,6 +40,12 @@ impl Scenario {
         (self.has_takeover, self.clients, self.identities) = (true, 0, 1);
         self.plan = plan_for_script(&self, Seed(self.seed));
         self
+    }
+
+    /// Returns whether the takeovers are planned switchovers. Every eighth block of 1,000,000 seeds has those, starting
+    /// at seed 4,000,000.
+    pub const fn has_switchover(&self) -> bool {
+        self.seed / SEEDS_PER_BLOCK % 8 == 4
     }
 
     /// Returns whether the primary's servers form their datacenter with `bootstrap_expect`.

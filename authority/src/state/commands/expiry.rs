@@ -25,6 +25,7 @@ impl State {
         self.issuance.expire_jwt_keys(change, &self.cluster);
         self.access.expire_flows(change);
         self.recovery.expire_staged_restore(change);
+        self.recovery.expire_freeze(change);
         self.recovery.expire_takeover(change, &self.cluster, &self.federation, &self.roots);
         self.revocation.expire_tombstones(change);
         self.access.expire_acme(change);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::{
-    federation::Table,
+    federation::{Datacenter, Table},
     id::KeyId,
     outcome::{Outcome, Rejection},
     party::PartyId,
@@ -27,12 +27,12 @@ impl State {
             .ok_or_else(|| refused("this datacenter has never received a root"))
     }
 
-    pub(super) fn promote(
+    /// Validates a promotion, and applies the primary's last activation. Returns the active root and that primary.
+    pub(super) fn prepare_promotion(
         &mut self,
         change: &mut ApplyContext,
         root_key: Option<&(KeyId, SealedKey)>,
-        pauses_before_activation: bool,
-    ) -> Result<Outcome, Rejection> {
+    ) -> Result<(Arc<Root>, Arc<Datacenter>), Rejection> {
         let root = self.root_after_promotion()?;
         if let Some((id, sealed)) = root_key {
             if *id != root.made.id {
@@ -47,6 +47,16 @@ impl State {
         if let Some(pending) = self.roots.pending_activation() {
             self.apply_pending_activation(change, pending.activation)?;
         }
+        Ok((root, former))
+    }
+
+    pub(super) fn promote(
+        &mut self,
+        change: &mut ApplyContext,
+        root_key: Option<&(KeyId, SealedKey)>,
+        pauses_before_activation: bool,
+    ) -> Result<Outcome, Rejection> {
+        let (root, former) = self.prepare_promotion(change, root_key)?;
 
         // During a full sync, the table already contains tokens from the revision at which the sync started.
         let sync_revision = self.federation.replication_progress(Table::Tokens).cursor.reading;
@@ -70,7 +80,7 @@ impl State {
         self.roots.rotate_if_key_is_lost(change, &self.cluster, &self.issuance, &root.made, pauses_before_activation)
     }
 
-    fn promote_parts(&mut self, change: &mut ApplyContext, root_key: Option<&(KeyId, SealedKey)>) {
+    pub(super) fn promote_parts(&mut self, change: &mut ApplyContext, root_key: Option<&(KeyId, SealedKey)>) {
         let Self { cluster, federation, roots, issuance, access, revocation, recovery, revisions: _, index: _ } = self;
 
         cluster.on_promote(change);

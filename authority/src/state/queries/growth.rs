@@ -104,6 +104,7 @@ impl State {
             | Command::Promote { .. }
             | Command::PromotePaused
             | Command::LimitPromotion(_)
+            | Command::Switchover(_)
             | Command::Reattach { .. }
             | Command::ReattachDatacenter(_)
             | Command::MergeHandback { .. }

@@ -168,6 +168,7 @@ impl State {
             | StateRecord::AwaitedHandback(_)
             | StateRecord::FormerPosition(_)
             | StateRecord::FormerTakeover(_)
+            | StateRecord::Switchover(_)
             | StateRecord::HandbackHold => self.recovery.load_record(record),
 
             StateRecord::Modified(..) | StateRecord::Changed(..) | StateRecord::Forgotten(..) => {

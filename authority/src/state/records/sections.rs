@@ -103,6 +103,7 @@ pub(in crate::state) enum Section {
     ReplacedServerCas,
     CredentialHistory,
     ChargedRevocations,
+    Switchover,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.

@@ -90,6 +90,7 @@ impl StateRecord {
             | Self::AwaitedHandback(_)
             | Self::Party(_)
             | Self::KeyRemoval(..)
+            | Self::Switchover(_)
             | Self::HandbackHold => (false, true, false, Derived),
             // CRLs travel in both directions through their own exchange (`crl::sync`), not in a table or a handback.
             Self::Crl(_) => (false, true, false, Derived),

@@ -8,6 +8,7 @@ use crate::{
     federation::Datacenter,
     levels::{TAKEOVER, TAKEOVER_REPAIRS, readers::Reader},
     state::{ApplyContext, ClusterState, FederationState, commands::reattachment::Reattachment},
+    switchover::SwitchoverPhase,
     takeover::{LostServers, ReplicaPosition, Takeover},
 };
 
@@ -15,6 +16,7 @@ impl RecoveryState {
     /// Prepares the takeover. The feature level must already be that of the recovered server.
     pub(in crate::state) fn on_recover(&mut self, cluster: &ClusterState, federation: &FederationState) {
         let Self {
+            switchover,
             staged_restore,
             awaited_handbacks,
             has_handback_hold,
@@ -24,6 +26,9 @@ impl RecoveryState {
             // An interrupted reattachment continues.
             former_position: _,
         } = self;
+
+        // A recovered target may lack writes that it had replicated, so it must not be promoted.
+        switchover.take_if(|switchover| switchover.phase < SwitchoverPhase::Fenced);
 
         staged_restore.clear();
         *has_handback_hold = cluster.supports(TAKEOVER_REPAIRS);
@@ -40,6 +45,7 @@ impl RecoveryState {
 
     pub(in crate::state) fn on_promote(&mut self, federation: &FederationState) {
         let Self {
+            switchover,
             awaited_handbacks,
             former_position,
             // The new takeover replaces the current one, and remembers its lost servers.
@@ -51,6 +57,7 @@ impl RecoveryState {
             staged_restore: _,
         } = self;
 
+        *switchover = None;
         *former_position = None;
         *awaited_handbacks = federation.datacenter_names().cloned().collect();
     }
@@ -67,6 +74,7 @@ impl RecoveryState {
             if reattachment.is_successor { self.replica_position(federation) } else { ReplicaPosition::default() };
 
         let Self {
+            switchover,
             former_position,
             // The calls below update these.
             takeover: _,
@@ -79,6 +87,7 @@ impl RecoveryState {
             staged_restore: _,
         } = self;
 
+        *switchover = None;
         *former_position = Some(position);
 
         if reattachment.was_primary {
@@ -105,6 +114,7 @@ impl RecoveryState {
 
     pub(in crate::state) fn on_remove_datacenter(&mut self, removed: &Datacenter) {
         let Self {
+            switchover,
             awaited_handbacks,
             // A lost primary is fenced even after its removal.
             takeover: _,
@@ -117,6 +127,7 @@ impl RecoveryState {
         } = self;
 
         awaited_handbacks.remove(&removed.name);
+        switchover.take_if(|switchover| switchover.id.to == removed.name);
     }
 
     pub(in crate::state) fn on_delete_namespace(&mut self) {
@@ -125,6 +136,7 @@ impl RecoveryState {
             staged_restore: _,
             // A takeover concerns the whole datacenter.
             takeover: _,
+            switchover: _,
             former_takeovers: _,
             awaited_handbacks: _,
             has_handback_hold: _,

@@ -12,8 +12,15 @@ use crate::state::{
 
 impl RecoveryState {
     pub(in crate::state) fn list_records<'a>(&'a self, sections: &mut Sections<'a>) {
-        let Self { staged_restore, takeover, former_takeovers, awaited_handbacks, has_handback_hold, former_position } =
-            self;
+        let Self {
+            staged_restore,
+            takeover,
+            former_takeovers,
+            awaited_handbacks,
+            has_handback_hold,
+            former_position,
+            switchover,
+        } = self;
 
         sections.add(Section::StagedRestore, staged_restore.values().cloned().map(StateRecord::StagedChunk));
         sections.add(Section::Takeover, takeover.iter().cloned().map(StateRecord::Takeover));
@@ -21,6 +28,7 @@ impl RecoveryState {
         sections.add(Section::FormerPosition, former_position.map(StateRecord::FormerPosition));
         sections.add(Section::FormerTakeovers, former_takeovers.iter().cloned().map(StateRecord::FormerTakeover));
         sections.add(Section::HandbackHold, has_handback_hold.then_some(StateRecord::HandbackHold));
+        sections.add(Section::Switchover, switchover.clone().map(StateRecord::Switchover));
     }
 
     pub(in crate::state) fn load_record(&mut self, record: StateRecord) -> Result<(), InvalidSnapshot> {
@@ -39,6 +47,7 @@ impl RecoveryState {
             StateRecord::HandbackHold => {
                 ensure_unique("the handback hold", std::mem::replace(&mut self.has_handback_hold, true).then_some(()))
             }
+            StateRecord::Switchover(switchover) => ensure_unique("the switchover", self.switchover.replace(switchover)),
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }
     }
@@ -46,6 +55,7 @@ impl RecoveryState {
     pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
         let both = [self, after];
 
+        differences.value(Subject::Switchover, both.map(|part| part.switchover.clone()), StateRecord::Switchover);
         differences.value(Subject::Takeover, both.map(|part| part.takeover.clone()), StateRecord::Takeover);
     }
 }

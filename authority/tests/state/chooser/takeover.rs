@@ -3,9 +3,10 @@
 use carrack_authority::{
     Command, State,
     federation::DatacenterInfo,
-    levels::{PAUSED_PROMOTION, PROMOTION_LIMITS},
+    levels::{PAUSED_PROMOTION, PROMOTION_LIMITS, SWITCHOVER},
     promotion::PromotionLimit,
     root::{Ca, SealedKey},
+    switchover::{SwitchoverCommand, SwitchoverPhase},
     takeover::RootKeyLocation,
 };
 
@@ -29,6 +30,7 @@ impl Chooser<'_> {
             }
             6 => self.reattachment(peer),
             7..9 if state.cluster().supports(PROMOTION_LIMITS) => self.promotion_limit(state, peer),
+            9..11 if state.cluster().supports(SWITCHOVER) => self.switchover_step(state, peer).into(),
             _ => self.reunification(state, peer),
         }
     }
@@ -50,6 +52,26 @@ impl Chooser<'_> {
         }
 
         Command::MergeHandback { datacenter, cluster, part: self.of(&peer.handback()) }
+    }
+
+    /// Returns the step that follows the latest phase of either datacenter.
+    fn switchover_step(&mut self, state: &State, peer: &State) -> SwitchoverCommand {
+        let records = [state, peer].into_iter().filter_map(|site| site.recovery().switchover());
+        let Some(latest) = records.max_by_key(|switchover| switchover.phase).filter(|_| !self.once_in(4)) else {
+            return self
+                .of(&[SwitchoverCommand::Freeze { to: datacenter_info(peer).name }, SwitchoverCommand::Abandon]);
+        };
+
+        let id = latest.id.clone();
+        match latest.phase {
+            SwitchoverPhase::Frozen => SwitchoverCommand::Verify(id),
+            SwitchoverPhase::Verified => SwitchoverCommand::Fence { id, cursors: peer.switchover_report().cursors },
+            SwitchoverPhase::Fenced => SwitchoverCommand::Promote { id, root_key: None },
+            SwitchoverPhase::Promoted => SwitchoverCommand::Confirm(id),
+            SwitchoverPhase::Confirmed | SwitchoverPhase::Reattached => {
+                SwitchoverCommand::Reattach { id, primary: peer.own_datacenter().unwrap() }
+            }
+        }
     }
 
     fn promotion_limit(&mut self, state: &State, peer: &State) -> Command {

@@ -259,6 +259,7 @@ impl HttpError {
             | Self::OutcomeUnknown(_)
             | Self::Unavailable(_)
             | Self::NoServerReachable(_)
+            | Self::Rejected(Rejection::WritesFrozen { .. })
             | Self::PlatformUnavailable(_) => Some(RETRY_AFTER),
             Self::NoDiskSpace(_) => Some(DISK_FULL_RETRY_AFTER),
             _ => None,
@@ -273,6 +274,7 @@ fn rejection_status_and_code(rejection: &Rejection) -> (StatusCode, &'static str
         Rejection::NotBootstrapped
         | Rejection::DeadlinePassed { .. }
         | Rejection::Halted
+        | Rejection::WritesFrozen { .. }
         | Rejection::IssuerRefused { .. }
         | Rejection::DatesRefused { .. } => StatusCode::SERVICE_UNAVAILABLE,
         Rejection::NotFound { .. } => StatusCode::NOT_FOUND,

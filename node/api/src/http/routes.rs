@@ -18,6 +18,7 @@ use carrack_server::{
         import::finish::finish as finish_import,
         login::dry_run,
         rotation::{self as rotations, meshes, root_csr, server_ca},
+        switchover,
     },
 };
 
@@ -403,6 +404,13 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&WAIT_FOR_CONFIRMATION, OperatorRead, federation::confirmation::wait).any_namespace().primary_fallback(),
         route(&CREATE_FEDERATION_TOKEN, OperatorWrite, federation::create_token).audited("federation-token.create"),
         route(&PROMOTE_DATACENTER, Management, takeover::promote).audited("primary.promote").without_primary(),
+        route(&READ_SWITCHOVER, OperatorRead, takeover::read_switchover).any_namespace().without_primary(),
+        route(&STEP_SWITCHOVER_PRIMARY, Management, service!(switchover::primary::perform))
+            .audited("primary.switchover"),
+        route(&STEP_SWITCHOVER_TARGET, Management, takeover::step_switchover)
+            .audited("primary.switchover")
+            .body_limit(body::CERTIFICATES_BODY_BYTES_MAX)
+            .without_primary(),
         route(&DISMISS_LOST_SERVERS, OperatorWrite, takeover::dismiss).audited("takeover.dismiss"),
         route(&SET_PROMOTION_POLICY, OperatorWrite, federation::set_promotion_policy).audited("promotion-policy.write"),
         route(&REMOVE_DATACENTER, OperatorWrite, federation::remove).audited("datacenter.remove"),

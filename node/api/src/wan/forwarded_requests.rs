@@ -6,22 +6,27 @@ use axum::Router;
 use carrack_authority::State;
 use carrack_base::{log, tls::wan_port::attach_peer_datacenter};
 use carrack_proto::{
-    convert::wan::table_from_wire,
+    convert::wan::{name_from_wire, switchover::report_to_wire, table_from_wire},
     wan::{
-        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, ReportRoleRequest,
-        ReportRoleResponse, calls_server,
+        AwaitReplicationRequest, AwaitReplicationResponse, CallRequest, CallResponse, ProbeDatacenterRequest,
+        ProbeDatacenterResponse, ReportRoleRequest, ReportRoleResponse, ReportSwitchoverRequest,
+        ReportSwitchoverResponse, calls_server,
     },
 };
 use carrack_server::federation::{
     forwarding::{request_from_wire, response_to_wire},
+    switchover::connection_error,
     wan::WAN_MESSAGE_BYTES_MAX,
 };
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 use tonic::{Request, Response, Status, service::interceptor::InterceptedService};
 
 use super::{
     PeerInterceptor, REQUEST_BYTES_MAX, WanParts, callers::wan_rpcs, malformed, peer, quotas::DatacenterQuotas,
-    shutdown_status, wait_for_shutdown,
+    reports::READ_TIMEOUT, shutdown_status, wait_for_shutdown,
 };
 use crate::http::{
     ApiState, Listener,
@@ -62,6 +67,8 @@ impl calls_server::Calls for ForwardedRequestService {
     wan_rpcs! {
         ForwardedRequestService:
         await_replication(AwaitReplicationRequest) -> AwaitReplicationResponse;
+        report_switchover(ReportSwitchoverRequest) -> ReportSwitchoverResponse;
+        probe_datacenter(ProbeDatacenterRequest) -> ProbeDatacenterResponse;
 
         @open_to_revoked:
         // `handle_forwarded` refuses the request with an HTTP response, which reaches the client.
@@ -92,6 +99,41 @@ impl ForwardedRequestService {
         let state = &self.api_state.context.replica.state().state;
         let is_primary = state.cluster().primary().is_none() && state.cluster().superseded_by().is_none();
         Ok(Response::new(ReportRoleResponse { is_primary }))
+    }
+
+    async fn report_switchover(
+        &self,
+        request: Request<ReportSwitchoverRequest>,
+    ) -> Result<Response<ReportSwitchoverResponse>, Status> {
+        let context = &self.api_state.context;
+        let share = self.shares.for_datacenter(&peer(&request)?.datacenter);
+        let _permit = share.try_acquire_forwarded_request()?;
+        context.check_not_excluded()?;
+
+        let read = context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await;
+        let applied = read.map_err(|error| Status::unavailable(error.to_string()))?;
+        Ok(Response::new(report_to_wire(&applied.state.switchover_report())))
+    }
+
+    async fn probe_datacenter(
+        &self,
+        request: Request<ProbeDatacenterRequest>,
+    ) -> Result<Response<ProbeDatacenterResponse>, Status> {
+        let caller = peer(&request)?.datacenter;
+        let share = self.shares.for_datacenter(&caller);
+        let _permit = share.try_acquire_forwarded_request()?;
+
+        let state = self.state();
+        if state.cluster().primary() != Some(&caller) {
+            return Err(Status::permission_denied("only this datacenter's primary may request a probe"));
+        }
+
+        let name = name_from_wire("datacenter", &request.get_ref().datacenter).map_err(malformed)?;
+        let datacenter = state.federation().datacenter(&name);
+        let datacenter = datacenter.ok_or_else(|| Status::not_found(format!("`{name}` is not known here yet")))?;
+
+        let error = connection_error(&self.api_state.context, datacenter).await;
+        Ok(Response::new(ProbeDatacenterResponse { error }))
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {

@@ -31,8 +31,8 @@ use crate::http::{
     ApiState, {self},
 };
 
-/// How long a promotion claim waits for the leader to confirm that this server's state is current.
-const READ_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a request waits for the leader to confirm that this server's state is current.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The `Reports` gRPC service, which exchanges status reports between datacenters.
 pub struct Reports {

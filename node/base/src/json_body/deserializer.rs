@@ -213,8 +213,21 @@ impl<'de> Deserializer<'de> for ValueDeserializer {
         object.reject_remaining().map(|()| value)
     }
 
+    /// Reads the name of a variant that has no fields.
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Failure> {
+        match self.0 {
+            Value::String(name) => visitor.visit_enum(name.into_deserializer()),
+            _ => Err(de::Error::unknown_variant("", variants)),
+        }
+    }
+
     forward_to_deserialize_any! {
-        i8 i16 i32 i64 i128 u8 u16 u128 f32 f64 char str string bytes byte_buf unit tuple tuple_struct enum identifier
+        i8 i16 i32 i64 i128 u8 u16 u128 f32 f64 char str string bytes byte_buf unit tuple tuple_struct identifier
         ignored_any
     }
 }

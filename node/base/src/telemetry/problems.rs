@@ -256,6 +256,9 @@ problems! {
     PromotionRefused = "promotion_refused", Critical, Datacenter, "0s":
         "The primary has refused a secondary's claim to be the primary, and keeps issuing.",
         "[Revoke that secondary, or reattach one datacenter to the other](recovery.md#a-promotion-is-refused).";
+    SwitchoverUnfinished = "switchover_unfinished", Critical, Datacenter, "2m":
+        "A switchover has frozen the writes to global data, or its new primary has not confirmed that the root signs.",
+        "[Repeat or abandon the switchover](../runbooks/switchover.md#if-the-command-is-interrupted).";
     HandbackPending = "handback_pending", Warning, Datacenter, "5m":
         "A secondary has not connected since this datacenter took over, so its revocations and token deletions are \
          not in effect here.",

@@ -269,6 +269,11 @@ fn datacenter(record: &StateRecord, _: &State) -> Option<Object> {
         }
         StateRecord::Primary(name) => ("primary".into(), json!({ "Datacenter": name.as_str() })),
         StateRecord::SupersededBy(name) => ("primary".into(), json!({ "SupersededBy": name.as_str() })),
+        StateRecord::Switchover(switchover) => {
+            let id = &switchover.id;
+            let fields = json!({ "From": id.from.as_str(), "To": id.to.as_str(), "Phase": switchover.phase.as_str() });
+            ("switchover".into(), fields)
+        }
         StateRecord::ForbiddenPromotion(name) => (format!("promotion-policy/{name}"), json!({ "NoPromotion": true })),
         StateRecord::PrimaryHalted(is_halted) => ("primary".into(), json!({ "Halted": is_halted })),
         StateRecord::Takeover(it) => {

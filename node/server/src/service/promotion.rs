@@ -1,5 +1,7 @@
 //! Forbids and allows the promotion of secondaries, and warns about the consequences of a promotion.
 
+pub mod losses;
+
 use carrack_authority::{
     Command, State,
     levels::PAUSED_PROMOTION,

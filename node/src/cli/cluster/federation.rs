@@ -1,6 +1,7 @@
 //! `carrack federation`: manages the datacenters of the trust domain.
 
 mod promote;
+mod switchover;
 
 use std::{
     path::{Path, PathBuf},
@@ -18,7 +19,7 @@ use carrack_client::{
 use clap::Subcommand;
 use serde_json::json;
 
-use self::promote::PromoteArguments;
+use self::{promote::PromoteArguments, switchover::SwitchoverArguments};
 use crate::cli::{
     client::Client,
     cluster::token::duration_text,
@@ -69,6 +70,9 @@ pub enum FederationCommand {
     },
     /// Make this secondary the primary, because the primary is lost. Requires a management token
     Promote(PromoteArguments),
+    /// Move the primary role from the running primary to this secondary. Repeat the command after an interruption.
+    /// Requires a global management token
+    Switchover(SwitchoverArguments),
     /// Forbid a datacenter's promotion, so that the others ignore its claim. Run this in the primary
     ForbidPromotion {
         /// Name of the datacenter
@@ -104,6 +108,7 @@ impl FederationCommand {
             Self::Show { name } => show(name.as_deref(), client, output).await,
             Self::Remove { name } => remove(name, client, output).await,
             Self::Promote(arguments) => arguments.run(client, output).await,
+            Self::Switchover(arguments) => arguments.run(client, output).await,
             Self::ForbidPromotion { name } => set_promotion_policy(name, true, client, output).await,
             Self::AllowPromotion { name } => set_promotion_policy(name, false, client, output).await,
         }

@@ -20,7 +20,7 @@ use carrack_server::backup::{
 use clap::Subcommand;
 use serde_json::json;
 
-pub(in crate::cli) use self::recover::unlock;
+pub(in crate::cli) use self::recover::{unlock, unlock_archive};
 use self::{inspect::InspectArguments, recover::RecoverArguments};
 use crate::cli::{
     client::{BACKUP_TIMEOUT, Client},

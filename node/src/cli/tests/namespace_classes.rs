@@ -39,6 +39,7 @@ const DATACENTER_WIDE: &[&str] = &[
     "clock set-back",
     "federation token: --datacenter dc2",
     "federation remove: dc2",
+    "federation switchover: --abandon",
     "federation forbid-promotion: dc2",
     "federation allow-promotion: dc2",
     "ca config: LeafCertTTL=24h",

@@ -1,17 +1,22 @@
 //! The commands and records of recoveries, promotions and reattachments.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command,
     acl::AccessorId,
     exposure::RevokedServer,
     external_ca::{CredentialHistory, CredentialVersion},
-    federation::{AdmitDatacenter, CaTable, Change, Cursor, EmergencyControls, Page, ReplicationUpdate, Table},
+    federation::{
+        AdmitDatacenter, CaTable, Change, Cursor, EmergencyControls, IstioAnchors, Page, ReplicationUpdate,
+        RotationSettings, Table,
+    },
     id::{Digest, KeyId, NodeId, Revision},
+    mesh::LinkerdAnchors,
     promotion::PromotionLimit,
     rotation::RotationCause,
     state::StateRecord,
+    switchover::{Switchover, SwitchoverCommand, SwitchoverId, SwitchoverPhase},
     takeover::{GenerationCertificate, HandbackPart, LostServers, ReplicaPosition, Takeover},
     time::Timestamp,
 };
@@ -23,6 +28,7 @@ const POSITION: ReplicaPosition = ReplicaPosition { ca: Revision(1), tokens: Rev
 
 pub(crate) fn commands() -> Vec<Command> {
     let table = CaTable { trust_domain: "td".parse().unwrap(), config: config(), roots: vec![root()], activation: 3 };
+    let with_settings = ca_with_settings(table.clone());
     let page = Page { after: Some(Uuid::from_u128(4)), upto: None };
     let tokens = vec![(AccessorId(Uuid::from_u128(5)), Digest([6; 32]))];
     let parts = [
@@ -59,7 +65,40 @@ pub(crate) fn commands() -> Vec<Command> {
         })),
         Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::made()))),
     ];
-    parts.into_iter().chain(others).collect()
+    parts.into_iter().chain(others).chain([with_settings]).chain(switchover_steps().map(Command::from)).collect()
+}
+
+fn ca_with_settings(table: CaTable) -> Command {
+    let settings = RotationSettings {
+        period: Some(Duration::from_secs(28)),
+        linkerd: LinkerdAnchors::Overridden,
+        istio: Some(IstioAnchors { roots: [KeyId([29; 20])].into(), is_after_revocation: true }),
+    };
+
+    Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
+        primary: Uuid::from_u128(30),
+        table: Table::Ca,
+        from: Cursor::default(),
+        to: Cursor::default(),
+        change: Change::ca(table, EmergencyControls::default(), settings),
+        is_all: true,
+    }))
+}
+
+fn switchover_id() -> SwitchoverId {
+    SwitchoverId { from: name("dc1"), to: name("dc2"), revision: Revision(31) }
+}
+
+fn switchover_steps() -> [SwitchoverCommand; 7] {
+    [
+        SwitchoverCommand::Freeze { to: name("dc2") },
+        SwitchoverCommand::Abandon,
+        SwitchoverCommand::Verify(switchover_id()),
+        SwitchoverCommand::Fence { id: switchover_id(), cursors: [(Table::Tokens, Cursor::default())].into() },
+        SwitchoverCommand::Promote { id: switchover_id(), root_key: Some((KeyId([32; 20]), sealed())) },
+        SwitchoverCommand::Confirm(switchover_id()),
+        SwitchoverCommand::Reattach { id: switchover_id(), primary: datacenter() },
+    ]
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
@@ -76,7 +115,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
     };
     let credentials = CredentialVersion { known_since: Revision(25), is_exposed_by_former_primary: true };
 
-    vec![
+    let mut records = vec![
         StateRecord::SuccessionKey(Arc::new(new_root())),
         takeover(LostServers::Own(Some(GenerationCertificate { first_node: NodeId(16), signature: vec![17] }))),
         takeover(LostServers::Primary(name("dc1"), Uuid::from_u128(18))),
@@ -90,5 +129,14 @@ pub(crate) fn records() -> Vec<StateRecord> {
             versions: [("vault-1".into(), [(Revision(26), credentials)].into())].into(),
             dismissed_servers: [NodeId(27)].into(),
         })),
-    ]
+    ];
+
+    for phase in SwitchoverPhase::ALL {
+        records.push(StateRecord::Switchover(Arc::new(Switchover {
+            id: switchover_id(),
+            phase,
+            since: Timestamp(33),
+        })));
+    }
+    records
 }

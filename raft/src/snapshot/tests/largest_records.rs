@@ -351,6 +351,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::ChargedRevocation(..)
         | StateRecord::DueLogin(..)
         | StateRecord::Tombstone(..)
+        | StateRecord::Switchover(_)
         | StateRecord::HandbackHold
         | StateRecord::MeshTrust(..)
         | StateRecord::ProxyReport(..)

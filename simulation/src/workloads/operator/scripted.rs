@@ -1,13 +1,14 @@
 //! The operator in a scripted run, who follows the manual and checks the result through the API. In a takeover run, the
 //! script takes backups, rotates and revokes roots, and recovers from the loss of a datacenter. The checked guarantees
 //! are in docs/internals/takeover.md. `meshes` has the script for runs with Linkerd and Istio proxies, and
-//! `absences` has the one for runs with absent parties.
+//! `absences` has the one for runs with absent parties. `switchovers` moves the primary role while servers crash.
 
 mod absences;
 mod changes;
 mod checks;
 mod disasters;
 mod meshes;
+mod switchovers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,6 +79,8 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
 
     let result = if let Some(change) = shared.scenario.trust_change {
         operator.run_with_absences(change).await
+    } else if shared.scenario.has_switchover() {
+        operator.run_with_switchovers().await
     } else if shared.scenario.has_proxies {
         operator.run_with_proxies().await
     } else {

@@ -1,4 +1,4 @@
-//! Promotes a secondary, and dismisses the lost servers of a takeover.
+//! Promotes a secondary after a disaster or in a switchover, and dismisses the lost servers of a takeover.
 
 use carrack_authority::{
     Command, State, federation::Table, levels::PAUSED_PROMOTION, spiffe::Name, takeover::LostServers,
@@ -6,6 +6,7 @@ use carrack_authority::{
 use carrack_base::log;
 use carrack_client::{
     backup::{PromotionRequest, PromotionResponse},
+    switchover::{SwitchoverStatus, SwitchoverStepResponse, TargetStepRequest},
     warning::Warnings,
 };
 use carrack_federation::takeover::promotion::{
@@ -15,16 +16,20 @@ use carrack_server::{
     issuance::service::TOKEN_IS_STALE,
     service::{
         ca_config::lost_keys,
-        promotion::{plan_warnings, warnings, with_limit_warnings},
+        promotion::{losses, plan_warnings, warnings, with_limit_warnings},
         rotation::parse_pause_before,
         status::federation::last_contact,
+        switchover,
     },
 };
 use zeroize::Zeroizing;
 
 use crate::http::{
     error::HttpError,
-    request::{context::RequestContext, dns_rebinding::is_loopback},
+    request::{
+        context::{RequestContext, StateView},
+        dns_rebinding::is_loopback,
+    },
     response::Reply,
 };
 
@@ -33,10 +38,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     let (is_plan, root_key) = (body.plan, body.private_key.map(Zeroizing::new));
     let (view, context) = (request.committed_view().await?, &request.api_state.context);
     let state = view.state();
-    let is_local = request.peer.is_some_and(is_loopback) && !request.parameters.is_passed_on;
-    if !is_local && state.is_stale(view.token()?, request.now(), context.token_staleness_max) {
-        return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
-    }
+    check_token_staleness(&request, &view)?;
 
     let requests_pause = parse_pause_before(body.pause_before.as_deref())?;
     if requests_pause {
@@ -81,6 +83,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
             paused,
+            lost: losses::of_lost_primary(state),
             warnings: with_limit_warnings(state, &context.identity.datacenter, &primary.name, warnings),
         };
         return request.json(&plan);
@@ -94,6 +97,29 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     let response =
         response.ok_or_else(|| HttpError::Conflict("the datacenter was reattached after its promotion".into()))?;
     request.json(&response)
+}
+
+/// `GET /v1/carrack/switchover`
+pub(crate) async fn read_switchover(request: RequestContext) -> Reply<SwitchoverStatus> {
+    check_token_staleness(&request, &request.committed_view().await?)?;
+    request.json(&switchover::status(&request).await?)
+}
+
+/// `PUT /v1/carrack/switchover/target`
+pub(crate) async fn step_switchover(request: RequestContext, body: TargetStepRequest) -> Reply<SwitchoverStepResponse> {
+    check_token_staleness(&request, &request.committed_view().await?)?;
+    request.json(&switchover::target::perform(&request, body).await?)
+}
+
+/// Accepts a stale global token only on the server's own machine. A lost or fenced primary cannot confirm any token.
+fn check_token_staleness(request: &RequestContext, view: &StateView) -> Result<(), HttpError> {
+    let is_local = request.peer.is_some_and(is_loopback) && !request.parameters.is_passed_on;
+    let staleness_max = request.api_state.context.token_staleness_max;
+
+    if !is_local && view.state().is_stale(view.token()?, request.now(), staleness_max) {
+        return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
+    }
+    Ok(())
 }
 
 /// Describes the promotion of this datacenter, or returns `None` if it was not promoted.
@@ -116,6 +142,7 @@ fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse
         rotation: state.roots().rotation().map(|rotation| rotation.id.0),
         reattach: state.recovery().awaited_handbacks().map(Name::to_string).collect(),
         paused: root.is_key_lost() && state.roots().rotation().is_some_and(|rotation| rotation.is_paused),
+        lost: Vec::new(),
         warnings: with_limit_warnings(state, own, former_primary, warnings(state, former_primary)),
     })
 }

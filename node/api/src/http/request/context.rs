@@ -425,10 +425,15 @@ impl RequestContext {
         if view.token().is_ok_and(|token| !view.state().is_operator(token)) {
             view.state().check_reserve(&command)?;
         }
-        if let Some(promoted) = view.state().cluster().superseded_by().filter(|_| !is_allowed_when_superseded(&command))
+
+        // During a switchover, the state machine rejects global writes and accepts local ones.
+        if let Some(promoted) = view.state().cluster().superseded_by()
+            && view.state().recovery().frozen_by().is_none()
+            && !is_allowed_when_superseded(&command)
         {
-            return Err(HttpError::Conflict(superseded_problem(promoted)));
+            return Err(HttpError::Conflict(superseded_problem(view.state(), promoted)));
         }
+
         drop(view);
         let deadline = Instant::now() + WRITE_TIMEOUT;
         let proposed =

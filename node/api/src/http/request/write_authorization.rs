@@ -115,6 +115,7 @@ pub(crate) fn authorize(
         | Command::SetTokenSecretKey { .. }
         | Command::Import(_)
         | Command::Promote { .. }
+        | Command::Switchover(_)
         | Command::PromotePaused => {
             require(RequiredPermission::Management)?;
         }

@@ -18,12 +18,12 @@ use carrack_proto::server::{
 };
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::transport::Channel;
+use tonic::{Code, transport::Channel};
 
 use super::{bounded_response, datacenter_report, lock};
 use crate::{
     context::ServerContext,
-    federation::{handback::hand_back, wan::WanChannels},
+    federation::{handback::hand_back, switchover::reattach_if_primary_moved, wan::WanChannels},
 };
 
 /// Interval between polls of the other servers, and between reports of an idle secondary.
@@ -117,7 +117,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
         let state = &applied.state;
         let Some(primary) = state.cluster().primary().and_then(|name| state.federation().datacenter(name)) else {
             *lock(&context.reports().removal) = None;
-            sleep(INTERVAL).await;
+            wait_for_progress(context, state).await;
             continue;
         };
         let is_leader = context.replica.status().leadership.is_ready_leader();
@@ -154,8 +154,15 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
         let mut client = ReportsClient::new(reached.channel);
         let report = datacenter_report(context, state);
         let response =
-            call_with_timeout(RESPONSE_TIMEOUT, report, |request| async move { client.exchange(request).await });
-        response.await.map_err(|status| failure_reason(&status))
+            call_with_timeout(RESPONSE_TIMEOUT, report, |request| async move { client.exchange(request).await }).await;
+
+        // A datacenter that is no longer the primary refuses the report.
+        if response.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition)
+            && let Err(error) = reattach_if_primary_moved(context, state, primary).await
+        {
+            log::warn!(error = describe(&*error), "cannot reattach to the primary's successor; retrying");
+        }
+        response.map_err(|status| failure_reason(&status))
     };
     match response.await {
         Ok(report) => {
@@ -189,13 +196,16 @@ fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
     )
 }
 
-/// Waits until one of [`CONFIRMED_TABLES`] has advanced since `reported`, or for [`INTERVAL`].
+/// Waits until one of [`CONFIRMED_TABLES`] has advanced since `reported`, until the primary has changed, or for
+/// [`INTERVAL`].
 async fn wait_for_progress(context: &ServerContext, reported: &State) {
     let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.federation().replication_progress(table).cursor);
     let deadline = Instant::now() + INTERVAL;
     while Instant::now() < deadline {
         let applied = context.replica.state();
-        if cursors(&applied.state) != cursors(reported) {
+        if cursors(&applied.state) != cursors(reported)
+            || applied.state.cluster().primary() != reported.cluster().primary()
+        {
             return;
         }
         let seen = applied.state.modified(&WatchKey::Replication);

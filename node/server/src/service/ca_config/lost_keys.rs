@@ -25,31 +25,69 @@ pub enum KeySource<'a> {
     Provider(&'a Settings),
 }
 
+/// A validated [`RootKeyRequest`].
+pub struct SuppliedKey {
+    pub root: KeyId,
+    secret: SuppliedSecret,
+}
+
+enum SuppliedSecret {
+    PrivateKey(Zeroizing<String>),
+    Provider(Box<Settings>),
+}
+
+impl SuppliedKey {
+    pub fn source(&self) -> KeySource<'_> {
+        match &self.secret {
+            SuppliedSecret::PrivateKey(pem) => KeySource::PrivateKey(pem),
+            SuppliedSecret::Provider(settings) => KeySource::Provider(settings),
+        }
+    }
+}
+
+impl TryFrom<RootKeyRequest> for SuppliedKey {
+    type Error = ServiceError;
+
+    fn try_from(request: RootKeyRequest) -> Result<Self, ServiceError> {
+        let invalid = |text: &str| ServiceError::Invalid(text.into());
+        let key = request.private_key.map(Zeroizing::new);
+        let settings = request.provider_settings.map(Zeroizing::new);
+
+        let root = request.root_id.and_then(|id| id.parse().ok());
+        let root = root.ok_or_else(|| invalid("RootID must be the ID of a root, as `carrack ca status` shows it"))?;
+
+        // Omit the parse error, because it could contain a secret.
+        let settings = settings.map(|text| serde_json::from_str(&text)).transpose();
+        let settings =
+            settings.map_err(|_| invalid("ProviderSettings must be the provider's settings as a backup has them"))?;
+
+        match (key, settings) {
+            (Some(key), None) => Ok(Self { root, secret: SuppliedSecret::PrivateKey(key) }),
+            (None, Some(settings)) => Ok(Self { root, secret: SuppliedSecret::Provider(settings) }),
+            _ => Err(invalid("exactly one of PrivateKey and ProviderSettings must be set")),
+        }
+    }
+}
+
 /// Restores the key of a root. Does nothing if the key is not lost.
 pub async fn restore(session: &dyn Session, request: RootKeyRequest) -> Result<(), ServiceError> {
-    let bad = |text: &str| ServiceError::Invalid(text.into());
-    let id = request.root_id.and_then(|id| id.parse::<KeyId>().ok());
-    let (key, settings) = (request.private_key.map(Zeroizing::new), request.provider_settings.map(Zeroizing::new));
-    let id = id.ok_or_else(|| bad("RootID must be the ID of a root, as `carrack ca status` shows it"))?;
-    // Omit the parse error, because it could contain a secret.
-    let settings = settings.map(|text| serde_json::from_str::<Settings>(&text)).transpose();
-    let settings =
-        settings.map_err(|_| bad("ProviderSettings must be the provider's settings as a backup has them"))?;
-    let source = match (&key, &settings) {
-        (Some(key), None) => KeySource::PrivateKey(key),
-        (None, Some(settings)) => KeySource::Provider(settings),
-        _ => return Err(bad("exactly one of PrivateKey and ProviderSettings must be set")),
-    };
+    restore_key(session, &request.try_into()?).await
+}
+
+/// Like [`restore`], for a validated key.
+pub async fn restore_key(session: &dyn Session, key: &SuppliedKey) -> Result<(), ServiceError> {
     let view = session.committed_view().await?;
     let state = view.state();
     if state.cluster().primary().is_some() {
-        return Err(bad(NOT_FORWARDED));
+        return Err(ServiceError::Invalid(NOT_FORWARDED.into()));
     }
+
+    let id = key.root;
     let root = state.roots().mesh().find(&id);
     let root = root.ok_or_else(|| ServiceError::NotFound(format!("root {id} is not in the trust bundle")))?;
     if root.made.is_key_lost() {
         state.cluster().require(TAKEOVER_REPAIRS)?;
-        commit(session, commands(session, state, root, source).await?).await?;
+        commit(session, commands(session, state, root, key.source()).await?).await?;
     }
     Ok(())
 }

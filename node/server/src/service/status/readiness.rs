@@ -1,6 +1,6 @@
 //! Decides whether this server can issue certificates.
 
-use carrack_authority::{State, spiffe::Name};
+use carrack_authority::{State, spiffe::Name, switchover::SwitchoverPhase};
 use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 
 use super::replica::ReplicaSummary;
@@ -8,6 +8,7 @@ use crate::{
     cluster::clock_problems,
     context::ServerContext,
     issuance::service::{halt_unknown_reason, missing_issuer_reason},
+    service::switchover,
 };
 
 /// The conditions that stop every server of a datacenter from issuing. The operator needs the API to end them.
@@ -40,7 +41,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
         return vec![Code::ServerRemoved.with(removal)];
     }
     if let Some(promoted) = state.cluster().superseded_by() {
-        return vec![Code::PrimarySuperseded.with(superseded_problem(promoted))];
+        return vec![Code::PrimarySuperseded.with(superseded_problem(state, promoted))];
     }
     let mut reasons = Vec::new();
     if state.cluster().identity().is_none() {
@@ -86,7 +87,13 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
 }
 
 /// Describes a primary that the datacenter `promoted` has superseded.
-pub fn superseded_problem(promoted: &Name) -> String {
+pub fn superseded_problem(state: &State, promoted: &Name) -> String {
+    if state.recovery().switchover_in(SwitchoverPhase::Fenced).is_some()
+        && let Some(problem) = switchover::problems::unfinished(state, state.now())
+    {
+        return problem;
+    }
+
     format!(
         "this datacenter is fenced and accepts no changes or certificate requests, because `{promoted}` was \
              promoted to primary. Reattach it to `{promoted}` or stop its servers (docs/operations/recovery.md). If no \

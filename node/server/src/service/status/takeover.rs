@@ -15,7 +15,13 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
     let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
     let awaited = state.recovery().awaited_handbacks().map(|name| {
-        let next = if was_promoted {
+        let next = if let Some(switchover) = state.recovery().switchover().filter(|_| was_promoted) {
+            format!(
+                "The datacenter reattaches by itself while it can reach `{}` and this datacenter. Otherwise reattach \
+                 it with a federation token",
+                switchover.id.from
+            )
+        } else if was_promoted {
             format!(
                 "Run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` with \
                  `--join-primary TOKEN`"
@@ -76,7 +82,8 @@ fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
         format!(
             "{servers} can still sign certificates under the roots {} if it returns where this datacenter cannot reach \
              it. In the primary, run `carrack ca rotate` if one of these roots is active, and then `carrack ca revoke \
-             --root` for each. If the lost servers' disks are destroyed, run `carrack ca dismiss-lost-servers` instead",
+             --root` for each. If the lost servers' disks are destroyed, run `carrack ca dismiss-lost-servers` instead. \
+             Before you revoke a root, renew its ACME certificates (docs/runbooks/retire-lost-servers.md)",
             roots.join(", ")
         )
     })

@@ -70,6 +70,7 @@ impl NamespaceClass {
             | Command::Snapshot(SnapshotCommand::Restore { plan: false, .. } | SnapshotCommand::Recover(_))
             | Command::Clock(ClockCommand::SetBack)
             | Command::Federation(FederationCommand::Token { .. } | FederationCommand::Remove { .. } | FederationCommand::Promote(_))
+            | Command::Federation(FederationCommand::Switchover(_))
             | Command::Federation(FederationCommand::ForbidPromotion { .. } | FederationCommand::AllowPromotion { .. })
             | Command::Jwt(JwtCommand::Revoke { .. })
             | Command::Bundle(BundleCommand::Set { .. } | BundleCommand::Federate(_) | BundleCommand::Delete { .. }) => {

@@ -202,6 +202,9 @@ fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Ou
              {former_primary} have that root or have stopped."
         ))?;
     }
+    for loss in &plan.lost {
+        output.line(&format!("- Not replicated: {loss}."))?;
+    }
     for warning in &response.warnings.messages {
         output.line(&format!("- Warning: {warning}"))?;
     }

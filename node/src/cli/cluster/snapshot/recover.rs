@@ -22,7 +22,7 @@ use carrack_base::{
 use carrack_ports::WallClock;
 use carrack_server::{
     ServerPorts,
-    backup::{file::Backup, recover::UnlockedBackup, secrets},
+    backup::{error::BackupError, file::Backup, recover::UnlockedBackup, secrets},
 };
 use carrack_startup::{RecoverError, RecoverOptions, Recovered, advertised_addresses, drill, recover};
 use serde_json::json;
@@ -75,15 +75,22 @@ pub(in crate::cli) fn unlock(
     cluster_id: Option<&str>,
     output: &mut Output<'_>,
 ) -> Result<UnlockedBackup, CliError> {
-    harden_process();
     let file = &find_backup(path, cluster_id, output)?;
-    let identities = read_recovery_key(recovery_key)?;
-    let archive = read_archive(file)?;
+    unlock_archive(&read_archive(file)?, recovery_key, unusable(file))
+}
 
-    let backup = Backup::verify(&archive).map_err(unusable(file))?;
-    let state = backup.state().map_err(unusable(file))?;
-    let secrets =
-        secrets::recover((&backup, &state), &identities, &AgeSealer, &AwsLcKeyFactory).map_err(unusable(file))?;
+/// Verifies a backup, and decrypts its secrets. `unusable` adds the backup's source to an error.
+pub(in crate::cli) fn unlock_archive(
+    archive: &[u8],
+    recovery_key: &Path,
+    unusable: impl Fn(BackupError) -> CliError,
+) -> Result<UnlockedBackup, CliError> {
+    harden_process();
+    let identities = read_recovery_key(recovery_key)?;
+
+    let backup = Backup::verify(archive).map_err(&unusable)?;
+    let state = backup.state().map_err(&unusable)?;
+    let secrets = secrets::recover((&backup, &state), &identities, &AgeSealer, &AwsLcKeyFactory).map_err(unusable)?;
     Ok(UnlockedBackup { head: backup.head, state, secrets })
 }
 

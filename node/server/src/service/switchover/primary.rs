@@ -1,0 +1,117 @@
+//! The steps of a switchover that the old primary performs.
+
+use carrack_authority::{
+    State,
+    spiffe::Name,
+    switchover::{SwitchoverCommand, SwitchoverPhase},
+};
+use carrack_client::{
+    switchover::{PrimaryStep, PrimaryStepRequest, SwitchoverStepResponse},
+    warning::{Warning, WarningCode},
+};
+use futures::future::join_all;
+
+use super::{problems, read_report};
+use crate::{
+    federation::switchover::request_probe,
+    service::{ServiceError, Session, promotion::losses},
+};
+
+pub async fn perform(
+    session: &dyn Session,
+    request: PrimaryStepRequest,
+) -> Result<SwitchoverStepResponse, ServiceError> {
+    let view = session.committed_view().await?;
+    let state = view.state();
+    state.cluster().require_primary("the primary role")?;
+
+    let target = || Name::parse("To", &request.to).map_err(|error| ServiceError::Invalid(error.to_string()));
+    let command = match request.step {
+        PrimaryStep::Plan => return plan(session, state, &target()?, request.backup_index).await,
+        PrimaryStep::Freeze => {
+            let to = target()?;
+            check_preconditions(session, state, &to, request.backup_index)?;
+            SwitchoverCommand::Freeze { to }
+        }
+        PrimaryStep::Fence => fence_command(session, state, &target()?, request.backup_index).await?,
+        PrimaryStep::Abandon => SwitchoverCommand::Abandon,
+    };
+
+    session.propose(command.into()).await?;
+    Ok(SwitchoverStepResponse::default())
+}
+
+async fn plan(
+    session: &dyn Session,
+    state: &State,
+    to: &Name,
+    backup_index: u64,
+) -> Result<SwitchoverStepResponse, ServiceError> {
+    check_preconditions(session, state, to, backup_index)?;
+    read_report(session, state, to).await?;
+
+    let own = &session.server().identity.datacenter;
+    let others: Vec<_> = state.federation().datacenters().filter(|other| other.name != *to).collect();
+    let probes = join_all(others.iter().map(|other| request_probe(session.server(), other, to))).await;
+
+    let mut warnings = Vec::new();
+    for (other, probe) in others.iter().zip(probes) {
+        let name = &other.name;
+        let message = match probe {
+            Ok(None) => continue,
+            Ok(Some(error)) if state.recovery().frozen_by().is_none() => {
+                let text = format!("`{name}` cannot reach the WAN port of `{to}`, and would lose its primary: {error}");
+                return Err(ServiceError::Conflict(text));
+            }
+            Ok(Some(error)) => format!("{name} cannot reach {to}: {error}"),
+            Err(error) => format!("{name} was not checked. Keep {own} running until it has reattached: {error}"),
+        };
+        warnings.push(Warning::new(WarningCode::DisconnectedParties, message));
+    }
+
+    Ok(SwitchoverStepResponse { lost: losses::of_primary(state), warnings: warnings.into() })
+}
+
+fn check_preconditions(session: &dyn Session, state: &State, to: &Name, backup_index: u64) -> Result<(), ServiceError> {
+    if state.roots().external_providers().any(|provider| provider.modified.0 > backup_index) {
+        let text = "the settings of a CA provider have changed since the backup; use a newer backup";
+        return Err(ServiceError::Conflict(text.into()));
+    }
+
+    // After the fencing, only the promotion restores a primary.
+    if state.recovery().switchover_in(SwitchoverPhase::Fenced).is_some_and(|switchover| switchover.to == *to) {
+        return Ok(());
+    }
+
+    state.check_may_switch_over(to)?;
+    match problems::unreplicated_problem(session.server(), state) {
+        Some(problem) => Err(ServiceError::Conflict(format!("resolve this problem in the primary first: {problem}"))),
+        None => Ok(()),
+    }
+}
+
+async fn fence_command(
+    session: &dyn Session,
+    state: &State,
+    to: &Name,
+    backup_index: u64,
+) -> Result<SwitchoverCommand, ServiceError> {
+    let Some(id) = state.recovery().frozen_by().filter(|switchover| switchover.to == *to) else {
+        return Err(ServiceError::Conflict(format!(
+            "no switchover to `{to}` is in progress; it may have been abandoned"
+        )));
+    };
+    check_preconditions(session, state, to, backup_index)?;
+
+    let report = read_report(session, state, to).await?;
+    if state.recovery().switchover_in(SwitchoverPhase::Frozen).is_some() {
+        if report.in_phase(SwitchoverPhase::Verified) != Some(id) {
+            return Err(ServiceError::Conflict(format!("`{to}` has not verified the root key for this switchover")));
+        }
+        if let Some(table) = state.unreplicated_table(&report.cursors) {
+            return Err(ServiceError::Unavailable(format!("`{to}` has not replicated the table `{table}` yet")));
+        }
+    }
+
+    Ok(SwitchoverCommand::Fence { id: id.clone(), cursors: report.cursors })
+}

@@ -1,0 +1,224 @@
+//! The steps of a switchover that the new primary performs.
+
+use carrack_authority::{
+    State,
+    key::KeyKind,
+    levels::SWITCHOVER,
+    root::{NewRoot, Root, RootPhase},
+    spiffe::Name,
+    switchover::{SwitchoverCommand, SwitchoverPhase},
+    x509::{CertificateFacts, CsrLimits, RequestedName, VerifiedIssuerCsr, build_csr, chain::check_issuer},
+};
+use carrack_base::keys::serial::random_serial;
+use carrack_client::{
+    switchover::{SwitchoverStepResponse, TargetStep, TargetStepRequest},
+    warning::{Warning, WarningCode},
+};
+use carrack_integrations::provider::{CaProvider, IssuerToSign};
+use carrack_ports::error_chain::format_chain;
+
+use super::read_report;
+use crate::{
+    reconciler::StepError,
+    service::{
+        ServiceError, Session,
+        ca_config::lost_keys::{self, KeySource, SuppliedKey},
+    },
+};
+
+pub async fn perform(
+    session: &dyn Session,
+    request: TargetStepRequest,
+) -> Result<SwitchoverStepResponse, ServiceError> {
+    let keys = request.root_keys.into_iter().map(SuppliedKey::try_from).collect::<Result<Vec<_>, _>>()?;
+
+    let view = session.committed_view().await?;
+    let state = view.state();
+    state.cluster().require(SWITCHOVER)?;
+
+    // A datacenter without a primary is already promoted, so only the confirmation can remain.
+    if let Some(primary) = state.cluster().primary() {
+        match request.step {
+            TargetStep::Plan => plan(session, state, &keys).await?,
+            TargetStep::Verify => verify(session, state, primary, &keys).await?,
+            TargetStep::Promote => promote(session, state, primary, &keys).await?,
+        }
+    }
+
+    let warnings = if request.step == TargetStep::Promote { confirm(session, &keys).await? } else { Vec::new() };
+    Ok(SwitchoverStepResponse { lost: Vec::new(), warnings: warnings.into() })
+}
+
+/// Checks this datacenter and the active root's key, without signing.
+async fn plan(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Result<(), ServiceError> {
+    let own = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
+    if own.recovery.is_none() {
+        return Err(ServiceError::Conflict(format!(
+            "`{}` has no recovery key, so no backup could recover the root key. Add one with `carrack ca recovery-key`",
+            own.datacenter
+        )));
+    }
+    if own.is_halted {
+        let text = "this datacenter is halted, and would halt all others as the primary; run `carrack ca unhalt` first";
+        return Err(ServiceError::Conflict(text.into()));
+    }
+
+    let root = state.root_after_promotion()?;
+    lost_keys::commands(session, state, &root, key_of(&root, keys)?).await.map(drop)
+}
+
+async fn verify(
+    session: &dyn Session,
+    state: &State,
+    primary: &Name,
+    keys: &[SuppliedKey],
+) -> Result<(), ServiceError> {
+    let report = read_report(session, state, primary).await?;
+    if report.in_phase(SwitchoverPhase::Fenced).is_some() {
+        return Ok(());
+    }
+    let Some(id) = report.in_phase(SwitchoverPhase::Frozen) else {
+        return Err(ServiceError::Conflict(format!(
+            "`{primary}` is not frozen; the switchover may have been abandoned"
+        )));
+    };
+
+    let Some(root) = state.roots().mesh().active().filter(|root| Some(root.made.id) == report.active_root) else {
+        return Err(ServiceError::Unavailable(format!(
+            "this datacenter has not activated the root of `{primary}` yet"
+        )));
+    };
+    plan(session, state, keys).await?;
+
+    match key_of(root, keys)? {
+        KeySource::PrivateKey(pem) => {
+            let sealed_key = Some(lost_keys::seal_key(session, state, root, pem)?);
+            let with_key = Root { made: NewRoot { sealed_key, ..root.made.clone() }, ..Root::clone(root) };
+            check_signature(session, state, &*session.server().builtin, &with_key).await?;
+        }
+        KeySource::Provider(settings) => {
+            let provider = session.server().providers.with_settings(settings.kind(), settings);
+            check_signature(session, state, &*provider, root).await?;
+        }
+    }
+
+    session.propose(SwitchoverCommand::Verify(id.clone()).into()).await.map(drop)
+}
+
+async fn promote(
+    session: &dyn Session,
+    state: &State,
+    primary: &Name,
+    keys: &[SuppliedKey],
+) -> Result<(), ServiceError> {
+    let report = read_report(session, state, primary).await?;
+    let Some(id) = report.in_phase(SwitchoverPhase::Fenced) else {
+        return Err(ServiceError::Conflict(format!(
+            "`{primary}` is not fenced, and a federation must have only one primary"
+        )));
+    };
+
+    let root = state.root_after_promotion()?;
+    let root_key = match key_of(&root, keys)? {
+        KeySource::PrivateKey(pem) => Some((root.made.id, lost_keys::seal_key(session, state, &root, pem)?)),
+        KeySource::Provider(_) => None,
+    };
+
+    session.propose(SwitchoverCommand::Promote { id: id.clone(), root_key }.into()).await.map(drop)
+}
+
+/// Stores the remaining keys in the promoted datacenter, and checks that its active root signs.
+async fn confirm(session: &dyn Session, keys: &[SuppliedKey]) -> Result<Vec<Warning>, ServiceError> {
+    let promoted = session.committed_view().await?;
+    let Some(id) = promoted.state().recovery().switchover_in(SwitchoverPhase::Promoted) else {
+        return match promoted.state().recovery().switchover_in(SwitchoverPhase::Confirmed) {
+            Some(_) => Ok(Vec::new()),
+            None => Err(ServiceError::Conflict("no switchover to this datacenter is in progress".into())),
+        };
+    };
+    let warnings = store_keys(session, promoted.state(), keys).await?;
+
+    let view = session.committed_view().await?;
+    let root = view.state().roots().mesh().active().ok_or_else(ServiceError::uninitialized)?;
+    let provider = session.server().providers.for_root(view.state(), root);
+    let provider = provider.map_err(|error| ServiceError::Conflict(format_chain(&error)))?;
+    check_signature(session, view.state(), &*provider, root).await?;
+
+    session.propose(SwitchoverCommand::Confirm(id.clone()).into()).await?;
+    Ok(warnings)
+}
+
+async fn store_keys(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Result<Vec<Warning>, ServiceError> {
+    let mut warnings = Vec::new();
+
+    for root in state.roots().mesh().bundle() {
+        let Some(key) = keys.iter().find(|key| key.root == root.made.id) else { continue };
+
+        match lost_keys::restore_key(session, key).await {
+            // The provider of a retired root may have been shut down.
+            Err(ServiceError::Invalid(reason)) if root.phase != RootPhase::Active => {
+                let message = format!("The key of the retired root {} was not moved: {reason}", key.root);
+                warnings.push(Warning::new(WarningCode::RetiredRootKey, message));
+            }
+            result => result?,
+        }
+    }
+
+    Ok(warnings)
+}
+
+fn key_of<'a>(root: &Root, keys: &'a [SuppliedKey]) -> Result<KeySource<'a>, ServiceError> {
+    let id = root.made.id;
+
+    keys.iter().find(|key| key.root == id).map(SuppliedKey::source).ok_or_else(|| {
+        ServiceError::Conflict(format!(
+            "the backup has no key of the active root {id}; use a newer backup of the primary"
+        ))
+    })
+}
+
+async fn check_signature(
+    session: &dyn Session,
+    state: &State,
+    provider: &dyn CaProvider,
+    root: &Root,
+) -> Result<(), ServiceError> {
+    sign_test_issuer(session, state, provider, root).await.map_err(|error| {
+        ServiceError::Unavailable(format!(
+            "this datacenter cannot sign with root {}: {}",
+            root.made.id,
+            format_chain(&*error)
+        ))
+    })
+}
+
+/// Signs and verifies an issuer, and discards it together with its key.
+async fn sign_test_issuer(
+    session: &dyn Session,
+    state: &State,
+    provider: &dyn CaProvider,
+    root: &Root,
+) -> Result<(), StepError> {
+    let context = session.server();
+    let own = &context.identity;
+
+    let key = context.key_maker.generate(KeyKind::EcP256)?;
+    let request = build_csr(&*context.key_maker.signer(&key)?, &RequestedName::Issuer(&own.trust_domain))?;
+    let csr = VerifiedIssuerCsr::verify(request.as_bytes(), &CsrLimits::default())?;
+
+    let (now, ttl) =
+        state.cluster().clock().ca_validity(session.now(), state.roots().ca_config().config.intermediate_ttl);
+    let issuer = IssuerToSign {
+        csr: csr.clone(),
+        datacenter: own.datacenter.clone(),
+        server: own.name.clone(),
+        now,
+        ttl,
+        serial: random_serial(&*context.entropy),
+    };
+    let certificate = provider.sign_issuer(root, issuer).await?.der;
+
+    let root = CertificateFacts::read(root.made.certificate.as_bytes())?;
+    check_issuer(certificate.as_bytes(), csr.public_key(), &root, &own.trust_domain, session.now())?;
+    Ok(())
+}

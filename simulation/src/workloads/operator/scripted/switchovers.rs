@@ -1,0 +1,220 @@
+//! The script of a run with switchovers. A leader crashes during every step, the target starts with a replication lag,
+//! and a client keeps writing. The operator also repeats steps, requests them too early, and abandons attempts.
+
+use std::time::Duration;
+
+use rand::{RngExt, seq::IndexedRandom};
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::{Outcome, STEP_TIMEOUT, ScriptedOperator};
+use crate::{
+    client::ApiResponse,
+    invariants::federation::switchover_is_safe,
+    world::{
+        datacenter_name,
+        shared::{DriverRequest, Violation},
+    },
+};
+
+const STATUS_PATH: &str = "/v1/carrack/switchover";
+const PRIMARY_PATH: &str = "/v1/carrack/switchover/primary";
+const TARGET_PATH: &str = "/v1/carrack/switchover/target";
+const ROTATION_PERIOD: &str = "2160h";
+/// A partition of this length makes the target's replication streams back off for longer than its other requests.
+const LAG: Duration = Duration::from_secs(35);
+/// Covers the round trips and commits of one step.
+const CRASH_DELAY_MILLIS_MAX: u64 = 800;
+
+/// One switchover, with the writes that the old primary has acknowledged in the meantime.
+struct Attempt {
+    from: usize,
+    to: usize,
+    root_keys: Vec<Value>,
+    accessors: Vec<String>,
+}
+
+impl Attempt {
+    /// Returns the datacenter, the path and the body of the request for a step.
+    fn request(&self, step: &str) -> (usize, &'static str, Option<Value>) {
+        if matches!(step, "verify" | "promote") {
+            (self.to, TARGET_PATH, Some(json!({"Step": step, "RootKeys": self.root_keys})))
+        } else {
+            (self.from, PRIMARY_PATH, Some(json!({"Step": step, "To": datacenter_name(self.to)})))
+        }
+    }
+}
+
+impl ScriptedOperator {
+    pub(super) async fn run_with_switchovers(&mut self) -> Outcome {
+        let schedule = json!({"RotationPeriod": ROTATION_PERIOD});
+        self.request(self.primary, "PUT", "/v1/carrack/ca/schedule", Some(schedule)).await?;
+
+        for _ in 0..2 {
+            let token = self.create_token(self.primary).await?;
+            self.withdraw(self.primary, token).await?;
+
+            let mut attempt = self.prepare_switchover().await?;
+            if self.chance(3) {
+                self.begin_and_abandon(&mut attempt).await?;
+            }
+            if self.chance(2) {
+                self.delay_replication(&mut attempt).await;
+            }
+
+            self.switch_over(&mut attempt).await?;
+            self.check_writes(&attempt).await?;
+
+            // Only a primary with the root key can cross-sign the next root.
+            self.rotate(true).await?;
+            self.converge(None).await?;
+        }
+        Ok(())
+    }
+
+    async fn prepare_switchover(&mut self) -> Outcome<Attempt> {
+        let to = *self.secondaries().choose(&mut self.operator.random).expect("the run has no secondary");
+
+        self.back_up(self.primary).await?;
+        let backup = self.backups[&self.primary].last().expect("the backup was not stored");
+
+        let mut root_keys = Vec::new();
+        for root in backup.state.roots().mesh().bundle() {
+            let Some(key) = backup.root_key(&root.made) else {
+                return Err(violation(format!("the primary has lost the key of root {}", root.made.id)));
+            };
+            root_keys.push(json!({"RootID": root.made.id.to_string(), "PrivateKey": String::from_utf8_lossy(key)}));
+        }
+
+        Ok(Attempt { from: self.primary, to, root_keys, accessors: Vec::new() })
+    }
+
+    async fn begin_and_abandon(&mut self, attempt: &mut Attempt) -> Outcome {
+        for step in ["freeze", "verify", "abandon"] {
+            self.perform_with_crash(attempt, step).await?;
+        }
+
+        self.expect_refusal(attempt, "promote").await?;
+        self.create_token(attempt.from).await.map(drop)
+    }
+
+    async fn delay_replication(&mut self, attempt: &mut Attempt) {
+        let shared = self.shared.clone();
+        let mut links = Vec::new();
+        for primary in shared.servers_of(attempt.from) {
+            links.extend(shared.servers_of(attempt.to).map(|target| (primary.host.as_str(), target.host.as_str())));
+        }
+
+        links.iter().for_each(|(primary, target)| turmoil::partition(*primary, *target));
+        sleep(LAG).await;
+        self.try_write(attempt).await;
+        links.iter().for_each(|(primary, target)| turmoil::repair(*primary, *target));
+    }
+
+    async fn switch_over(&mut self, attempt: &mut Attempt) -> Outcome {
+        self.note(format!("switches over from {} to {}", datacenter_name(attempt.from), datacenter_name(attempt.to)));
+
+        self.perform_with_crash(attempt, "freeze").await?;
+        self.perform_with_crash(attempt, "verify").await?;
+        self.expect_refusal(attempt, "promote").await?;
+
+        self.perform_with_crash(attempt, "fence").await?;
+        self.expect_refusal(attempt, "abandon").await?;
+
+        // An interrupted command starts again with the first step.
+        for step in ["freeze", "verify", "fence"] {
+            self.perform(attempt, step).await?;
+        }
+
+        self.perform_with_crash(attempt, "promote").await?;
+        self.set_primary(attempt.to);
+
+        for secondary in self.secondaries() {
+            self.crash_leader_soon(secondary);
+            self.pause(5).await;
+        }
+
+        let is_complete = |response: &ApiResponse| response.is_success() && response.json()["Awaited"] == json!([]);
+        self.operator
+            .retry_until(attempt.to, Instant::now() + STEP_TIMEOUT, "GET", STATUS_PATH, None, is_complete)
+            .await?;
+        Ok(())
+    }
+
+    async fn perform_with_crash(&mut self, attempt: &mut Attempt, step: &str) -> Outcome {
+        self.try_write(attempt).await;
+
+        let victim = if self.chance(2) { attempt.from } else { attempt.to };
+        self.crash_leader_soon(victim);
+
+        self.perform(attempt, step).await
+    }
+
+    async fn perform(&mut self, attempt: &Attempt, step: &str) -> Outcome {
+        let (datacenter, path, body) = attempt.request(step);
+        self.request(datacenter, "PUT", path, body).await?;
+
+        self.note(format!("completes the step `{step}`"));
+        Ok(())
+    }
+
+    async fn expect_refusal(&mut self, attempt: &Attempt, step: &str) -> Outcome {
+        let (datacenter, path, body) = attempt.request(step);
+
+        if self.attempt(datacenter, "PUT", path, body).await?.is_success() {
+            return Err(violation(format!("{} accepts the step `{step}` out of order", datacenter_name(datacenter))));
+        }
+        Ok(())
+    }
+
+    fn crash_leader_soon(&mut self, datacenter: usize) {
+        let shared = self.shared.clone();
+        let delay = Duration::from_millis(self.operator.random.random_range(0..CRASH_DELAY_MILLIS_MAX));
+
+        tokio::task::spawn_local(async move {
+            sleep(delay).await;
+            if let Some(leader) = shared.oldest_leader(datacenter) {
+                shared.order(DriverRequest::Kill(leader.to_string()));
+            }
+        });
+    }
+
+    /// Sends one request for a global token to the old primary, which may reject it or be down.
+    async fn try_write(&mut self, attempt: &mut Attempt) {
+        let result = self.operator.call(attempt.from, "PUT", "/v1/acl/token", Some(json!({}))).await;
+
+        if let Some(response) = result.ok().filter(ApiResponse::is_success) {
+            let token = response.json();
+            attempt.accessors.push(token["AccessorID"].as_str().expect("the token has no accessor").into());
+        }
+    }
+
+    async fn check_writes(&mut self, attempt: &Attempt) -> Outcome {
+        let has_all_tokens = |response: &ApiResponse| {
+            let tokens = String::from_utf8_lossy(&response.body);
+            attempt.accessors.iter().all(|accessor| tokens.contains(accessor))
+        };
+
+        for datacenter in self.members.clone() {
+            let deadline = Instant::now() + STEP_TIMEOUT;
+            let listed = self.operator.retry_until(datacenter, deadline, "GET", "/v1/acl/tokens", None, has_all_tokens);
+            listed.await.map_err(|text| {
+                violation(format!(
+                    "{} lacks one of the tokens {:?}: {text}",
+                    datacenter_name(datacenter),
+                    attempt.accessors
+                ))
+            })?;
+        }
+
+        let status = self.request(attempt.to, "GET", "/v1/carrack/ca", None).await?;
+        if status["RotationPeriod"] != ROTATION_PERIOD {
+            return Err(violation(format!("the new primary has the RotationPeriod {}", status["RotationPeriod"])));
+        }
+        Ok(())
+    }
+}
+
+fn violation(text: String) -> Violation {
+    Violation { invariant: switchover_is_safe::NAME.into(), text }
+}

@@ -1,0 +1,81 @@
+//! Moves the primary role with `carrack federation switchover`.
+
+use carrack_tests::{cluster::Cluster, command::CommandResult, server::Start, wait};
+use serde_json::json;
+
+use super::{Operator, client, expect_failure, new_leaf, put, roots, run_json, wait_for_problems, wait_for_token};
+
+const PRIMARY_STEP: &str = "/v1/carrack/switchover/primary";
+
+fn switch_over(operator: &Operator, cluster: &Cluster, to: &str, flags: &[&str]) -> CommandResult {
+    let key = operator.path("recovery.key");
+    cluster.carrack(&[&["federation", "switchover", "--to", to, "--recovery-key", &key], flags].concat())
+}
+
+#[test]
+fn the_role_moves_and_returns_while_another_secondary_is_down() {
+    let operator = Operator::new();
+    let dc1 = operator.form(1);
+    dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    dc1.carrack(&["ca", "schedule", "2160h"]).expect_output();
+    let active_root = roots(&dc1).remove(0);
+
+    let mut dc3 = Cluster::form_secondary(1, "dc3", &dc1);
+    let dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+    dc3.kill_all();
+    let token = put(&dc1, "/v1/acl/token", &json!({}));
+
+    // The timeout also applies to the earlier steps, so a slow machine needs several runs.
+    wait::until("only dc3 to be missing", || {
+        let result = switch_over(&operator, &dc2, "dc2", &["--timeout", "3s"]);
+        wait::holds(result.code == Some(1) && result.errors.contains("yet: dc3."), || format!("{result:?}"))
+    });
+    assert_eq!(run_json(&dc2, &["ca", "status"])["RotationPeriod"], "2160h");
+    expect_failure(&switch_over(&operator, &dc1, "dc1", &[]), "`dc3` has not reattached");
+
+    dc3.servers[0].start(Start::Again);
+    switch_over(&operator, &dc2, "dc2", &[]).expect_output();
+    wait_for_token(&dc3, &token, true);
+
+    switch_over(&operator, &dc1, "dc1", &[]).expect_output();
+    assert_eq!(roots(&dc1)[0], active_root);
+
+    dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    for cluster in [&dc1, &dc2, &dc3] {
+        new_leaf(&client(cluster), "after-the-failback");
+        wait_for_problems(cluster, |problems| problems == "[]");
+    }
+}
+
+#[test]
+fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
+    let operator = Operator::new();
+    let dc1 = operator.form(1);
+    let outdated_backup = operator.save(&dc1, "outdated.snap");
+    dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
+    let dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+
+    assert_eq!(switch_over(&operator, &dc1, "dc2", &[]).code, Some(2));
+    expect_failure(&switch_over(&Operator::new(), &dc2, "dc2", &[]), "the recovery key cannot decrypt");
+    expect_failure(&switch_over(&operator, &dc2, "dc2", &[]), "has no recovery key");
+
+    dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+    expect_failure(&switch_over(&operator, &dc2, "dc2", &["--snapshot", &outdated_backup]), "use a newer backup");
+
+    dc1.carrack(&["ca", "csr", "--out", &operator.path("csr")]).expect_output();
+    let plan = switch_over(&operator, &dc2, "dc2", &["--plan"]).expect_output();
+    assert!(plan.contains("pending root CSR") && plan.contains("The primary is dc1"), "{plan}");
+    put(&dc1, "/v1/acl/token", &json!({}));
+
+    put(&dc1, PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
+    expect_failure(&dc2.carrack(&["intention", "create", "web", "db", "--allow"]), "writes_frozen");
+    wait_for_problems(&dc1, |problems| problems.contains("--abandon"));
+    new_leaf(&client(&dc1), "during-the-freeze");
+
+    let unverified = client(&dc1).send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
+    assert_eq!(unverified.expect("the HTTP request failed").status, 409);
+
+    dc2.carrack(&["federation", "switchover", "--abandon"]).expect_output();
+    dc2.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
+}
