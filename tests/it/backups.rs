@@ -1,5 +1,5 @@
 //! Saves, inspects and restores backups with the built binary, and follows the procedures in
-//! docs/operations/recovery.md.
+//! docs/runbooks.
 
 mod files;
 mod promote;

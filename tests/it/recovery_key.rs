@@ -1,4 +1,4 @@
-//! Restores the root with the recovery key after every server is lost, following `docs/operations/recovery.md`.
+//! Restores the root with the recovery key after every server is lost, following `docs/runbooks/all-backups-lost.md`.
 
 use std::fs;
 

@@ -1,5 +1,5 @@
 //! A majority of servers is permanently lost, with no backup. The last server recovers alone from its data directory,
-//! following `docs/operations/recovery.md`.
+//! following `docs/runbooks/lost-quorum.md`.
 
 use std::fs;
 
