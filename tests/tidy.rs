@@ -113,6 +113,17 @@ fn docs_have_no_broken_links_or_unlinked_pages() {
     assert_no_violations(&links::violations(&pages, &files::paths()));
 }
 
+/// The relative links in the table of problems are checked on the troubleshooting page, which is generated from it.
+#[test]
+fn source_and_packaging_name_only_existing_pages() {
+    let (pages, mut others): (Vec<_>, Vec<_>) =
+        files::texts().into_iter().partition(|(path, _)| path.starts_with("docs/"));
+
+    // The check's own tests name missing pages on purpose.
+    others.retain(|(path, _)| path != "tests/tidy/links.rs");
+    assert_no_violations(&links::broken_mentions(&others, &pages));
+}
+
 #[test]
 fn no_banned_names() {
     assert_no_violations(&files::paths().iter().flat_map(|path| names::in_path(path)).collect::<Vec<_>>());

@@ -1,7 +1,9 @@
-//! Checks that each link in the README and in `docs/` points to an existing file and heading. External links are not
-//! checked.
+//! Checks that each link in the README and in `docs/` points to an existing file and heading. The same applies to
+//! the pages that source code and packaging name. External links are not checked.
 
 use std::collections::BTreeSet;
+
+use regex::Regex;
 
 /// Every other page must be linked from this page or from [`INDEX`].
 const START: &str = "README.md";
@@ -30,6 +32,28 @@ pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<St
     }
     let unlinked = pages.iter().filter(|(page, _)| !found.contains(page));
     violations.extend(unlinked.map(|(page, _)| format!("{page}: {INDEX} does not link it")));
+    violations
+}
+
+/// Reports the paths such as `docs/page.md#heading` in `files` that name no existing page or heading.
+pub(crate) fn broken_mentions(files: &[(String, String)], pages: &[(String, String)]) -> Vec<String> {
+    let mention = Regex::new(r"\b(docs/[\w/-]+\.md)(?:#([\w-]+))?").expect("the pattern is invalid");
+    let mut violations = Vec::new();
+
+    for (file, text) in files {
+        for captures in mention.captures_iter(text) {
+            let target = &captures[1];
+            let Some((_, page)) = pages.iter().find(|(path, _)| path == target) else {
+                violations.push(format!("{file}: {target} does not exist"));
+                continue;
+            };
+
+            if captures.get(2).is_some_and(|anchor| !anchors(page).contains(anchor.as_str())) {
+                violations.push(format!("{file}: `{}` names a heading that {target} does not have", &captures[0]));
+            }
+        }
+    }
+
     violations
 }
 
@@ -91,5 +115,21 @@ mod tests {
         let bad = [page(START, "[a](docs/b.md) [b](#none)"), page("docs/a.md", "# A")];
         let found = violations(&bad, &paths);
         assert_eq!(found.len(), 3, "{found:?}");
+    }
+
+    #[test]
+    fn a_missing_page_or_heading_in_source_is_reported() {
+        let pages = [("docs/a.md".to_owned(), "## no_leader".to_owned())];
+
+        for (source, expected) in [
+            ("see docs/a.md.", 0),
+            ("runbook_url: docs/a.md#no_leader", 0),
+            ("(docs/a.md) or (docs/runbooks/lost-key.md)", 1),
+            ("$docs/b.md", 1),
+            ("runbook_url: docs/a.md#no_root", 1),
+        ] {
+            let files = [("file".to_owned(), source.to_owned())];
+            assert_eq!(broken_mentions(&files, &pages).len(), expected, "{source}");
+        }
     }
 }
