@@ -26,6 +26,7 @@ mod providers;
 mod py_consul;
 mod rotation;
 mod rotation_under_load;
+mod runbooks;
 mod terraform;
 mod upgrade;
 mod vault;

@@ -8,7 +8,7 @@ use cargo_metadata::{MetadataCommand, Package};
 use super::{files::root, scan::tokens};
 
 /// The modules of `tests/foreign` that have a stage of the same name in `.ci/full`.
-const MODULE_STAGES: [&str; 6] = ["upgrade", "providers", "packaging", "guest", "openapi", "chaos"];
+const MODULE_STAGES: [&str; 7] = ["upgrade", "providers", "packaging", "guest", "openapi", "chaos", "runbooks"];
 
 pub(crate) fn packages() -> Vec<Package> {
     let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec();
