@@ -8,3 +8,4 @@ mod lost_quorum;
 mod machine;
 mod retire_lost_servers;
 mod runbook;
+mod switchover;

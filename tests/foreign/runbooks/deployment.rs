@@ -16,10 +16,11 @@ const FINAL_HANDSHAKES: u64 = 100;
 
 /// The datacenter `dcN`. Its servers start at 10.0.(N-1).1, and its agent is named `web-N`.
 pub(super) struct Datacenter {
+    pub(super) name: String,
     pub(super) servers: Vec<Machine>,
     pub(super) agent: Machine,
     /// The secret of the management token.
-    pub(super) token: String,
+    token: String,
 }
 
 impl Datacenter {
@@ -56,7 +57,7 @@ impl Datacenter {
         agent.run("systemctl enable --now carrack-agent");
         agent.wait_until_ready();
 
-        let datacenter = Self { servers, agent, token: token.into() };
+        let datacenter = Self { name: format!("dc{number}"), servers, agent, token: token.into() };
         datacenter.wait_for_encrypted_voters();
         datacenter
     }
@@ -91,7 +92,7 @@ impl Datacenter {
         });
     }
 
-    fn agent_client(&self) -> Http {
+    pub(super) fn agent_client(&self) -> Http {
         Http::new(self.agent.http).with_token(&self.token)
     }
 }

@@ -45,6 +45,14 @@ impl Runbook {
         Self { name: name.into(), blocks }
     }
 
+    /// Replaces an example name in every block.
+    pub(super) fn with_replacement(mut self, example: &str, actual: &str) -> Self {
+        for block in &mut self.blocks {
+            block.commands = block.commands.replace(example, actual);
+        }
+        self
+    }
+
     /// Returns the commands of a block, which the caller must run.
     #[track_caller]
     pub(super) fn commands(&mut self, label: &str) -> &str {
