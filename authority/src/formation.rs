@@ -71,8 +71,8 @@ pub enum FormationBlocker {
     DifferentSettings { server: Name, theirs: String, ours: String },
     #[error(
         "server `{0}` is committed to a founder that is gone, and that founder may have created a CA. If the \
-         datacenter was in use, recover it from a backup (docs/operations/recovery.md). Otherwise, stop all servers \
-         and delete their data directories"
+         datacenter was in use, recover it from a backup (docs/runbooks/all-servers-lost.md). Otherwise, stop all \
+         servers and delete their data directories"
     )]
     FounderLost(Name),
     #[error("waiting for server `{0}` to commit to the same founder")]

@@ -169,7 +169,7 @@ fn require_primary(state: &State) -> Result<(), PrimaryError> {
     if let Some(promoted) = state.cluster().superseded_by() {
         return Err(refused(format!(
             "`{promoted}` was promoted and has replaced this primary; reattach with a federation token from \
-             `{promoted}`, as described in docs/operations/recovery.md"
+             `{promoted}`, as described in docs/runbooks/reattach.md"
         )));
     }
     match state.cluster().primary() {

@@ -248,7 +248,7 @@ impl IncarnationTracker {
              recorded this server's incarnation {} with a log up to entry {}, but this process is {} \
              with a log up to entry {}. This server has lost data that it acknowledged, so the other servers \
              reject it: {}. If every server of the datacenter was restored from a copy, see \
-             docs/operations/recovery.md for how to restart them",
+             docs/operations/data-directories.md for how to restart them",
             known.start.number,
             known.has,
             format_incarnation(self.start, known.start),
@@ -289,7 +289,7 @@ impl IncarnationTracker {
                  `carrack ca halt` to stop that. Start the servers that are down, because they may complete a \
                  majority. Keep every data directory, keep every server running, and compare the output of \
                  {COMPARED} on each. Then run `carrack members remove` for each server with the wrong state, before \
-                 any of them rejoins (docs/operations/recovery.md)",
+                 any of them rejoins (docs/operations/data-directories.md)",
                 compared(differing)
             )
         });
@@ -446,8 +446,8 @@ fn divergence_instructions(node: NodeId) -> String {
     format!(
         "Keep the data directory of server {node}: it may contain changes that the other servers have lost, such \
          as a deletion. Compare the output of {COMPARED} on that server and on the others \
-         (docs/operations/recovery.md), and reapply on the others any change that only server {node} has. If you \
-         then continue with the other servers, {}",
+         (docs/operations/data-directories.md), and reapply on the others any change that only server {node} has. If \
+         you then continue with the other servers, {}",
         rejoin_instructions(node)
     )
 }

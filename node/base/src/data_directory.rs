@@ -150,7 +150,7 @@ pub enum DataDirectoryError {
          missing or empty. If `carrack status` on another server shows a leader, run `carrack members remove {name}` \
          there, wait until it reports the removal, and join again with an empty directory, which gives this server a \
          new node id. If no server shows a leader, keep this directory and start the servers that are down. Follow \
-         docs/operations/recovery.md only if at least half of the servers, including this one, are permanently lost",
+         docs/runbooks/lost-quorum.md only if at least half of the servers, including this one, are permanently lost",
         path = path.display()
     )]
     PartMissing {

@@ -128,7 +128,7 @@ impl ServerBuilder {
         };
         Some(format!(
             "{evidence}. Add the address of any surviving server to --server-address, or recover the datacenter \
-             (docs/operations/recovery.md). To create a different CA instead, pass --bootstrap-despite-backups"
+             (docs/runbooks/all-servers-lost.md). To create a different CA instead, pass --bootstrap-despite-backups"
         ))
     }
 
@@ -146,7 +146,8 @@ impl ServerBuilder {
             Ok(false) => None,
             Ok(true) => Some(format!(
                 "the marker file {} shows that this datacenter has existed before. If all its disks are lost, recover \
-                 it from a backup (docs/operations/recovery.md). To create a different CA instead, delete the marker",
+                 it from a backup (docs/runbooks/all-servers-lost.md). To create a different CA instead, delete the \
+                 marker",
                 marker.display()
             )),
             Err(error) => Some(format!("cannot check for the marker file {}: {error}", marker.display())),

@@ -66,7 +66,7 @@ pub enum RecoverError {
     NotEmpty { path: PathBuf },
     #[error(
         "server {node} of this datacenter still responds at {address}. Stop it permanently first. If its data is \
-         intact, `go-on-alone` loses less than a backup (docs/operations/recovery.md)"
+         intact, `go-on-alone` loses less than a backup (docs/runbooks/lost-quorum.md)"
     )]
     ServerResponds { node: NodeId, address: String },
     #[error("cannot create the recovered server; after you have fixed the cause, repeat the same command")]

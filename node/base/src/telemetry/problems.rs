@@ -86,7 +86,7 @@ problems! {
     NoLeader = "no_leader", Critical, Datacenter, "30s":
         "The datacenter has no Raft leader, so it issues no certificates and accepts no changes.",
         "Start the servers that are down, and check the network between them. If they cannot return, see [a majority \
-         of the servers is lost](recovery.md#a-majority-of-the-servers-is-lost).";
+         of the servers is lost](../runbooks/lost-quorum.md).";
     NotInitialized = "not_initialized", Critical, Server, "5m":
         "The server has no state, is not a member yet, or its CA has no active root.",
         "This is normal for a few seconds after a bootstrap or join. If it lasts, run `carrack status` on the leader, \
@@ -98,12 +98,12 @@ problems! {
     IssuingHalted = "issuing_halted", Critical, Datacenter, "0s":
         "An operator has halted certificate issuance.",
         "Run `carrack ca unhalt` before the certificates in use expire. `carrack audit list --action issuance` shows \
-         who [halted issuance](recovery.md#halt-issuance).";
+         who [halted issuance](../runbooks/halt.md).";
     HaltUnknown = "halt_unknown", Critical, Datacenter, "30s":
         "A secondary has stopped issuing, because the primary has been unreachable for longer than \
          `ca.halt_staleness_max`.",
         "Restore the connection to the primary. If the primary is lost, [promote a \
-         secondary](recovery.md#the-primary-datacenter-is-lost).";
+         secondary](../runbooks/lost-primary.md).";
     NotYetValid = "not_yet_valid", Critical, Datacenter, "1m":
         "Cluster time is so far ahead of the servers' clocks that new certificates would not be valid yet.",
         "Correct the clocks, and then [set cluster time back](clocks.md#set-cluster-time-back).";
@@ -112,7 +112,7 @@ problems! {
         "[Free disk space](../guides/servers.md#free-space) on a majority of the servers.";
     PrimarySuperseded = "primary_superseded", Critical, Datacenter, "0s":
         "Another datacenter was promoted, so this former primary accepts no changes or certificate requests.",
-        "[Reattach it](recovery.md#reattach-a-datacenter-or-an-agent), or stop its servers. If no operator promoted \
+        "[Reattach it](../runbooks/reattach.md), or stop its servers. If no operator promoted \
          the other datacenter, treat that datacenter as compromised.";
     ServerUnreachable = "server_unreachable", Warning, Datacenter, "30s":
         "A server does not respond. Another failure may cost the datacenter its quorum.",
@@ -172,7 +172,7 @@ problems! {
     BackupFailing = "backup_failing", Warning, Datacenter, "30s":
         "A scheduled backup has failed or is overdue.",
         "Make sure that `backup.directory` is writable and has free space on the server that `carrack status` names. \
-         See [taking a backup](recovery.md#taking-a-backup).";
+         See [taking a backup](backups.md).";
     WrappingKeyUnavailable = "wrapping_key_unavailable", Warning, Datacenter, "5m":
         "A server could not decrypt its private keys after a restart. It keeps working while it runs.",
         "Do not restart the server that `carrack status` names. Restore its [wrapping \
@@ -198,20 +198,21 @@ problems! {
     RootCompromised = "root_compromised", Critical, Datacenter, "0s":
         "A tainted or compromised root is still in the trust bundle, or a root in it has cross-signed a revoked root.",
         "Run the commands that `carrack status` prints: rotate the root if it is active, and then revoke it. See [a \
-         server is compromised](recovery.md#a-server-is-compromised).";
+         server is compromised](../runbooks/compromised-server.md).";
     RevokedIssuerTrusted = "revoked_issuer_trusted", Critical, Datacenter, "0s":
         "An issuer is revoked, but verifiers that do not check revocations still accept it through its root.",
-        "Rotate the root, and then revoke it. See [an issuer's key is stolen](recovery.md#an-issuers-key-is-stolen).";
+        "Rotate the root, and then revoke it. See [an issuer's key is stolen](../runbooks/compromised-issuer.md).";
     RemovedDatacenterTrusted = "removed_datacenter_trusted", Warning, Datacenter, "0s":
         "A removed datacenter can still sign certificates under a trusted root.",
-        "[Revoke the datacenter](recovery.md#a-datacenter-is-compromised), or run `carrack ca dismiss --datacenter \
+        "[Revoke the datacenter](../runbooks/compromised-datacenter.md), or run `carrack ca dismiss --datacenter \
          NAME` if its keys are destroyed.";
     CrossSignaturesUnknown = "cross_signatures_unknown", Warning, Datacenter, "0s":
         "A root in the trust bundle may have cross-signed a revoked root, and the records of that time are incomplete.",
         "Revoke that root too, or dismiss the warning. See [revoking a root](rotation.md#revoking-a-root).";
     ProviderCredentialsExposed = "provider_credentials_exposed", Critical, Datacenter, "0s":
         "A revoked server had credentials for Vault, an HSM or AWS that could sign under a trusted root.",
-        "[Replace the credentials, and rotate the root again](recovery.md#replace-the-providers-credentials).";
+        "[Replace the credentials, and rotate the root \
+         again](../runbooks/compromised-server.md#replace-the-providers-credentials).";
     CompanyRootReplaced = "company_root_replaced", Warning, Datacenter, "0s":
         "A compromise response has replaced a company-signed root with a self-signed root.",
         "Rotate to a new company-signed root, or run `carrack ca dismiss --root ID` to keep the self-signed one.";
@@ -232,37 +233,37 @@ problems! {
         "Remove the name with `carrack service names`, or rotate to a root that permits it.";
     RootKeyLost = "root_key_lost", Critical, Datacenter, "0s":
         "The key of the active root is lost, so no server can get a new issuer.",
-        "[Restore the key](recovery.md#restore-a-lost-root-key), or run `carrack ca rotate --without-cross-signing` \
+        "[Restore the key](../runbooks/lost-root-key.md), or run `carrack ca rotate --without-cross-signing` \
          before the current issuers expire.";
     LostServersTrusted = "lost_servers_trusted", Warning, Datacenter, "0s":
         "Servers from before a recovery or promotion could still sign certificates under a trusted root.",
-        "[Retire the lost servers](recovery.md#retire-the-lost-servers).";
+        "[Retire the lost servers](../runbooks/retire-lost-servers.md).";
     RecoveryHold = "recovery_hold", Warning, Datacenter, "2m":
         "A recovered datacenter waits for the revocations of other datacenters before it serves clients.",
         "The wait ends when they have connected, or after 30 seconds. See [all servers are \
-         lost](recovery.md#all-servers-are-lost).";
+         lost](../runbooks/all-servers-lost.md).";
     RevocationLost = "revocation_lost", Critical, Datacenter, "1m":
         "An agent knows that a root or an issuer was revoked, but the datacenter has returned to an older state.",
-        "Connect a surviving datacenter, or [replace that root](recovery.md#a-revocation-was-lost).";
+        "Connect a surviving datacenter, or [replace that root](../runbooks/lost-changes.md#a-revocation-was-lost).";
     NoManagementToken = "no_management_token", Critical, Datacenter, "0s":
         "Every management token in the backup was deleted later, so none is left after the recovery.",
-        "[Reset the ACL bootstrap](recovery.md#all-management-tokens-are-lost).";
+        "[Reset the ACL bootstrap](../runbooks/lost-credentials.md#create-a-management-token).";
     MembersUnlisted = "members_unlisted", Warning, Server, "15m":
         "The server's formation addresses omit members, so the listed servers could form a second CA.",
         "[List every server](formation.md#adding-servers) in `server_address`, and restart the server.";
     SecondPrimary = "second_primary", Critical, Datacenter, "0s":
         "Two datacenters were promoted, so neither receives the other's revocations and token deletions.",
-        "[Keep one primary, and reattach the other](recovery.md#two-datacenters-were-promoted).";
+        "[Keep one primary, and reattach the other](../runbooks/two-primaries.md).";
     PromotionRefused = "promotion_refused", Critical, Datacenter, "0s":
         "The primary has refused a secondary's claim to be the primary, and keeps issuing.",
-        "[Revoke that secondary, or reattach one datacenter to the other](recovery.md#a-promotion-is-refused).";
+        "[Revoke that secondary, or reattach one datacenter to the other](../runbooks/two-primaries.md).";
     SwitchoverUnfinished = "switchover_unfinished", Critical, Datacenter, "2m":
         "A switchover has frozen the writes to global data, or its new primary has not confirmed that the root signs.",
         "[Repeat or abandon the switchover](../runbooks/switchover.md#if-the-command-is-interrupted).";
     HandbackPending = "handback_pending", Warning, Datacenter, "5m":
         "A secondary has not connected since this datacenter took over, so its revocations and token deletions are \
          not in effect here.",
-        "[Reattach the secondary](recovery.md#reattach-a-datacenter-or-an-agent), or remove it if it is lost.";
+        "[Reattach the secondary](../runbooks/reattach.md), or remove it if it is lost.";
     PrimaryUnreachable = "primary_unreachable", Warning, Datacenter, "1m":
         "A secondary cannot replicate from the primary, or cannot report to it.",
         "Check [the firewall rules](../guides/datacenters.md#firewall-rules) and the primary's status. `carrack \
@@ -273,7 +274,7 @@ problems! {
          it](../guides/datacenters.md#remove-a-datacenter), because it blocks root rotations.";
     DatacenterRemoved = "datacenter_removed", Critical, Datacenter, "1m":
         "The primary no longer knows this secondary, so it receives no revocations, tokens or intentions.",
-        "Stop its servers, or [reattach it](recovery.md#reattach-a-datacenter-or-an-agent) with a new federation \
+        "Stop its servers, or [reattach it](../runbooks/reattach.md) with a new federation \
          token.";
     RootsRefused = "roots_refused", Critical, Datacenter, "1m":
         "A secondary rejects the primary's roots, usually because the primary was restored from an older copy.",
@@ -330,7 +331,7 @@ problems! {
     JwtKeyUnpublished = "jwt_key_unpublished", Warning, Datacenter, "5m":
         "A datacenter lacks a key that signs JWT-SVIDs, or a secondary cannot publish its next keys.",
         "Restore the connection between the datacenters. Remove a lost secondary with `carrack federation remove`, or \
-         [replace a lost primary](recovery.md#the-primary-datacenter-is-lost).";
+         [replace a lost primary](../runbooks/lost-primary.md).";
     AnonymousPrivileged = "anonymous_privileged", Critical, Datacenter, "0s":
         "Requests without a token have `acl:write` or `operator:write`.",
         "Remove the policies and roles of the anonymous token. `carrack audit list --action token.update` shows who \

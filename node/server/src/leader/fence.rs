@@ -186,7 +186,7 @@ pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest
     let reason = format!(
         "this server is fenced: its datacenter was recovered from a backup on other servers, starting with server \
          {first_node}. Its data may include changes that the backup lacks, and can be read with `--stale`. Afterwards, \
-         stop this server and delete its data directory (docs/operations/recovery.md)"
+         stop this server and delete its data directory (docs/runbooks/retire-lost-servers.md)"
     );
     context.replica.exclude(reason).await;
     let peers = applied.state.cluster().members().filter(|member| member.node != context.identity.node);

@@ -283,7 +283,7 @@ fn second_primary_problem(context: &ServerContext) -> Option<String> {
         format!(
             "a query found that datacenter `{name}` was promoted too, so neither datacenter receives the other's \
              revocations and token deletions. Keep one primary, and reattach the other to it \
-             (docs/operations/recovery.md)"
+             (docs/runbooks/two-primaries.md)"
         )
     })
 }

@@ -35,6 +35,6 @@ pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Outpu
     ))?;
     output.line(
         "Store both files away from the servers and separately from the recovery key. Export them again after each \
-         rotation. docs/operations/recovery.md explains how to restore the root from them.",
+         rotation. docs/runbooks/all-backups-lost.md explains how to restore the root from them.",
     )
 }

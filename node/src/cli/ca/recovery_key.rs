@@ -41,7 +41,7 @@ pub(super) async fn run(recipients: &[String], client: &Client, output: &mut Out
     } else if is_replaced {
         output.note(
             "save a new backup now. Existing backups and exports still open only with the previous keys; if one of \
-             those keys has leaked, also rotate the root and the server CA (docs/operations/recovery.md)",
+             those keys has leaked, also rotate the root and the server CA (docs/runbooks/lost-credentials.md)",
         );
     }
     Ok(())

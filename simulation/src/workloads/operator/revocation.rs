@@ -1,5 +1,5 @@
 //! The operator follows the manual's procedures for a compromised root, issuer, server or datacenter
-//! (docs/operations/recovery.md). Each procedure starts with a routine rotation, so that there are cross-signatures.
+//! (docs/runbooks). Each procedure starts with a routine rotation, so that there are cross-signatures.
 
 use std::time::Duration;
 

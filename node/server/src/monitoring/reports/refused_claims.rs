@@ -60,7 +60,7 @@ impl RefusedClaims {
         Some(format!(
             "the old primary `{name}` has refused this datacenter's promotion, so both act as the primary. Run \
              `carrack status` in `{name}` for the reason. Keep one primary, and reattach the other to it \
-             (docs/operations/recovery.md)"
+             (docs/runbooks/two-primaries.md)"
         ))
     }
 
@@ -75,7 +75,7 @@ impl RefusedClaims {
             Some(format!(
                 "the claim of datacenter `{name}` to be the primary was refused, because {refusal}. If no operator \
                  promoted it, run `carrack ca revoke --datacenter {name}`. Otherwise keep one primary, and reattach \
-                 the other to it (docs/operations/recovery.md)"
+                 the other to it (docs/runbooks/two-primaries.md)"
             ))
         })
     }

@@ -21,7 +21,7 @@ use crate::{
 const NOT_CROSS_SIGNED: &str = "the previous root had expired, so it could not cross-sign the new one. The servers of this datacenter renew \
      their certificates automatically. HTTPS clients need the new server-ca.pem. Each agent must join again, with a \
      new token. Other datacenters do not trust the new root: run `carrack federation remove` in the primary for each \
-     affected secondary, and reattach it with a new token (docs/operations/recovery.md)";
+     affected secondary, and reattach it with a new token (docs/runbooks/reattach.md)";
 
 /// Replaces the root of the server CA. If the request has `RemovedNodeID`, the root is replaced only if that server
 /// could have decrypted the current root key, so the request is idempotent.

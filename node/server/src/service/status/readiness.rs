@@ -96,7 +96,7 @@ pub fn superseded_problem(state: &State, promoted: &Name) -> String {
 
     format!(
         "this datacenter is fenced and accepts no changes or certificate requests, because `{promoted}` was \
-             promoted to primary. Reattach it to `{promoted}` or stop its servers (docs/operations/recovery.md). If no \
+             promoted to primary. Reattach it to `{promoted}` or stop its servers (docs/runbooks/reattach.md). If no \
              operator promoted `{promoted}`, treat it as compromised and run `carrack federation remove {promoted}` \
              here"
     )
