@@ -197,6 +197,8 @@ pub const RELEASED_LEAVES: FeatureLevel = FIFTH;
 pub const ROTATION_SETTINGS: FeatureLevel = FIFTH;
 /// A running primary can transfer its role to a secondary.
 pub const SWITCHOVER: FeatureLevel = FIFTH;
+/// A server reports an exposed wrapping key to the other servers.
+pub const KEY_EXPOSURE_REPORTS: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.

@@ -1,8 +1,6 @@
 //! Plans the next step of a root rotation, and the removal of retired roots. [`Waits`] decides whether other parties
 //! block a step.
 
-use std::time::Duration;
-
 use super::waits::{Presence, Wait, WaitKind, WaitState, Waits};
 use crate::{
     State,

@@ -70,7 +70,9 @@ fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
 
     put(&dc1, PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
     expect_failure(&dc2.carrack(&["intention", "create", "web", "db", "--allow"]), "writes_frozen");
-    wait_for_problems(&dc1, |problems| problems.contains("--abandon"));
+    for cluster in [&dc1, &dc2] {
+        wait_for_problems(cluster, |problems| problems.contains("--abandon"));
+    }
     new_leaf(&client(&dc1), "during-the-freeze");
 
     let unverified = client(&dc1).send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));

@@ -19,7 +19,8 @@ use std::{
 use carrack_authority::{
     State,
     federation::{DATACENTERS_MAX, Datacenter, Table},
-    id::{Digest, FeatureLevel, NodeId},
+    id::{Digest, NodeId},
+    levels::KEY_EXPOSURE_REPORTS,
     member::{MEMBERS_MAX, Member},
     root::ROOTS_MAX,
     spiffe::Name,
@@ -38,7 +39,7 @@ use self::{
 use super::{alerts, meshes, supplied_certificates, waits};
 use crate::{
     cluster::transport::recorded_keys, context::ServerContext, issuance::service::missing_issuer_reason,
-    leader::rotate::ROTATE,
+    leader::rotate::ROTATE, service::switchover,
 };
 
 /// A datacenter's report is current for this long, which covers a leader election and several lost exchanges.
@@ -47,8 +48,6 @@ const REPORT_TTL: Duration = Duration::from_secs(60);
 const NOT_ISSUING_GRACE: Duration = Duration::from_secs(30);
 /// The maximum length of a reported problem. Longer ones are truncated.
 const TEXT_CHARACTERS_MAX: usize = 2048;
-/// The feature level from which a server reports an exposed wrapping key to the other servers.
-const KEY_EXPOSURE_REPORTS: FeatureLevel = FeatureLevel(5);
 
 /// The reports that one server has received.
 #[derive(Default)]
@@ -361,6 +360,7 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         let now = context.replica.cluster_time();
         report.cut_off_meshes = meshes::cut_off_problems(state, now);
         report.meshes_with_revoked_root = meshes::revoked_root_problems(state, now);
+        report.unfinished_switchover = switchover::problems::unfinished(state, now);
     } else {
         report.post_quantum = Some(post_quantum::readiness(context, state, post_quantum::REPORTED_RECORDS_MAX));
         waits::add_to_report(context, state, &mut report);
@@ -391,6 +391,7 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
         *problems = problems.iter().take(waits::REPORTED_PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }
     report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
+    report.unfinished_switchover = report.unfinished_switchover.as_deref().map(shorten);
     for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {
         *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|it| shorten(it)).collect();
     }

@@ -257,7 +257,7 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
         (None, None) if status.datacenter != status.primary => {
             lines.push(format!("Roots are rotated in the primary datacenter {}.", visible(&status.primary)));
         }
-        (None, None) => lines.push("The root has never been rotated.".to_owned()),
+        (None, None) => lines.push("This primary has no record of a rotation.".to_owned()),
     }
     if let Some(canceled) = status.abandoned_rotation() {
         let ended = canceled.ended_at.as_deref().unwrap_or_default();

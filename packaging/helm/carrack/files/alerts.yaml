@@ -378,6 +378,14 @@ groups:
         annotations:
           summary: "The primary has refused a secondary's claim to be the primary, and keeps issuing."
           runbook_url: docs/operations/troubleshooting.md#promotion_refused
+      - alert: CarrackSwitchoverUnfinished
+        expr: max without (instance, pod) (carrack_problems{code="switchover_unfinished"}) > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A switchover has frozen the writes to global data, or its new primary has not confirmed that the root signs."
+          runbook_url: docs/operations/troubleshooting.md#switchover_unfinished
       - alert: CarrackHandbackPending
         expr: max without (instance, pod) (carrack_problems{code="handback_pending"}) > 0
         for: 5m

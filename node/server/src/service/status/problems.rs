@@ -66,7 +66,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(meshes::problems(context, state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
     problems.extend(takeover::problems(state));
-    problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::unfinished(state, context.now())));
+    problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::in_federation(context, state)));
     problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));
     problems.extend(Code::PromotionRefused.each(reports::refused_promotion_problems(context, state)));
     problems.extend(Code::RevocationLost.each(reports::lost_revocation_problems(context, state)));

@@ -26,7 +26,15 @@ pub(super) fn unreplicated_problem(context: &ServerContext, state: &State) -> Op
     problems.find(|problem| UNREPLICATED_PROBLEMS.contains(&problem.code)).map(|problem| problem.message)
 }
 
-/// Describes a switchover that needs its operator.
+/// Describes an unfinished switchover of this datacenter, or the one that its primary has reported.
+pub fn in_federation(context: &ServerContext, state: &State) -> Option<String> {
+    let Some(name) = state.cluster().primary() else { return unfinished(state, context.now()) };
+
+    let primary = state.federation().datacenter(name)?;
+    context.reports().current(primary, context.now())?.unfinished_switchover
+}
+
+/// Describes this primary's switchover, if it needs its operator.
 pub fn unfinished(state: &State, now: Timestamp) -> Option<String> {
     let switchover = state.recovery().switchover()?;
     let SwitchoverId { from, to, .. } = &switchover.id;
@@ -41,11 +49,11 @@ pub fn unfinished(state: &State, now: Timestamp) -> Option<String> {
             ))
         }
         SwitchoverPhase::Fenced => Some(format!(
-            "a switchover has fenced this datacenter, which issues no certificates until `{to}` is the primary. \
+            "a switchover has fenced `{from}`, which issues no certificates until `{to}` is the primary. \
              {resume}. If `{to}` is lost or was promoted by hand, see docs/runbooks/switchover.md"
         )),
         SwitchoverPhase::Promoted if state.recovery().awaits_handback(from) => Some(format!(
-            "this datacenter is the primary, but has not confirmed that the root signs, so `{from}` stays fenced. {resume}"
+            "`{to}` is the primary, but has not confirmed that the root signs, so `{from}` stays fenced. {resume}"
         )),
         _ => None,
     }

@@ -51,6 +51,13 @@ pub async fn perform(
 
 /// Checks this datacenter and the active root's key, without signing.
 async fn plan(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Result<(), ServiceError> {
+    check_datacenter(state)?;
+
+    let root = state.root_after_promotion()?;
+    lost_keys::commands(session, state, &root, key_of(&root, keys)?).await.map(drop)
+}
+
+fn check_datacenter(state: &State) -> Result<(), ServiceError> {
     let own = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     if own.recovery.is_none() {
         return Err(ServiceError::Conflict(format!(
@@ -63,8 +70,7 @@ async fn plan(session: &dyn Session, state: &State, keys: &[SuppliedKey]) -> Res
         return Err(ServiceError::Conflict(text.into()));
     }
 
-    let root = state.root_after_promotion()?;
-    lost_keys::commands(session, state, &root, key_of(&root, keys)?).await.map(drop)
+    Ok(())
 }
 
 async fn verify(
@@ -88,7 +94,7 @@ async fn verify(
             "this datacenter has not activated the root of `{primary}` yet"
         )));
     };
-    plan(session, state, keys).await?;
+    check_datacenter(state)?;
 
     match key_of(root, keys)? {
         KeySource::PrivateKey(pem) => {
@@ -97,6 +103,9 @@ async fn verify(
             check_signature(session, state, &*session.server().builtin, &with_key).await?;
         }
         KeySource::Provider(settings) => {
+            settings
+                .check()
+                .map_err(|reason| ServiceError::Invalid(format!("the CA provider is unusable: {reason}")))?;
             let provider = session.server().providers.with_settings(settings.kind(), settings);
             check_signature(session, state, &*provider, root).await?;
         }
@@ -160,6 +169,8 @@ async fn store_keys(session: &dyn Session, state: &State, keys: &[SuppliedKey]) 
                 let message = format!("The key of the retired root {} was not moved: {reason}", key.root);
                 warnings.push(Warning::new(WarningCode::RetiredRootKey, message));
             }
+            // The active root's provider has signed before the fencing, so a retry can succeed.
+            Err(ServiceError::Invalid(reason)) => return Err(ServiceError::Unavailable(reason)),
             result => result?,
         }
     }

@@ -268,7 +268,10 @@ fn print_recovery(
     let age = format_short_duration(Duration::from_secs(age));
     output.line(&format!("\nThe backup is from {taken_at}, {age} ago. Since then:"))?;
     lost.iter().try_for_each(|loss| output.line(&format!("- {loss}")))?;
-    output.line("\nNext, start `carrack server` with the same settings, run `carrack status`, and join more servers.")
+    output.line(
+        "\nIf this address is new, first give it to the secondaries with --server-address. Then start `carrack server` \
+         with the same settings, run `carrack status`, and join more servers.",
+    )
 }
 
 /// Describes the changes after the backup that the recovered datacenter lacks.
