@@ -138,8 +138,7 @@ fn a_revoked_issuer_denies_only_its_own_leaves_in_every_datacenter_without_their
     let issuer = secondary.any().status(&secondary.token).unwrap()["Ca"]["Issuers"][0]["Id"].take();
     primary.carrack(&["ca", "revoke", "--issuer", issuer.as_str().unwrap(), "--force"]).expect_output();
     wait_for_decision(&secondary, &stolen, false);
-    secondary.wait_until_all_issue();
-    let renewed = expect_leaf(&client(&secondary, &secondary.token), "db");
+    let renewed = wait::until("the new issuer", || client(&secondary, &secondary.token).read(&leaf_path("db")));
     for cluster in [&primary, &secondary] {
         wait_for_decision(cluster, &stolen, false);
         [&good, &renewed].into_iter().for_each(|leaf| wait_for_decision(cluster, leaf, true));
