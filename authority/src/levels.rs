@@ -257,7 +257,11 @@ const LATER_VARIANTS: VariantLevels = &[
 ];
 
 /// The variants that were added to `Rejection` after [`FIRST`]. Rejections are sent to peers but never stored.
-const LATER_REFUSALS: VariantLevels = &[("Rejection", "LevelTooLow", SECOND), ("Rejection", "ReadersTooOld", SECOND)];
+const LATER_REFUSALS: VariantLevels = &[
+    ("Rejection", "LevelTooLow", SECOND),
+    ("Rejection", "ReadersTooOld", SECOND),
+    ("Rejection", "WritesFrozen", SWITCHOVER),
+];
 
 /// A table of the feature level that introduced each enum variant: (enum name, variant name, feature level).
 type VariantLevels = &'static [(&'static str, &'static str, FeatureLevel)];

@@ -1,5 +1,8 @@
 //! Moves the primary role with `carrack federation switchover`.
 
+use std::fs;
+
+use carrack_base::keys::sealing::{AgeSealer, Sealer, read_identities};
 use carrack_tests::{cluster::Cluster, command::CommandResult, server::Start, wait};
 use serde_json::json;
 
@@ -9,7 +12,9 @@ const PRIMARY_STEP: &str = "/v1/carrack/switchover/primary";
 
 fn switch_over(operator: &Operator, cluster: &Cluster, to: &str, flags: &[&str]) -> CommandResult {
     let key = operator.path("recovery.key");
-    cluster.carrack(&[&["federation", "switchover", "--to", to, "--recovery-key", &key], flags].concat())
+    let arguments = [&["federation", "switchover", "--to", to, "--recovery-key", &key], flags].concat();
+
+    cluster.any().command(&cluster.token, &arguments).directory(operator.directory()).run()
 }
 
 #[test]
@@ -38,7 +43,10 @@ fn the_role_moves_and_returns_while_another_secondary_is_down() {
     switch_over(&operator, &dc2, "dc2", &[]).expect_output();
     wait_for_token(&dc3, &token, true);
 
-    switch_over(&operator, &dc1, "dc1", &[]).expect_output();
+    let failback = switch_over(&operator, &dc1, "dc1", &[]);
+    let saved = failback.errors.split([' ', ';']).find(|word| word.ends_with(".snap")).expect("no backup was saved");
+    assert_eq!(operator.inspect(&operator.path(saved)).expect_json()["Datacenter"], "dc2");
+    failback.expect_output();
     assert_eq!(roots(&dc1)[0], active_root);
 
     dc1.carrack(&["ca", "rotate", "--watch"]).expect_output();
@@ -80,4 +88,41 @@ fn a_failed_check_changes_nothing_and_a_freeze_can_be_abandoned() {
 
     dc2.carrack(&["federation", "switchover", "--abandon"]).expect_output();
     dc2.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
+}
+
+#[test]
+fn a_fenced_primary_resumes_only_after_its_target_has_stopped() {
+    let operator = Operator::new();
+    let dc1 = operator.form(1);
+    let mut dc2 = Cluster::form_secondary(1, "dc2", &dc1);
+    dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
+    assert_eq!(switch_over(&operator, &dc1, "dc1", &[]).code, Some(2));
+
+    let root_keys = json!([{ "RootID": roots(&dc1)[0], "PrivateKey": export_root_key(&operator, &dc1) }]);
+    put(&dc1, PRIMARY_STEP, &json!({ "Step": "freeze", "To": "dc2" }));
+    put(&dc2, "/v1/carrack/switchover/target", &json!({ "Step": "verify", "RootKeys": root_keys }));
+    wait::until("dc1 to be fenced", || {
+        let response = client(&dc1).send("PUT", PRIMARY_STEP, Some(&json!({ "Step": "fence", "To": "dc2" })));
+        wait::holds(response.as_ref().is_ok_and(|response| response.status == 200), || format!("{response:?}"))
+    });
+
+    expect_failure(&dc1.carrack(&["federation", "switchover", "--abandon"]), "already fenced");
+    expect_failure(&dc1.carrack(&["ca", "unhalt"]), "a switchover has fenced");
+    expect_failure(&dc1.carrack(&["federation", "remove", "dc2"]), "stop its servers first");
+
+    dc2.kill_all();
+    dc1.carrack(&["federation", "remove", "dc2"]).expect_output();
+    new_leaf(&client(&dc1), "after-the-removal");
+}
+
+fn export_root_key(operator: &Operator, primary: &Cluster) -> String {
+    primary.carrack(&["ca", "export", "--out", &operator.path("export")]).expect_output();
+    let sealed = fs::read(operator.path("export/root.key.age")).expect("failed to read the exported key");
+
+    let text = fs::read_to_string(operator.path("recovery.key")).expect("failed to read the recovery key");
+    let identities =
+        read_identities(&AgeSealer, text.trim_start_matches('\u{feff}')).expect("the recovery key is invalid");
+
+    let key = AgeSealer.unseal(&sealed, &identities[0]).expect("failed to decrypt the root key");
+    String::from_utf8_lossy(&key).into_owned()
 }

@@ -14,6 +14,7 @@ use carrack_server::{
     service::{
         Session, promotion,
         status::federation::{datacenter, secondary},
+        switchover,
     },
 };
 use zeroize::Zeroizing;
@@ -87,7 +88,9 @@ pub(crate) async fn create_token(request: RequestContext, body: FederationTokenR
 /// `DELETE /v1/carrack/federation/{datacenter}`
 pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
     let name = request.name("datacenter")?;
-    request.committed_view().await?;
+    let view = request.committed_view().await?;
+    switchover::primary::check_removal(&request, view.state(), &name).await?;
+
     request.propose(Command::RemoveDatacenter { name }).await?;
     request.respond_true()
 }

@@ -426,9 +426,10 @@ impl RequestContext {
             view.state().check_reserve(&command)?;
         }
 
-        // During a switchover, the state machine rejects global writes and accepts local ones.
+        // During a switchover, the state machine rejects global writes and accepts local ones. An unhalt would
+        // succeed without resuming issuance.
         if let Some(promoted) = view.state().cluster().superseded_by()
-            && view.state().recovery().frozen_by().is_none()
+            && (view.state().recovery().frozen_by().is_none() || matches!(command, Command::SetHalt { .. }))
             && !is_allowed_when_superseded(&command)
         {
             return Err(HttpError::Conflict(superseded_problem(view.state(), promoted)));

@@ -5,8 +5,8 @@ use carrack_authority::{State, levels::ROTATION_SETTINGS, state::JoinerKind};
 const PENDING_CSR: &str = "a pending root CSR and its key; create a new one with `carrack ca csr`";
 const FEDERATION_TOKENS: &str = "unused federation tokens; create new ones";
 const LAST_ROTATION: &str = "the record of the last rotation, which `carrack ca rollback` needs";
-const WRITTEN_FORMS: &str = "the written form of the CA configuration, ACL objects and intentions, and retained token \
-    secrets; Terraform may plan an update once";
+const WRITTEN_FORMS: &str = "the formatting details and token secrets that are retained for Terraform, which may plan \
+    an update once";
 
 /// Returns what a secondary lacks after a promotion. It cannot know which of these records the lost primary had.
 pub fn of_lost_primary(secondary: &State) -> Vec<String> {

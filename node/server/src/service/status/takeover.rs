@@ -4,6 +4,7 @@ use carrack_authority::{
     State,
     plan::waits::{Presence, WaitKind, Waits},
     spiffe::Name,
+    switchover::SwitchoverPhase,
     takeover::{LostServers, NO_MANAGEMENT_TOKEN, Takeover},
     time::Timestamp,
 };
@@ -15,12 +16,10 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
     let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
     let awaited = state.recovery().awaited_handbacks().map(|name| {
-        let next = if let Some(switchover) = state.recovery().switchover().filter(|_| was_promoted) {
-            format!(
-                "The datacenter reattaches by itself while it can reach `{}` and this datacenter. Otherwise reattach \
-                 it with a federation token",
-                switchover.id.from
-            )
+        let next = if was_promoted && can_reattach_without_token(state) {
+            "The datacenter reattaches by itself once the switchover is complete, if it can reach both the old and \
+             the new primary"
+                .to_owned()
         } else if was_promoted {
             format!(
                 "Run `carrack federation token --datacenter {name}` here, and restart one server of `{name}` with \
@@ -36,6 +35,9 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
         )
     });
     let keyless = state.roots().mesh().active().filter(|root| root.made.is_key_lost());
+    // During a switchover, the old primary keeps the key until this datacenter has stored it.
+    let switchover = state.recovery().switchover_in(SwitchoverPhase::Promoted);
+    let keyless = keyless.filter(|_| switchover.is_none_or(|id| !state.recovery().awaits_handback(&id.from)));
     let keyless =
         keyless.filter(|_| state.cluster().primary().is_none() && state.roots().rotation().is_none()).map(|root| {
             format!(
@@ -48,6 +50,10 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
     let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
     let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
     problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
+}
+
+fn can_reattach_without_token(state: &State) -> bool {
+    state.recovery().switchover().is_some_and(|switchover| state.federation().datacenter(&switchover.id.from).is_some())
 }
 
 /// Returns a problem if a rotation away from a lost key waits for agents.
@@ -83,7 +89,8 @@ fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
             "{servers} can still sign certificates under the roots {} if it returns where this datacenter cannot reach \
              it. In the primary, run `carrack ca rotate` if one of these roots is active, and then `carrack ca revoke \
              --root` for each. If the lost servers' disks are destroyed, run `carrack ca dismiss-lost-servers` instead. \
-             Before you revoke a root, renew its ACME certificates (docs/runbooks/retire-lost-servers.md)",
+             Before you revoke a root, renew the certificates that no agent manages \
+             (docs/runbooks/retire-lost-servers.md)",
             roots.join(", ")
         )
     })

@@ -1,7 +1,7 @@
 //! The steps of a switchover that the old primary performs.
 
 use carrack_authority::{
-    State,
+    Rejection, State,
     spiffe::Name,
     switchover::{SwitchoverCommand, SwitchoverPhase},
 };
@@ -83,7 +83,7 @@ fn check_preconditions(session: &dyn Session, state: &State, to: &Name, backup_i
         return Ok(());
     }
 
-    state.check_may_switch_over(to)?;
+    state.check_may_switch_over(to).map_err(as_conflict)?;
     match problems::unreplicated_problem(session.server(), state) {
         Some(problem) => Err(ServiceError::Conflict(format!("resolve this problem in the primary first: {problem}"))),
         None => Ok(()),
@@ -114,4 +114,26 @@ async fn fence_command(
     }
 
     Ok(SwitchoverCommand::Fence { id: id.clone(), cursors: report.cursors })
+}
+
+/// Refuses to remove a running target, because the removal makes a fenced primary the primary again.
+pub async fn check_removal(session: &dyn Session, state: &State, name: &Name) -> Result<(), ServiceError> {
+    let switchover =
+        state.recovery().switchover_in(SwitchoverPhase::Fenced).filter(|switchover| switchover.to == *name);
+    let Some(target) = switchover.and_then(|_| state.federation().datacenter(name)) else { return Ok(()) };
+
+    if session.server().others.is_reachable(target).await {
+        return Err(ServiceError::Conflict(format!(
+            "`{name}` is running and may already be the primary; complete the switchover there, or stop its servers first"
+        )));
+    }
+    Ok(())
+}
+
+/// An obstacle in the state is not a mistake in the request.
+fn as_conflict(rejection: Rejection) -> ServiceError {
+    match rejection {
+        Rejection::Invalid { reason, .. } => ServiceError::Conflict(format!("cannot switch over: {reason}")),
+        other => other.into(),
+    }
 }

@@ -17,6 +17,7 @@ use carrack_client::{
 };
 use carrack_server::backup::{ARCHIVE_BYTES_MAX, recover::UnlockedBackup};
 use serde::de::DeserializeOwned;
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::cli::{
@@ -24,6 +25,7 @@ use crate::cli::{
     client::{BACKUP_TIMEOUT, Client},
     cluster::snapshot::{unlock, unlock_archive},
     error::CliError,
+    files,
     output::{Format, Merged, Output},
 };
 
@@ -38,7 +40,8 @@ pub struct SwitchoverArguments {
     /// age key file of a recovery recipient of the current primary
     #[arg(long, value_name = "FILE", required_unless_present = "abandon")]
     recovery_key: Option<PathBuf>,
-    /// Backup of the current primary, or a directory of its scheduled backups; default: fetch a new backup
+    /// Backup of the current primary, or a directory of its scheduled backups; default: save a new backup in the
+    /// working directory
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
     /// Dry run: check both datacenters and the backup, and list what does not move
@@ -79,7 +82,7 @@ impl SwitchoverArguments {
 
         let status = if self.plan { status } else { self.await_secondaries(client).await? };
         match output.format() {
-            Format::Json => output.json(&Merged { base: status, added: plan }),
+            Format::Json => output.json(&Merged { base: json!({ "Primary": status.primary }), added: plan }),
             Format::Table if self.plan => {
                 output.line(&format!("Nothing was changed. The primary is {}.", status.primary))
             }
@@ -98,12 +101,32 @@ impl SwitchoverArguments {
         let cluster_id = status.backup_cluster_id.as_deref();
         let backup = match &self.snapshot {
             Some(path) => unlock(path, recovery_key, cluster_id, output)?,
-            None => fetch_backup(client, from, recovery_key).await?,
+            None => self.take_backup(client, from, recovery_key, output).await?,
         };
 
         if cluster_id.is_some_and(|id| id != backup.head.cluster.to_string()) {
             let what = format!("the backup is of `{}` (cluster {})", backup.head.datacenter, backup.head.cluster);
             return Err(CliError::usage(what, format!("use a backup of `{from}`")));
+        }
+        Ok(backup)
+    }
+
+    async fn take_backup(
+        &self,
+        client: &Client,
+        from: &str,
+        recovery_key: &Path,
+        output: &mut Output<'_>,
+    ) -> Result<UnlockedBackup, CliError> {
+        let archive = fetch_backup(client, from).await?;
+        let unusable = |source| CliError::Backup { what: format!("the backup of `{from}`"), source: Box::new(source) };
+        let backup = unlock_archive(&archive, recovery_key, unusable)?;
+
+        // If the primary is lost before the promotion, this file has the only copy of the root key.
+        if !self.plan {
+            let name = format!("{}-switchover-{}.snap", backup.head.datacenter, backup.head.index);
+            files::write_all(Path::new("."), &[(name.clone(), &archive)])?;
+            output.note(&format!("saved the backup {name}; keep it until the switchover is complete"));
         }
         Ok(backup)
     }
@@ -202,7 +225,7 @@ impl Steps<'_> {
     }
 }
 
-/// Returns the datacenter whose root keys the target needs, or `None` if it is a working primary.
+/// Returns the datacenter whose root keys the target needs, or `None` if it has confirmed that the root signs.
 fn old_primary(status: &SwitchoverStatus) -> Result<Option<&str>, CliError> {
     let is_in = |phase: SwitchoverPhase| status.phase.as_deref() == Some(phase.as_str());
 
@@ -214,22 +237,24 @@ fn old_primary(status: &SwitchoverStatus) -> Result<Option<&str>, CliError> {
         return Ok(Some(&status.primary));
     }
 
+    if status.phase.is_none() {
+        let what = format!("`{}` is already the primary, and no switchover to it is in progress", status.datacenter);
+        return Err(CliError::usage(what, "if it was promoted by hand, follow docs/runbooks/reattach.md"));
+    }
+
     Ok(status.from.as_deref().filter(|_| is_in(SwitchoverPhase::Promoted)))
 }
 
-async fn fetch_backup(client: &Client, from: &str, recovery_key: &Path) -> Result<UnlockedBackup, CliError> {
+async fn fetch_backup(client: &Client, from: &str) -> Result<Vec<u8>, CliError> {
     let request = SAVE_BACKUP.request().query("dc", from).timeout(BACKUP_TIMEOUT).response_limit(ARCHIVE_BYTES_MAX);
 
-    let archive = match client.send_raw(request).await {
+    match client.send_raw(request).await {
         Err(CliError::Refused { status: 507, .. }) => {
             let next = format!("run `carrack snapshot save` in {from}, and pass that file with --snapshot");
-            return Err(CliError::usage(format!("the backup of `{from}` is too large to be forwarded"), next));
+            Err(CliError::usage(format!("the backup of `{from}` is too large to be forwarded"), next))
         }
-        response => response?.into_bytes(),
-    };
-
-    let unusable = |source| CliError::Backup { what: format!("the backup of `{from}`"), source: Box::new(source) };
-    unlock_archive(&archive, recovery_key, unusable)
+        response => Ok(response?.into_bytes()),
+    }
 }
 
 async fn abandon(client: &Client, status: &SwitchoverStatus, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -237,7 +262,7 @@ async fn abandon(client: &Client, status: &SwitchoverStatus, output: &mut Output
     client.send(STEP_SWITCHOVER_PRIMARY.with_body(&body).query("dc", &status.primary)).await?;
 
     match output.format() {
-        Format::Json => output.json(&serde_json::json!({ "Primary": status.primary })),
+        Format::Json => output.json(&json!({ "Primary": status.primary })),
         Format::Table => output.line(&format!("{} is the primary, and accepts global writes.", status.primary)),
     }
 }
