@@ -336,7 +336,9 @@ impl Cluster {
             wait::until(&format!("{} to have an issuer", server.name), || {
                 let status = server.status(&self.token)?;
                 let issuers = status["Ca"]["Issuers"].as_array().ok_or("the status has no `Ca.Issuers`")?;
-                let has_issuer = issuers.iter().any(|issuer| issuer["NodeName"] == server.name.as_str());
+                let has_issuer = issuers
+                    .iter()
+                    .any(|issuer| issuer["NodeName"] == server.name.as_str() && issuer["Phase"] == "live");
                 wait::holds(has_issuer, || status["Ca"].to_string())
             });
         }
