@@ -1,5 +1,6 @@
 //! Avoids Vault's user lockout. By default, five failed logins lock an AppRole or a user for 15 minutes, which also
-//! locks out the servers that have valid credentials. See <https://developer.hashicorp.com/vault/docs/concepts/user-lockout>.
+//! locks out the servers that have valid credentials.
+//! See <https://developer.hashicorp.com/vault/docs/concepts/user-lockout>.
 
 use std::time::Duration;
 

@@ -124,7 +124,8 @@ pub async fn check_removal(session: &dyn Session, state: &State, name: &Name) ->
 
     if session.server().others.is_reachable(target).await {
         return Err(ServiceError::Conflict(format!(
-            "`{name}` is running and may already be the primary; complete the switchover there, or stop its servers first"
+            "`{name}` is running and may already be the primary; complete the switchover there, or stop its \
+             servers first"
         )));
     }
     Ok(())
