@@ -11,8 +11,7 @@ use reqwest::header::CONTENT_TYPE;
 
 use super::endpoint::{RemoteEndpoint, describe_request_error, read_body};
 
-/// Maximum size of an API server response. A TokenReview echoes its request, and a ServiceAccount includes its
-/// annotations.
+/// Maximum size of an API server response that is not streamed.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
 
 /// The method and body of a request to a Kubernetes API server.

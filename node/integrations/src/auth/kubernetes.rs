@@ -40,13 +40,12 @@ use self::{
     server::{ApiServer, post},
     settings::{Settings, base_url},
 };
-use crate::auth::{
-    endpoint::RemoteEndpoint,
-    http_client::{ApiClientFactory, KubeApiRequest},
-};
+use crate::auth::{endpoint::RemoteEndpoint, http_client::ApiClientFactory};
 
 /// Size limit of a token that a client presents or that is read from a file. Kubernetes tokens are about 1 KiB.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
+/// Maximum size of a pod or a service account. etcd stores up to 1.5 MiB, and a JSON escape takes six bytes for one.
+const OBJECT_BYTES_MAX: usize = 10 << 20;
 /// The annotation that sets the service name of a service account.
 pub const ANNOTATION: &str = "consul.hashicorp.com/service-name";
 /// Capacity of the API server client cache and of the reviewer token cache. Each auth method uses one entry.
@@ -324,7 +323,7 @@ impl Reviewer {
         name: &str,
     ) -> Result<Option<T>, KubernetesError> {
         let path = format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
-        let answer = self.server.request((&path, KubeApiRequest::Read), &self.token, self.deadline).await?;
+        let answer = self.server.download(&path, OBJECT_BYTES_MAX, &self.token, self.deadline).await?;
         if answer.status == StatusCode::NOT_FOUND {
             // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
             let status: Status = answer.read("Kubernetes Status")?;

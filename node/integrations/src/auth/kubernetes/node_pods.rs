@@ -8,8 +8,6 @@ use std::{
 };
 
 use carrack_authority::{spiffe::Name, time::Timestamp};
-use futures::TryStreamExt;
-use reqwest::StatusCode;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -202,25 +200,11 @@ impl Reviewer {
     /// With `resourceVersion=0`, the API server uses its cache, which has an index by node, instead of scanning etcd.
     async fn list_pods(&self, node: &str) -> Result<Vec<PodObject>, KubernetesError> {
         let _permit = self.server.acquire_permit(self.deadline).await?;
-        let (path, unavailable) = (
-            format!("/api/v1/pods?resourceVersion=0&fieldSelector=spec.nodeName%3D{node}"),
-            KubernetesError::Unavailable,
-        );
-        let listing = async {
-            let (status, mut chunks) = self.server.client.stream(&path, &self.token).await.map_err(unavailable)?;
-            self.check_status(StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY), "list pods")?;
-            let mut body = Vec::new();
-            while let Some(chunk) = chunks.try_next().await.map_err(unavailable)? {
-                body.extend(chunk);
-                if body.len() > LIST_BYTES_MAX {
-                    return Err(unavailable(format!("the list of the pods on {node} exceeds {LIST_BYTES_MAX} bytes")));
-                }
-            }
-            // Omit the parse error, because a pod's specification can contain secrets.
-            serde_json::from_slice::<PodList>(&body)
-                .map_err(|_| unavailable("the response is not a valid PodList".into()))
-        };
-        Ok(timeout_at(self.deadline, listing).await.map_err(|_| timed_out())??.items)
+        let path = format!("/api/v1/pods?resourceVersion=0&fieldSelector=spec.nodeName%3D{node}");
+        let response = self.server.download(&path, LIST_BYTES_MAX, &self.token, self.deadline).await?;
+
+        self.check_status(response.status, "list pods")?;
+        Ok(response.read::<PodList>("PodList")?.items)
     }
 }
 
@@ -230,9 +214,52 @@ fn timed_out() -> KubernetesError {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use carrack_base::system::SystemEntropy;
+    use futures::future::{BoxFuture, FutureExt, ready};
     use serde_json::json;
 
     use super::*;
+    use crate::auth::{
+        endpoint::RemoteEndpoint,
+        http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
+        kubernetes::server::ApiServer,
+    };
+
+    /// An API server that rejects its first two requests with 429.
+    #[derive(Default)]
+    struct ThrottlingServer {
+        requests: AtomicUsize,
+    }
+
+    impl ApiClientFactory for ThrottlingServer {
+        fn client(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Box<dyn ApiClient>, String> {
+            Ok(Box::new(Self::default()))
+        }
+    }
+
+    impl ApiClient for ThrottlingServer {
+        fn send<'a>(
+            &'a self,
+            _: &'a str,
+            _: KubeApiRequest,
+            _: &'a str,
+        ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
+            let status = if self.requests.fetch_add(1, Relaxed) < 2 { 429 } else { 200 };
+            ready(Ok(KubeApiResponse { status, body: br#"{"items": []}"#.to_vec() })).boxed()
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_pod_list_is_retried() {
+        let remote = RemoteEndpoint { url: "https://localhost".into(), ca: None };
+        let server = ApiServer::new(&ThrottlingServer::default(), &remote, Arc::new(SystemEntropy)).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(10);
+        let reviewer = Reviewer { server: Arc::new(server), token: Arc::default(), deadline };
+
+        assert_eq!(reviewer.list_pods("n1").await.map(|pods| pods.len()), Ok(0));
+    }
 
     #[test]
     fn a_pod_runs_until_it_completes_or_its_grace_period_ends() {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_base::jitter::up_to_half;
 use carrack_ports::Entropy;
+use futures::{FutureExt, TryStreamExt, future::BoxFuture};
 use reqwest::StatusCode;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{
@@ -14,7 +15,7 @@ use tokio::{
 use super::{KubernetesError, settings::TIMEOUT_MAX};
 use crate::auth::{
     endpoint::RemoteEndpoint,
-    http_client::{ApiClient, ApiClientFactory, KubeApiRequest},
+    http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
 };
 
 /// Maximum number of logins that call one API server concurrently.
@@ -88,29 +89,73 @@ impl ApiServer {
         token: &str,
         deadline: Instant,
     ) -> Result<ApiServerResponse, KubernetesError> {
-        let (mut pause, mut tried) = (INITIAL_RETRY_DELAY, 1);
+        self.with_retries(&|| self.client.send(path, asked.clone(), token), deadline).await
+    }
+
+    /// Sends a GET request like [`Self::request`], for a response with its own size limit.
+    pub(super) async fn download(
+        &self,
+        path: &str,
+        bytes_max: usize,
+        token: &str,
+        deadline: Instant,
+    ) -> Result<ApiServerResponse, KubernetesError> {
+        let send = || async move {
+            let (status, mut chunks) = self.client.stream(path, token).await?;
+
+            let mut body = Vec::new();
+            while body.len() <= bytes_max
+                && let Some(chunk) = chunks.try_next().await?
+            {
+                body.extend(chunk);
+            }
+            Ok(KubeApiResponse { status, body })
+        };
+
+        // An oversized response is not retried.
+        let response = self.with_retries(&|| send().boxed(), deadline).await?;
+        if response.body.len() > bytes_max {
+            return Err(KubernetesError::Unavailable(format!("the response to {path} exceeds {bytes_max} bytes")));
+        }
+        Ok(response)
+    }
+
+    async fn with_retries<'a>(
+        &self,
+        send: &(dyn Fn() -> PendingResponse<'a> + Sync),
+        deadline: Instant,
+    ) -> Result<ApiServerResponse, KubernetesError> {
+        let mut delay = INITIAL_RETRY_DELAY;
+        let mut attempts = 1;
+
         loop {
-            let Ok(answer) = timeout_at(deadline, self.client.send(path, asked.clone(), token)).await else {
+            let Ok(result) = timeout_at(deadline, send()).await else {
                 return Err(KubernetesError::Unavailable("the request timed out".into()));
             };
-            let answer = answer.and_then(|answer| {
-                let status = StatusCode::from_u16(answer.status).map_err(|error| error.to_string())?;
-                Ok(ApiServerResponse { status, body: answer.body })
+            let result = result.and_then(|response| {
+                let status = StatusCode::from_u16(response.status).map_err(|error| error.to_string())?;
+                Ok(ApiServerResponse { status, body: response.body })
             });
-            let why = match answer {
-                Ok(answer) if !is_transient(answer.status) => return Ok(answer),
-                Ok(answer) => format!("the API server responded with HTTP status {}", answer.status.as_u16()),
-                Err(why) => why,
+
+            let reason = match result {
+                Ok(response) if !is_transient(response.status) => return Ok(response),
+                Ok(response) => format!("the API server responded with HTTP status {}", response.status.as_u16()),
+                Err(reason) => reason,
             };
-            let wait = pause + up_to_half(pause, &*self.entropy);
-            if tried >= ATTEMPTS_MAX || Instant::now() + wait >= deadline {
-                return Err(KubernetesError::Unavailable(why));
+
+            let wait = delay + up_to_half(delay, &*self.entropy);
+            if attempts >= ATTEMPTS_MAX || Instant::now() + wait >= deadline {
+                return Err(KubernetesError::Unavailable(reason));
             }
+
             sleep(wait).await;
-            (pause, tried) = (pause * 2, tried + 1);
+            delay *= 2;
+            attempts += 1;
         }
     }
 }
+
+type PendingResponse<'a> = BoxFuture<'a, Result<KubeApiResponse, String>>;
 
 fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
