@@ -23,7 +23,7 @@ use tempfile::TempDir;
 const LEADER_TIMEOUT: Duration = Duration::from_secs(120);
 const AGENT_POD: &str = "00000000-0000-4000-8000-000000000000";
 const CLASSES: [&str; 3] = ["", "burstable", "besteffort"];
-const FETCH: &str = "echo $$ >\"$0/cgroup.procs\" && exec curl --silent --no-buffer --max-time 60 --http2-prior-knowledge \
+const FETCH: &str = "echo $$ >\"$0/cgroup.procs\" && exec $3 curl --silent --no-buffer --max-time 60 --http2-prior-knowledge \
     --unix-socket \"$1\" --header content-type:application/grpc --header workload.spiffe.io:true --data-binary @\"$2\" \
     --dump-header /dev/stderr http://agent/SpiffeWorkloadAPI/FetchX509SVID";
 
@@ -71,9 +71,14 @@ impl Host {
 
     /// Returns the services that a process in `cgroup` gets, or the response headers with the error.
     fn fetch(&self, cgroup: &str) -> Result<String, String> {
+        self.fetch_with(cgroup, "")
+    }
+
+    /// Like [`Self::fetch`], but starts the process through the command `launcher`.
+    fn fetch_with(&self, cgroup: &str, launcher: &str) -> Result<String, String> {
         let mut command = Command::new("sh");
         command.args(["-c", FETCH]).arg(self.cgroup(cgroup));
-        command.args(["socket", "request"].map(|name| self.directory.path().join(name)));
+        command.args(["socket", "request"].map(|name| self.directory.path().join(name))).arg(launcher);
         let mut curl = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to start `sh`");
         let (mut output, mut header) = (curl.stdout.take().expect("curl has no output"), [0; 5]);
         let message = output.read_exact(&mut header).and_then(|()| {
@@ -166,6 +171,12 @@ fn an_agent_identifies_only_the_running_pods_of_the_node_that_it_proved() {
     host.expect_refusal(&format!("system.slice/forged.service/{}", burstable(&web)), "cannot identify");
     host.expect_service(&burstable(&kubernetes.create_pod("new", "web", "n1").unwrap()), "web");
 
+    let containers = json!([{ "name": "main", "image": "none", "args": ["x".repeat(1_100_000)] }]);
+    let spec = json!({ "nodeName": "n1", "serviceAccountName": "web", "containers": containers });
+    let large_pod = json!({ "metadata": { "name": "large" }, "spec": spec });
+    let created = kubernetes.administrator.send("POST", "/api/v1/namespaces/shop/pods", Some(&large_pod)).unwrap();
+    host.expect_service(&burstable(created.json()["metadata"]["uid"].as_str().unwrap()), "web");
+
     let client = cluster.any().client().with_token(&cluster.token);
     let rules = client.read("/v1/acl/binding-rules?authmethod=k8s").unwrap();
     for mut rule in rules.as_array().unwrap().clone() {
@@ -248,4 +259,24 @@ fn certificates_of_pods_outlive_a_leaving_agent_until_they_are_replaced_or_the_p
     wait::until_within("the certificates to be released", LEADER_TIMEOUT, || {
         wait::holds(in_use("/svc/") == 0, String::new)
     });
+}
+
+#[test]
+#[ignore = "run by .ci/full slow"]
+fn a_container_gets_a_host_users_identity_only_if_its_cgroup_is_allowed() {
+    const CONTAINER: &str = "lxc.payload.guest/system.slice/web.service";
+    let host = Host::new();
+    let cluster = Cluster::form(1);
+    bind_unix(&cluster, "unix.uid == 0", "host");
+    let fetch_isolated = |cgroup| host.fetch_with(cgroup, "unshare --pid --kill-child");
+
+    for (node, flag) in [("n1", "--socket-pod-auth-method=k8s"), ("n2", "--socket-allowed-cgroup=/")] {
+        let _agent = host.start_agent(&cluster.agent_token(node), "", flag);
+        assert_eq!(wait::until("an identity", || fetch_isolated("system.slice/web.service")), "host");
+        assert!(fetch_isolated(CONTAINER).unwrap_err().contains("its own PID namespace"));
+    }
+
+    let _agent = host.start_agent(&cluster.agent_token("n3"), "", "--socket-allowed-cgroup=/lxc.payload.guest");
+    assert_eq!(wait::until("an identity", || fetch_isolated(CONTAINER)), "host");
+    host.expect_refusal("system.slice/web.service", "is not covered");
 }

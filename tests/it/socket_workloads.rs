@@ -51,10 +51,22 @@ fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {
 #[test]
 fn an_agent_refuses_to_combine_one_identity_for_all_callers_with_their_identification() {
     let scratch = tempfile::tempdir().unwrap();
-    for flag in ["--socket-pod-auth-method=k8s", "--socket-systemd-units"] {
+    for flag in ["--socket-pod-auth-method=k8s", "--socket-systemd-units", "--socket-allowed-cgroup=/"] {
         let mut agent = Agent::new("agent", scratch.path());
         let socket = format!("--listen-socket={}", scratch.path().join("socket").display());
         agent.flags = vec![socket, "--socket-bearer-token-file=token".into(), flag.into()];
         expect_failure(&agent.run_until_exit(None), "cannot also identify pods or units");
+    }
+}
+
+#[test]
+fn an_agent_refuses_to_start_with_an_invalid_cgroup_path() {
+    let scratch = tempfile::tempdir().unwrap();
+    let socket = format!("--listen-socket={}", scratch.path().join("socket").display());
+
+    for (path, reason) in [("system.slice", "must start with"), ("/sys/fs/cgroup/a", "mount point"), ("/a/*", "`*`")] {
+        let mut agent = Agent::new("agent", scratch.path());
+        agent.flags = vec![socket.clone(), format!("--socket-allowed-cgroup={path}")];
+        expect_failure(&agent.run_until_exit(None), reason);
     }
 }

@@ -3,9 +3,13 @@
 //! A workload can create and name cgroups below its own. A path is therefore matched from its start, which the kubelet
 //! or systemd controls, and is never searched.
 
+mod host_processes;
+
 use std::{collections::BTreeSet, fmt};
 
 use uuid::Uuid;
+
+pub use self::host_processes::{AllowedCgroup, InvalidCgroupPath};
 
 /// The prefixes that container runtimes put before a container ID.
 const RUNTIME_PREFIXES: [&str; 4] = ["", "cri-containerd-", "crio-", "docker-"];
@@ -18,10 +22,44 @@ const LEVELS_TO_OTHER_PODS: usize = 2;
 const QUOTED_CHARACTERS_MAX: usize = 300;
 
 /// The kinds of workload to identify.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inspection {
     pub pods: bool,
     pub units: bool,
+    /// Unless this list is empty, a process outside of any pod must be in one of these cgroups.
+    pub allowed_cgroups: Vec<AllowedCgroup>,
+}
+
+/// The PID namespace of a process, compared with that of the agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PidNamespace {
+    Shared,
+    Foreign,
+}
+
+/// One line of a cgroup file: the process's cgroup in one hierarchy.
+struct Membership<'a> {
+    line: &'a str,
+    controllers: &'a str,
+    path: Vec<&'a str>,
+}
+
+impl<'a> Membership<'a> {
+    /// Parses `ID:CONTROLLERS:/PATH`.
+    fn parse(line: &'a str) -> Option<Self> {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        Some(Self { line, controllers, path: path.strip_prefix('/')?.split('/').collect() })
+    }
+
+    /// Returns whether this is the hierarchy of cgroup v2.
+    const fn is_unified(&self) -> bool {
+        self.controllers.is_empty()
+    }
+
+    /// Returns whether systemd tracks its units in this hierarchy.
+    fn is_systemd(&self) -> bool {
+        self.is_unified() || self.controllers == "name=systemd"
+    }
 }
 
 /// The workload that a process belongs to.
@@ -40,6 +78,12 @@ pub enum Workload {
     Unidentified(String),
 }
 
+impl Workload {
+    const fn is_pod(&self) -> bool {
+        matches!(self, Self::Pod { .. })
+    }
+}
+
 impl fmt::Display for Workload {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -52,34 +96,62 @@ impl fmt::Display for Workload {
 }
 
 /// Returns the workload of the process whose cgroup file is `listing`. `own` is the reading process's cgroup file.
-pub fn identify(listing: &str, own: &str, inspection: Inspection) -> Workload {
-    let kubelet_root = own.split('\n').filter_map(parse_line).find_map(|(_, names)| {
-        let position = names.iter().position(|name| is_kubepods(name))?;
-        Some(names[..position].to_vec())
-    });
-    let mut lines = Vec::new();
+pub fn identify(listing: &str, namespace: PidNamespace, own: &str, inspection: &Inspection) -> Workload {
+    let mut memberships = Vec::new();
     for line in listing.split_terminator('\n') {
-        let Some((controllers, names)) = parse_line(line) else {
+        let Some(membership) = Membership::parse(line) else {
             return Workload::Unidentified(format!("its cgroup file has the invalid line {}", quoted(line)));
         };
         // A hierarchy that the runtime does not manage leaves every process in the root cgroup.
-        if names == [""] {
-            continue;
+        if membership.path != [""] {
+            memberships.push(membership);
         }
-        let Some(workload) = classify(&names, kubelet_root.as_deref().unwrap_or_default(), inspection) else {
+    }
+
+    let workload = common_workload(&memberships, &kubelet_root(own), inspection);
+    if matches!(workload, Workload::Process | Workload::Unit(_))
+        && let Err(refusal) = host_processes::check(&memberships, namespace, inspection)
+    {
+        return Workload::Unidentified(refusal.to_string());
+    }
+    workload
+}
+
+/// Returns the parent of `kubepods` in the agent's own cgroup file, or else the root cgroup.
+fn kubelet_root(own: &str) -> Vec<&str> {
+    let root = own.split('\n').filter_map(Membership::parse).find_map(|Membership { path, .. }| {
+        let position = path.iter().position(|name| is_kubepods(name))?;
+        Some(path[..position].to_vec())
+    });
+    root.unwrap_or_default()
+}
+
+/// Returns the workload on which the hierarchies agree.
+fn common_workload(memberships: &[Membership<'_>], kubelet_root: &[&str], inspection: &Inspection) -> Workload {
+    let mut classified = Vec::new();
+    for membership in memberships {
+        let Some(workload) = classify(&membership.path, kubelet_root, inspection) else {
             return Workload::Unidentified(format!(
                 "its cgroup {} may belong to a container, but is not where the kubelet puts the containers of pods; \
                  static pods, the agent's own pod and containers outside of Kubernetes get no identity",
-                quoted(line)
+                quoted(membership.line)
             ));
         };
-        lines.push((matches!(controllers, "" | "name=systemd"), workload));
+        classified.push((membership, workload));
     }
+
+    // With hybrid cgroups, a runtime may manage only the v1 hierarchies. In the unified hierarchy, its containers then
+    // stay in the runtime's own cgroup, such as `containerd.service`.
+    if classified.iter().any(|(_, workload)| workload.is_pod()) {
+        classified.retain(|(membership, workload)| !membership.is_unified() || workload.is_pod());
+    }
+
     // With cgroup v1, systemd gives a unit its own cgroup only for the controllers that the unit uses.
-    if lines.iter().any(|(_, workload)| matches!(workload, Workload::Unit(_))) {
-        lines.retain(|(is_systemd, workload)| *is_systemd || *workload != Workload::Process);
+    if classified.iter().any(|(_, workload)| matches!(workload, Workload::Unit(_))) {
+        classified.retain(|(membership, workload)| membership.is_systemd() || *workload != Workload::Process);
     }
-    let mut workloads: BTreeSet<_> = lines.into_iter().map(|(_, workload)| workload).collect();
+
+    let mut workloads: BTreeSet<_> = classified.into_iter().map(|(_, workload)| workload).collect();
     match (workloads.pop_first(), workloads.first()) {
         (Some(one), Some(other)) => Workload::Unidentified(format!("its cgroups conflict ({one}; {other})")),
         (Some(workload), None) => workload,
@@ -90,14 +162,8 @@ pub fn identify(listing: &str, own: &str, inspection: Inspection) -> Workload {
     }
 }
 
-/// Splits `ID:CONTROLLERS:/PATH` into the controllers and the path's components.
-fn parse_line(line: &str) -> Option<(&str, Vec<&str>)> {
-    let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-    Some((controllers, path.strip_prefix('/')?.split('/').collect()))
-}
-
 /// Returns `None` for a path that may belong to a pod that cannot be identified.
-fn classify(path: &[&str], kubelet_root: &[&str], inspection: Inspection) -> Option<Workload> {
+fn classify(path: &[&str], kubelet_root: &[&str], inspection: &Inspection) -> Option<Workload> {
     // In a cgroup namespace, the path is relative to the reader's cgroup, and omits the ancestors that both share.
     let levels_up = path.iter().take_while(|name| **name == "..").count();
     let names = &path[levels_up..];

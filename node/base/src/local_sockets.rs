@@ -99,7 +99,7 @@ impl UnixSocketListener {
 
 impl LocalSockets for UnixSockets {
     fn listen(&self, path: &Path, inspection: Inspection) -> io::Result<Box<dyn LocalListener>> {
-        let inspector = (inspection.pods || inspection.units).then(|| Inspector::new(inspection)).transpose()?;
+        let inspector = (inspection != Inspection::default()).then(|| Inspector::new(inspection)).transpose()?;
         if let Some(parent) = path.parent() {
             fs::create_dir_all(parent)?;
         }

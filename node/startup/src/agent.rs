@@ -343,11 +343,12 @@ impl Agent {
 
     /// Starts serving workload identities to local programs on the agent's Unix socket.
     pub fn serve_socket(&self, settings: SocketSettings, ports: &AgentPorts) -> Result<(), AgentStartError> {
-        let SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units } = settings;
+        let SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units, allowed_cgroups } =
+            settings;
         let (method, pod_method) = (auth_method.to_string(), pod_auth_method.map(|name| name.to_string()));
         let proof = match bearer_token_file {
             Some(token_file) => CallerAuthentication::Platform { method, token_file },
-            None => CallerAuthentication::Kernel { method, pod_method, identifies_units },
+            None => CallerAuthentication::Kernel { method, pod_method, identifies_units, allowed_cgroups },
         };
         let share = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
         let socket = Socket::open(&*ports.sockets, &path, proof, self.api_state.clone(), share);

@@ -2,14 +2,14 @@
 
 #![no_main]
 
-use carrack_base::cgroup::{Inspection, Workload, identify};
+use carrack_base::cgroup::{Inspection, PidNamespace, Workload, identify};
 use libfuzzer_sys::fuzz_target;
 
 const POD: &str = "pod2c48913c-b29f-11e7-9350-020968147796";
 
 fuzz_target!(|input: &str| {
-    let inspection = Inspection { pods: true, units: true };
-    if let Workload::Pod { uid, container } = identify(input, input, inspection) {
+    let inspection = &Inspection { pods: true, units: true, allowed_cgroups: Vec::new() };
+    if let Workload::Pod { uid, container } = identify(input, PidNamespace::Foreign, input, inspection) {
         assert!(uid.len() == 36 && container.len() == 64 && input.contains(&container));
     }
     // The kernel refuses a newline in the name of a cgroup.
@@ -18,7 +18,7 @@ fuzz_target!(|input: &str| {
         ["/kubepods/burstable", "/../.."].map(|parent| format!("{parent}/{POD}/{}", "a".repeat(64)));
     for own in [&*absolute, &relative, "/system.slice/web.service", "/user.slice/user-1000.slice/user@1000.service"] {
         let [expected, found] =
-            [String::new(), format!("/{below}")].map(|rest| identify(&format!("0::{own}{rest}\n"), "", inspection));
+            [String::new(), format!("/{below}")].map(|rest| identify(&format!("0::{own}{rest}\n"), PidNamespace::Shared, "", inspection));
         let may_refuse = !matches!(expected, Workload::Pod { .. });
         assert!(found == expected || may_refuse && matches!(found, Workload::Unidentified(_)), "{own}: {found:?}");
     }

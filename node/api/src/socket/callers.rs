@@ -15,7 +15,7 @@ use carrack_agent::{
     state_cache::{CacheLookupError, StateCache},
 };
 use carrack_base::{
-    cgroup::{Inspection, Workload},
+    cgroup::{AllowedCgroup, Inspection, Workload},
     grpc_client::{call_with_timeout, failure_reason},
     input_file::read_text_blocking,
     leaf_files::{group_name, user_name},
@@ -52,6 +52,7 @@ pub enum CallerAuthentication {
         /// The `kubernetes` auth method for callers in pods. If `None`, pods are not identified.
         pod_method: Option<String>,
         identifies_units: bool,
+        allowed_cgroups: Vec<AllowedCgroup>,
     },
     /// A token that the platform issued to the pod. Any caller that can reach the socket is treated as part of the pod.
     Platform {
@@ -65,9 +66,11 @@ pub enum CallerAuthentication {
 impl CallerAuthentication {
     pub(super) fn inspection(&self) -> Inspection {
         match self {
-            Self::Kernel { pod_method, identifies_units, .. } => {
-                Inspection { pods: pod_method.is_some(), units: *identifies_units }
-            }
+            Self::Kernel { pod_method, identifies_units, allowed_cgroups, .. } => Inspection {
+                pods: pod_method.is_some(),
+                units: *identifies_units,
+                allowed_cgroups: allowed_cgroups.clone(),
+            },
             Self::Platform { .. } => Inspection::default(),
         }
     }

@@ -4,8 +4,8 @@ use super::*;
 
 const UID: &str = "2c48913c-b29f-11e7-9350-020968147796";
 const OTHER_UID: &str = "9f1c0d52-7b0e-4c8a-8d0e-5a4f6b1c2d3e";
-const ALL: Inspection = Inspection { pods: true, units: true };
-const UNITS: Inspection = Inspection { pods: false, units: true };
+const ALL: &Inspection = &Inspection { pods: true, units: true, allowed_cgroups: Vec::new() };
+const UNITS: &Inspection = &Inspection { pods: false, units: true, allowed_cgroups: Vec::new() };
 
 fn container() -> String {
     "0123456789abcdef".repeat(4)
@@ -34,8 +34,23 @@ fn relative(path: &str, root: &str) -> String {
     format!("/{}", Vec::from_iter(names).join("/"))
 }
 
+/// Identifies a process in the agent's PID namespace.
+fn identify(listing: &str, own: &str, inspection: &Inspection) -> Workload {
+    super::identify(listing, PidNamespace::Shared, own, inspection)
+}
+
+/// Identifies a process in its own PID namespace.
+fn isolated_at(path: &str, inspection: &Inspection) -> Workload {
+    super::identify(&format!("0::{path}\n"), PidNamespace::Foreign, "", inspection)
+}
+
+fn allowing(paths: &[&str]) -> Inspection {
+    let allowed_cgroups = paths.iter().map(|path| path.parse().expect("the path is invalid")).collect();
+    Inspection { allowed_cgroups, ..Inspection::default() }
+}
+
 /// Identifies a process with cgroup v2, and checks that cgroup v1 gives the same result.
-fn at(path: &str, inspection: Inspection) -> Workload {
+fn at(path: &str, inspection: &Inspection) -> Workload {
     let unified = identify(&format!("0::{path}\n"), "0::/\n", inspection);
     let legacy = identify(&format!("12:rdma:/\n4:cpu,cpuacct:{path}\n1:name=systemd:{path}\n0::/\n"), "", inspection);
     assert!(unified == legacy || is_refused(&unified) && is_refused(&legacy), "{path}: {unified:?}, {legacy:?}");
@@ -138,5 +153,74 @@ fn identifies_only_services_of_the_system_instance() {
     ] {
         assert_eq!(at(path, UNITS), Workload::Process, "{path}");
     }
-    assert_eq!(at("/system.slice/web.service", Inspection { pods: true, units: false }), Workload::Process);
+    assert_eq!(at("/system.slice/web.service", &Inspection { pods: true, ..Inspection::default() }), Workload::Process);
+}
+
+#[test]
+fn identifies_a_pod_that_stays_in_the_runtimes_unified_cgroup() {
+    let [own, other] = [UID, OTHER_UID].map(|uid| layouts(uid)[0][1].clone());
+    let hybrid = |unified: &str| identify(&format!("4:cpu:{own}\n1:name=systemd:{own}\n0::{unified}\n"), "", ALL);
+
+    assert_eq!(hybrid("/system.slice/containerd.service"), pod(UID));
+    assert_eq!(hybrid("/../../../../system.slice/k3s.service"), pod(UID));
+    assert!(is_refused(&hybrid(&other)));
+}
+
+#[test]
+fn refuses_a_foreign_pid_namespace_only_if_pods_are_identified() {
+    for path in [
+        "/lxc.payload.guest/system.slice/web.service",
+        "/lxc.payload.guest.slice/web.service",
+        "/lxc.payload.guest.service",
+        "/machine.slice/systemd-nspawn@guest.service",
+        "/machine.slice/machine-guest.scope/payload",
+        "/nomad.slice/share.slice/task.scope",
+        "/system.slice/runtime.service/web.service",
+        "/user.slice/user-1000.slice/user@1000.service",
+        "/../../../../lxc.payload.guest/system.slice/web.service",
+    ] {
+        assert!(is_refused(&isolated_at(path, ALL)), "{path}");
+        assert!(!is_refused(&isolated_at(path, UNITS)), "{path}");
+        assert!(!is_refused(&at(path, ALL)), "{path}");
+    }
+}
+
+#[test]
+fn a_system_service_may_have_its_own_pid_namespace() {
+    assert_eq!(isolated_at("/system.slice/web.service", ALL), Workload::Unit("web.service".into()));
+    assert_eq!(isolated_at("/../../../../shop.slice/shop-web.slice/web@1.service", ALL), Workload::Process);
+
+    let with_cpu_cgroup = |path: &str| {
+        let listing = format!("4:cpu:{path}\n1:name=systemd:/system.slice/nomad.service\n");
+        super::identify(&listing, PidNamespace::Foreign, "", ALL)
+    };
+    assert_eq!(with_cpu_cgroup("/system.slice"), Workload::Unit("nomad.service".into()));
+    assert!(is_refused(&with_cpu_cgroup("/nomad/task")));
+}
+
+#[test]
+fn the_allowed_cgroups_restrict_every_caller_except_pods() {
+    for pods in [false, true] {
+        let inspection = &Inspection { pods, ..allowing(&["/system.slice/", "/lxc.payload.web"]) };
+        assert_eq!(at("/system.slice/web.service", inspection), Workload::Process);
+        assert_eq!(isolated_at("/lxc.payload.web/init.scope", inspection), Workload::Process);
+
+        for path in ["/", "/user.slice/system.slice", "/lxc.payload.web2", "/../system.slice/web.service"] {
+            assert!(is_refused(&at(path, inspection)), "{path}");
+        }
+
+        let workload = isolated_at(&layouts(UID)[0][0], inspection);
+        assert!(if pods { workload == pod(UID) } else { is_refused(&workload) });
+    }
+}
+
+#[test]
+fn allowing_the_hosts_own_cgroups_admits_no_container() {
+    for entry in ["/", "/system.slice"] {
+        let inspection = &allowing(&[entry]);
+
+        assert_eq!(isolated_at("/system.slice/web.service", inspection), Workload::Process);
+        assert!(is_refused(&isolated_at("/system.slice/guest.service/payload", inspection)));
+        assert!(is_refused(&at(&format!("/system.slice/docker-{}.scope", container()), inspection)));
+    }
 }

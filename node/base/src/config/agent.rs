@@ -11,9 +11,13 @@ use carrack_authority::{key::KeyKind, spiffe::Name};
 
 pub use super::files::AgentFiles;
 use super::{
-    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, files, key::AGENT, listeners, load_as, read::Reader,
+    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, files,
+    key::{AGENT, SEPARATOR},
+    listeners, load_as,
+    read::Reader,
     show, validate,
 };
+use crate::cgroup::AllowedCgroup;
 
 /// The setting value that disables a listener.
 const OFF: &str = "off";
@@ -61,12 +65,21 @@ pub struct SocketSettings {
     /// The auth method for callers in pods. If `None`, pods are not identified.
     pub pod_auth_method: Option<Name>,
     pub identifies_units: bool,
+    /// The cgroups of the callers that may use `auth_method`. An empty list restricts nothing.
+    pub allowed_cgroups: Vec<AllowedCgroup>,
 }
 
 impl SocketSettings {
     /// Returns the settings of a socket that identifies callers only by their peer credentials.
     pub const fn new(path: PathBuf, auth_method: Name) -> Self {
-        Self { path, auth_method, bearer_token_file: None, pod_auth_method: None, identifies_units: false }
+        Self {
+            path,
+            auth_method,
+            bearer_token_file: None,
+            pod_auth_method: None,
+            identifies_units: false,
+            allowed_cgroups: Vec::new(),
+        }
     }
 }
 
@@ -113,7 +126,15 @@ impl AgentConfig {
             let file = socket.bearer_token_file.as_ref().map(|file| ("socket.bearer_token_file", own_path(file)));
             let pods = socket.pod_auth_method.as_ref().map(|method| ("socket.pod_auth_method", text(method)));
             let units = socket.identifies_units.then_some(("socket.systemd_units", toml::Value::Boolean(true)));
-            [("socket.auth_method", text(&socket.auth_method))].into_iter().chain(file).chain(pods).chain(units)
+            let cgroups: Vec<String> = socket.allowed_cgroups.iter().map(ToString::to_string).collect();
+            let cgroups = show::names(&cgroups).map(|paths| ("socket.allowed_cgroups", paths));
+
+            [("socket.auth_method", text(&socket.auth_method))]
+                .into_iter()
+                .chain(file)
+                .chain(pods)
+                .chain(units)
+                .chain(cgroups)
         });
         let socket = [("listen.socket", path)].into_iter().chain(proof);
         let staleness = [("staleness_max", show::duration_limit(self.staleness_max))];
@@ -152,18 +173,39 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
         |name| reader.read(name, "use the name of an auth method", |text| Name::parse("auth method", text));
     let (method, pod_auth_method) = (read_method("socket.auth_method"), read_method("socket.pod_auth_method"));
     let identifies_units = reader.switch("socket.systemd_units");
+    let allowed_cgroups = allowed_cgroups(reader);
     let bearer_token_file = reader.text("socket.bearer_token_file").map(PathBuf::from);
-    if bearer_token_file.is_some() && (pod_auth_method.is_some() || identifies_units == Some(true)) {
-        let why = "it gives every caller the same identity, so the socket cannot also identify pods or units";
+
+    let inspects_callers = pod_auth_method.is_some()
+        || identifies_units == Some(true)
+        || allowed_cgroups.as_ref().is_some_and(|cgroups| !cgroups.is_empty());
+    if bearer_token_file.is_some() && inspects_callers {
         reader.add_problem(
             "socket.bearer_token_file",
-            why,
-            "remove it, or socket.pod_auth_method and socket.systemd_units",
+            "it gives every caller the same identity, so the socket cannot also identify pods or units, or check cgroups",
+            "remove it, or socket.pod_auth_method, socket.systemd_units and socket.allowed_cgroups",
         );
     }
+
     let Some(path) = path? else { return Some(None) };
-    let (auth_method, identifies_units) = (method?, identifies_units?);
-    Some(Some(SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units }))
+    Some(Some(SocketSettings {
+        path,
+        auth_method: method?,
+        bearer_token_file,
+        pod_auth_method,
+        identifies_units: identifies_units?,
+        allowed_cgroups: allowed_cgroups?,
+    }))
+}
+
+fn allowed_cgroups(reader: &mut Reader) -> Option<Vec<AllowedCgroup>> {
+    const NAME: &str = "socket.allowed_cgroups";
+    if reader.text(NAME).is_none() {
+        return Some(Vec::new());
+    }
+
+    let remedy = "use a path as /proc/PID/cgroup shows it, such as /system.slice";
+    reader.read(NAME, remedy, |text| text.split_terminator(SEPARATOR).map(|path| path.trim().parse()).collect())
 }
 
 /// Returns the path in a socket address, which is either a SPIFFE-style URI (`unix:///run/carrack/agent.sock`) or a

@@ -84,7 +84,7 @@ impl Key {
     /// Returns `true` if the setting accepts several values. They are given as a repeated flag, a TOML array, or one
     /// string delimited by [`SEPARATOR`].
     pub fn is_list(&self) -> bool {
-        [ADDRESSES, NAMES, RECIPIENTS].contains(&self.form)
+        [ADDRESSES, CGROUPS, NAMES, RECIPIENTS].contains(&self.form)
     }
 }
 
@@ -96,6 +96,8 @@ const SWITCH: &str = "true|false";
 const ADDRESSES: &str = "HOST[:PORT]";
 /// The value placeholder of a list of host names.
 const NAMES: &str = "NAME_OR_IP";
+/// The form of a list of cgroup paths.
+const CGROUPS: &str = "CGROUP";
 /// The value placeholder of a list of age recipients.
 const RECIPIENTS: &str = "AGE1...";
 /// The delimiter between the values of a list.
@@ -162,6 +164,9 @@ keys! {
     "socket.systemd_units", "socket-systemd-units", SWITCH, "false":
         "Identify the systemd system unit of each program that connects to listen.socket, for the variable \
          systemd.unit";
+    "socket.allowed_cgroups", "socket-allowed-cgroup", CGROUPS, "":
+        "Refuse the programs outside of pods that are not in or below this cgroup; / allows the host's own programs, \
+         but no containers; may be repeated";
     "log.format", "log-format", "auto|pretty|json", "auto":
         "Log format; auto: pretty on a terminal, JSON otherwise";
     "log.level", "log-level", "FILTER", "info":

@@ -24,9 +24,14 @@ pub(super) fn server_warnings(loaded: &LoadedConfig, layers: &Layers) -> Vec<Str
 }
 
 pub(super) fn agent_warnings(loaded: &LoadedConfig<AgentConfig>, layers: &Layers) -> Vec<String> {
-    let dependent =
-        ["socket.auth_method", "socket.bearer_token_file", "socket.pod_auth_method", "socket.systemd_units"]
-            .into_iter();
+    let dependent = [
+        "socket.auth_method",
+        "socket.bearer_token_file",
+        "socket.pod_auth_method",
+        "socket.systemd_units",
+        "socket.allowed_cgroups",
+    ]
+    .into_iter();
     let off = dependent.filter(|_| loaded.config.socket.is_none());
     let off = off.filter_map(|name| loaded.no_effect_warning(name, "listen.socket is off"));
     let tokens = ["CARRACK_JOIN_TOKEN", "CARRACK_JOIN_PRIMARY_TOKEN"];

@@ -3,7 +3,7 @@
 use std::{fs, io, path::Path};
 
 use crate::{
-    cgroup::{Inspection, Workload, identify},
+    cgroup::{Inspection, PidNamespace, Workload, identify},
     input_file::read_bytes,
 };
 
@@ -24,7 +24,7 @@ impl Inspector {
     pub(super) fn new(inspection: Inspection) -> io::Result<Self> {
         // The kernel reports a peer's process ID in this process's PID namespace.
         if fs::read_link("/proc/self").ok().is_none_or(|own| own != Path::new(&std::process::id().to_string())) {
-            return Err(io::Error::other("identifying pods or units needs Linux, and the agent's own /proc"));
+            return Err(io::Error::other("identifying pods, units or cgroups needs Linux, and the agent's own /proc"));
         }
         Ok(Self { inspection, own_cgroups: read("self", "cgroup")? })
     }
@@ -40,7 +40,7 @@ impl Inspector {
         match ["cgroup", "status", "stat"].map(|file| read(&pid, file)) {
             [Ok(cgroups), Ok(status), Ok(stat)] => {
                 let is_same = effective_uid(&status) == Some(uid) && start_time(&stat)? <= connected_by;
-                is_same.then(|| identify(&cgroups, &self.own_cgroups, self.inspection))
+                is_same.then(|| identify(&cgroups, pid_namespace(&status), &self.own_cgroups, &self.inspection))
             }
             [Err(error), ..] | [_, Err(error), _] | [.., Err(error)] => Some(Workload::Unidentified(format!(
                 "the agent cannot read /proc/{pid} ({error}); if that process is still running, give the agent access \
@@ -57,6 +57,12 @@ fn read(process: &str, file: &str) -> io::Result<String> {
 
 fn effective_uid(status: &str) -> Option<u32> {
     status.split('\n').find_map(|line| line.strip_prefix("Uid:"))?.split_whitespace().nth(1)?.parse().ok()
+}
+
+/// `NSpid` has one process ID for each PID namespace, from the agent's down to that of the process.
+fn pid_namespace(status: &str) -> PidNamespace {
+    let ids = status.split('\n').find_map(|line| line.strip_prefix("NSpid:")).unwrap_or_default();
+    if ids.split_whitespace().count() == 1 { PidNamespace::Shared } else { PidNamespace::Foreign }
 }
 
 /// Returns when a process started, unless it is exiting.
@@ -78,7 +84,7 @@ mod tests {
 
     #[test]
     fn rejects_a_process_that_started_after_the_connection_has_another_user_or_has_exited() {
-        let inspector = Inspector::new(Inspection { pods: false, units: true }).unwrap();
+        let inspector = Inspector::new(Inspection { units: true, ..Inspection::default() }).unwrap();
         let before = ticks_since_boot() - 1;
         let mut child = Command::new("sleep").arg("600").spawn().unwrap();
         let (pid, uid) = (Pid::from_child(&child), geteuid().as_raw());
@@ -91,6 +97,13 @@ mod tests {
         assert_eq!(workload(uid, ticks_since_boot()), None);
         child.wait().unwrap();
         assert!(inspector.workload(Some(0), uid, 0).is_some_and(|it| format!("{it:?}").contains("hostPID")));
+    }
+
+    #[test]
+    fn a_pid_namespace_is_foreign_unless_the_process_has_exactly_one_id() {
+        assert_eq!(pid_namespace(&read("self", "status").unwrap()), PidNamespace::Shared);
+        assert_eq!(pid_namespace("Name:\tNSpid: 7\nNSpid:\t7\t1\n"), PidNamespace::Foreign);
+        assert_eq!(pid_namespace("Name:\tweb\n"), PidNamespace::Foreign);
     }
 
     #[test]
