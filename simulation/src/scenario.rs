@@ -102,6 +102,9 @@ pub struct Scenario {
     /// Whether proxies also reach their upstreams by datacenter, through gateways. Older scenario files omit this field.
     #[serde(default)]
     pub has_gateways: bool,
+    /// Whether proxies drain and restart repeatedly. Older scenario files omit this field.
+    #[serde(default)]
+    pub has_proxy_restarts: bool,
     /// Whether agents log in through Kubernetes, and identify the pods on their sockets. Older scenario files omit this
     /// field.
     #[serde(default)]
@@ -180,6 +183,7 @@ impl Scenario {
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
             // A quarter of the seeds that have programs.
             has_gateways: seed % 32 == 28,
+            has_proxy_restarts: seed % 32 == 20,
             has_node_pods: seed % 64 == 53,
             plan: Vec::new(),
         };

@@ -15,7 +15,7 @@ use carrack_tests::{
     proxy::{Proxy, client_hello},
     wait,
 };
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use tempfile::TempDir;
 
 const UNRECOGNIZED_NAME: &[u8] = &[21, 3, 3, 0, 2, 2, 112];
@@ -38,11 +38,6 @@ impl Gateway {
 
     fn write_routes(&self, text: &str) {
         fs::write(self.directory.path().join("routes.toml"), text).expect("failed to write the routes");
-    }
-
-    fn signal(&self, signal: Signal) {
-        let pid = i32::try_from(self.process.process_id()).ok().and_then(Pid::from_raw).expect("invalid process ID");
-        kill_process(pid, signal).expect("failed to send a signal");
     }
 
     fn send(&self, bytes: &[u8]) -> TcpStream {
@@ -86,6 +81,13 @@ fn destination(id: u8) -> SocketAddr {
         }
     });
     address
+}
+
+/// Reads a [`destination`]'s response to `hello`, and exchanges one more byte, as a TLS client would.
+fn continue_handshake(stream: &mut TcpStream, hello: &[u8]) {
+    stream.read_exact(&mut vec![0; 1 + hello.len()]).expect("the destination did not respond");
+    stream.write_all(b"f").expect("failed to write to the gateway");
+    assert_eq!(read_byte(stream), Ok(b'f'));
 }
 
 #[test]
@@ -154,7 +156,7 @@ fn routes_are_reloaded_and_open_connections_outlast_a_reload_and_a_stop() {
     let gateway = Gateway::start(free_address(), &format!("'a.test' = '{}'", destination(1)));
     let hello = client_hello("a.test");
     let mut open = gateway.send(&hello);
-    open.read_exact(&mut vec![0; 1 + hello.len()]).unwrap();
+    continue_handshake(&mut open, &hello);
 
     gateway.write_routes("[routes]\n'a.test' = 'no port'");
     gateway.wait_for_metric("routes_outdated 1");
@@ -164,17 +166,64 @@ fn routes_are_reloaded_and_open_connections_outlast_a_reload_and_a_stop() {
     assert!(validated.code == Some(1) && validated.errors.contains("`a.test`"), "{}", validated.errors);
 
     gateway.write_routes(&format!("[routes]\n'b.test' = '{}'", destination(2)));
-    gateway.signal(Signal::HUP);
+    gateway.process.signal(Signal::HUP);
     gateway.wait_for_metric("routes_outdated 0");
     assert_eq!(["a.test", "b.test"].map(|name| gateway.reach(name)), [Ok(UNRECOGNIZED_NAME[0]), Ok(2)]);
 
     let readiness = || gateway.monitoring.send("GET", "/readyz", None).map(|response| response.status);
     assert_eq!(readiness(), Ok(200));
-    gateway.signal(Signal::TERM);
+    gateway.process.signal(Signal::TERM);
     wait::until("the listener to close", || wait::holds(TcpStream::connect(gateway.address).is_err(), String::new));
     assert_eq!(readiness(), Ok(503));
     open.write_all(b"x").unwrap();
     assert_eq!(read_byte(&open), Ok(b'x'));
     drop(open);
     wait::until("the gateway to exit", || wait::holds(readiness().is_err(), String::new));
+}
+
+#[test]
+fn an_empty_route_refuses_only_its_own_name() {
+    let gateway = Gateway::start(free_address(), &format!("'web.test' = []\n'*.test' = '{}'", destination(1)));
+
+    assert_eq!(gateway.reach("web.test"), Err(ErrorKind::ConnectionReset));
+    assert_eq!(gateway.reach("db.test"), Ok(1));
+    gateway.process.wait_for_log("the route for web.test has no addresses");
+}
+
+#[test]
+fn stalled_clients_and_dead_half_closed_peers_are_dropped_but_live_peers_stay() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let gateway = Gateway::start(free_address(), &format!("'a.test' = '{}'", listener.local_addr().unwrap()));
+    let open = |second_flight: &[u8]| {
+        let mut hello = client_hello("a.test");
+        let mut client = gateway.send(&hello);
+        let (mut server, _) = listener.accept().unwrap();
+        server.read_exact(&mut hello).unwrap();
+        server.write_all(b"s").unwrap();
+
+        assert_eq!(read_byte(&client), Ok(b's'));
+        client.write_all(second_flight).unwrap();
+        (client, server)
+    };
+
+    let (idle_client, idle_server) = open(b"f");
+    let (half_closed_client, half_closed_server) = open(b"f");
+    half_closed_client.shutdown(Shutdown::Write).unwrap();
+
+    // Closing a socket that has unread data sends a reset, which here follows the half-close.
+    let (abandoned_client, dead_server) = open(b"f");
+    dead_server.peek(&mut [0]).unwrap();
+    dead_server.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(read_byte(&abandoned_client), Err(ErrorKind::UnexpectedEof));
+    drop(dead_server);
+
+    let (stalled_client, _stalled_server) = open(b"");
+    assert_eq!(read_byte(&stalled_client), Err(ErrorKind::ConnectionReset));
+    gateway.wait_for_metric(r#"refused_connections_total{reason="stalled"} 1"#);
+    gateway.wait_for_metric(r#"open_connections{route="a.test"} 2"#);
+
+    for (client, mut server) in [(idle_client, idle_server), (half_closed_client, half_closed_server)] {
+        server.write_all(b"x").unwrap();
+        assert_eq!(read_byte(&client), Ok(b'x'));
+    }
 }

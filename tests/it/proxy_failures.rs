@@ -1,6 +1,9 @@
 //! `carrack proxy` when connections break, certificates are revoked, addresses are dead, and peers belong to other
 //! trust domains.
 
+mod draining;
+mod health;
+mod instance;
 mod partners;
 mod resets;
 mod revocations;
@@ -19,13 +22,13 @@ use carrack_tests::{
     cluster::Cluster,
     leaf::LeafFiles,
     ports::free_address,
-    proxy::{EchoClient, Proxy, start_echo_server},
+    proxy::{EchoClient, Proxy, start_echo_server, start_echo_server_at},
     wait,
 };
 use rustix::process::getuid;
 use tempfile::TempDir;
 
-use self::tls::Credential;
+use self::{instance::Instance, tls::Credential};
 
 /// Socket read timeout, which fails a test instead of letting it hang.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -68,6 +71,17 @@ impl Host {
         let proxy = Proxy::start(service, &self.socket, &line.split(' ').collect::<Vec<_>>());
         proxy.wait_for_log("proxy of");
         proxy
+    }
+
+    /// Starts a gateway that routes every service to `instances`, and returns it with its address.
+    fn gateway(&self, instances: &[SocketAddr]) -> (Proxy, SocketAddr) {
+        let routes = self.directory.path().join("routes.toml");
+        let addresses: Vec<String> = instances.iter().map(ToString::to_string).collect();
+        std::fs::write(&routes, format!("[routes]\n'*.ours.test' = {addresses:?}"))
+            .expect("failed to write the routes");
+
+        let address = free_address();
+        (Proxy::start_gateway(address, &routes, &[]), address)
     }
 
     /// Issues a certificate for `service` that is never renewed.

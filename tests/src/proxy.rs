@@ -6,11 +6,15 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::Child,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
     time::Duration,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use rustls::{ClientConfig, ClientConnection, client::danger::ServerCertVerifier, crypto::aws_lc_rs::default_provider};
 
 use crate::{command::Carrack, tls, wait};
@@ -50,6 +54,10 @@ impl Proxy {
 
     #[track_caller]
     fn spawn(command: Carrack, log: PathBuf) -> Self {
+        // Several proxies can represent one service.
+        static STARTS: AtomicUsize = AtomicUsize::new(0);
+        let log = log.with_extension(format!("{}.log", STARTS.fetch_add(1, Ordering::Relaxed)));
+
         let file = File::create(&log).expect("failed to create the log file");
         let errors = file.try_clone().expect("failed to clone the log file handle");
         Self {
@@ -61,6 +69,26 @@ impl Proxy {
     /// Returns the process ID.
     pub fn process_id(&self) -> u32 {
         self.child.id()
+    }
+
+    /// Sends a signal to the process.
+    ///
+    /// # Panics
+    /// Panics if the process no longer exists.
+    pub fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).expect("failed to send a signal");
+    }
+
+    /// Waits until the process has exited.
+    ///
+    /// # Panics
+    /// Panics if its exit code is not 0.
+    #[track_caller]
+    pub fn wait_for_successful_exit(&mut self) {
+        let status = wait::until("the proxy to exit", || {
+            self.child.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| self.log())
+        });
+        assert!(status.success(), "{status}: {}", self.log());
     }
 
     /// Waits until the proxy's log contains `text`.
@@ -88,7 +116,15 @@ impl Drop for Proxy {
 /// # Panics
 /// Panics if there is no free port.
 pub fn start_echo_server() -> SocketAddr {
-    let listener = TcpListener::bind(("127.0.0.1", 0)).expect("failed to bind a loopback port");
+    start_echo_server_at(([127, 0, 0, 1], 0).into())
+}
+
+/// Starts an echo server on a specific address.
+///
+/// # Panics
+/// Panics if the address is in use.
+pub fn start_echo_server_at(address: SocketAddr) -> SocketAddr {
+    let listener = TcpListener::bind(address).expect("failed to bind a loopback port");
     let address = listener.local_addr().expect("the listener has no address");
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {

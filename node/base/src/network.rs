@@ -1,14 +1,19 @@
 //! Abstraction over the transport below TLS. Production uses TCP, and the simulator uses a simulated network.
 
 pub mod relay;
+mod send_queue;
 
 use std::{io, net::SocketAddr};
 
 use carrack_ports::BoxedStream;
 use futures::future::{BoxFuture, FutureExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::log::debug;
+
+/// Maximum number of connections that wait to be accepted. Linux lowers it to `net.core.somaxconn`. With tokio's default
+/// of 128, a burst of clients loses SYN packets, and each loss delays a client by a second or more.
+const LISTEN_BACKLOG: u32 = 65_535;
 
 /// Opens outgoing connections and listeners.
 pub trait Network: Send + Sync {
@@ -34,7 +39,7 @@ pub struct Tcp;
 
 impl Network for Tcp {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn Listen>>> {
-        async move { Ok(Box::new(TcpListener::bind(address).await?) as Box<dyn Listen>) }.boxed()
+        async move { Ok(Box::new(bind(address)?) as Box<dyn Listen>) }.boxed()
     }
 
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
@@ -64,9 +69,36 @@ impl Listen for TcpListener {
     }
 }
 
+fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    // A restarted process must be able to bind while its earlier connections are in TIME_WAIT.
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    socket.listen(LISTEN_BACKLOG)
+}
+
 /// Sets `TCP_NODELAY`. With Nagle's algorithm, a small request would wait for the ACK of the previous one.
 fn enable_nodelay(stream: &TcpStream) {
     if let Err(error) = stream.set_nodelay(true) {
         debug!(%error, "cannot set TCP_NODELAY; the connection works, but may have higher latency");
+    }
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_listener_queues_more_than_128_connections() {
+        let listener = bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = listener.local_addr().unwrap();
+
+        // A connection stays in the backlog after its client has closed it.
+        for number in 0..300 {
+            let connected = std::net::TcpStream::connect_timeout(&address, Duration::from_secs(20));
+            assert!(connected.is_ok(), "connection {number}: {connected:?}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! The proxy's client for the local agent. It watches the proxy's certificate and requests authorization decisions.
 
 use std::{
+    io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -11,7 +12,7 @@ use carrack_authority::{
     spiffe::{Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
     x509::{
-        der,
+        CertificateFacts, der,
         pem::{encode, encode_certificates},
     },
 };
@@ -61,6 +62,8 @@ pub(super) struct AgentClient {
     mesh: MeshTls,
     /// The service that the proxy represents and its trust domain, once it has a leaf.
     service: watch::Sender<Option<(Name, TrustDomain)>>,
+    /// The expiry time of the proxy's leaf.
+    not_after: watch::Sender<Option<Timestamp>>,
     /// The connection to the agent, while the agent is reachable.
     channel: watch::Sender<Option<Channel>>,
     /// The last error from the agent or from connecting to it.
@@ -78,7 +81,17 @@ impl AgentClient {
         let clock = ports.wall_clock.clone();
         let mesh = MeshTls::new(TlsClock::new(move || clock.now()));
         let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
-        Self { socket, wanted, namespace, ports, mesh, service, channel, trouble: Mutex::default() }
+        Self {
+            socket,
+            wanted,
+            namespace,
+            ports,
+            mesh,
+            service,
+            not_after: watch::Sender::new(None),
+            channel,
+            trouble: Mutex::default(),
+        }
     }
 
     pub(super) fn mesh(&self) -> &MeshTls {
@@ -95,6 +108,11 @@ impl AgentClient {
             // This cannot fail, because `self` owns the sender.
             drop(service.changed().await);
         }
+    }
+
+    /// Returns the expiry time of the proxy's leaf, if that time has passed.
+    pub(super) fn certificate_expired_at(&self) -> Option<Timestamp> {
+        self.not_after.borrow().filter(|not_after| *not_after < self.ports.wall_clock.now().floor_to_second())
     }
 
     /// Watches the proxy's certificate. While the agent is unreachable, the proxy keeps using the last one.
@@ -184,11 +202,17 @@ impl AgentClient {
                 )));
             }
         };
+
         let wrong = |error: &dyn std::error::Error| Status::internal(format_chain(error));
         let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
-        let chain_pem = encode_certificates(&certificates(&svid.x509_svid)?);
-        let credential = ServerCredential { key: key(&svid)?, chain_pem };
+        let chain = certificates(&svid.x509_svid)?;
+        let leaf = chain.first().ok_or_else(|| Status::internal("the agent sent an empty certificate chain"))?;
+        let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(|error| wrong(&error))?.not_after;
+
+        let credential = ServerCredential { key: key(&svid)?, chain_pem: encode_certificates(&chain) };
         self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| wrong(&error))?;
+        self.not_after.send_replace(Some(not_after));
+
         let identity = (service, id.trust_domain);
         self.service.send_if_modified(|known| known.replace(identity.clone()) != Some(identity));
         Ok(())
@@ -197,21 +221,31 @@ impl AgentClient {
     /// Requests a decision on whether a client may connect to the service. `is_open` marks the recheck of an open
     /// connection.
     pub(super) async fn authorize(&self, service: &Name, peer: &MeshPeer, is_open: bool) -> Result<Verdict, Status> {
-        let away = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error()));
-        let channel = self.channel.borrow().clone().ok_or_else(away)?;
         let certificate = encode_path_segment(&encode_certificates(&peer.chain));
-        let again = is_open.then(|| (RECHECK_EXTENSION.to_owned(), String::new()));
-        let context_extensions =
-            again.into_iter().chain([(SERVICE_EXTENSION.to_owned(), service.to_string())]).collect();
-        let attributes = AttributeContext {
-            source: Some(Peer { principal: peer.id.to_string(), certificate }),
-            context_extensions,
-            ..AttributeContext::default()
-        };
-        let question = CheckRequest { attributes: Some(attributes) };
+        self.check(service, Some(Peer { principal: peer.id.to_string(), certificate }), is_open).await
+    }
+
+    /// Checks that the agent can make decisions. It denies a request without a client, but only after it has checked
+    /// its own state and the proxy's permissions. That denial appears in no metric or traffic report.
+    pub(super) async fn probe_authorization(&self, service: &Name) -> io::Result<()> {
+        self.check(service, None, true).await.map(drop).map_err(|status| io::Error::other(failure_reason(&status)))
+    }
+
+    async fn check(&self, service: &Name, source: Option<Peer>, is_recheck: bool) -> Result<Verdict, Status> {
+        let unreachable = || Status::unavailable(format!("the agent is unreachable: {}", self.last_error()));
+        let channel = self.channel.borrow().clone().ok_or_else(unreachable)?;
+
+        let mut attributes = AttributeContext { source, ..AttributeContext::default() };
+        attributes.context_extensions.insert(SERVICE_EXTENSION.to_owned(), service.to_string());
+        if is_recheck {
+            attributes.context_extensions.insert(RECHECK_EXTENSION.to_owned(), String::new());
+        }
+
+        let request = CheckRequest { attributes: Some(attributes) };
         let mut client = AuthorizationClient::new(channel);
-        let answer = call_with_timeout(AUTHORIZATION_TIMEOUT, question, |request| client.check(request)).await?;
-        let status = answer.status.unwrap_or_default();
+        let response = call_with_timeout(AUTHORIZATION_TIMEOUT, request, |request| client.check(request)).await?;
+
+        let status = response.status.unwrap_or_default();
         Ok(Verdict { is_allowed: status.code == 0, reason: status.message })
     }
 

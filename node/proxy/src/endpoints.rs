@@ -14,6 +14,7 @@ use carrack_authority::backoff::Backoff;
 use carrack_base::{
     log,
     network::relay::{BoxedRelayStream, RelayNetwork},
+    tls::mesh::CertificateRejected,
 };
 use futures::{StreamExt, stream::FuturesUnordered};
 use tokio::{
@@ -38,6 +39,9 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(8);
 /// How long the result of a DNS lookup is reused. The system's resolver does not report TTLs.
 const LOOKUP_TTL: Duration = Duration::from_secs(1);
+/// Maximum number of handshakes with one address that presents rejected certificates, if it may be a gateway. A gateway
+/// cannot see a certificate, but sends each new ClientHello to the next instance.
+pub const GATEWAY_HANDSHAKES_MAX: usize = 8;
 /// Maximum number of failures that one error message lists.
 const REPORTED_FAILURES_MAX: usize = 4;
 
@@ -45,8 +49,8 @@ const REPORTED_FAILURES_MAX: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Selection {
     RoundRobin,
-    /// Round-robin, for addresses that can be across a WAN. A parallel attempt waits for twice the group's last
-    /// latency, or else every connection would start a second handshake.
+    /// Round-robin, for addresses that can be gateways or across a WAN. A parallel attempt waits for twice the group's
+    /// last latency, or else every connection would start a second handshake.
     Distant,
     /// Always the first healthy address, in the resolver's order.
     First,
@@ -234,7 +238,7 @@ impl Endpoints {
                         return Ok(connection);
                     }
                     Err(error) => {
-                        if !error.get_ref().is_some_and(|inner| inner.is::<Declined>()) {
+                        if !is_caused_by::<Declined>(&error) {
                             self.mark_down(target, &error.to_string());
                         }
                         failures.push(format!("{}: {error}", self.describe(target)));
@@ -261,10 +265,18 @@ impl Endpoints {
     where
         F: Future<Output = io::Result<T>>,
     {
-        let started = Instant::now();
-        let connected =
-            async { handshake(within_timeout(self.network.connect(target.address)).await?, target.group).await };
-        (target, connected.await.map(|connection| (connection, started.elapsed())))
+        let mut retries = if self.selection == Selection::Distant { GATEWAY_HANDSHAKES_MAX - 1 } else { 0 };
+
+        loop {
+            let started = Instant::now();
+            let connected =
+                async { handshake(within_timeout(self.network.connect(target.address)).await?, target.group).await };
+
+            match connected.await {
+                Err(error) if retries > 0 && is_caused_by::<CertificateRejected>(&error) => retries -= 1,
+                result => return (target, result.map(|connection| (connection, started.elapsed()))),
+            }
+        }
     }
 
     fn describe(&self, Target { group, address }: Target) -> String {
@@ -339,6 +351,10 @@ impl Endpoints {
         drop(state);
         self.resolved.send_replace(());
     }
+}
+
+fn is_caused_by<E: std::error::Error + 'static>(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|cause| cause.is::<E>())
 }
 
 pub(super) async fn within_timeout<T>(operation: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -6,7 +6,7 @@ mod metrics;
 mod pending_hellos;
 mod route_table;
 
-use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc};
+use std::{collections::BTreeMap, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use axum::{Router, http::StatusCode, routing::get};
@@ -32,11 +32,11 @@ use self::{
     pending_hellos::PendingHellos,
 };
 use crate::{
-    accept::serve_connections,
+    accept::{ConnectionTracker, serve_connections},
     endpoints::{Declined, Endpoints, Selection, within_timeout},
     metered::Metered,
     metrics::OpenConnectionGuard,
-    relay::relay,
+    relay::Relay,
 };
 
 /// Maximum number of connections. Each has up to 128 KiB of buffers.
@@ -45,6 +45,8 @@ pub const CONNECTIONS_MAX: usize = 16_384;
 const PENDING_SHARE_DIVISOR: usize = 4;
 /// Buffer size for the first bytes in each direction. It holds a typical ClientHello or the response to one.
 const FIRST_READ_BYTES: usize = 8 << 10;
+/// Time for a client to send more data after the destination has responded, which every TLS handshake requires.
+const SECOND_FLIGHT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The reason why a connection was not forwarded.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +65,10 @@ enum Refusal {
     Loop(String),
     #[error("no destination of {0} responded: {1}")]
     Unreachable(String, io::Error),
+    #[error("the route for {0} has no addresses")]
+    EmptyRoute(String),
+    #[error("the client did not continue its TLS handshake after the ClientHello")]
+    Stalled,
 }
 
 impl Refusal {
@@ -75,7 +81,8 @@ impl Refusal {
             Self::MissingName => "missing_name",
             Self::UnknownName(_) => "unknown_name",
             Self::Loop(_) => "loop",
-            Self::Unreachable(..) => "unreachable",
+            Self::Unreachable(..) | Self::EmptyRoute(_) => "unreachable",
+            Self::Stalled => "stalled",
         }
     }
 }
@@ -97,8 +104,8 @@ struct Forwarded {
 pub struct Gateway {
     network: Arc<dyn RelayNetwork>,
     routes: ArcSwap<BTreeMap<String, Arc<Route>>>,
-    connections_max: usize,
     permits: Arc<Semaphore>,
+    connections: ConnectionTracker,
     pending: PendingHellos,
     loops: LoopDetector,
     metrics: GatewayMetrics,
@@ -110,8 +117,8 @@ impl Gateway {
         let gateway = Self {
             network,
             routes: ArcSwap::default(),
-            connections_max,
             permits: Arc::new(Semaphore::new(connections_max)),
+            connections: ConnectionTracker::default(),
             pending: PendingHellos::new(connections_max.div_ceil(PENDING_SHARE_DIVISOR)),
             loops: LoopDetector::default(),
             metrics: GatewayMetrics::new(connections_max),
@@ -146,24 +153,30 @@ impl Gateway {
 
     /// Accepts connections until the future is dropped. Open connections continue after that.
     pub async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
-        serve_connections(listener, self.permits.clone(), |stream, from| self.clone().serve(stream, from)).await;
+        serve_connections(listener, self.permits.clone(), &self.connections, |stream, from| {
+            self.clone().serve(stream, from)
+        })
+        .await;
     }
 
-    /// Waits until no connection is open. Call it only after dropping [`Self::run`].
-    pub async fn wait_until_idle(&self) {
-        // This cannot fail, because the semaphore is never closed. Meanwhile, `/readyz` sees no available permit.
-        let _ = self.permits.acquire_many(u32::try_from(self.connections_max).unwrap_or(u32::MAX)).await;
+    /// Makes `/readyz` fail, and ends [`Self::run`] after at most one more connection.
+    pub fn mark_stopping(&self) {
+        self.permits.close();
+    }
+
+    /// Waits up to `limit` for the open connections to close. Call it only after dropping [`Self::run`].
+    pub async fn drain(&self, limit: Duration) {
+        self.connections.drain(limit).await;
     }
 
     /// Returns the router for `/metrics`, `/livez` and `/readyz`.
     pub fn monitoring_router(self: &Arc<Self>) -> Router {
         let (gateway, permits) = (self.clone(), self.permits.clone());
         let ready = move || {
-            std::future::ready(match permits.available_permits() {
-                0 => {
-                    (StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping, or has reached its connection limit\n")
-                }
-                _ => (StatusCode::OK, "ok\n"),
+            std::future::ready(if permits.is_closed() || permits.available_permits() == 0 {
+                (StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping, or has reached its connection limit\n")
+            } else {
+                (StatusCode::OK, "ok\n")
             })
         };
         let router = super::metrics::router(move || gateway.metrics.text());
@@ -172,7 +185,7 @@ impl Gateway {
 
     async fn serve(self: Arc<Self>, mut client: BoxedRelayStream, from: SocketAddr) {
         let result = match self.connect(&mut client).await {
-            Ok(forwarded) => forward(client, forwarded).await,
+            Ok(forwarded) => self.forward(client, from, forwarded).await,
             Err(refusal) => self.refuse(client, from, &refusal).await,
         };
         if let Err(error) = result {
@@ -183,9 +196,14 @@ impl Gateway {
     async fn connect(&self, client: &mut BoxedRelayStream) -> Result<Forwarded, Refusal> {
         let reading = timeout(HANDSHAKE_TIMEOUT, self.pending.unless_evicted(read_hello(client)));
         let hello = reading.await.ok().flatten().ok_or(Refusal::Slow)??;
+
         let name = hello.server_name.as_deref().ok_or(Refusal::MissingName)?;
         let route = route_table::find(&self.routes.load(), name).cloned();
         let route = route.ok_or_else(|| Refusal::UnknownName(name.into()))?;
+        if route.addresses.is_empty() {
+            return Err(Refusal::EmptyRoute(name.into()));
+        }
+
         let visit = self.loops.enter(&hello.records).ok_or_else(|| Refusal::Loop(name.into()))?;
         let connected = route.endpoints.connect(|stream, _| within_timeout(send_hello(stream, &hello.records))).await;
         let (destination, response) = connected.map_err(|error| Refusal::Unreachable(name.into(), error))?;
@@ -193,7 +211,42 @@ impl Gateway {
         Ok(Forwarded { route, hello, destination, response })
     }
 
+    async fn forward(&self, client: BoxedRelayStream, from: SocketAddr, forwarded: Forwarded) -> io::Result<()> {
+        let Forwarded { route, hello, mut destination, response } = forwarded;
+        let RouteMetrics { connections, open, bytes } = &route.metrics;
+        connections.inc();
+        bytes.inc_by((hello.records.len() + hello.rest.len()) as u64);
+        let _open = OpenConnectionGuard::new(open.clone());
+
+        let mut client = Metered::new(client, bytes.clone());
+        client.write_all(&response).await?;
+        // Early data is sent only now, so that trying several addresses cannot replay it.
+        destination.write_all(&hello.rest).await?;
+        drop((hello, response));
+
+        let relay = Relay::new(&mut client, &mut *destination);
+        let mut relaying = pin!(relay.run());
+        match timeout(SECOND_FLIGHT_TIMEOUT, &mut relaying).await {
+            Ok(result) => result,
+            Err(_) if relay.has_client_data() => relaying.await,
+            Err(_) => {
+                self.record_refusal(from, &Refusal::Stalled);
+                Ok(())
+            }
+        }
+    }
+
     async fn refuse(&self, mut client: BoxedRelayStream, from: SocketAddr, refusal: &Refusal) -> io::Result<()> {
+        self.record_refusal(from, refusal);
+
+        if matches!(refusal, Refusal::MissingName | Refusal::UnknownName(_)) {
+            client.write_all(&UNRECOGNIZED_NAME_ALERT).await?;
+            client.shutdown().await?;
+        }
+        Ok(())
+    }
+
+    fn record_refusal(&self, from: SocketAddr, refusal: &Refusal) {
         let reason = refusal.label();
         self.metrics.count_refusal(reason);
         // The TCP health checks of load balancers close their connections without sending anything.
@@ -202,11 +255,6 @@ impl Gateway {
         {
             log::warn!(%from, reason, suppressed, "refused a connection: {refusal}");
         }
-        if matches!(refusal, Refusal::MissingName | Refusal::UnknownName(_)) {
-            client.write_all(&UNRECOGNIZED_NAME_ALERT).await?;
-            client.shutdown().await?;
-        }
-        Ok(())
     }
 }
 
@@ -233,17 +281,4 @@ async fn send_hello(mut destination: BoxedRelayStream, records: &[u8]) -> io::Re
     } else {
         Ok((destination, response))
     }
-}
-
-async fn forward(client: BoxedRelayStream, forwarded: Forwarded) -> io::Result<()> {
-    let Forwarded { route, hello, mut destination, response } = forwarded;
-    let RouteMetrics { connections, open, bytes } = &route.metrics;
-    connections.inc();
-    bytes.inc_by((hello.records.len() + hello.rest.len()) as u64);
-    let (_open, mut client) = (OpenConnectionGuard::new(open.clone()), Metered::new(client, bytes.clone()));
-    client.write_all(&response).await?;
-    // Early data is sent only now, so that trying several addresses cannot replay it.
-    destination.write_all(&hello.rest).await?;
-    drop((hello, response));
-    relay(&mut client, &mut *destination).await
 }

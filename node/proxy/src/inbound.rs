@@ -18,18 +18,20 @@ use carrack_base::{
     tls::mesh::MeshPeer,
 };
 use tokio::{
+    io::AsyncWriteExt,
     sync::{Semaphore, watch},
     time::sleep,
 };
 
 use crate::{
     CONNECTIONS_MAX,
-    accept::serve_connections,
+    accept::{ConnectionTracker, serve_connections},
     agent::SharedAgent,
     endpoints::{Endpoints, Selection},
+    health::{Health, Unavailable},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
-    relay::relay,
+    relay::Relay,
 };
 
 /// Delay before retrying after a failed request to the agent.
@@ -51,6 +53,7 @@ pub(super) struct Inbound {
     open: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
     numbers: AtomicU64,
     metrics: Arc<ProxyMetrics>,
+    health: Arc<Health>,
 }
 
 /// A guard that removes a connection from the set of open connections when dropped.
@@ -72,21 +75,46 @@ impl Inbound {
         network: Arc<dyn RelayNetwork>,
         to: String,
         metrics: Arc<ProxyMetrics>,
+        health: Arc<Health>,
     ) -> Arc<Self> {
         let program = Endpoints::new(network, &[("", std::slice::from_ref(&to))], Selection::First);
-        Arc::new(Self { agent, service, to, program, open: Mutex::default(), numbers: AtomicU64::new(0), metrics })
+        Arc::new(Self {
+            agent,
+            service,
+            to,
+            program,
+            open: Mutex::default(),
+            numbers: AtomicU64::new(0),
+            metrics,
+            health,
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<OpenConnection>>> {
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Serves clients until the future is dropped.
-    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
-        tokio::join!(self.accept(listener), self.reauthorize_on_change());
+    /// Probes the agent and the application, until the future is dropped.
+    pub(super) async fn run_health_checks(self: Arc<Self>) {
+        tokio::join!(
+            self.health.authorization.run(|| self.agent.probe_authorization(&self.service)),
+            self.health.application.run(|| self.probe_application()),
+        );
     }
 
-    async fn accept(self: &Arc<Self>, listener: Box<dyn RelayListener>) {
+    async fn probe_application(&self) -> io::Result<()> {
+        let mut connection = self.connect_to_application().await?;
+        // Close without a reset, which the application might log. It is up even if it has already closed its end.
+        let _ = connection.shutdown().await;
+        Ok(())
+    }
+
+    async fn connect_to_application(&self) -> io::Result<BoxedRelayStream> {
+        self.program.connect(|stream, _| std::future::ready(Ok(stream))).await
+    }
+
+    /// Accepts clients until the future is dropped. Open connections continue after that.
+    pub(super) async fn accept(self: Arc<Self>, listener: Box<dyn RelayListener>, tracker: ConnectionTracker) {
         let serve = |stream, from| {
             let inbound = self.clone();
             async move {
@@ -95,41 +123,39 @@ impl Inbound {
                 }
             }
         };
-        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), serve).await;
+        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &tracker, serve).await;
     }
 
     async fn serve(&self, stream: BoxedRelayStream) -> io::Result<()> {
+        // Proxies, gateways and Envoy try another instance after a reset that precedes the ServerHello. A gateway would
+        // forward a TLS alert to its client instead.
+        self.check_health().await.map_err(io::Error::other)?;
+
         let accepted = self.agent.mesh().accept(stream).await;
         let (mut client, peer) = accepted.inspect_err(|_| self.metrics.count(Direction::In, "", Outcome::Refused))?;
         let name = peer.id.to_string();
+
+        // Register the connection before authorizing it, so that a concurrent change is not missed.
         let open = Arc::new(OpenConnection { peer, ended: watch::Sender::new(String::new()) });
         let number = self.numbers.fetch_add(1, Ordering::Relaxed);
-        // Register the connection before authorizing it, so that a concurrent change is not missed.
         self.lock().insert(number, open.clone());
         let _entered = ConnectionGuard { inbound: self, number };
-        match self.agent.authorize(&self.service, &open.peer, false).await {
-            Ok(verdict) if verdict.is_allowed => self.metrics.count(Direction::In, &name, Outcome::Allowed),
-            Ok(verdict) => {
-                self.metrics.count(Direction::In, &name, Outcome::Denied);
-                log::info!(client = name, reason = verdict.reason, "denied a client connection");
-                return Ok(());
-            }
-            Err(status) => {
-                self.metrics.count(Direction::In, &name, Outcome::Undecided);
-                log::warn!(
-                    client = name,
-                    reason = status.message(),
-                    "rejected a client connection, because the agent returned no authorization decision"
-                );
-                return Ok(());
-            }
+
+        let outcome = self.authorize(&open.peer, &name).await;
+        self.metrics.count(Direction::In, &name, outcome);
+        if outcome != Outcome::Allowed {
+            return Ok(());
         }
-        let program = self.program.connect(|stream, _| std::future::ready(Ok(stream))).await.inspect_err(|error| {
+
+        let program = self.connect_to_application().await.inspect_err(|error| {
             log::warn!(to = self.to, %error, "cannot connect to the local program behind this proxy");
+            self.health.application.mark_down(error);
         })?;
         let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));
-        let mut ended = open.ended.subscribe();
         let _open = self.metrics.track_open(Direction::In, &name);
+
+        let relay = Relay::new(&mut *client, &mut program);
+        let mut ended = open.ended.subscribe();
         let reason = tokio::select! {
             // A denial that arrived while the proxy was connecting must be seen before the first byte is relayed.
             biased;
@@ -143,15 +169,48 @@ impl Inbound {
                      with its current certificate");
                 return Ok(());
             }
-            relayed = relay(&mut *client, &mut program) => return relayed,
+            relayed = relay.run() => return relayed,
         };
+
         log::info!(client = name, reason, "closing an open connection because the client is now denied");
         self.metrics.count(Direction::In, &name, Outcome::Ended);
         Ok(())
     }
 
+    async fn check_health(&self) -> Result<(), Unavailable> {
+        self.health.check_dependencies().await.inspect_err(|reason| {
+            let outcome = match reason {
+                Unavailable::Agent => Outcome::Undecided,
+                Unavailable::CertificateExpired(_) => Outcome::Refused,
+                Unavailable::Application | Unavailable::Starting | Unavailable::Draining => Outcome::Unavailable,
+            };
+            self.metrics.count(Direction::In, "", outcome);
+        })
+    }
+
+    async fn authorize(&self, peer: &MeshPeer, name: &str) -> Outcome {
+        match self.agent.authorize(&self.service, peer, false).await {
+            Ok(verdict) if verdict.is_allowed => Outcome::Allowed,
+            Ok(verdict) => {
+                log::info!(client = name, reason = verdict.reason, "denied a client connection");
+                Outcome::Denied
+            }
+            Err(status) => {
+                log::warn!(
+                    client = name,
+                    reason = status.message(),
+                    "rejected a client connection, because the agent returned no authorization decision"
+                );
+
+                // This client's certificate may have caused the error, so only a probe can mark the agent as down.
+                self.health.authorization.request_probe();
+                Outcome::Undecided
+            }
+        }
+    }
+
     /// Authorizes all open connections again whenever the agent reports a change.
-    async fn reauthorize_on_change(&self) {
+    pub(super) async fn reauthorize_on_change(self: Arc<Self>) {
         loop {
             if let Ok(mut changes) = self.agent.changes(&self.service).await {
                 while let Ok(Some(_)) = changes.message().await {
@@ -160,6 +219,9 @@ impl Inbound {
                     }
                 }
             }
+
+            // The agent may have exited.
+            self.health.authorization.request_probe();
             sleep(RETRY_DELAY).await;
         }
     }

@@ -6,6 +6,7 @@ mod accept;
 mod agent;
 mod endpoints;
 pub mod gateway;
+mod health;
 mod inbound;
 mod metered;
 mod metrics;
@@ -14,9 +15,10 @@ mod relay;
 mod trust;
 mod upstream;
 
-use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{io, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_authority::spiffe::Name;
+use axum::Router;
+use carrack_authority::spiffe::{Name, TrustDomain};
 use carrack_base::{
     local_sockets::{LocalSockets, UnixSockets},
     network::relay::{RelayListener, RelayNetwork, RelayTcp},
@@ -24,11 +26,19 @@ use carrack_base::{
 };
 use carrack_ports::WallClock;
 use futures::future::BoxFuture;
-use tokio::{net::TcpListener, sync::watch, task::JoinSet};
+use tokio::{sync::watch, task::JoinSet};
 
-use self::{agent::AgentClient, inbound::Inbound, metrics::ProxyMetrics, upstream::Outbound};
+use self::{
+    accept::ConnectionTracker,
+    agent::{AgentClient, SharedAgent},
+    health::{Health, Phase},
+    inbound::Inbound,
+    metrics::ProxyMetrics,
+    upstream::Outbound,
+};
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
+    endpoints::GATEWAY_HANDSHAKES_MAX,
     options::{REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamTarget, has_port},
 };
 
@@ -40,14 +50,15 @@ const CONNECTIONS_MAX: usize = 4096;
 pub struct ProxyOptions {
     /// The service that the proxy represents. If `None`, the agent must provide exactly one identity.
     pub service: Option<Name>,
+    /// The namespace that the user specified, unless it is `default`. Without `service`, the proxy accepts only an
+    /// identity in that namespace.
+    pub namespace: Option<Name>,
     /// The listen address for other services, and the `host:port` of the local program.
     pub inbound: Option<(SocketAddr, String)>,
     /// The services that local programs reach through the proxy.
     pub upstreams: Vec<Upstream>,
     /// The path of the agent's socket.
     pub socket: PathBuf,
-    /// The listen address for `/metrics`.
-    pub metrics: Option<SocketAddr>,
 }
 
 /// The host facilities that a proxy needs. The simulator provides its own implementation of each.
@@ -77,66 +88,118 @@ pub enum ProxyError {
     Sni(#[from] SniRequired),
 }
 
-/// Runs a proxy until the future is dropped. Calls `ready` with the service name once the proxy has its leaf. The
-/// future is boxed, because an `async fn` is compiled, with everything that it starts, in each crate that awaits it.
-pub fn run(
+/// A sidecar proxy. Its futures are boxed, because an `async fn` is compiled, with everything that it starts, in each
+/// crate that awaits it.
+pub struct Proxy {
     options: ProxyOptions,
-    ports: ProxyPorts,
-    ready: ReadyCallback<'_>,
-) -> BoxFuture<'_, Result<(), ProxyError>> {
-    run_in_namespace(options, None, ports, ready)
+    network: Arc<dyn RelayNetwork>,
+    agent: SharedAgent,
+    metrics: Arc<ProxyMetrics>,
+    health: Arc<Health>,
+    connections: ConnectionTracker,
+    /// The tasks that stop when draining starts.
+    inbound_tasks: JoinSet<()>,
+    /// The tasks that run until draining has finished.
+    tasks: JoinSet<()>,
 }
 
-/// Runs a proxy like [`run`], for a user who specified a namespace other than `default`. Without
-/// [`ProxyOptions::service`], the proxy accepts only an identity in that namespace.
-pub fn run_in_namespace(
-    options: ProxyOptions,
-    namespace: Option<Name>,
-    ports: ProxyPorts,
-    ready: ReadyCallback<'_>,
-) -> BoxFuture<'_, Result<(), ProxyError>> {
-    Box::pin(serve(options, namespace, ports, ready))
-}
+impl Proxy {
+    pub fn new(options: ProxyOptions, ports: ProxyPorts) -> Self {
+        let network = ports.network.clone();
+        let agent = Arc::new(AgentClient::new(
+            options.socket.clone(),
+            options.service.clone(),
+            options.namespace.clone(),
+            ports,
+        ));
+        let health = Arc::new(Health::new(agent.clone(), options.inbound.is_some()));
 
-type ReadyCallback<'a> = Box<dyn FnOnce(&Name) + Send + 'a>;
+        Self {
+            options,
+            network,
+            agent,
+            metrics: Arc::default(),
+            health,
+            connections: ConnectionTracker::default(),
+            inbound_tasks: JoinSet::new(),
+            tasks: JoinSet::new(),
+        }
+    }
 
-async fn serve(
-    options: ProxyOptions,
-    namespace: Option<Name>,
-    ports: ProxyPorts,
-    ready: ReadyCallback<'_>,
-) -> Result<(), ProxyError> {
-    let metrics = Arc::new(ProxyMetrics::default());
-    let mut tasks = JoinSet::new();
-    if let Some(address) = options.metrics {
-        let listener = TcpListener::bind(address).await.map_err(|source| ProxyError::Listen { address, source })?;
-        tasks.spawn(metrics::serve(listener, metrics.clone()));
+    /// Returns the router for `/metrics` and the health endpoints. It works before the proxy has started.
+    pub fn monitoring_router(&self) -> Router {
+        let metrics = self.metrics.clone();
+        metrics::router(move || metrics.text()).merge(self.health.router())
     }
-    // Bind the listeners only after the leaf has arrived, so that clients never wait on a proxy that cannot serve them.
-    let network = ports.network.clone();
-    let agent = Arc::new(AgentClient::new(options.socket, options.service, namespace, ports));
-    let (service, trust_domain) = {
-        let (following, agent) = (agent.clone(), agent.clone());
-        tasks.spawn(async move { following.watch_certificate().await });
-        agent.service().await
-    };
-    // Watch the trust bundles only after the certificate has arrived, so that a missing identity is logged only once.
-    let ((sender, mut has_trust), watching) = (watch::channel(false), agent.clone());
-    tasks.spawn(async move { trust::watch(&watching, sender).await });
-    // Cannot fail, because the task that watches the trust bundles never exits.
-    drop(has_trust.wait_for(|has_trust| *has_trust).await);
-    if let Some((address, to)) = options.inbound {
-        let inbound = Inbound::new(agent.clone(), service.clone(), network.clone(), to, metrics.clone());
-        tasks.spawn(inbound.run(listen(&*network, address).await?));
+
+    /// Waits for the proxy's certificate, opens the listeners, and returns the service that the proxy represents.
+    pub fn start(&mut self) -> BoxFuture<'_, Result<Name, ProxyError>> {
+        Box::pin(async {
+            // The listeners open last, so that clients never wait on a proxy that cannot serve them.
+            let (service, trust_domain) = self.wait_for_identity().await;
+            self.start_inbound(&service).await?;
+            self.start_upstreams(&trust_domain).await?;
+
+            self.health.set_phase(Phase::Listening);
+            Ok(service)
+        })
     }
-    for upstream in options.upstreams {
-        let outbound = Outbound::new(agent.clone(), &upstream, &trust_domain, network.clone(), metrics.clone())?;
-        tasks.spawn(outbound.run(listen(&*network, upstream.listen).await?));
+
+    /// Closes the inbound listener, and waits up to `timeout` for all connections to close. The upstream listeners stay
+    /// open meanwhile, because the application may need them to finish its requests. The process must then exit, which
+    /// resets any remaining connections.
+    pub fn drain(mut self, timeout: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.health.set_phase(Phase::Draining);
+            self.inbound_tasks.shutdown().await;
+
+            self.connections.drain(timeout).await;
+            self.tasks.shutdown().await;
+        })
     }
-    ready(&service);
-    // These tasks never finish.
-    while tasks.join_next().await.is_some() {}
-    Ok(())
+
+    async fn wait_for_identity(&mut self) -> (Name, TrustDomain) {
+        let agent = self.agent.clone();
+        self.tasks.spawn(async move { agent.watch_certificate().await });
+        let identity = self.agent.service().await;
+
+        // Watch the trust bundles only after the certificate has arrived, so that a missing identity is logged only once.
+        let agent = self.agent.clone();
+        let (sender, mut has_trust) = watch::channel(false);
+        self.tasks.spawn(async move { trust::watch(&agent, sender).await });
+        // Cannot fail, because the task that watches the trust bundles never exits.
+        let _ = has_trust.wait_for(|has_trust| *has_trust).await;
+
+        identity
+    }
+
+    async fn start_inbound(&mut self, service: &Name) -> Result<(), ProxyError> {
+        let Some((address, to)) = self.options.inbound.clone() else { return Ok(()) };
+        let listener = listen(&*self.network, address).await?;
+        let inbound = Inbound::new(
+            self.agent.clone(),
+            service.clone(),
+            self.network.clone(),
+            to,
+            self.metrics.clone(),
+            self.health.clone(),
+        );
+
+        self.tasks.spawn(inbound.clone().reauthorize_on_change());
+        self.tasks.spawn(inbound.clone().run_health_checks());
+        self.inbound_tasks.spawn(inbound.accept(listener, self.connections.clone()));
+        Ok(())
+    }
+
+    async fn start_upstreams(&mut self, trust_domain: &TrustDomain) -> Result<(), ProxyError> {
+        for upstream in &self.options.upstreams {
+            let outbound =
+                Outbound::new(self.agent.clone(), upstream, trust_domain, self.network.clone(), self.metrics.clone())?;
+            let listener = listen(&*self.network, upstream.listen).await?;
+            self.tasks.spawn(outbound.run(listener, self.connections.clone()));
+        }
+        Ok(())
+    }
 }
 
 /// Binds a listener of a proxy or a gateway.

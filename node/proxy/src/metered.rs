@@ -7,7 +7,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use carrack_base::network::relay::{BoxedRelayStream, RelayStream};
+use carrack_base::network::relay::{BoxedRelayStream, RelayStream, TransportState};
 use futures::future::BoxFuture;
 use prometheus_client::metrics::counter::Counter;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -51,6 +51,10 @@ impl Drop for Metered {
 impl RelayStream for Metered {
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
         self.stream.wait_until_sent()
+    }
+
+    fn transport_state(&mut self) -> TransportState {
+        self.stream.transport_state()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Mutex, PoisonError},
 };
 
 use axum::{
@@ -11,13 +11,12 @@ use axum::{
     routing::get,
 };
 use carrack_authority::spiffe::Name;
-use carrack_base::{log, telemetry::prometheus_text::MetricsFormat};
+use carrack_base::telemetry::prometheus_text::MetricsFormat;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
-use tokio::net::TcpListener;
 
 /// Maximum number of distinct peer labels. A service has fewer real clients, but any holder of a leaf in the trust
 /// domain can connect.
@@ -46,6 +45,8 @@ pub(super) enum Outcome {
     Ended,
     /// The TLS handshake failed, or no connection to the upstream could be established.
     Refused,
+    /// Reset before the TLS handshake, because the application is down.
+    Unavailable,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -108,6 +109,7 @@ impl ProxyMetrics {
             Outcome::Undecided => "undecided",
             Outcome::Ended => "ended",
             Outcome::Refused => "refused",
+            Outcome::Unavailable => "unavailable",
         };
         let PeerLabels { direction, peer } = self.peer_labels(direction, peer);
         self.connections.get_or_create(&OutcomeLabels { direction, peer, outcome }).inc();
@@ -129,7 +131,7 @@ impl ProxyMetrics {
         OpenConnectionGuard::new(self.open.get_or_create_owned(&self.peer_labels(direction, peer)))
     }
 
-    fn text(&self) -> String {
+    pub(super) fn text(&self) -> String {
         let mut registry = Registry::with_prefix("carrack_proxy");
         let help = "Connections by peer and outcome";
         registry.register("connections", help, self.connections.clone());
@@ -155,13 +157,6 @@ pub(super) fn router(text: impl Fn() -> String + Clone + Send + Sync + 'static) 
         std::future::ready(([(header::CONTENT_TYPE, media_type)], text))
     };
     Router::new().route("/metrics", get(respond))
-}
-
-/// Serves `/metrics`.
-pub(super) async fn serve(listener: TcpListener, metrics: Arc<ProxyMetrics>) {
-    if let Err(error) = axum::serve(listener, router(move || metrics.text())).await {
-        log::error!(%error, "the metrics server has stopped");
-    }
 }
 
 #[cfg(test)]

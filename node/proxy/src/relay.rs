@@ -3,90 +3,193 @@
 
 use std::{
     io,
-    pin::pin,
-    sync::atomic::{AtomicBool, Ordering},
+    pin::{Pin, pin},
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::{Context, Poll},
     time::Duration,
 };
 
-use carrack_base::{log, network::relay::RelayStream};
+use carrack_base::{
+    log,
+    network::relay::{RelayStream, TransportState},
+};
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split},
-    time::{Instant, timeout_at},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf},
+    time::{Instant, sleep, timeout_at},
 };
 
 /// Buffer size per direction: four TLS records.
 const COPY_BYTES: usize = 64 * 1024;
 /// How long a reset is delayed to deliver the data that arrived before it, such as an error response.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval between the checks for a dead peer that no read or write reveals.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 enum Failure {
     Read(io::Error),
     Write(io::Error),
 }
 
-/// Relays until both directions have ended. After an error, or if this future is cancelled, dropping the connections
-/// resets them.
-pub(super) async fn relay(one: &mut dyn RelayStream, other: &mut dyn RelayStream) -> io::Result<()> {
-    let (one_failed, other_failed) = (AtomicBool::new(false), AtomicBool::new(false));
-    let (error, deadline) = {
-        let ((one_reader, one_writer), (other_reader, other_writer)) = (split(&mut *one), split(&mut *other));
-        let mut forth = pin!(forward((one_reader, &one_failed), (other_writer, &other_failed)));
-        let mut back = pin!(forward((other_reader, &other_failed), (one_writer, &one_failed)));
-        let (first, is_forth) = tokio::select! {
-            ended = &mut forth => (ended, true),
-            ended = &mut back => (ended, false),
-        };
-        let opposite = async { if is_forth { back.await } else { forth.await } };
-        let deadline = || Instant::now() + DRAIN_TIMEOUT;
-        match first {
-            Ok(()) => match opposite.await {
-                Ok(()) => return Ok(()),
-                Err(Failure::Read(error) | Failure::Write(error)) => (error, deadline()),
-            },
-            Err(Failure::Read(error)) => (error, deadline()),
-            Err(Failure::Write(error)) => {
-                let deadline = deadline();
-                // The failed connection may still hold received data. The first error is the one to report.
-                let _ = timeout_at(deadline, opposite).await;
-                (error, deadline)
-            }
-        }
-    };
-    let survivor = if one_failed.into_inner() { other.wait_until_sent() } else { one.wait_until_sent() };
-    if let Ok(Err(error)) = timeout_at(deadline, survivor).await {
-        log::debug!(%error, "cannot flush queued data before resetting the connection");
-    }
-    Err(error)
+pub(super) struct Relay<'a> {
+    client: Side<'a>,
+    server: Side<'a>,
 }
 
-/// Copies bytes from the source to the destination. Each connection is paired with a flag that is set if it fails.
-async fn forward(
-    (mut source, source_failed): (impl AsyncRead + Unpin, &AtomicBool),
-    (mut destination, destination_failed): (impl AsyncWrite + Unpin, &AtomicBool),
-) -> Result<(), Failure> {
-    let read_failed = |error| {
-        source_failed.store(true, Ordering::Relaxed);
-        Failure::Read(error)
-    };
-    let write_failed = |error| {
-        destination_failed.store(true, Ordering::Relaxed);
-        Failure::Write(error)
-    };
-    let mut buffer = Vec::with_capacity(COPY_BYTES);
-    loop {
-        buffer.clear();
-        // A TLS stream that ends without close_notify is an error here.
-        match source.read_buf(&mut buffer).await.map_err(read_failed)? {
-            // The kernel reports a reset only once. If a write has already consumed the error, a read returns EOF.
-            0 if source_failed.load(Ordering::Relaxed) => {
-                return Err(Failure::Read(io::ErrorKind::ConnectionReset.into()));
-            }
-            0 => return destination.shutdown().await.map_err(write_failed),
-            _ => {
-                destination.write_all(&buffer).await.map_err(write_failed)?;
-                destination.flush().await.map_err(write_failed)?;
+impl<'a> Relay<'a> {
+    pub(super) fn new(client: &'a mut dyn RelayStream, server: &'a mut dyn RelayStream) -> Self {
+        Self { client: Side::new(client), server: Side::new(server) }
+    }
+
+    pub(super) fn has_client_data(&self) -> bool {
+        self.client.has_sent_data.load(Relaxed)
+    }
+
+    /// Relays until both directions have ended. After an error, or if this future is cancelled, dropping the connections
+    /// resets them.
+    pub(super) async fn run(&self) -> io::Result<()> {
+        let result = tokio::select! {
+            biased;
+            result = self.copy() => result,
+            error = self.wait_for_dead_peer() => Err((error, Instant::now())),
+        };
+        let Err((error, failed_at)) = result else { return Ok(()) };
+
+        let survivor = if self.client.has_failed.load(Relaxed) { &self.server } else { &self.client };
+        let flushed = survivor.stream().wait_until_sent();
+        if let Ok(Err(error)) = timeout_at(failed_at + DRAIN_TIMEOUT, flushed).await {
+            log::debug!(%error, "cannot flush queued data before resetting the connection");
+        }
+        Err(error)
+    }
+
+    /// Copies in both directions. Returns the first error, with its time.
+    async fn copy(&self) -> Result<(), (io::Error, Instant)> {
+        let mut to_server = pin!(forward(&self.client, &self.server));
+        let mut to_client = pin!(forward(&self.server, &self.client));
+        let (first, opposite) = tokio::select! {
+            result = &mut to_server => (result, to_client),
+            result = &mut to_client => (result, to_server),
+        };
+
+        match first {
+            Ok(()) => opposite.await.map_err(|(Failure::Read(error) | Failure::Write(error))| (error, Instant::now())),
+            Err(Failure::Read(error)) => Err((error, Instant::now())),
+            Err(Failure::Write(error)) => {
+                let failed_at = Instant::now();
+                // The failed connection may still hold received data. The first error is the one to report.
+                let _ = timeout_at(failed_at + DRAIN_TIMEOUT, opposite).await;
+                Err((error, failed_at))
             }
         }
+    }
+
+    async fn wait_for_dead_peer(&self) -> io::Error {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+
+            for (side, other) in [(&self.client, &self.server), (&self.server, &self.client)] {
+                if let Err(error) = check_peer(side, other) {
+                    return side.fail(error);
+                }
+            }
+        }
+    }
+}
+
+fn check_peer(side: &Side<'_>, other: &Side<'_>) -> io::Result<()> {
+    match side.transport_state() {
+        TransportState::Unresponsive => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, "the peer no longer acknowledges packets"))
+        }
+        // A half-closed side is no longer read, so no read reports its reset. The other side must first accept the
+        // remaining data, because the kernel does not wait long for a paused reader once the socket is closed.
+        TransportState::Closed
+            if side.is_half_closed.load(Relaxed) && other.transport_state() != TransportState::Sending =>
+        {
+            Err(io::Error::new(io::ErrorKind::ConnectionReset, "the peer of a half-closed connection is gone"))
+        }
+        TransportState::Idle | TransportState::Sending | TransportState::Closed => Ok(()),
+    }
+}
+
+/// Copies bytes from the source to the destination, and then forwards the end of the stream.
+async fn forward<'a>(mut source: &Side<'a>, mut destination: &Side<'a>) -> Result<(), Failure> {
+    let read_failed = move |error| Failure::Read(source.fail(error));
+    let write_failed = move |error| Failure::Write(destination.fail(error));
+
+    // A TLS stream that ends without close_notify is a read error.
+    let mut buffer = Vec::with_capacity(COPY_BYTES);
+    while source.read_buf(&mut buffer).await.map_err(read_failed)? > 0 {
+        source.has_sent_data.store(true, Relaxed);
+        destination.write_all(&buffer).await.map_err(write_failed)?;
+        destination.flush().await.map_err(write_failed)?;
+        buffer.clear();
+    }
+
+    // The kernel reports a reset only once. If a write has already consumed the error, a read returns EOF.
+    if source.has_failed.load(Relaxed) {
+        return Err(Failure::Read(io::ErrorKind::ConnectionReset.into()));
+    }
+
+    destination.shutdown().await.map_err(write_failed)?;
+    source.is_half_closed.store(true, Relaxed);
+    Ok(())
+}
+
+/// One connection of a relay. Both directions and the periodic check share it, within one task.
+struct Side<'a> {
+    stream: Mutex<&'a mut dyn RelayStream>,
+    has_sent_data: AtomicBool,
+    /// The peer has ended its stream, and the relay has forwarded all of it.
+    is_half_closed: AtomicBool,
+    has_failed: AtomicBool,
+}
+
+impl<'a> Side<'a> {
+    fn new(stream: &'a mut dyn RelayStream) -> Self {
+        Self {
+            stream: Mutex::new(stream),
+            has_sent_data: AtomicBool::new(false),
+            is_half_closed: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
+        }
+    }
+
+    fn stream(&self) -> MutexGuard<'_, &'a mut dyn RelayStream> {
+        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn transport_state(&self) -> TransportState {
+        self.stream().transport_state()
+    }
+
+    /// Records that this side caused `error`.
+    fn fail(&self, error: io::Error) -> io::Error {
+        self.has_failed.store(true, Relaxed);
+        error
+    }
+}
+
+impl AsyncRead for &Side<'_> {
+    fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.stream()).poll_read(context, buffer)
+    }
+}
+
+impl AsyncWrite for &Side<'_> {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut **self.stream()).poll_write(context, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.stream()).poll_flush(context)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut **self.stream()).poll_shutdown(context)
     }
 }
 
@@ -105,7 +208,8 @@ mod tests {
         drop(client);
         server.write_all(b"x").await.unwrap();
         let mut received = [0; 10];
-        let (relayed, read) = tokio::join!(relay(&mut one, &mut other), server.read_exact(&mut received));
+        let relay = Relay::new(&mut one, &mut other);
+        let (relayed, read) = tokio::join!(relay.run(), server.read_exact(&mut received));
         assert_eq!((relayed.unwrap_err().kind(), read.unwrap()), (io::ErrorKind::BrokenPipe, 10));
         assert!(futures::poll!(pin!(server.read_u8())).is_pending(), "the server must not see a clean end");
     }

@@ -15,12 +15,12 @@ use tokio::sync::Semaphore;
 
 use crate::{
     CONNECTIONS_MAX, SniRequired, Upstream, UpstreamTarget,
-    accept::serve_connections,
+    accept::{ConnectionTracker, serve_connections},
     agent::SharedAgent,
     endpoints::{Endpoints, Selection},
     metered::Metered,
     metrics::{Direction, Outcome, ProxyMetrics},
-    relay::relay,
+    relay::Relay,
 };
 
 /// The listener of one upstream.
@@ -63,12 +63,12 @@ impl Outbound {
     }
 
     /// Serves local programs until the future is dropped.
-    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>) {
+    pub(super) async fn run(self: Arc<Self>, listener: Box<dyn RelayListener>, tracker: ConnectionTracker) {
         let serve = |stream, _| {
             let outbound = self.clone();
             async move { outbound.serve(stream).await }
         };
-        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), serve).await;
+        serve_connections(listener, Arc::new(Semaphore::new(CONNECTIONS_MAX)), &tracker, serve).await;
     }
 
     async fn serve(&self, program: BoxedRelayStream) {
@@ -91,6 +91,8 @@ impl Outbound {
         }
         let _open = metrics.track_open(Direction::Out, name);
         let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
+        let relay = Relay::new(&mut program, &mut *service);
+
         tokio::select! {
             // A revocation that arrived during the handshake must be seen before the first byte is relayed.
             biased;
@@ -102,7 +104,7 @@ impl Outbound {
             () = self.agent.sleep_until(peer.not_after) => {
                 log::info!(service = name, "resetting a connection because the upstream's certificate has expired");
             }
-            relayed = relay(&mut program, &mut *service) => if let Err(error) = relayed {
+            relayed = relay.run() => if let Err(error) = relayed {
                 log::debug!(service = name, %error, "a connection to an upstream service failed");
             }
         }

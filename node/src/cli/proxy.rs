@@ -4,9 +4,9 @@ pub mod envoy;
 pub mod gateway;
 pub mod mesh_args;
 
-use std::{collections::BTreeMap, io::Write, net::SocketAddr};
+use std::{collections::BTreeMap, io::Write, net::SocketAddr, time::Duration};
 
-use carrack_authority::spiffe::Name;
+use carrack_authority::{duration, spiffe::Name};
 use carrack_proxy::{ProxyOptions, UpstreamTarget};
 use clap::Args;
 
@@ -23,9 +23,12 @@ pub struct ProxyArgs {
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
     pub place: MeshArgs,
-    /// Address on which the proxy serves its own /metrics
+    /// Address on which the proxy serves its own /metrics, /livez, /startupz and /readyz
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
+    /// How long open connections may continue after SIGTERM or SIGINT; 0s resets them immediately
+    #[arg(long, value_name = "DURATION", default_value = "8s", value_parser = duration::parse)]
+    pub drain_timeout: Duration,
 }
 
 impl ProxyArgs {
@@ -39,7 +42,7 @@ impl ProxyArgs {
         if let Some(service) = &options.service {
             self.place.hint_at_bare_upstreams(service, selection, output);
         }
-        run::proxy(&options, selection.non_default(), &mut |service| {
+        run::proxy(&options, self.listen_metrics, self.drain_timeout, &mut |service| {
             // Without --service, the namespace is known only after the agent has sent the certificate.
             if options.service.is_none() {
                 self.place.hint_at_bare_upstreams(service, selection, output);
@@ -65,10 +68,10 @@ impl ProxyArgs {
         };
         Ok(ProxyOptions {
             service: self.service.as_ref().map(|service| service.resolve_in(selection)).transpose()?,
+            namespace: selection.non_default().cloned(),
             inbound,
             upstreams: self.place.resolve_upstreams(selection)?,
             socket: self.place.socket(environment)?,
-            metrics: self.listen_metrics,
         })
     }
 }

@@ -2,36 +2,20 @@
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
-use carrack_api::http::serve::serve;
-use carrack_base::{
-    log,
-    network::{Network, Tcp, relay::RelayTcp},
-    open_files::OpenFileLimit,
-    system::SystemEntropy,
-    telemetry::{labels::Port, metrics::Metrics},
-    tls::acceptor::{Acceptor, ConnectionLimits},
-};
+use carrack_base::{log, network::relay::RelayTcp, open_files::OpenFileLimit};
 use carrack_proxy::{
     ProxyError,
     gateway::{CONNECTIONS_MAX, Gateway, RouteTable, RouteTableError},
     listen,
 };
-use tokio::{
-    sync::{Notify, watch},
-    task::{AbortHandle, JoinSet},
-    time::timeout,
-};
+use tokio::{sync::Notify, task::JoinSet, time::timeout};
 
-use super::listeners::accept;
+use super::MonitoringServer;
 
 /// The interval at which the route file is read.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a stopping gateway lets its open connections continue.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection takes two file descriptors, and more while it tries several addresses.
 const DESCRIPTORS_PER_CONNECTION: usize = 3;
-/// The process's open file limit is divided by this number to get the share of the metrics listener.
-const METRICS_SHARE_DIVISOR: usize = 16;
 
 #[derive(Clone, Debug)]
 pub struct GatewayOptions {
@@ -61,28 +45,25 @@ impl GatewayOptions {
 pub struct RunningGateway {
     gateway: Arc<Gateway>,
     reload: Arc<Notify>,
-    accepting: AbortHandle,
     tasks: JoinSet<()>,
-    /// The metrics listener runs while this sender exists.
-    _running: watch::Sender<bool>,
+    _monitoring: Option<MonitoringServer>,
 }
 
 impl RunningGateway {
     pub async fn start(options: &GatewayOptions) -> Result<Self, GatewayStartError> {
-        let ((table, text), open_files) = (options.read_routes().await?, OpenFileLimit::for_process());
-        let connections_max = open_files.divide_by(DESCRIPTORS_PER_CONNECTION).cap(CONNECTIONS_MAX);
+        let (table, text) = options.read_routes().await?;
+        let connections_max = OpenFileLimit::for_process().divide_by(DESCRIPTORS_PER_CONNECTION).cap(CONNECTIONS_MAX);
         let gateway = Gateway::new(Arc::new(RelayTcp), &table, connections_max);
-        let (mut tasks, reload, running) = (JoinSet::new(), Arc::new(Notify::new()), watch::Sender::new(false));
-        let accepting = tasks.spawn(gateway.clone().run(listen(&RelayTcp, options.listen).await?));
-        if let Some(address) = options.metrics {
-            let listener = Tcp.listen(address).await.map_err(|source| ProxyError::Listen { address, source })?;
-            let acceptor = Acceptor::plain(Port::Metrics, ConnectionLimits::HTTP, Arc::new(Metrics::unregistered()));
-            let acceptor = acceptor.with_fd_quota(open_files.divide_by(METRICS_SHARE_DIVISOR).for_one_port());
-            let accepted = accept(acceptor, listener, &mut tasks);
-            tasks.spawn(serve(gateway.monitoring_router(), accepted, running.subscribe(), Arc::new(SystemEntropy)));
-        }
+
+        let listener = listen(&RelayTcp, options.listen).await?;
+        let monitoring = MonitoringServer::start(options.metrics, gateway.monitoring_router()).await?;
+
+        let reload = Arc::new(Notify::new());
+        let mut tasks = JoinSet::new();
+        tasks.spawn(gateway.clone().run(listener));
         tasks.spawn(watch_routes(gateway.clone(), options.route_file.clone(), text, reload.clone()));
-        Ok(Self { gateway, reload, accepting, tasks, _running: running })
+
+        Ok(Self { gateway, reload, tasks, _monitoring: monitoring })
     }
 
     /// Loads the route file without waiting for the next poll.
@@ -91,12 +72,10 @@ impl RunningGateway {
     }
 
     /// Closes the listener, and waits a limited time for the open connections.
-    pub async fn stop(mut self) {
-        self.accepting.abort();
-        if timeout(DRAIN_TIMEOUT, self.gateway.wait_until_idle()).await.is_err() {
-            log::info!("resetting the connections that are still open");
-        }
+    pub async fn stop(mut self, drain_timeout: Duration) {
+        self.gateway.mark_stopping();
         self.tasks.shutdown().await;
+        self.gateway.drain(drain_timeout).await;
     }
 }
 

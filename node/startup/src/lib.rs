@@ -10,6 +10,7 @@ mod identity;
 mod initial_setup;
 mod key_store;
 mod listeners;
+mod monitoring_server;
 mod other_servers;
 mod recorded_addresses;
 mod recover;
@@ -24,6 +25,7 @@ pub use self::{
     configured_files::{unusable_agent_files, unusable_server_files},
     formation::PrimaryToken,
     gateway::{GatewayOptions, GatewayStartError, RunningGateway},
+    monitoring_server::MonitoringServer,
     recover::{RecoverError, RecoverOptions, Recovered, drill, recover},
     server::Server,
     start::{StartMode, advertised_addresses},

@@ -66,6 +66,7 @@ impl Scenario {
             has_crl_subscribers: false,
             has_key_encryption: false,
             has_gateways: false,
+            has_proxy_restarts: false,
             has_node_pods: false,
             plan: Vec::new(),
         };

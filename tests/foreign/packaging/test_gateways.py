@@ -26,6 +26,9 @@ ONLY_DC2, FAILOVER = (9001, 9002), (9003, 9004)
 APPLICATION = """import http.server, sys
 class Handler(http.server.BaseHTTPRequestHandler):
     def do_GET(self):
+        if self.path == "/stream":
+            self.wfile.write(b"+")
+            self.rfile.read()
         self.wfile.write(b"HTTP/1.1 200 OK\\r\\nconnection: close\\r\\ncontent-length: 3\\r\\n\\r\\n" + sys.argv[1].encode())
 http.server.ThreadingHTTPServer(("127.0.0.1", 8080), Handler).serve_forever()"""
 
@@ -174,3 +177,17 @@ assert not {responder(port) for port in ONLY_DC2} & {"dc1", "dc2"}
 with load(FAILOVER, {"dc1", "dc2"}):
     set_wan_link("a2", "master", "wan")
     wait_for_responder(ONLY_DC2 + FAILOVER, "dc2")
+
+print("drop the packets of a connection with data in flight")
+with socket.create_connection(("127.0.0.1", ONLY_DC2[0]), timeout=180) as client:
+    client.sendall(b"GET /stream HTTP/1.1\r\n\r\n")
+    assert client.recv(1) == b"+"
+
+    set_wan_link("a2", "nomaster")
+    client.sendall(b"never acknowledged")
+    try:
+        unexpected = client.recv(1)
+    except ConnectionResetError:
+        print("the client was disconnected")
+    else:
+        raise AssertionError(f"expected a reset, but received {unexpected}")

@@ -2,7 +2,7 @@
 
 use std::{net::Shutdown, thread};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::*;
 
@@ -95,8 +95,7 @@ fn both_programs_see_a_reset_when_a_proxy_exits_or_denies() {
     for (side, signal) in [(0, Signal::KILL), (1, Signal::KILL), (0, Signal::TERM), (1, Signal::TERM)] {
         let route = Route::start(&host);
         let mut ends = route.open();
-        let process = i32::try_from(route.proxies[side].process_id()).ok().and_then(Pid::from_raw);
-        kill_process(process.expect("the proxy has no valid process ID"), signal).expect("failed to signal the proxy");
+        route.proxies[side].signal(signal);
         ends.iter_mut().for_each(assert_reset);
     }
     let route = Route::start(&host);

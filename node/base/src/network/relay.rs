@@ -6,6 +6,7 @@ use std::{
     io::{self, IoSlice},
     net::SocketAddr,
     pin::Pin,
+    sync::Once,
     task::{Context, Poll},
     time::Duration,
 };
@@ -18,16 +19,50 @@ use tokio::{
     net::{TcpListener, TcpStream, lookup_host},
 };
 
-use super::enable_nodelay;
+use super::{bind, enable_nodelay, send_queue::SendQueue};
+use crate::log;
 
 /// TCP keepalive settings. A dead peer on an idle connection is detected after 30 s + 3 × 10 s.
 const KEEP_ALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10)).with_retries(3);
 
+/// The same limits for a connection with unacknowledged data, which keepalive does not cover. `TCP_USER_TIMEOUT` is no
+/// alternative, because Linux also applies it to a live peer that has paused reading.
+const UNRESPONSIVE_AFTER: Duration = Duration::from_secs(60);
+const UNANSWERED_RETRIES_MIN: u8 = 3;
+
+/// The state of a TCP connection, as far as reads and writes do not reveal it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransportState {
+    /// No data is known to be waiting for an acknowledgement.
+    Idle,
+    /// The peer has not acknowledged all data yet. It may have paused reading.
+    Sending,
+    /// The peer no longer responds to retransmissions or window probes.
+    Unresponsive,
+    /// The connection was reset, has timed out, or was shut down by both sides. Received data may still be unread.
+    Closed,
+}
+
+impl From<SendQueue> for TransportState {
+    fn from(queue: SendQueue) -> Self {
+        if queue.queued_bytes == 0 {
+            Self::Idle
+        } else if queue.unanswered_retries >= UNANSWERED_RETRIES_MIN && queue.since_last_ack >= UNRESPONSIVE_AFTER {
+            Self::Unresponsive
+        } else {
+            Self::Sending
+        }
+    }
+}
+
 /// A connection that is reset if it is dropped before its write side was shut down.
 pub trait RelayStream: Stream {
     /// Waits until the kernel has sent all flushed data. A reset discards the data that is still queued.
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>>;
+
+    /// Queries the kernel, without consuming data or a pending error.
+    fn transport_state(&mut self) -> TransportState;
 }
 
 pub type BoxedRelayStream = Box<dyn RelayStream>;
@@ -36,6 +71,10 @@ pub type BoxedRelayStream = Box<dyn RelayStream>;
 impl RelayStream for BoxedStream {
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
         ready(Ok(())).boxed()
+    }
+
+    fn transport_state(&mut self) -> TransportState {
+        TransportState::Idle
     }
 }
 
@@ -63,7 +102,7 @@ pub struct RelayTcp;
 
 impl RelayNetwork for RelayTcp {
     fn listen(&self, address: SocketAddr) -> BoxFuture<'static, io::Result<Box<dyn RelayListener>>> {
-        async move { Ok(Box::new(Listener(TcpListener::bind(address).await?)) as Box<dyn RelayListener>) }.boxed()
+        async move { Ok(Box::new(Listener(bind(address)?)) as Box<dyn RelayListener>) }.boxed()
     }
 
     fn resolve(&self, address: &str) -> BoxFuture<'static, io::Result<Vec<SocketAddr>>> {
@@ -88,14 +127,23 @@ impl RelayListener for Listener {
     }
 }
 
-struct ResettingStream(TcpStream);
+struct ResettingStream {
+    socket: TcpStream,
+    /// Set by each write, so that the send queue of an idle connection is not queried.
+    may_have_queued_data: bool,
+}
 
 impl ResettingStream {
     fn open(stream: TcpStream) -> io::Result<BoxedRelayStream> {
         stream.set_zero_linger()?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEP_ALIVE)?;
         enable_nodelay(&stream);
-        Ok(Box::new(Self(stream)))
+        Ok(Box::new(Self { socket: stream, may_have_queued_data: false }))
+    }
+
+    fn writer(&mut self) -> Pin<&mut TcpStream> {
+        self.may_have_queued_data = true;
+        Pin::new(&mut self.socket)
     }
 }
 
@@ -104,7 +152,7 @@ impl RelayStream for ResettingStream {
     /// descriptor is duplicated because tokio has cached the readiness of the original. Systems other than Linux wait
     /// only for space in the send buffer, so there the peer can receive the reset before the last data.
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
-        let duplicate = SockRef::from(&self.0).try_clone();
+        let duplicate = SockRef::from(&self.socket).try_clone();
         async move {
             let duplicate = duplicate?;
             #[cfg(target_os = "linux")]
@@ -112,6 +160,34 @@ impl RelayStream for ResettingStream {
             TcpStream::from_std(duplicate.into())?.writable().await
         }
         .boxed()
+    }
+
+    fn transport_state(&mut self) -> TransportState {
+        static WARNING: Once = Once::new();
+
+        // A closed socket has no peer address.
+        let Ok(peer) = self.socket.peer_addr() else { return TransportState::Closed };
+        if !self.may_have_queued_data {
+            return TransportState::Idle;
+        }
+
+        match self.socket.local_addr().and_then(|local| SendQueue::query(local, peer)) {
+            Ok(queue) => {
+                self.may_have_queued_data = queue.queued_bytes > 0;
+                queue.into()
+            }
+            Err(_) if self.socket.peer_addr().is_err() => TransportState::Closed,
+            Err(error) => {
+                WARNING.call_once(|| {
+                    log::warn!(
+                        %error,
+                        "cannot read socket diagnostics, which need Linux and AF_NETLINK; a connection with data in \
+                         flight can take 15 minutes to detect an unreachable peer"
+                    );
+                });
+                TransportState::Idle
+            }
+        }
     }
 }
 
@@ -121,13 +197,13 @@ impl AsyncRead for ResettingStream {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_read(context, buffer)
+        Pin::new(&mut self.socket).poll_read(context, buffer)
     }
 }
 
 impl AsyncWrite for ResettingStream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write(context, bytes)
+        self.writer().poll_write(context, bytes)
     }
 
     fn poll_write_vectored(
@@ -135,21 +211,21 @@ impl AsyncWrite for ResettingStream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.0).poll_write_vectored(context, slices)
+        self.writer().poll_write_vectored(context, slices)
     }
 
     fn is_write_vectored(&self) -> bool {
-        self.0.is_write_vectored()
+        self.socket.is_write_vectored()
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0).poll_flush(context)
+        Pin::new(&mut self.socket).poll_flush(context)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The stream is complete, so the kernel must deliver the rest of it even after the socket is closed.
-        SockRef::from(&self.0).set_linger(None)?;
-        Pin::new(&mut self.0).poll_shutdown(context)
+        SockRef::from(&self.socket).set_linger(None)?;
+        self.writer().poll_shutdown(context)
     }
 }
 
@@ -170,6 +246,34 @@ mod tests {
     /// Writes until the peer's receive buffer and the local send buffer are full.
     fn fill(socket: socket2::Socket) -> usize {
         std::iter::from_fn(|| socket.send(&[7; 65_536]).ok()).sum()
+    }
+
+    #[test]
+    fn a_peer_is_unresponsive_only_after_a_minute_and_several_unanswered_retries() {
+        let state = |unanswered_retries, seconds| {
+            let since_last_ack = Duration::from_secs(seconds);
+            TransportState::from(SendQueue { queued_bytes: 1, unanswered_retries, since_last_ack })
+        };
+
+        assert_eq!(state(8, 60), TransportState::Unresponsive);
+        assert_eq!(state(8, 59), TransportState::Sending);
+        // The window probes to a paused reader are up to two minutes apart.
+        assert_eq!(state(1, 120), TransportState::Sending);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_transport_state_shows_a_paused_reader_and_a_reset() {
+        let (mut near, socket, far) = pair().await;
+        assert_eq!(near.transport_state(), TransportState::Idle);
+
+        near.write_all(b"request").await.unwrap();
+        fill(socket);
+        assert_eq!(near.transport_state(), TransportState::Sending);
+
+        drop(far);
+        near.read_u8().await.unwrap_err();
+        assert_eq!(near.transport_state(), TransportState::Closed);
     }
 
     #[tokio::test]

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     keys::server_keys::ServerCredential,
-    network::relay::{BoxedRelayStream, RelayStream},
+    network::relay::{BoxedRelayStream, RelayStream, TransportState},
 };
 
 /// The identity that the peer must present.
@@ -90,10 +90,15 @@ fn chain(presented: &[CertificateDer<'_>]) -> Vec<Der> {
     presented.iter().map(|der| Der::from(&**der)).collect()
 }
 
+/// The cause of a handshake error, if this side has rejected the peer's certificate.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct CertificateRejected(pub String);
+
 /// Replaces a handshake error with the verifier's reason, if the verifier caused it.
 fn extract_verifier_reason(error: io::Error) -> io::Error {
     match PeerRefusal::find_in(&error) {
-        Some(PeerRefusal::Leaf { reason }) => io::Error::other(reason.clone()),
+        Some(PeerRefusal::Leaf { reason }) => io::Error::other(CertificateRejected(reason.clone())),
         _ => error,
     }
 }
@@ -101,6 +106,10 @@ fn extract_verifier_reason(error: io::Error) -> io::Error {
 impl RelayStream for TlsStream<BoxedRelayStream> {
     fn wait_until_sent(&self) -> BoxFuture<'static, io::Result<()>> {
         self.get_ref().0.wait_until_sent()
+    }
+
+    fn transport_state(&mut self) -> TransportState {
+        self.get_mut().0.transport_state()
     }
 }
 

@@ -175,3 +175,23 @@ async fn a_group_without_dns_delays_the_next_group_only_during_its_first_lookup(
         sleep(ATTEMPT_TIMEOUT + LOOKUP_TTL).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rejected_certificate_is_retried_on_a_gateway_before_the_next_group_is_used() {
+    for (selection, rejections, expected_group, expected_attempts) in [
+        (Selection::Distant, GATEWAY_HANDSHAKES_MAX - 1, 0, GATEWAY_HANDSHAKES_MAX),
+        (Selection::Distant, usize::MAX, 1, GATEWAY_HANDSHAKES_MAX + 1),
+        (Selection::RoundRobin, 1, 1, 2),
+    ] {
+        let (network, endpoints) = endpoints("127.0.0.1:1@127.0.0.1:2", selection);
+        let attempts = || network.attempts.lock().unwrap().len();
+        let handshake = |_, group| {
+            let is_rejected = group == 0 && attempts() <= rejections;
+            ready(if is_rejected { Err(io::Error::other(CertificateRejected("revoked".into()))) } else { Ok(group) })
+        };
+
+        assert_eq!(endpoints.connect(handshake).await.unwrap(), expected_group);
+        assert_eq!(attempts(), expected_attempts);
+        assert_eq!(endpoints.connect(handshake).await.unwrap(), expected_group, "the next connection");
+    }
+}

@@ -79,8 +79,8 @@ fn parse_addresses(value: &Value) -> Result<Vec<String>, String> {
         Value::Array(values) => &values[..],
         value => std::slice::from_ref(value),
     };
-    if !(1..=REMOTES_MAX).contains(&values.len()) {
-        return Err(format!("a route needs 1 to {REMOTES_MAX} addresses"));
+    if values.len() > REMOTES_MAX {
+        return Err(format!("a route can have at most {REMOTES_MAX} addresses"));
     }
     let parse = |value: &Value| {
         let address = value.as_str().filter(|text| has_port(text) && text.bytes().all(|byte| byte.is_ascii_graphic()));
@@ -121,7 +121,7 @@ mod tests {
             ("[routes]\n'web.*.test' = 'a:1'", "leading `*.`"),
             ("[routes]\n'*' = 'a:1'", "leading `*.`"),
             ("[routes]\na = 'a:1'\nA = 'a:1'", "case is ignored"),
-            ("[routes]\na = []", "1 to 64"),
+            (&format!("[routes]\na = {:?}", ["a:1"; REMOTES_MAX + 1]), "at most 64"),
             ("[routes]\na = 8443", "HOST:PORT"),
             ("[routes]\na = ['a']", "HOST:PORT"),
             ("[routes]\na = ['a:1,b:1']", "HOST:PORT"),

@@ -1,7 +1,8 @@
 //! `carrack gateway`: routes mTLS connections between datacenters by their SNI.
 
-use std::{net::SocketAddr, path::PathBuf};
+use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
+use carrack_authority::duration;
 use carrack_startup::GatewayOptions;
 use clap::Args;
 use serde_json::json;
@@ -25,6 +26,9 @@ pub struct GatewayArgs {
     /// Address on which to serve /metrics, /livez and /readyz
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
+    /// How long open connections may continue after SIGTERM or SIGINT; 0s resets them immediately
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration::parse)]
+    pub drain_timeout: Duration,
     /// Check and print the routes, and exit without starting
     #[arg(long)]
     pub validate: bool,
@@ -35,16 +39,20 @@ impl GatewayArgs {
         let options =
             GatewayOptions { listen: self.listen, route_file: self.routes.clone(), metrics: self.listen_metrics };
         if !self.validate {
-            return run::gateway(&options, &mut output.writer());
+            return run::gateway(&options, self.drain_timeout, &mut output.writer());
         }
+
         let (table, _) = block_on(async { Ok(options.read_routes().await?) })?;
         if output.format() == Format::Json {
             let routes = table.iter().map(|(name, addresses)| json!({ "Name": name, "Addresses": addresses }));
             return output.json(&routes.collect::<Vec<_>>());
         }
+
         output.line(&format!("routes: {}", table.iter().len()))?;
-        table
-            .iter()
-            .try_for_each(|(name, addresses)| output.line(&visible(&format!("{name} => {}", addresses.join(", ")))))
+        for (name, addresses) in table.iter() {
+            let destinations = if addresses.is_empty() { "no addresses".into() } else { addresses.join(", ") };
+            output.line(&visible(&format!("{name} => {destinations}")))?;
+        }
+        Ok(())
     }
 }

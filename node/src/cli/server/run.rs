@@ -4,6 +4,7 @@ mod ignored_settings;
 
 use std::{
     io::{IsTerminal, Write},
+    net::SocketAddr,
     time::Duration,
 };
 
@@ -13,9 +14,11 @@ use carrack_base::{
     open_files::OpenFileLimit,
     telemetry::{hardening::harden_process, logs},
 };
-use carrack_proxy::{ProxyOptions, ProxyPorts};
+use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts};
 use carrack_server::{ServerPorts, cluster::leadership_transfer::transfer_before_shutdown};
-use carrack_startup::{Agent, AgentPorts, GatewayOptions, RunningGateway, Server, StartError, StartMode};
+use carrack_startup::{
+    Agent, AgentPorts, GatewayOptions, MonitoringServer, RunningGateway, Server, StartError, StartMode,
+};
 use indicatif::ProgressBar;
 use tokio::time::timeout;
 
@@ -167,32 +170,50 @@ pub(in crate::cli) fn agent(
 /// Runs a service's sidecar proxy until SIGINT or SIGTERM.
 pub(crate) fn proxy(
     options: &ProxyOptions,
-    namespace: Option<&Name>,
+    monitoring_address: Option<SocketAddr>,
+    drain_timeout: Duration,
     on_ready: &mut (dyn FnMut(&Name) -> std::io::Result<()> + Send),
 ) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     harden_process();
     OpenFileLimit::raise();
-    runtime()?.block_on(async {
-        let mut ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
-        let mut written = Ok(());
-        let announce = |service: &_| written = on_ready(service);
-        let running = carrack_proxy::run_in_namespace(
-            options.clone(),
-            namespace.cloned(),
-            ProxyPorts::for_host(),
-            Box::new(announce),
-        );
+
+    let runtime = runtime()?;
+    let result = runtime.block_on(async {
+        // The proxy has nothing to reload, but SIGHUP must not terminate it.
+        let _reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+
+        let mut proxy = Proxy::new(options.clone(), ProxyPorts::for_host());
+        let _monitoring =
+            MonitoringServer::start(monitoring_address, proxy.monitoring_router()).await.map_err(CliError::Proxy)?;
+        let service = tokio::select! {
+            started = proxy.start() => started.map_err(CliError::Proxy)?,
+            () = shutdown.recv() => return Ok(()),
+        };
+        let written = on_ready(&service);
+
+        shutdown.recv().await;
+        tracing::info!("stopping");
         tokio::select! {
-            ended = running => ended.map_err(CliError::Proxy)?,
-            () = ends.recv() => {}
+            () = proxy.drain(drain_timeout) => {}
+            () = shutdown.recv_interrupt() => {}
         }
+
         written.map_err(|source| setup("standard output", source))
-    })
+    });
+
+    // Dropping the runtime would wait for a DNS lookup that hangs.
+    runtime.shutdown_background();
+    result
 }
 
 /// Runs a gateway until SIGINT or SIGTERM.
-pub(crate) fn gateway(options: &GatewayOptions, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+pub(crate) fn gateway(
+    options: &GatewayOptions,
+    drain_timeout: Duration,
+    output: &mut (dyn Write + Send),
+) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     OpenFileLimit::raise();
     runtime()?.block_on(async {
@@ -205,7 +226,7 @@ pub(crate) fn gateway(options: &GatewayOptions, output: &mut (dyn Write + Send))
         systemd::ready(&text);
         reloads.call_until_shutdown(shutdown, || gateway.reload()).await;
         tracing::info!("stopping");
-        gateway.stop().await;
+        gateway.stop(drain_timeout).await;
         Ok(())
     })
 }

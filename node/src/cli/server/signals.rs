@@ -74,6 +74,11 @@ impl ShutdownSignals {
             _ = self.terminate.recv() => {}
         }
     }
+
+    /// Waits for SIGINT only. Process supervisors can deliver one SIGTERM twice, to the process and to its group.
+    pub(crate) async fn recv_interrupt(&mut self) {
+        self.interrupt.recv().await;
+    }
 }
 
 impl ReloadSignal {

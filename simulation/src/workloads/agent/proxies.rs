@@ -7,9 +7,10 @@ use std::{io, sync::Arc, time::Duration};
 use carrack_authority::spiffe::Name;
 use carrack_base::network::Network;
 use carrack_ports::BoxedStream;
-use carrack_proxy::{ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
+use carrack_proxy::{Proxy, ProxyOptions, ProxyPorts, RemoteGroup, Upstream, UpstreamTarget};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
+    sync::Notify,
     time::timeout,
 };
 
@@ -84,10 +85,10 @@ impl ProxyRoute {
         };
         ProxyOptions {
             service: Some(name(&self.source)),
+            namespace: None,
             inbound: Some((([0, 0, 0, 0], MESH_PORT).into(), format!("127.0.0.1:{PROGRAM_PORT}"))),
             upstreams: vec![upstream, revoked],
             socket: SOCKET.into(),
-            metrics: None,
         }
     }
 }
@@ -106,14 +107,15 @@ pub(super) async fn run(mut worker: AgentWorker) {
         let worker = AgentWorker::new(&shared, &agent, "gateway");
         tokio::task::spawn_local(gateway::run(worker, route.remote(&agent), route.other.datacenter));
     }
-    tokio::task::spawn_local(async move {
-        carrack_proxy::run(options, ports, Box::new(|_| ())).await.expect("failed to run the proxy");
-    });
-    tokio::task::spawn_local(run_echo_server());
+
+    let restart = Arc::new(Notify::new());
+    tokio::task::spawn_local(run_proxy(options, ports, restart.clone()));
+    tokio::task::spawn_local(run_echo_server(shared.scenario.has_proxy_restarts.then_some(restart)));
     tokio::task::spawn_local(revoked_upstream::run(
         AgentWorker::new(&shared, &agent, "revoked upstream"),
         route.revoked.1,
     ));
+
     while worker.should_continue().await {
         let connected = SimulatedNetwork.connect(&format!("127.0.0.1:{UPSTREAM_PORT}")).await;
         let Ok(mut connection) = connected else { continue };
@@ -122,6 +124,17 @@ pub(super) async fn run(mut worker: AgentWorker) {
         if echoes > 0 && is_denied(&shared, &route) {
             shared.mark(CoveragePoint::OpenConnectionDenied);
         }
+    }
+}
+
+async fn run_proxy(options: ProxyOptions, ports: ProxyPorts, restart: Arc<Notify>) {
+    loop {
+        let mut proxy = Proxy::new(options.clone(), ports.clone());
+        proxy.start().await.expect("failed to start the proxy");
+
+        // The proxy has no process whose exit would reset its connections, so the drain must not time out.
+        restart.notified().await;
+        proxy.drain(Duration::MAX).await;
     }
 }
 
@@ -166,11 +179,15 @@ pub(super) async fn exchange(connection: &mut BoxedStream, message: u64) -> io::
     }
 }
 
-/// Runs the echo server behind a proxy.
-async fn run_echo_server() {
+/// Runs the echo server behind a proxy. With `restart`, the proxy starts to drain whenever a client has connected.
+async fn run_echo_server(restart: Option<Arc<Notify>>) {
     let listening = SimulatedNetwork.listen(([127, 0, 0, 1], PROGRAM_PORT).into()).await;
     let mut listener = listening.expect("failed to listen on the echo server's port");
     while let Ok((mut connection, _)) = listener.accept().await {
+        if let Some(restart) = &restart {
+            restart.notify_waiters();
+        }
+
         tokio::task::spawn_local(async move {
             while let Ok(message) = connection.read_u64().await {
                 if connection.write_u64(message).await.is_err() {
