@@ -1,6 +1,12 @@
 //! Upstreams that name datacenters, with Envoy and `carrack proxy` as clients of the same gateways.
 
-use std::{fs, net::SocketAddr, path::Path, time::Duration};
+use std::{
+    fs,
+    io::Read,
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    time::Duration,
+};
 
 use carrack_tests::{cluster::Cluster, ports::free_address, proxy::Proxy, steady::SteadyLoad, wait, wan::Wan};
 
@@ -52,4 +58,29 @@ fn an_upstream_accepts_only_its_datacenters_and_fails_over_between_them() {
     fs::write(&files[1], routes(web2)).unwrap();
     wait_for_responder(failover, "dc2");
     load.expect_no_failure();
+}
+
+#[test]
+fn envoy_retries_a_rejected_certificate_on_the_same_gateway_and_closes_a_stalled_handshake() {
+    let mesh = Mesh::form();
+    mesh.run(&["intention", "create", "--allow", "api", "web"]);
+    let application = http_program(free_address(), "web").to_string();
+    let (_web, web) = mesh.web(&application, &[]);
+    let mut stalled = TcpStream::connect(web).unwrap();
+
+    let [other_service, gateway, upstream] = [(); 3].map(|()| free_address());
+    let other_proxy =
+        Proxy::start("api", &mesh.socket, &["--listen", &other_service.to_string(), "--to", &application]);
+    other_proxy.wait_for_log("proxy of");
+    let routes = mesh.write("routes.toml", &format!("[routes]\n'*.ours.test' = ['{other_service}', '{web}']"));
+    let _gateway = Proxy::start_gateway(gateway, Path::new(&routes), &[]);
+    let _api = mesh.envoy("api", &[&format!("--upstream=web={upstream}@dc1/{gateway}"), "--trust-domain=ours.test"]);
+
+    wait::until("the first response", || get(upstream));
+    for _ in 0..10 {
+        assert_eq!(get(upstream).unwrap(), "web");
+    }
+
+    stalled.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    assert_eq!(stalled.read(&mut [0]).unwrap(), 0);
 }

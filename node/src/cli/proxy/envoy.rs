@@ -13,7 +13,7 @@ use carrack_ports::error_chain::format_chain;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
-use self::clusters::{Endpoints, keepalive_socket_options, with_http2};
+use self::clusters::{Endpoints, circuit_breakers, keepalive_socket_options, retry_backoff, with_http2};
 use super::mesh_args::MeshArgs;
 use crate::cli::{
     access::namespace::scope::{NamespaceSelection, ServiceArg},
@@ -27,6 +27,8 @@ const AGENT: &str = "carrack_agent";
 const PROGRAM: &str = "local_program";
 /// The cluster for gRPC requests to the local application.
 const GRPC_PROGRAM: &str = "local_program_grpc";
+/// Time for a client to complete its TLS handshake. By default, Envoy waits indefinitely.
+const HANDSHAKE_TIMEOUT: &str = "10s";
 /// Idle timeout for HTTP streams. It matches the default idle timeout of Envoy's TCP proxy.
 const STREAM_IDLE_TIMEOUT: &str = "3600s";
 /// Maximum amount of client data that Envoy buffers while it connects to the application. Beyond that, Envoy stops
@@ -164,10 +166,13 @@ fn tls(own: &Name, validation: &Value) -> Value {
 }
 
 /// Builds a TCP proxy filter. With `connects_on_data`, the upstream connection is delayed until client data has passed
-/// the earlier filters.
-fn tcp_proxy(name: &str, cluster: &str, endpoints: &Endpoints<'_>, connects_on_data: bool) -> Value {
+/// the earlier filters. With `attempts`, a failed connection or TLS handshake is retried.
+fn tcp_proxy(name: &str, cluster: &str, attempts: Option<usize>, connects_on_data: bool) -> Value {
     let mut settings = json!({ "stat_prefix": name, "cluster": cluster });
-    endpoints.add_connect_retries(&mut settings);
+    if let Some(attempts) = attempts {
+        settings["max_connect_attempts"] = attempts.into();
+        settings["backoff_options"] = retry_backoff();
+    }
     if connects_on_data {
         settings["upstream_connect_mode"] = "ON_DOWNSTREAM_DATA".into();
         settings["max_early_data_bytes"] = EARLY_DATA_BYTES_MAX.into();
@@ -215,6 +220,11 @@ impl BootstrapArgs {
             listeners.push(listener);
             clusters.extend(own_clusters);
         }
+
+        for cluster in &mut clusters {
+            cluster["circuit_breakers"] = circuit_breakers();
+        }
+
         // This makes the agent serve the local roots as a SPIFFE validator, which `upstream_validation` relies on.
         let mut metadata = json!({ DISABLE_SPIFFE_VALIDATION: false });
         if self.crl {
@@ -254,11 +264,17 @@ impl BootstrapArgs {
                 let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
                 // The `ext_authz` network filter checks a connection only when the client first sends data, and never
                 // holds back data from the application.
-                let proxy = tcp_proxy("inbound", PROGRAM, program, !self.insecure_server_first);
+                let proxy = tcp_proxy("inbound", PROGRAM, program.connect_attempts(), !self.insecure_server_first);
                 vec![extension("envoy.filters.network.ext_authz", kind, asked), proxy]
             }
         };
-        listener("inbound", listen, &json!({ "transport_socket": tls, "filters": filters }))
+
+        let filter_chain = json!({
+            "transport_socket": tls,
+            "transport_socket_connect_timeout": HANDSHAKE_TIMEOUT,
+            "filters": filters,
+        });
+        listener("inbound", listen, &filter_chain)
     }
 }
 
@@ -375,6 +391,20 @@ mod tests {
                 names(&configuration, "clusters")[2..],
                 ["upstream_n_b@dc2", "upstream_n_b@dc3", "upstream_n_b"]
             );
+        }
+    }
+
+    #[test]
+    fn every_cluster_raises_its_circuit_breakers() {
+        let configuration = printed(&["--to=localhost:1", "--upstream=db=127.0.0.1:2@dc1,dc2/10.0.0.1:1"]);
+        let clusters = configuration["static_resources"]["clusters"].as_array().unwrap();
+        assert_eq!(clusters.len(), 6);
+
+        for cluster in clusters {
+            let thresholds = &cluster["circuit_breakers"]["thresholds"][0];
+            for limit in ["max_connections", "max_pending_requests", "max_requests", "max_retries"] {
+                assert!(thresholds[limit].as_u64() > Some(1024), "{limit} of {}", cluster["name"]);
+            }
         }
     }
 

@@ -18,9 +18,8 @@ const ATTEMPTS_PER_NAME: usize = 16;
 /// Connection attempts for each IP address of a list. Concurrent connections share one round-robin position, so an
 /// attempt can repeat an address that has not been ejected yet.
 const ATTEMPTS_PER_ADDRESS: usize = 3;
-/// Maximum number of concurrent HTTP retries. Envoy's default is only 3, so this uses its default limit for concurrent
-/// requests.
-const CONCURRENT_RETRIES_MAX: u32 = 1024;
+/// The limit of each circuit breaker. Envoy's defaults are 1,024 connections or requests, and 3 retries.
+const CIRCUIT_BREAKER_LIMIT: u32 = 65_536;
 
 /// A cluster counts as fully healthy while its healthy share times this percentage reaches 100 %. With Envoy's default
 /// of 140, the loss of one of two gateways would send some connections to the next datacenter.
@@ -48,7 +47,7 @@ fn address(host: &str, port: u16) -> Value {
     json!({ "address": { "socket_address": { "address": host, "port_value": port } } })
 }
 
-fn retry_backoff() -> Value {
+pub(super) fn retry_backoff() -> Value {
     json!({ "base_interval": "0.01s", "max_interval": "0.1s" })
 }
 
@@ -65,7 +64,7 @@ impl<'a> Endpoints<'a> {
     }
 
     /// Returns the number of connection attempts, or `None` if there is only one endpoint.
-    fn connect_attempts(&self) -> Option<usize> {
+    pub(super) fn connect_attempts(&self) -> Option<usize> {
         match self {
             Self::Localhost(_) => None,
             Self::Hosts(hosts) if matches!(hosts[..], [(host, _)] if is_ip_address(host)) => None,
@@ -115,14 +114,6 @@ impl<'a> Endpoints<'a> {
         add_failover(&mut cluster);
         cluster["load_assignment"]["policy"] = json!({ "overprovisioning_factor": OVERPROVISIONING_PERCENT });
         cluster
-    }
-
-    /// Makes a TCP proxy try another address when a connection or its TLS handshake fails.
-    pub(super) fn add_connect_retries(&self, tcp_proxy: &mut Value) {
-        if let Some(attempts) = self.connect_attempts() {
-            tcp_proxy["max_connect_attempts"] = attempts.into();
-            tcp_proxy["backoff_options"] = retry_backoff();
-        }
     }
 
     /// Makes an HTTP route try another address when a connection fails. A request that has been sent is never repeated.
@@ -178,7 +169,17 @@ fn add_failover(cluster: &mut Value) {
         "max_ejection_time": "30s",
     });
     cluster["common_lb_config"] = load_balancer_settings();
-    cluster["circuit_breakers"] = json!({ "thresholds": [{ "max_retries": CONCURRENT_RETRIES_MAX }] });
+}
+
+pub(super) fn circuit_breakers() -> Value {
+    json!({
+        "thresholds": [{
+            "max_connections": CIRCUIT_BREAKER_LIMIT,
+            "max_pending_requests": CIRCUIT_BREAKER_LIMIT,
+            "max_requests": CIRCUIT_BREAKER_LIMIT,
+            "max_retries": CIRCUIT_BREAKER_LIMIT,
+        }],
+    })
 }
 
 /// Configures a cluster to use HTTP/2.

@@ -3,7 +3,7 @@
 
 use carrack_api::socket::ROOTS;
 use carrack_authority::spiffe::{Name, TrustDomain};
-use carrack_proxy::{Upstream, UpstreamTarget};
+use carrack_proxy::{GATEWAY_HANDSHAKES_MAX, Upstream, UpstreamTarget};
 use serde_json::{Value, json};
 
 use super::{
@@ -45,9 +45,19 @@ pub(super) fn build(
     if clusters.len() > 1 {
         clusters.push(failover_cluster(&name, &clusters));
     }
-    let addresses: Vec<String> = upstream.groups.iter().flat_map(|group| group.addresses.clone()).collect();
-    let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, &Endpoints::for_upstream(&addresses), false)] });
+
+    let filter_chain = json!({ "filters": [tcp_proxy(&name, &name, connect_attempts(upstream), false)] });
     Ok((listener(&name, upstream.listen, &filter_chain), clusters))
+}
+
+/// Returns the number of attempts for one connection, or `None` if a retry would be useless.
+fn connect_attempts(upstream: &Upstream) -> Option<usize> {
+    let addresses: Vec<String> = upstream.groups.iter().flat_map(|group| group.addresses.clone()).collect();
+    let attempts = Endpoints::for_upstream(&addresses).connect_attempts();
+
+    // With SNI, even a single address can be a gateway that leads to several instances.
+    let sends_sni = upstream.groups.iter().any(|group| group.datacenter.is_some() || group.sni.is_some());
+    attempts.max(sends_sni.then_some(GATEWAY_HANDSHAKES_MAX * upstream.groups.len()))
 }
 
 /// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
