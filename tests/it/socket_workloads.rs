@@ -64,7 +64,9 @@ fn an_agent_refuses_to_start_with_an_invalid_cgroup_path() {
     let scratch = tempfile::tempdir().unwrap();
     let socket = format!("--listen-socket={}", scratch.path().join("socket").display());
 
-    for (path, reason) in [("system.slice", "must start with"), ("/sys/fs/cgroup/a", "mount point"), ("/a/*", "`*`")] {
+    for (path, reason) in
+        [("system.slice", "must start with"), ("/sys/fs/cgroup/a", "mount point"), ("/a/*", "`*`"), ("", "is empty")]
+    {
         let mut agent = Agent::new("agent", scratch.path());
         agent.flags = vec![socket.clone(), format!("--socket-allowed-cgroup={path}")];
         expect_failure(&agent.run_until_exit(None), reason);

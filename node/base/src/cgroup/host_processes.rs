@@ -18,7 +18,7 @@ pub enum InvalidCgroupPath {
     Relative,
     #[error("a cgroup's path must not include the mount point /sys/fs/cgroup")]
     MountPoint,
-    #[error("a cgroup's path cannot contain `.`, `..` or `*`; it already covers the cgroups below it")]
+    #[error("a cgroup's path cannot have `*`, or the components `.` and `..`; it already covers the cgroups below it")]
     Pattern,
 }
 
@@ -63,7 +63,7 @@ pub(super) enum Refusal {
     NotListed(String),
     #[error(
         "it runs in a container or its own PID namespace, in the cgroup {}; if you trust the user IDs of that \
-         container, list its cgroup in the agent's setting socket.allowed_cgroups",
+         container, give it its own cgroup, and list that in the agent's setting socket.allowed_cgroups",
         quoted(.0)
     )]
     Container(String),

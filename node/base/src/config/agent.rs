@@ -11,7 +11,7 @@ use carrack_authority::{key::KeyKind, spiffe::Name};
 
 pub use super::files::AgentFiles;
 use super::{
-    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, files,
+    ConfigError, HostPort, Layers, LoadedConfig, LogSettings, Source, files,
     key::{AGENT, SEPARATOR},
     listeners, load_as,
     read::Reader,
@@ -200,8 +200,13 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
 
 fn allowed_cgroups(reader: &mut Reader) -> Option<Vec<AllowedCgroup>> {
     const NAME: &str = "socket.allowed_cgroups";
-    if reader.text(NAME).is_none() {
+    if reader.source(NAME) == Source::Default {
         return Some(Vec::new());
+    }
+
+    // An unset template variable must not lift the restriction.
+    if reader.text(NAME).is_none() {
+        reader.add_problem(NAME, "the list is empty", "list a cgroup, or remove the setting to allow every caller");
     }
 
     let remedy = "use a path as /proc/PID/cgroup shows it, such as /system.slice";
