@@ -111,6 +111,13 @@ struct Health {
     down: Option<(Instant, Backoff)>,
 }
 
+impl Health {
+    fn start_backoff(&mut self) {
+        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
+        self.down = Some((Instant::now() + backoff.next_delay(), backoff));
+    }
+}
+
 struct State {
     hosts: Vec<Host>,
     /// The health of each address. It only contains addresses that are in `hosts`.
@@ -241,6 +248,9 @@ impl Endpoints {
                         if !is_caused_by::<Declined>(&error) {
                             self.mark_down(target, &error.to_string());
                         }
+                        if error.kind() == io::ErrorKind::ConnectionRefused {
+                            self.reset_backoff(target);
+                        }
                         failures.push(format!("{}: {error}", self.describe(target)));
                         running.retain(|other| *other != target);
                         next_at = Instant::now();
@@ -299,12 +309,19 @@ impl Endpoints {
     fn mark_down(&self, target: Target, reason: &str) {
         let mut state = self.lock();
         let Some(health) = state.health.get_mut(&target).filter(|health| health.down.is_none()) else { return };
-        let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-        health.down = Some((Instant::now() + backoff.next_delay(), backoff));
+        health.start_backoff();
         drop(state);
         if self.selection != Selection::First {
             let address = self.describe(target);
             log::warn!(%address, reason, "an upstream address is down; other addresses are preferred until it works again");
+        }
+    }
+
+    /// A refused connection costs only one round trip, so a restarting instance is retried at the shortest interval.
+    /// Behind a gateway, it may be the only instance whose certificate clients accept.
+    fn reset_backoff(&self, target: Target) {
+        if let Some(health) = self.lock().health.get_mut(&target) {
+            health.start_backoff();
         }
     }
 

@@ -148,7 +148,7 @@ impl Inbound {
         }
 
         let program = self.connect_to_application().await.inspect_err(|error| {
-            log::warn!(to = self.to, %error, "cannot connect to the local program behind this proxy");
+            log::warn!(to = self.to, %error, "cannot connect to the application behind this proxy");
             self.health.application.mark_down(error);
         })?;
         let mut program = Metered::new(program, self.metrics.bytes(Direction::In, &name));

@@ -195,3 +195,16 @@ async fn a_rejected_certificate_is_retried_on_a_gateway_before_the_next_group_is
         assert_eq!(endpoints.connect(handshake).await.unwrap(), expected_group, "the next connection");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_instance_is_used_again_after_the_shortest_backoff() {
+    let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2", Selection::Distant);
+    network.faults.lock().unwrap().insert(1, Fault::Refused);
+    for _ in 0..9 {
+        assert_eq!(reach(&endpoints).await.unwrap(), 2);
+        sleep(BACKOFF_MIN).await;
+    }
+
+    network.faults.lock().unwrap().clear();
+    assert_eq!(reach(&endpoints).await.unwrap(), 1);
+}
