@@ -40,7 +40,7 @@ const WORKSPACE_HACK: &str = "carrack-workspace-hack";
 /// The allowed dependencies of the `authority` crate. None may provide a clock, randomness, I/O or an async runtime.
 /// The only parser is the one for regular expressions in intentions, which the state machine's `apply` never runs. The
 /// crate's tests also parse the certificates that it builds, and sign with `aws-lc-rs`.
-const PURE: [&str; 21] = [
+const PURE: [&str; 22] = [
     "aws-lc-rs (dev)",
     "base64",
     "bincode (dev)",
@@ -48,6 +48,7 @@ const PURE: [&str; 21] = [
     "expect-test (dev)",
     "hcl-rs (dev)",
     "imbl",
+    "ipnet",
     "proptest (dev)",
     "rcgen",
     "regex",
