@@ -13,9 +13,10 @@ pub use self::store::Acme;
 pub(crate) use self::store::{Owner, Resource};
 use crate::{
     acl::{AccessorId, Token},
-    id::{Digest, Revision, Serial},
+    id::{Digest, FeatureLevel, Revision, Serial},
     issuance::{Grant, Issuance},
-    key::Der,
+    key::{Der, KeyKind},
+    levels::ACME_EXTENSIONS,
     revocation::REVOCATIONS_MAX,
     root::SealedKey,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, service_name},
@@ -44,7 +45,13 @@ pub const REPLACES_BYTES_MAX: usize = 128;
 /// The revocation reason after which the key is refused.
 pub const KEY_COMPROMISE: &str = "keyCompromise";
 /// The start of the slot of every ACME leaf.
-pub const SLOT_PREFIX: &str = "acme:";
+const SLOT_PREFIX: &str = "acme:";
+/// The start of the slot of a leaf from a client's dry run.
+const DRY_RUN_SLOT_PREFIX: &str = "acme:00000000";
+/// The length of an ACME slot: the prefix and 24 hexadecimal digits.
+const SLOT_BYTES: usize = SLOT_PREFIX.len() + 24;
+/// The external account binding of an RSA-8192 key has about 2,200 bytes.
+pub const BINDING_BYTES_MAX: usize = 3072;
 
 /// An estimate of an order's fixed fields and index entries.
 const ORDER_OVERHEAD_BYTES: usize = 320;
@@ -95,6 +102,7 @@ pub struct AcmeAccount {
 pub struct AcmeOrder {
     pub id: Uuid,
     pub account: Uuid,
+    /// The plain DNS names. [`Acme::names_of`] adds the other identifiers.
     pub names: BTreeSet<DnsName>,
     /// The requested expiry of the leaf.
     pub not_after: Option<Timestamp>,
@@ -107,17 +115,66 @@ pub struct AcmeOrder {
 }
 
 impl AcmeOrder {
-    /// Returns the slot of the order's leaf. A renewal by the same account and for the same names supersedes that leaf.
+    /// Returns the slot of the order's leaf at feature level 4, which depends only on the account and the DNS names.
     pub fn slot(&self) -> String {
+        self.derive_slot(SLOT_PREFIX, self.names.iter().map(DnsName::as_str))
+    }
+
+    /// Returns the slot of the order's leaf. A server can deploy one certificate for each key algorithm, and a client
+    /// discards the certificate of a dry run, so none of those may supersede another.
+    pub fn slot_for(&self, names: &BTreeSet<LeafName>, key: KeyKind, is_dry_run: bool) -> String {
+        let prefix = if is_dry_run { DRY_RUN_SLOT_PREFIX } else { SLOT_PREFIX };
+        // No name is empty, so the algorithm cannot be confused with one.
+        self.derive_slot(prefix, names.iter().map(LeafName::as_str).chain(["", key.consul_type()]))
+    }
+
+    fn derive_slot<'a>(&self, prefix: &str, parts: impl Iterator<Item = &'a str>) -> String {
         let hash = Sha256::new().chain_update(self.account.as_bytes());
-        let hash = self.names.iter().fold(hash, |hash, name| hash.chain_update(name.as_str()).chain_update([0]));
-        format!("{SLOT_PREFIX}{:.24}", Digest(hash.finalize().into()).to_string())
+        let hash = parts.fold(hash, |hash, part| hash.chain_update(part).chain_update([0]));
+
+        let mut slot = format!("{prefix}{}", Digest(hash.finalize().into()));
+        slot.truncate(SLOT_BYTES);
+        slot
     }
 
     pub(crate) fn bytes(&self) -> usize {
         let names: usize = self.names.iter().map(|name| name.as_str().len()).sum();
         let leaf = self.leaf.as_ref().map_or(0, |(_, certificate)| certificate.as_bytes().len());
         ORDER_OVERHEAD_BYTES + names + leaf + self.replaces.as_ref().map_or(0, String::len)
+    }
+}
+
+/// Returns whether a slot has the form that ACME generates. `leaf get` on a host named `acme` uses the same prefix.
+pub fn is_acme_slot(slot: &str) -> bool {
+    let is_hex = |digits: &str| digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    slot.len() == SLOT_BYTES && slot.strip_prefix(SLOT_PREFIX).is_some_and(is_hex)
+}
+
+pub fn is_dry_run_slot(slot: &str) -> bool {
+    slot.starts_with(DRY_RUN_SLOT_PREFIX)
+}
+
+/// The fields that a released record has no room for. An extension has its record's ID, and is deleted with it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AcmeExtension {
+    /// A credential whose certificates always have the service's common name.
+    CommonName,
+    /// The external account binding with which an account was registered, as JSON.
+    Binding(String),
+    Order(OrderExtension),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderExtension {
+    /// The order's wildcards, IP addresses and common name.
+    pub names: BTreeSet<LeafName>,
+    /// The names whose authorizations the client has deactivated.
+    pub deactivated: BTreeSet<LeafName>,
+}
+
+impl OrderExtension {
+    pub(crate) fn bytes(&self) -> usize {
+        self.names.iter().chain(&self.deactivated).map(|name| name.as_str().len()).sum()
     }
 }
 
@@ -174,6 +231,8 @@ pub enum AcmeCommand {
         serial: Serial,
         reason: String,
     },
+    /// Extends the credential, account or order with this ID. An order's lists are added to its earlier ones.
+    Extend(Uuid, AcmeExtension),
 }
 
 /// A snapshot record. Each follows the record that it refers to.
@@ -186,16 +245,25 @@ pub enum AcmeRecord {
     Revocation(Arc<AcmeRevocation>),
     /// An exposed credential that was deleted, and the time when its last leaf expires.
     DeletedCredential(Timestamp, Arc<AcmeCredential>),
+    Extension(Uuid, Arc<AcmeExtension>),
 }
 
 impl Issuance {
     /// Returns the credential and the service of a leaf that was issued through ACME. The credential may be deleted.
     pub fn acme_owner(&self) -> Option<(AccessorId, &Name)> {
+        self.acme_owner_at(FeatureLevel::SUPPORTED)
+    }
+
+    /// Like [`Self::acme_owner`], for the state machine. At feature level 4, it checks only the slot's prefix.
+    pub(crate) fn acme_owner_at(&self, level: FeatureLevel) -> Option<(AccessorId, &Name)> {
+        let slot = &self.holder.slot;
+        let is_acme = if level >= ACME_EXTENSIONS { is_acme_slot(slot) } else { slot.starts_with(SLOT_PREFIX) };
+
         match (&*self.grant, &*self.identity) {
             (
                 Grant::Token(credential),
                 Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }),
-            ) => self.holder.slot.starts_with(SLOT_PREFIX).then_some((*credential, service)),
+            ) => is_acme.then_some((*credential, service)),
             _ => None,
         }
     }

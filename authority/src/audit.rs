@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Command, State,
     acl::AccessorId,
-    acme::AcmeCommand,
+    acme::{AcmeCommand, AcmeExtension},
     crl::CrlCommand,
     federation::Change,
     id::{RequestId, Revision},
@@ -154,7 +154,7 @@ impl Command {
             Self::MergeHandback { .. } => "takeover.merge",
             Self::ReplicateFromPrimary(update) if matches!(update.change, Change::Nothing) => return None,
             Self::ReplicateFromPrimary(_) => "replication.apply",
-            Self::SetCaConfig { .. } => "ca-config.write",
+            Self::SetCaConfig { .. } | Self::SetCaSettings(_) => "ca-config.write",
             Self::PutExternalProvider { .. } | Self::WriteProvider(_) => "provider.write",
             Self::PutRequestedRoot { .. } => "root-request.write",
             Self::DeleteRequestedRoot { .. } => "root-request.delete",
@@ -194,16 +194,18 @@ impl Command {
             Self::DeleteBindingRule { .. } => "binding-rule.delete",
             Self::PutIntention { .. } | Self::PutServiceIntentions { .. } => "intention.write",
             Self::DeleteIntention { .. } | Self::DeleteServiceIntentions { .. } => "intention.delete",
-            Self::PutServiceNames { .. } | Self::AssignNames(_) => "dns-names.write",
+            Self::PutServiceNames { .. } | Self::AssignNames(_) | Self::AssignDelegatedNames(_) => "dns-names.write",
             Self::PublishJwtKey(_) => "jwt-key.publish",
             Self::DeleteJwtKey { .. } => "jwt-key.revoke",
             Self::PutFederatedBundle { .. } => "bundle.write",
             Self::DeleteFederatedBundle { .. } => "bundle.delete",
-            Self::Acme(AcmeCommand::CreateCredential(_)) => "acme-credential.create",
+            Self::Acme(AcmeCommand::CreateCredential(_) | AcmeCommand::Extend(_, AcmeExtension::CommonName)) => {
+                "acme-credential.create"
+            }
             Self::Acme(AcmeCommand::ResealKey { .. }) => "acme-key.reseal",
             Self::Acme(AcmeCommand::CreateAccount(_) | AcmeCommand::UpdateAccount { .. }) => "acme-account.write",
             Self::RecordIssuance(_)
-            | Self::Acme(AcmeCommand::CreateOrder(_) | AcmeCommand::Finalize(_))
+            | Self::Acme(AcmeCommand::CreateOrder(_) | AcmeCommand::Finalize(_) | AcmeCommand::Extend(..))
             | Self::RecordNamedIssuance { .. }
             | Self::RecordLeaf(..)
             | Self::RecordPodLeaf(..)

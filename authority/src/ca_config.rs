@@ -5,7 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{id::Revision, key::KeyKind, time::format_go_duration};
+use crate::{
+    id::Revision,
+    key::KeyKind,
+    outcome::Rejection,
+    time::{Timestamp, format_go_duration},
+};
 
 pub const LEAF_TTL_MIN: Duration = Duration::from_secs(3600);
 pub const LEAF_TTL_MAX: Duration = Duration::from_secs(365 * 86_400);
@@ -44,6 +49,24 @@ impl Default for CaConfig {
             csr_max_concurrent: 0,
         }
     }
+}
+
+/// The limits on leaf lifetimes, other than `LeafCertTTL`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeafLifetimes {
+    /// `DefaultLeafTTL`: the lifetime for identities without their own. `None` means `LeafCertTTL`.
+    pub default: Option<Duration>,
+    /// The latest expiry of a leaf from before the last reduction of `LeafCertTTL`.
+    pub earlier_leaves_expire_at: Timestamp,
+}
+
+/// A new CA configuration with its `DefaultLeafTTL`. The other fields are those of `Command::SetCaConfig`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CaSettings {
+    pub expected: Revision,
+    pub config: CaConfig,
+    pub rotation_period: Option<Duration>,
+    pub default_leaf_ttl: Option<Duration>,
 }
 
 /// A CA setting that is out of range. The messages start like Consul's, because Consul clients match on them.
@@ -89,6 +112,22 @@ pub enum BadCaConfig {
 }
 
 impl CaConfig {
+    /// Checks a lifetime that replaces `LeafCertTTL` for some leaves. Cross-signing, CRLs and name reservations rely on
+    /// `LeafCertTTL` as the maximum.
+    pub fn check_shorter_ttl(&self, what: &str, ttl: Duration) -> Result<(), Rejection> {
+        if (LEAF_TTL_MIN..=self.leaf_ttl).contains(&ttl) {
+            return Ok(());
+        }
+
+        let reason = format!(
+            "it must be between {} and LeafCertTTL ({}); to exceed that maximum, raise LeafCertTTL, and set \
+             DefaultLeafTTL for the other services",
+            format_go_duration(LEAF_TTL_MIN),
+            format_go_duration(self.leaf_ttl)
+        );
+        Err(Rejection::Invalid { what: what.into(), reason })
+    }
+
     /// Checks that every setting is in range, and returns the first error.
     pub fn validate(&self) -> Result<(), BadCaConfig> {
         self.validate_ttls()?;

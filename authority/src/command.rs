@@ -16,7 +16,7 @@ use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, RoleId, Token, annotations::AnnotatedObject, secrets::TokenSecretKey},
     acme::AcmeCommand,
     agent::{AgentToken, LaggingAgents, ProvenNode},
-    ca_config::CaConfig,
+    ca_config::{CaConfig, CaSettings},
     crl::CrlCommand,
     exposure::Dismissal,
     external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
@@ -620,4 +620,8 @@ pub enum Command {
     /// Like [`Self::RevokeLeaves`], within the share of the secondary that has forwarded the revocations.
     RevokeForwardedLeaves(Name, Vec<Revocation>),
     Switchover(Box<SwitchoverCommand>),
+    /// Like [`Self::AssignNames`], but changes only the names under the DNS suffixes of the service's namespace.
+    AssignDelegatedNames(NameAssignment),
+    /// Like [`Self::SetCaConfig`] without a rotation, and also sets `DefaultLeafTTL`.
+    SetCaSettings(Box<CaSettings>),
 }

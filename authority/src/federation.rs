@@ -17,7 +17,7 @@ pub use self::{
 };
 use crate::{
     acl::{AccessorId, Policy, PolicyId, Role, Token},
-    ca_config::CaConfig,
+    ca_config::{CaConfig, LeafLifetimes},
     exposure::Withdrawals,
     id::{Digest, KeyId, NodeId, Revision},
     intention::{Intention, IntentionKey},
@@ -236,12 +236,13 @@ pub struct EmergencyControls {
     pub tainted: Vec<TaintedRoot>,
 }
 
-/// The primary's settings for rotations. A secondary needs them once it is promoted.
+/// The primary's settings for leaf lifetimes and rotations. A secondary needs the latter once it is promoted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotationSettings {
     pub period: Option<Duration>,
     pub linkerd: LinkerdAnchors,
     pub istio: Option<IstioAnchors>,
+    pub leaf_lifetimes: LeafLifetimes,
 }
 
 /// The trust bundle that an operator has confirmed for every Istio proxy.

@@ -199,6 +199,12 @@ pub const ROTATION_SETTINGS: FeatureLevel = FIFTH;
 pub const SWITCHOVER: FeatureLevel = FIFTH;
 /// A server reports an exposed wrapping key to the other servers.
 pub const KEY_EXPOSURE_REPORTS: FeatureLevel = FIFTH;
+/// A service can have wildcards, IP addresses and a lifetime, and a namespace can have DNS suffixes.
+pub const EXTENDED_NAMES: FeatureLevel = FIFTH;
+/// The CA has a `DefaultLeafTTL`, and remembers when the leaves from before a reduction of `LeafCertTTL` expire.
+pub const LEAF_LIFETIMES: FeatureLevel = FIFTH;
+/// ACME records can have extensions, each key type has its own slot, and only the generated form of a slot is ACME's.
+pub const ACME_EXTENSIONS: FeatureLevel = FIFTH;
 
 impl FeatureLevel {
     /// The highest level that this build supports.
@@ -208,6 +214,8 @@ impl FeatureLevel {
 /// The variants that were added after [`FIRST`] to enums nested in commands and records. The levels of the commands and
 /// records themselves are in the `match` expressions below.
 const LATER_VARIANTS: VariantLevels = &[
+    ("AcmeCommand", "Extend", ACME_EXTENSIONS),
+    ("AcmeRecord", "Extension", ACME_EXTENSIONS),
     ("Actor", "ResolvedToken", AUDIT_ACTORS),
     ("Change", "CaAndSettings", ROTATION_SETTINGS),
     ("Change", "DatacentersAndLimits", PROMOTION_LIMITS),
@@ -364,6 +372,8 @@ impl Command {
             Self::PutAnnotated { .. } | Self::SetTokenSecretKey { .. } => ANNOTATIONS,
             Self::Import(_) => IMPORT,
             Self::RecordPodBundle(_) => POD_CERTIFICATES,
+            Self::AssignDelegatedNames(_) => EXTENDED_NAMES,
+            Self::SetCaSettings(_) => LEAF_LIFETIMES,
             Self::PromotePaused => PAUSED_PROMOTION,
             Self::Switchover(_) => SWITCHOVER,
             Self::LimitPromotion(_) => PROMOTION_LIMITS,
@@ -465,6 +475,7 @@ impl StateRecord {
             Self::ChargedRevocation(..) => TENANT_SHARES,
             Self::UnforwardedRevocation(_) => LEAF_REVOCATIONS,
             Self::Login(..) | Self::DueLogin(_) => LOGIN_ATTRIBUTES,
+            Self::LeafLifetimes(_) => LEAF_LIFETIMES,
             Self::LeafPod(..) => RELEASED_LEAVES,
             Self::Switchover(_) => SWITCHOVER,
             Self::ForbiddenPromotion(_) | Self::ReplacedServerCa(_) => PROMOTION_LIMITS,

@@ -1,11 +1,12 @@
 //! The DNS names of services, which a leaf may contain in addition to its SPIFFE ID for clients that verify host names.
-//! Each name belongs to exactly one service across all datacenters. Wildcards are not allowed. A service can also have
-//! one common name, which is owned like the DNS name with the same text.
+//! Each name belongs to exactly one service across all datacenters. A service can also have one common name, which is
+//! owned like the DNS name with the same text. [`LeafName`] lists the other entries of a service's record.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Bound,
     sync::Arc,
+    time::Duration,
 };
 
 use imbl::{OrdMap, OrdSet};
@@ -15,8 +16,8 @@ use uuid::Uuid;
 
 use crate::{
     id::{FeatureLevel, Revision},
-    levels::COMMON_NAMES,
-    spiffe::{Name, service_name},
+    levels::{COMMON_NAMES, EXTENDED_NAMES},
+    spiffe::{Identity, Name, SpiffeId, SpiffePath, service_name},
     time::Timestamp,
     x509::{
         dns_name::DnsName,
@@ -31,6 +32,15 @@ pub const NAMES_MAX: usize = 32;
 pub const RELEASED_MAX: usize = 4 * NAMES_MAX;
 /// Maximum number of services that have DNS names, or whose released names may still be in unexpired leaves.
 pub const NAMED_SERVICES_MAX: usize = 10_000;
+
+/// Returns the service name under which a namespace's DNS suffixes are stored. A suffix grants nothing to a real
+/// service with that name.
+///
+/// # Panics
+/// Never panics, because the name is a valid constant.
+pub fn delegation_holder(namespace: &Name) -> Name {
+    Name::parse("service", "dns-delegation").expect("the name is valid").within(namespace)
+}
 
 /// A fixed-size key for a service's DNS names, used in change histories and replication cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -100,17 +110,30 @@ impl AssignedNames {
         self.names.iter().find(|name| name.as_common().is_some())
     }
 
+    /// Returns the service's own leaf lifetime.
+    pub fn ttl(&self) -> Option<Duration> {
+        self.names.iter().find_map(LeafName::as_ttl)
+    }
+
+    /// Returns whether the service's certificates may contain a name.
+    pub fn permits(&self, name: &LeafName) -> bool {
+        self.names.iter().any(|own| own.permits(name))
+    }
+
     /// Removes the names that a datacenter at `level` cannot read.
     #[must_use]
     pub fn readable_at(mut self, level: FeatureLevel) -> Self {
-        if level < COMMON_NAMES {
-            self.names.retain(|name| name.as_dns().is_some());
-            self.released.retain(|name, _| name.as_dns().is_some());
-        }
+        let is_readable = |name: &LeafName| {
+            (level >= EXTENDED_NAMES || !LeafName::is_extended(name.as_str()))
+                && (level >= COMMON_NAMES || name.as_common().is_none())
+        };
+
+        self.names.retain(is_readable);
+        self.released.retain(|name, _| is_readable(name));
         self
     }
 
-    /// Returns the record in its released form, or `None` if it has a current or released common name.
+    /// Returns the record in its released form, or `None` if it has anything but plain DNS names.
     pub fn only_dns_names(&self) -> Option<ServiceNames> {
         let released = self.released.iter().map(|(name, until)| Some((name.to_dns()?, *until)));
         Some(ServiceNames {
@@ -141,7 +164,7 @@ impl NamedServices {
     pub(crate) fn put(&mut self, record: Arc<AssignedNames>) {
         let key = record.key();
         self.delete(key);
-        for name in &record.names {
+        for name in record.names.iter().filter(|name| name.is_exclusive()) {
             self.owners.insert(name.host().into(), key);
         }
         self.by_change.insert((record.modified, key));
@@ -164,6 +187,43 @@ impl NamedServices {
         self.find_by_key(ServiceNamesKey::new(service))
     }
 
+    pub fn for_identity(&self, identity: &Identity) -> Option<&Arc<AssignedNames>> {
+        match identity {
+            // Most datacenters have no records, so each leaf would hash its service's name in vain.
+            _ if self.by_key.is_empty() => None,
+            Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => self.for_service(service),
+            _ => None,
+        }
+    }
+
+    /// Returns the DNS suffixes that are delegated to a namespace.
+    pub fn delegated_suffixes(&self, namespace: &str) -> Vec<LeafName> {
+        let record = Name::parse_namespace(namespace).ok().and_then(|name| self.for_service(&delegation_holder(&name)));
+        record.iter().flat_map(|record| &record.names).filter(|name| name.as_suffix().is_some()).cloned().collect()
+    }
+
+    /// Returns the namespaces that have DNS suffixes.
+    pub fn delegated_namespaces(&self) -> impl Iterator<Item = Name> {
+        let holders = self.all().filter(|record| record.names.iter().any(|name| name.as_suffix().is_some()));
+        holders.filter_map(|record| Name::parse_namespace(record.service.namespace()).ok())
+    }
+
+    /// Returns the current entries that keep `service` from having `name`, each with its service. A suffix does not
+    /// conflict with anything in its own namespace.
+    pub fn conflicts<'a>(
+        &'a self,
+        service: &'a Name,
+        name: &'a LeafName,
+    ) -> impl Iterator<Item = (&'a Name, &'a LeafName)> {
+        let others = self.all().filter(move |record| record.service != *service);
+        let entries = others.flat_map(|record| record.names.iter().map(move |entry| (&record.service, entry)));
+
+        entries.filter(move |(owner, entry)| {
+            let has_suffix = name.as_suffix().or(entry.as_suffix()).is_some();
+            entry.overlaps(name) && !(has_suffix && owner.namespace() == service.namespace())
+        })
+    }
+
     pub fn find_by_key(&self, key: ServiceNamesKey) -> Option<&Arc<AssignedNames>> {
         self.by_key.get(&key)
     }
@@ -173,18 +233,18 @@ impl NamedServices {
         self.by_key.get(self.owners.get(name.host())?)
     }
 
-    /// Finds a service other than `service` that has released `name` but may still have unexpired leaves with it.
+    /// Finds a service that has released a name that overlaps `name`, and may still have unexpired leaves with it.
     /// Returns its record and the time until which that is possible.
     pub fn former_owner(
         &self,
         name: &LeafName,
-        service: &Name,
+        is_candidate: impl Fn(&Name) -> bool,
         now: Timestamp,
     ) -> Option<(&Arc<AssignedNames>, Timestamp)> {
-        let others = self.by_key.values().filter(|record| record.service != *service);
+        let others = self.by_key.values().filter(|record| is_candidate(&record.service));
         let released = others.flat_map(|record| {
-            let same_host = record.released.iter().filter(|(other, _)| other.host() == name.host());
-            same_host.map(move |(_, until)| (record, *until))
+            let overlapping = record.released.iter().filter(|(other, _)| other.overlaps(name));
+            overlapping.map(move |(_, until)| (record, *until))
         });
         released.filter(|(_, until)| *until > now).max_by_key(|(_, until)| *until)
     }

@@ -1,5 +1,8 @@
 //! The ACME protocol on real servers. `tests/foreign/programs/acme.rs` runs third-party clients.
 
+mod credentials;
+mod superseding;
+
 use std::{slice, time::Duration};
 
 use carrack_authority::{
@@ -76,11 +79,15 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
     expect_problem(&halted, 503, "serverInternal", "halted");
     assert!(halted.header("retry-after").is_some());
     cluster.carrack(&["ca", "unhalt"]).expect_output();
-    let chains = [&key, &CsrKey::generate()].map(|key| {
+
+    let chains = [&key, &key].map(|key| {
         let finalized = client.finalize(&order, key, &[San::Dns(NAME)]).json();
         client.post(finalized["certificate"].as_str().unwrap(), &Value::Null).body
     });
     assert_eq!(chains[0], chains[1], "a repeated finalize must return the first certificate");
+    let with_other_key = client.finalize(&order, &CsrKey::generate(), &[San::Dns(NAME)]);
+    expect_problem(&with_other_key, 403, "orderNotReady", "already finalized with another key");
+
     let listed = cluster.carrack(&["acme", "credential", "list", "--format", "json"]).expect_json();
     assert_eq!((&listed[0]["Accounts"], &listed[0]["CertificatesInUse"]), (&json!(4), &json!(1)));
 
@@ -189,8 +196,12 @@ fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_creden
     let address = json!({ "identifiers": [{ "type": "ip", "value": "10.0.0.1" }] });
     expect_problem(&client.post("new-order", &address), 400, "unsupportedIdentifier", "");
     let (order, key, own) = (client.order(NAME, json!({})).json(), CsrKey::generate(), client.key.clone());
-    for extra in [San::Dns("db.internal"), San::Uri("spiffe://example.org/db"), San::Ip([10, 0, 0, 1])] {
-        expect_problem(&client.finalize(&order, &key, &[San::Dns(NAME), extra]), 400, "badCSR", "order's DNS names");
+    for (extra, detail) in [
+        (San::Dns("db.internal"), "order's DNS names"),
+        (San::Uri("spiffe://example.org/db"), "only the service's DNS names, IP addresses and SPIFFE ID"),
+        (San::Ip([10, 0, 0, 1]), "order's DNS names and IP addresses"),
+    ] {
+        expect_problem(&client.finalize(&order, &key, &[San::Dns(NAME), extra]), 400, "badCSR", detail);
     }
     expect_problem(&client.finalize(&order, &own, &[San::Dns(NAME)]), 400, "badCSR", "account key");
 

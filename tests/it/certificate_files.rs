@@ -2,6 +2,7 @@
 //! outage, and when the reload hook fails.
 
 mod failing_renewal;
+mod one_shot;
 mod revocation_expiry;
 
 use std::{fs, path::Path};

@@ -258,7 +258,7 @@ fn an_agent_with_https_follows_a_rotation_to_a_ca_that_cannot_certify_loopback_a
         wait::holds(agent.log().matches("renewed the agent's client certificate").count() == 2, || agent.log())
     });
     let readiness = agent.client().send("GET", "/readyz", None).unwrap();
-    assert!(readiness.status == 503 && readiness.body.contains("constraints on IP addresses"), "{}", readiness.body);
+    assert!(readiness.status == 503 && readiness.body.contains("permits only IP addresses"), "{}", readiness.body);
 }
 
 #[test]

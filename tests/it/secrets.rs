@@ -273,6 +273,7 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
     let has_secret = |path: &str| ["/leaf/{service}", "/lookup-self"].iter().any(|end| path.ends_with(end));
     for route in ROUTES.iter().filter(|route| route.method == "GET" && !has_secret(route.path)) {
         let path = route.path.replace("/namespace/{name}", "/namespace/team-a");
+        let path = path.replace("/dns-delegation/{name}", "/dns-delegation/team-a").replace("{mount}", "pki");
         let path = path.replace("/templated-policy/name/{name}", "/templated-policy/name/builtin/{name}");
         let path = path.replace("/builtin/{name}", "/builtin/service");
         let path = path.replace("/confirmation/{name}", "/confirmation/halt").replace("{server}", "b");

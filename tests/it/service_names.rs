@@ -1,6 +1,9 @@
 //! DNS names of services, for clients that verify host names. The names appear in an agent's leaves within seconds, and
 //! in leaves signed from a CSR or through the Vault API. A leaf never has another service's name.
 
+mod delegation;
+mod lifetimes;
+
 use std::fs;
 
 use carrack_authority::x509::{CertificateFacts, common_name, pem};
@@ -76,7 +79,7 @@ fn an_agent_renews_its_leaf_when_the_dns_names_change() {
     assert_refused(&cluster, &["api", "--dns", "web.internal"], "of service `web` may contain the name until 20");
     let all = names(&cluster, &[]);
     assert_eq!(all[0]["Released"][0]["DNSName"], "web.internal", "{all}");
-    for (name, words) in [("*.internal", "wildcards are never issued"), ("10.0.0.1", "may be read as an IP address")] {
+    for (name, words) in [("*.internal", "at least two more labels"), ("10.0.0.1", "may be read as an IP address")] {
         assert_refused(&cluster, &["api", "--dns", name], words);
     }
     assert!(agent.stop(), "{}", agent.log());

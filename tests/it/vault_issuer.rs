@@ -1,6 +1,8 @@
 //! Replays the requests of cert-manager's Vault issuer, with CSRs like those of its `Certificate` resources. Splits
 //! each response as cert-manager does: one chain for `tls.crt` and one root for `ca.crt`.
 
+mod pki;
+
 use std::{fs, path::Path};
 
 use carrack_authority::{
@@ -232,10 +234,9 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     for (names, words) in [
         (&[uri, San::Dns("web.example.org")][..], "assign it with `carrack service names web --dns web.example.org`"),
         (&[uri, San::Dns("*.example.org")], "leave it out of `dnsNames`"),
-        (&[San::Dns("web.example.org")], &write),
+        (&[San::Dns("web.example.org")], "is not assigned to service `web`"),
         (&[uri, San::Ip([10, 0, 0, 1])], "leave `ipAddresses` out"),
         (&[uri, San::Email("web@example.org")], "leave `emailAddresses` out"),
-        (&[], &write),
         (&[uri, San::Uri(&db)], &write),
         (&[San::Uri("https://example.org/web")], &write),
         (&[San::Uri(&db)], "or end the Issuer's `path` with the name of the service"),
@@ -243,6 +244,7 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         assert_refused(&sign(SIGN, names), 400, words);
     }
     assert_refused(&sign("/v1/pki/sign/db", &[San::Uri(&db)]), 403, "lacks permission 'service:write' on \\\"db\\\"");
+    assert_eq!(sign(SIGN, &[]).status, 200, "a CSR without names must get the identity from the path");
     assert_eq!(sign("/v1/pki_int/sign/web", &[uri]).status, 200, "expected the server to accept any Vault mount name");
     let csr = csr::pem(&key.request(&[uri]));
     for (body, words) in [

@@ -8,9 +8,9 @@ use imbl::{OrdMap, OrdSet};
 use uuid::Uuid;
 
 use super::{
-    ACCOUNTS_MAX, ACCOUNTS_PER_CREDENTIAL_MAX, ACME_REVOCATIONS_MAX, AccountKey, AcmeAccount, AcmeCredential, AcmeKey,
-    AcmeOrder, AcmeRecord, AcmeRevocation, CREDENTIALS_MAX, ORDER_BYTES_MAX, ORDER_BYTES_PER_CREDENTIAL_MAX,
-    REVOCATIONS_PER_CREDENTIAL_MAX,
+    ACCOUNTS_MAX, ACCOUNTS_PER_CREDENTIAL_MAX, ACME_REVOCATIONS_MAX, AccountKey, AcmeAccount, AcmeCredential,
+    AcmeExtension, AcmeKey, AcmeOrder, AcmeRecord, AcmeRevocation, CREDENTIALS_MAX, ORDER_BYTES_MAX,
+    ORDER_BYTES_PER_CREDENTIAL_MAX, OrderExtension, REVOCATIONS_PER_CREDENTIAL_MAX,
 };
 use crate::{
     acl::{AccessorId, namespace::share},
@@ -18,6 +18,7 @@ use crate::{
     outcome::Rejection,
     spiffe::{DEFAULT_NAMESPACE, Name},
     time::Timestamp,
+    x509::leaf_name::{LeafName, leaf_names},
 };
 
 /// Maximum number of expired records of one kind that a log entry removes, so that a mass expiry cannot stall the log.
@@ -82,6 +83,7 @@ pub struct Acme {
     orders: OrdMap<Uuid, Arc<AcmeOrder>>,
     orders_by_account: OrdSet<(Uuid, Timestamp, Uuid)>,
     orders_by_expiry: OrdSet<(Timestamp, Uuid)>,
+    pub(crate) extensions: OrdMap<Uuid, Arc<AcmeExtension>>,
     revocations: OrdMap<(Timestamp, Serial), Arc<AcmeRevocation>>,
     compromised_keys: OrdSet<(Digest, Serial)>,
     usage: OrdMap<Owner, Usage>,
@@ -134,6 +136,45 @@ impl Acme {
     pub fn orders_of(&self, account: Uuid) -> impl Iterator<Item = &Arc<AcmeOrder>> {
         let range = (account, Timestamp::EPOCH, Uuid::nil())..=(account, LAST_TIME, Uuid::max());
         self.orders_by_account.range(range).filter_map(|(.., id)| self.orders.get(id))
+    }
+
+    pub fn extension(&self, id: Uuid) -> Option<&AcmeExtension> {
+        self.extensions.get(&id).map(Arc::as_ref)
+    }
+
+    pub fn includes_common_name(&self, credential: AccessorId) -> bool {
+        self.extension(credential.0) == Some(&AcmeExtension::CommonName)
+    }
+
+    pub fn order_extension(&self, order: Uuid) -> OrderExtension {
+        match self.extension(order) {
+            Some(AcmeExtension::Order(extension)) => extension.clone(),
+            _ => OrderExtension::default(),
+        }
+    }
+
+    /// Returns all identifiers of an order.
+    pub fn names_of(&self, order: &AcmeOrder) -> BTreeSet<LeafName> {
+        let mut names = leaf_names(&order.names);
+        names.extend(self.order_extension(order.id).names);
+        names
+    }
+
+    /// Returns the owner of the record that an extension belongs to, or `None` if that record does not exist.
+    pub(crate) fn owner_of_extension(&self, id: Uuid, extension: &AcmeExtension) -> Option<Owner> {
+        match extension {
+            AcmeExtension::CommonName => self.owner(AccessorId(id)),
+            AcmeExtension::Binding(_) => self.owner(self.account(id)?.credential),
+            AcmeExtension::Order(_) => self.owner_of_order(self.order(id)?),
+        }
+    }
+
+    pub(crate) fn put_extension(&mut self, id: Uuid, extension: Arc<AcmeExtension>) {
+        if let AcmeExtension::Order(order) = &*extension {
+            let former_bytes = self.order_extension(id).bytes();
+            self.charge(self.owner_of_extension(id, &extension), Resource::OrderBytes, order.bytes(), former_bytes);
+        }
+        self.extensions.insert(id, extension);
     }
 
     /// Returns whether a leaf with this SubjectPublicKeyInfo digest was revoked because its key was compromised.
@@ -210,6 +251,7 @@ impl Acme {
         let busy_until = self.accounts_of(id).map(|it| it.busy_until).max();
         Vec::from_iter(self.accounts_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_account(it));
         self.charge(Some(owner), Resource::Credentials, 0, 1);
+        self.extensions.remove(&id.0);
         if let Some((until, credential)) = busy_until.zip(self.credentials.remove(&id).filter(|it| it.is_exposed)) {
             self.deleted_credentials.insert((until, id), credential);
         }
@@ -229,6 +271,7 @@ impl Acme {
     pub(crate) fn delete_account(&mut self, id: Uuid) {
         Vec::from_iter(self.orders_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_order(it));
         self.remove_account_record(id);
+        self.extensions.remove(&id);
     }
 
     fn remove_account_record(&mut self, id: Uuid) {
@@ -243,7 +286,7 @@ impl Acme {
     }
 
     pub(crate) fn put_order(&mut self, order: Arc<AcmeOrder>) {
-        self.delete_order(order.id);
+        self.remove_order_record(order.id);
         self.charge(self.owner_of_order(&order), Resource::OrderBytes, order.bytes(), 0);
         self.orders_by_account.insert((order.account, order.expires_at, order.id));
         self.orders_by_expiry.insert((order.expires_at, order.id));
@@ -251,6 +294,14 @@ impl Acme {
     }
 
     pub(crate) fn delete_order(&mut self, id: Uuid) {
+        let owner = self.order(id).and_then(|order| self.owner_of_order(order));
+        self.charge(owner, Resource::OrderBytes, 0, self.order_extension(id).bytes());
+        self.extensions.remove(&id);
+
+        self.remove_order_record(id);
+    }
+
+    fn remove_order_record(&mut self, id: Uuid) {
         let Some(order) = self.orders.remove(&id) else { return };
         self.charge(self.owner_of_order(&order), Resource::OrderBytes, 0, order.bytes());
         self.orders_by_account.remove(&(order.account, order.expires_at, id));
@@ -294,6 +345,7 @@ impl Acme {
             .chain(self.orders.values().cloned().map(AcmeRecord::Order))
             .chain(self.revocations.values().cloned().map(AcmeRecord::Revocation))
             .chain(self.deleted_credentials.iter().map(|(key, it)| AcmeRecord::DeletedCredential(key.0, it.clone())))
+            .chain(self.extensions.iter().map(|(id, extension)| AcmeRecord::Extension(*id, extension.clone())))
     }
 
     /// Restores a snapshot record. Returns `false` if it is a duplicate, or if the record that it refers to is missing.
@@ -317,6 +369,11 @@ impl Acme {
             }
             AcmeRecord::DeletedCredential(until, it) => {
                 return self.deleted_credentials.insert((until, it.id), it).is_none();
+            }
+            AcmeRecord::Extension(id, extension)
+                if self.extension(id).is_none() && self.owner_of_extension(id, &extension).is_some() =>
+            {
+                self.put_extension(id, extension)
             }
             _ => return false,
         }

@@ -337,7 +337,10 @@ pub const TABLES: &[TableLimit] = &[
         name: "named_services",
         records: "services with DNS names",
         limit: NAMED_SERVICES_MAX,
-        shares: &[],
+        shares: &[
+            (share(NAMED_SERVICES_MAX), PER_NAMESPACE),
+            (NAMED_SERVICES_MAX - reserve(NAMED_SERVICES_MAX), WITHOUT_OPERATORS),
+        ],
         when_full: RefusesOperator,
         count: |state| state.issuance().named_services().count(),
     },

@@ -70,7 +70,7 @@ impl Command {
                 names: leaf_names(names),
                 takes_over: *takes_over,
             }),
-            Self::AssignNames(assignment) => Some(assignment.clone()),
+            Self::AssignNames(assignment) | Self::AssignDelegatedNames(assignment) => Some(assignment.clone()),
             _ => None,
         }
     }
@@ -99,6 +99,7 @@ impl Command {
             | Self::RecordIssuance(_)
             | Self::SetHalt { .. }
             | Self::SetCaConfig { .. }
+            | Self::SetCaSettings(_)
             | Self::BootstrapAcl { .. }
             | Self::PutToken { .. }
             | Self::PutLoginToken { .. }
@@ -154,6 +155,7 @@ impl Command {
             | Self::RecordPodLeaf(..)
             | Self::Release { .. }
             | Self::AssignNames(_)
+            | Self::AssignDelegatedNames(_)
             | Self::PutExternalProvider { .. }
             | Self::WriteProvider(_)
             | Self::PutRequestedRoot { .. }
@@ -226,7 +228,7 @@ impl Command {
                 | Self::Acme(
                     AcmeCommand::CreateAccount(_) | AcmeCommand::UpdateAccount { .. } | AcmeCommand::CreateOrder(_)
                 )
-                | Self::Acme(AcmeCommand::Finalize(_) | AcmeCommand::Revoke { .. })
+                | Self::Acme(AcmeCommand::Finalize(_) | AcmeCommand::Revoke { .. } | AcmeCommand::Extend(..))
                 | Self::AdmitServer(_)
                 | Self::AnnounceServer { .. }
                 | Self::AdmitDatacenter(_)

@@ -421,6 +421,11 @@ impl IssuanceLog {
         })
     }
 
+    /// Returns the leaf that the holder's next leaf for this identity would supersede.
+    pub fn current_of(&self, holder: &Holder, identity: &Identity) -> Option<&IssuanceRecord> {
+        self.records.find(self.current_sequence(fingerprint(holder, &identity.to_string()), holder, identity)?)
+    }
+
     /// Returns the head of the hash chain.
     pub const fn head(&self) -> Digest {
         self.head

@@ -186,7 +186,7 @@ impl IssuanceRecord {
 
 impl Issuance {
     /// Returns the namespace of the leaf's service, unless that is `default` or the leaf is not for a service.
-    pub(crate) fn namespace(&self) -> Option<&str> {
+    pub fn namespace(&self) -> Option<&str> {
         let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = &*self.identity else {
             return None;
         };

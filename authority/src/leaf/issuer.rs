@@ -103,14 +103,16 @@ impl LeafIssuer {
             Identity::Spiffe(_) => SanType::URI(ia5(&name)?),
             Identity::LinkerdDns(_) => SanType::DnsName(ia5(&name)?),
         }];
-        for name in dns_names {
-            match name.as_common() {
-                Some(common) => template.distinguished_name.push(DnType::CommonName, common),
-                None => template.subject_alt_names.push(SanType::DnsName(ia5(name.as_str())?)),
-            }
+
+        if let Some(common) = dns_names.iter().find_map(LeafName::as_common) {
+            template.distinguished_name.push(DnType::CommonName, common);
+        }
+        for name in dns_names.iter().filter_map(LeafName::as_dns) {
+            template.subject_alt_names.push(SanType::DnsName(ia5(name)?));
         }
         let addresses = ip_addresses(csr.identity(), dns_names);
         template.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+
         let dates = self.ca.bounds().for_leaf(clocks, now, ttl)?;
         let signed = self.ca.sign(template, Subject::new(csr.public_key()), serial, dates)?;
         if has_only_names(&signed.facts, csr.identity(), &name, dns_names) && signed.facts.ip_addresses == addresses {
@@ -121,13 +123,13 @@ impl LeafIssuer {
     }
 }
 
-/// Returns the IP addresses in a leaf. Only an agent's certificate for `localhost` has any.
-pub fn ip_addresses(identity: &Identity, dns_names: &BTreeSet<LeafName>) -> &'static [IpAddr] {
+/// Returns the IP addresses in a leaf. An agent's certificate for `localhost` has the loopback addresses.
+pub fn ip_addresses(identity: &Identity, dns_names: &BTreeSet<LeafName>) -> Vec<IpAddr> {
     let is_agent = matches!(identity, Identity::Spiffe(SpiffeId { path: SpiffePath::Agent { .. }, .. }));
     if is_agent && dns_names.iter().any(|name| name.as_str() == LOCALHOST) {
-        &[IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
+        vec![IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)]
     } else {
-        &[]
+        dns_names.iter().filter_map(LeafName::as_address).collect()
     }
 }
 

@@ -10,21 +10,38 @@ use crate::{
     spiffe::{Identity, Name},
     x509::{
         dns_constraints::DnsConstraints,
-        leaf_name::{COMMON_NAME_PREFIX, LeafName},
+        leaf_name::LeafName,
         supplied::{SuppliedCertificates, SuppliedError},
     },
 };
 
-/// The names that leaves contain, in the text form of [`LeafName`]. Each maps to its service, or to `None` for a Linkerd identity.
+/// The names that leaves contain.
 #[derive(Clone, Debug, Default)]
-pub struct NamesInUse(BTreeMap<String, Option<Name>>);
+pub struct NamesInUse(BTreeMap<LeafName, Origin>);
+
+#[derive(Clone, Debug)]
+enum Origin {
+    Operator(Name),
+    /// The service, and the suffix under which its namespace can assign the name.
+    Delegation(Name, LeafName),
+    Linkerd,
+}
 
 impl NamesInUse {
-    /// Collects the registered DNS names of services.
+    /// Collects the registered names of services.
     pub fn from_services(state: &State) -> Self {
+        let services = state.issuance().named_services();
         let mut names = BTreeMap::new();
-        for record in state.issuance().named_services().all() {
-            names.extend(record.names.iter().map(|name| (name.to_string(), Some(record.service.clone()))));
+
+        for record in services.all() {
+            let suffixes = services.delegated_suffixes(record.service.namespace());
+            for name in &record.names {
+                let origin = match suffixes.iter().find(|suffix| suffix.delegates(name)) {
+                    Some(suffix) => Origin::Delegation(record.service.clone(), suffix.clone()),
+                    None => Origin::Operator(record.service.clone()),
+                };
+                names.insert(name.clone(), origin);
+            }
         }
         Self(names)
     }
@@ -35,7 +52,8 @@ impl NamesInUse {
         for root in state.roots().mesh().bundle() {
             for record in state.issuance().in_use_under(root.made.id) {
                 if let Identity::LinkerdDns(name) = &*record.issuance.identity {
-                    names.0.insert(name.to_string(), None);
+                    // The identity was validated as a DNS name when its leaf was signed.
+                    names.0.extend(LeafName::parse_dns(name).map(|name| (name, Origin::Linkerd)));
                 }
             }
         }
@@ -56,21 +74,33 @@ impl NamesInUse {
     }
 
     fn check_constraints(&self, constraints: &DnsConstraints) -> Result<(), String> {
-        let mut violations = self.0.iter().filter_map(|(name, service)| {
-            Some((name, service, constraints.check(name.trim_start_matches(COMMON_NAME_PREFIX)).err()?))
-        });
-        let Some((name, service, violation)) = violations.next() else { return Ok(()) };
+        let mut violations =
+            self.0.iter().filter_map(|(name, origin)| Some((name, origin, constraints.check_name(name).err()?)));
+        let Some((name, origin, violation)) = violations.next() else { return Ok(()) };
         let others = match violations.count() {
             0 => String::new(),
             count => format!(" ({} names are affected)", count + 1),
         };
-        let remedy = match service {
-            Some(service) if name.starts_with(COMMON_NAME_PREFIX) => {
+
+        let remedy = match origin {
+            Origin::Operator(service) if name.as_common().is_some() => {
                 format!("remove the common name with `carrack service names {service} --no-common-name`, or")
             }
-            Some(service) => format!("remove the DNS name with `carrack service names {service} --remove {name}`, or"),
-            None => "the DNS name is a Linkerd identity, so".into(),
+            Origin::Operator(service) if name.is_wildcard() => {
+                format!("remove the wildcard with `carrack service names {service} --remove '{name}'`, or")
+            }
+            Origin::Operator(service) => {
+                format!("remove the name with `carrack service names {service} --remove {}`, or", name.value())
+            }
+            Origin::Delegation(service, suffix) => format!(
+                "the service {service} has the name through a delegation; withdraw that with `carrack namespace \
+                 delegate {} --remove {}`, or",
+                service.namespace(),
+                suffix.value()
+            ),
+            Origin::Linkerd => "the DNS name is a Linkerd identity, so".into(),
         };
+
         Err(format!(
             "{violation}{others}; {remedy} have the CA certificate reissued with name constraints that allow the name"
         ))
@@ -79,7 +109,7 @@ impl NamesInUse {
 
 /// Rejects a name that the active root, or a root that is about to become active, does not allow.
 pub fn check_name_under_roots(state: &State, name: &LeafName) -> Result<(), String> {
-    let checked = issuing_constraints(state)?.iter().try_for_each(|constraints| constraints.check(name.host()));
+    let checked = issuing_constraints(state)?.iter().try_for_each(|constraints| constraints.check_name(name));
     checked.map_err(|violation| {
         format!("{violation}; a certificate with this name would not verify, so choose another name")
     })

@@ -11,8 +11,8 @@ use serde::{
     },
 };
 
-use super::{FIRST, LATER_VARIANTS, NAMESPACES};
-use crate::id::FeatureLevel;
+use super::{EXTENDED_NAMES, FIRST, LATER_VARIANTS, NAMESPACES};
+use crate::{id::FeatureLevel, x509::leaf_name::LeafName};
 
 /// Returns the highest feature level that any enum variant nested in `value` needs.
 pub(super) fn level<T: Serialize + ?Sized>(value: &T) -> FeatureLevel {
@@ -25,7 +25,7 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
     if later.is_empty() {
         return FIRST;
     }
-    let mut newest = LevelScanner { later, level: FIRST, is_in_name: false };
+    let mut newest = LevelScanner { later, level: FIRST, newtype: None };
     // Ignore errors: a value that cannot be serialized is rejected when it is written.
     drop(value.serialize(&mut newest));
     newest.level
@@ -34,8 +34,8 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
 struct LevelScanner<'a> {
     later: &'a [(&'a str, &'a str, FeatureLevel)],
     level: FeatureLevel,
-    /// Whether the next string belongs to a [`Name`](crate::spiffe::Name).
-    is_in_name: bool,
+    /// The name of the newtype that wraps the next string.
+    newtype: Option<&'static str>,
 }
 
 impl LevelScanner<'_> {
@@ -88,9 +88,13 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_str(self, text: &str) -> ScanResult {
-        if self.is_in_name && text.contains('/') {
-            self.level = self.level.max(NAMESPACES);
-        }
+        let level = match self.newtype {
+            Some("Name") if text.contains('/') => NAMESPACES,
+            Some("LeafName") if LeafName::is_extended(text) => EXTENDED_NAMES,
+            _ => FIRST,
+        };
+
+        self.level = self.level.max(level);
         Ok(())
     }
 
@@ -112,9 +116,9 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
     }
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> ScanResult {
-        self.is_in_name = name == "Name";
+        self.newtype = Some(name);
         let done = value.serialize(&mut *self);
-        self.is_in_name = false;
+        self.newtype = None;
         done
     }
 

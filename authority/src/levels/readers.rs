@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::{
-    COMMON_NAMES, EXPOSURE, FIRST, PERMISSIONS, PROMOTION_LIMITS, ROLES, ROTATION_SETTINGS, SERVICE_NAMES, TOMBSTONES,
-    TRUST, nested,
+    COMMON_NAMES, EXPOSURE, EXTENDED_NAMES, FIRST, PERMISSIONS, PROMOTION_LIMITS, ROLES, ROTATION_SETTINGS,
+    SERVICE_NAMES, TOMBSTONES, TRUST, nested,
 };
 use crate::{
     acl::{PolicyId, Token},
@@ -67,10 +67,11 @@ impl Change {
                 deleted.extend(unread.filter(|_| page.is_none()).map(PolicyId));
                 Self::Policies { page, put, deleted }.readable_at(level)
             }
-            Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted } if level < COMMON_NAMES => {
+            Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted } if level < EXTENDED_NAMES => {
                 let names = names.into_iter().map(|record| record.readable_at(level)).collect();
-                let batch = Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted };
-                batch.into_oldest_form().readable_at(level)
+                let batch =
+                    Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted }.into_oldest_form();
+                if level < COMMON_NAMES { batch.readable_at(level) } else { batch }
             }
             Self::Tokens { page, mut put, mut deleted } => {
                 let gone = put.extract_if(.., |token| !is_token_readable(token, level)).map(|token| token.accessor);

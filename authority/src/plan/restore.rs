@@ -211,16 +211,21 @@ impl Planner<'_> {
             let named = named.filter(|record| self.is_restored(record.service.namespace()));
             named.map(|record| DnsNames(record.service.clone(), record.names.clone())).collect::<Vec<_>>()
         });
+
+        let kept =
+            current.issuance().named_services().all().filter(|record| !self.is_restored(record.service.namespace()));
+        let kept: Vec<_> = kept.collect();
         for DnsNames(service, names) in &mut wanted {
-            names.retain(|name| match current.issuance().named_services().owner(name) {
-                Some(owner) if !self.is_restored(owner.service.namespace()) => {
+            names.retain(|name| {
+                let owner = kept.iter().find(|record| record.names.iter().any(|other| other.overlaps(name)));
+                if let Some(owner) = owner {
                     let reason = format!("{name} now belongs to {}, whose namespace is not restored", owner.service);
                     self.skip(DnsNames::KIND, service.to_string(), reason);
-                    false
                 }
-                _ => true,
+                owner.is_none()
             });
         }
+
         wanted.retain(|DnsNames(_, names)| !names.is_empty());
         self.reconcile(&found, wanted);
     }

@@ -66,9 +66,8 @@ pub fn next_issuer_crl(
     let listed = CrlContents::read_signed_by(previous.crl.der.as_bytes(), &facts)?.entries;
     let (revoked, mut unknown): (Vec<_>, Vec<_>) = listed.into_iter().partition(|(serial, _)| is_revoked(serial));
     // A restored datacenter may have lost a revocation, so its entry stays for as long as the leaf can be valid.
-    unknown.retain(|(_, at)| {
-        at.plus(CRL_BACKDATING + state.roots().ca_config().config.leaf_ttl) >= state.cluster().expiry_cutoff()
-    });
+    unknown
+        .retain(|(_, at)| state.roots().latest_leaf_expiry(at.plus(CRL_BACKDATING)) >= state.cluster().expiry_cutoff());
     let entries = RevokedSerials::from_iter(revoked.into_iter().chain(unlisted).chain(unknown).take(CRL_ENTRIES_MAX));
     Ok((grows || shrinks(entries.len()) || is_postdated).then(|| successor(Some(&previous.crl), clocks, entries)))
 }

@@ -3,6 +3,7 @@
 
 mod access;
 mod acme;
+mod ca_config;
 mod cluster;
 mod compromise;
 mod crls;
@@ -73,14 +74,10 @@ impl State {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
             Command::SetHalt { halted } => Ok(self.cluster.set_halt(change, *halted)),
-            Command::SetCaConfig { expected, config, rotation_period, rotation } => self.roots.set_ca_config(
-                change,
-                &self.cluster,
-                &self.issuance,
-                *expected,
-                (config, *rotation_period),
-                rotation.as_deref(),
-            ),
+            Command::SetCaConfig { expected, config, rotation_period, rotation } => {
+                self.set_ca_config(change, *expected, config, *rotation_period, rotation.as_deref())
+            }
+            Command::SetCaSettings(settings) => self.set_ca_settings(change, settings),
             Command::CreateJoinToken(token) => self.cluster.create_join_token(change, token),
             Command::AdmitServer(server) => self.cluster.admit_server(change, server),
             Command::AnnounceServer { node, addresses, supports } => {
@@ -114,6 +111,7 @@ impl State {
                 self.record_pod_leaf(change, proposer, issuance, names, pod)
             }
             Command::Release { logins, leaves } => self.release(change, logins, leaves),
+            Command::AssignDelegatedNames(assignment) => self.assign_delegated_names(change, assignment),
             Command::AssignNames(it) => {
                 self.put_service_names(change, it.expected, &it.service, &it.names, it.takes_over)
             }

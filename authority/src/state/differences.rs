@@ -18,6 +18,7 @@ pub(super) enum Subject {
     PrimaryHalted,
     Config,
     RotationPeriod,
+    LeafLifetimes,
     Rotation,
     MeshTrust,
     CompromisedServers,

@@ -11,6 +11,7 @@
 //!   it.
 //! - From feature level 4, the primary's deletion of an unexpired JWT-SVID signing key leaves a tombstone.
 
+mod delegation;
 mod issuers;
 pub(super) mod jwt_keys;
 pub(super) mod leaves;

@@ -23,7 +23,7 @@ use crate::{
     },
     acme::AcmeRecord,
     agent::{Acknowledgement, Agent, AgentToken, ProvenNode},
-    ca_config::{StoredCaConfig, WrittenCaConfig},
+    ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
     clock::ClusterClock,
     compromise::CompromisedServer,
     crl::CrlStateRecord,
@@ -264,6 +264,7 @@ pub enum StateRecord {
     /// A revocation that uses the named datacenter's share of the table's reserve.
     ChargedRevocation(Serial, Name),
     Switchover(Arc<Switchover>),
+    LeafLifetimes(LeafLifetimes),
 }
 
 impl StateRecord {

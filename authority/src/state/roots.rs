@@ -46,7 +46,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::{
     agent::Acknowledgement,
-    ca_config::{StoredCaConfig, WrittenCaConfig},
+    ca_config::{LeafLifetimes, StoredCaConfig, WrittenCaConfig},
     exposure::{CrossSignature, RootWarning},
     external_ca::{CredentialHistory, ExternalProvider, RequestedRoot},
     id::{KeyId, NodeId},
@@ -80,6 +80,7 @@ pub struct RootsState {
     taken_back: Option<Arc<LastRotation>>,
     /// The interval of scheduled root rotations.
     rotation_period: Option<Duration>,
+    leaf_lifetimes: LeafLifetimes,
     /// In a secondary, the root that the primary has activated but that this datacenter does not issue under yet.
     pending_activation: Option<PendingActivation>,
     acknowledgements: OrdMap<NodeId, Acknowledgement>,

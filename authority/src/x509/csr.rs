@@ -10,6 +10,7 @@ use super::{
     der::{DerError, Element, Reader, check_nesting, oid_text, tag},
     dns_name::{DnsName, DnsNameError},
     extension::{AlternativeName, Extensions, KeyUsages, Purpose},
+    leaf_name::LeafName,
     pem::{self, PemError},
     public_key::PublicKeyError,
     server::HostNames,
@@ -139,48 +140,41 @@ const fn criticality(is_critical: bool) -> &'static str {
 pub struct VerifiedCsr {
     public_key: PublicKey,
     identity: Identity,
-    dns_names: BTreeSet<DnsName>,
+    names: BTreeSet<LeafName>,
     common_name: Option<String>,
 }
 
 impl VerifiedCsr {
-    /// Verifies a DER-encoded CSR. It must have exactly one SPIFFE ID as a URI SAN, plus optional DNS names, or else
-    /// exactly one DNS name of a Linkerd proxy.
+    /// Verifies a DER-encoded CSR. It must have exactly one SPIFFE ID as a URI SAN, plus optional DNS names and IP
+    /// addresses, or else exactly one DNS name of a Linkerd proxy.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
         let request = ParsedCsr::read(der, limits)?;
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
-        let (identity, dns_names) = leaf_names(&request.extensions)?;
+        let (identity, names) = leaf_names(&request.extensions)?;
         let common_name = super::common_name(&Der::from(request.subject));
-        Ok(Self { public_key: request.verify_signature()?, identity, dns_names, common_name })
+        Ok(Self { public_key: request.verify_signature()?, identity, names, common_name })
     }
 
-    /// Verifies the CSR of an ACME client, which may omit the SPIFFE ID `id`. Its common name counts as a DNS name if it
-    /// is one of the `ordered` names (RFC 8555 section 7.4).
-    pub fn verify_for_order(der: &[u8], id: &SpiffeId, ordered: &BTreeSet<DnsName>) -> Result<Self, CsrError> {
+    /// Verifies the CSR of an ACME or Vault client, which may omit the SPIFFE ID `id`. Its common name counts as a SAN if
+    /// it is one of the `ordered` names (RFC 8555 section 7.4).
+    pub fn verify_for_order(der: &[u8], id: &SpiffeId, ordered: &BTreeSet<LeafName>) -> Result<Self, CsrError> {
         let request = ParsedCsr::read(der, &CsrLimits::default())?;
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
-        let common_name = super::common_name(&Der::from(request.subject));
-        let is_common_name =
-            |name: &&DnsName| common_name.as_ref().is_some_and(|it| it.eq_ignore_ascii_case(name.as_str()));
-        let mut dns_names: BTreeSet<DnsName> = ordered.iter().filter(is_common_name).cloned().collect();
-        for name in request.extensions.names.iter().flatten() {
-            match name {
-                AlternativeName::Dns(name) => drop(dns_names.insert(name.to_ascii_lowercase().parse()?)),
-                AlternativeName::Uri(uri) if *uri == id.to_string() => {}
-                name => {
-                    let allowed = "only the order's DNS names and the service's SPIFFE ID are accepted";
-                    return Err(CsrError::UnexpectedName { name: name.clone(), allowed });
-                }
-            }
+
+        let ordered_common_name = ordered.iter().find(|name| name.as_common().is_some());
+        let (mut names, others) = split_host_names(&request.extensions, ordered_common_name)?;
+        if let Some(name) = others.into_iter().find(|name| *name != AlternativeName::Uri(id.to_string())) {
+            let allowed = "only the service's DNS names, IP addresses and SPIFFE ID are accepted";
+            return Err(CsrError::UnexpectedName { name, allowed });
         }
-        Ok(Self {
-            public_key: request.verify_signature()?,
-            identity: Identity::Spiffe(id.clone()),
-            dns_names,
-            common_name,
-        })
+
+        let common_name = super::common_name(&Der::from(request.subject));
+        let common_host = common_name.as_deref().and_then(|name| LeafName::parse_host(name).ok());
+        names.extend(common_host.filter(|name| ordered.contains(name)));
+
+        Ok(Self { public_key: request.verify_signature()?, identity: Identity::Spiffe(id.clone()), names, common_name })
     }
 
     /// Verifies a PEM-encoded CSR.
@@ -195,7 +189,7 @@ impl VerifiedCsr {
 
     /// Creates a verified CSR for a key whose possession a trusted party, such as a Kubernetes API server, has verified.
     pub const fn for_attested_key(public_key: PublicKey, identity: Identity) -> Self {
-        Self { public_key, identity, dns_names: BTreeSet::new(), common_name: None }
+        Self { public_key, identity, names: BTreeSet::new(), common_name: None }
     }
 
     /// Returns the public key, for which the sender has proven possession.
@@ -208,9 +202,9 @@ impl VerifiedCsr {
         &self.identity
     }
 
-    /// Returns the DNS names requested in addition to the SPIFFE ID.
-    pub const fn dns_names(&self) -> &BTreeSet<DnsName> {
-        &self.dns_names
+    /// Returns the DNS names and IP addresses requested in addition to the SPIFFE ID.
+    pub const fn names(&self) -> &BTreeSet<LeafName> {
+        &self.names
     }
 
     /// Returns the common name in the CSR's subject, escaped and shortened. It is only compared with a service's own.
@@ -314,6 +308,21 @@ impl VerifiedServerCsr {
     }
 }
 
+/// The fields of a CSR that decide how it is verified. Its signature has not been checked.
+pub struct CsrPreview {
+    pub has_uri: bool,
+    pub common_name: Option<String>,
+}
+
+impl CsrPreview {
+    pub fn read(der: &[u8]) -> Result<Self, CsrError> {
+        let request = ParsedCsr::read(der, &CsrLimits::default())?;
+        let has_uri = request.extensions.names.iter().flatten().any(|name| matches!(name, AlternativeName::Uri(_)));
+
+        Ok(Self { has_uri, common_name: super::common_name(&Der::from(request.subject)) })
+    }
+}
+
 /// Verifies the signature of a DER-encoded CSR that only transports a key, and returns that key.
 pub fn verify_stub(der: &[u8]) -> Result<PublicKey, CsrError> {
     ParsedCsr::read(der, &CsrLimits::default())?.verify_signature()
@@ -328,23 +337,41 @@ fn from_pem(text: &str) -> Result<crate::key::Der, PemError> {
     pem::decode_one(text, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX)
 }
 
-fn leaf_names(extensions: &Extensions) -> Result<(Identity, BTreeSet<DnsName>), CsrError> {
+fn leaf_names(extensions: &Extensions) -> Result<(Identity, BTreeSet<LeafName>), CsrError> {
     let names = extensions.names.as_deref().unwrap_or_default();
     if let [AlternativeName::Dns(name)] = names {
         let name: DnsName = name.parse()?;
         let proxy = name.clone().into_linkerd().map_err(|_| CsrError::UriMissing { name })?;
         return Ok((Identity::LinkerdDns(proxy), BTreeSet::new()));
     }
-    let (mut others, mut dns_names) = (Vec::new(), BTreeSet::new());
-    for name in names {
+
+    let (hosts, others) = split_host_names(extensions, None)?;
+    let uri = single_uri(&others, "only a single URI SAN and the names of its service are accepted")?;
+    Ok((Identity::Spiffe(uri.parse::<SpiffeId>()?), hosts))
+}
+
+/// Returns the DNS names and IP addresses among the SANs, and the other SANs. A DNS SAN with the text of
+/// `common_name` stands for that common name.
+fn split_host_names(
+    extensions: &Extensions,
+    common_name: Option<&LeafName>,
+) -> Result<(BTreeSet<LeafName>, Vec<AlternativeName>), CsrError> {
+    let mut hosts = Vec::new();
+    let mut others = Vec::new();
+
+    for name in extensions.names.iter().flatten() {
         match name {
-            // DNS names are case-insensitive (RFC 4343), so normalize them to lowercase.
-            AlternativeName::Dns(name) => drop(dns_names.insert(name.to_ascii_lowercase().parse()?)),
+            AlternativeName::Dns(name)
+                if common_name.is_some_and(|common| common.host().eq_ignore_ascii_case(name)) =>
+            {
+                hosts.extend(common_name.cloned())
+            }
+            AlternativeName::Dns(name) => hosts.push(LeafName::parse_dns(name)?),
+            AlternativeName::Ip(address) => hosts.push(LeafName::from(*address)),
             other => others.push(other.clone()),
         }
     }
-    let uri = single_uri(&others, "only a single URI SAN and the DNS names of its service are accepted")?;
-    Ok((Identity::Spiffe(uri.parse::<SpiffeId>()?), dns_names))
+    Ok((hosts.into_iter().collect(), others))
 }
 
 fn issuer_trust_domain(extensions: &Extensions) -> Result<TrustDomain, CsrError> {

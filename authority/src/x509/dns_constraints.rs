@@ -1,36 +1,45 @@
-//! Checks DNS names against the name constraints of a CA chain (RFC 5280 section 4.2.1.10). A single DNS name outside
-//! the constraints makes the whole leaf fail verification.
+//! Checks DNS names and IP addresses against the name constraints of a CA chain (RFC 5280 section 4.2.1.10). A single
+//! name outside the constraints makes the whole leaf fail verification.
 //!
-//! Constraints on IP addresses are only detected, because agents' loopback addresses are the only ones in leaves. Leaves
-//! contain no email addresses, and a root with constraints on URIs or subjects is rejected on import.
+//! Leaves contain no email addresses, and a root with constraints on URIs or subjects is rejected on import.
+
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 use super::{
     extension::{ConstrainedName, NameConstraints},
     facts::{CertificateError, CertificateFacts},
+    leaf_name::{LeafName, wildcard_matches},
     name::name_text,
 };
 use crate::{key::Der, redacted::Redacted, root::NewRoot};
 
 /// Maximum number of permitted subtrees that an error message lists.
 const SUBTREES_SHOWN_MAX: usize = 8;
-/// The tag of `iPAddress` in `GeneralName`.
-const IP_ADDRESS_TAG: u8 = 7;
 
-/// A DNS name that the name constraints of a CA do not allow.
+/// A name that the name constraints of a CA do not allow.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the DNS name `{name}` is outside the name constraints of the CA `{ca}`, which {rule}")]
+#[error("{name} is outside the name constraints of the CA `{ca}`, which {rule}")]
 pub struct NameViolation {
     name: String,
     ca: String,
     rule: String,
 }
 
-/// The DNS name constraints of every CA in a chain.
+/// The constraints on DNS names and IP addresses of every CA in a chain.
 #[derive(Clone, Debug, Default)]
 pub struct DnsConstraints {
     subtrees: Vec<Subtrees>,
-    /// Whether a CA also has constraints on IP addresses.
-    pub constrains_ip_addresses: bool,
+    networks: Vec<Networks>,
+}
+
+/// The IP ranges of one CA. `None` is a malformed constraint.
+#[derive(Clone, Debug)]
+struct Networks {
+    ca: String,
+    permitted: Vec<Option<IpNet>>,
+    excluded: Vec<Option<IpNet>>,
 }
 
 /// The DNS subtrees of one CA, in lower case.
@@ -52,17 +61,29 @@ impl DnsConstraints {
         let mut all = Self::default();
         for der in std::iter::once(certificate).chain(chain) {
             let facts = CertificateFacts::read(der.as_bytes())?;
-            all.constrains_ip_addresses |= constrains_ip_addresses(&facts);
+            all.networks.extend(Networks::from_certificate(&facts));
             all.subtrees.extend(Subtrees::from_certificate(&facts));
         }
         Ok(all)
     }
 
-    /// Checks a DNS name against all constraints. The name must be lowercase and without wildcards, which is the only
-    /// form that carrack issues.
+    /// Checks an entry of a service's record. A range must be allowed as a whole.
+    pub fn check_name(&self, name: &LeafName) -> Result<(), NameViolation> {
+        if name.is_exclusive() {
+            return self.check(name.host());
+        }
+
+        let Some(network) = name.as_network() else { return Ok(()) };
+        self.networks.iter().try_for_each(|networks| match networks.broken_rule(network) {
+            Some(rule) => Err(NameViolation { name: name.describe(), ca: networks.ca.clone(), rule }),
+            None => Ok(()),
+        })
+    }
+
+    /// Checks a lowercase DNS name or wildcard against all constraints.
     pub fn check(&self, name: &str) -> Result<(), NameViolation> {
         self.subtrees.iter().try_for_each(|subtrees| match subtrees.broken_rule(name) {
-            Some(rule) => Err(NameViolation { name: name.into(), ca: subtrees.ca.clone(), rule }),
+            Some(rule) => Err(NameViolation { name: format!("the DNS name `{name}`"), ca: subtrees.ca.clone(), rule }),
             None => Ok(()),
         })
     }
@@ -70,12 +91,53 @@ impl DnsConstraints {
 
 /// Returns whether a CA certificate has constraints on DNS names or IP addresses.
 pub(super) fn constrains_hosts(facts: &CertificateFacts) -> bool {
-    Subtrees::from_certificate(facts).is_some() || constrains_ip_addresses(facts)
+    Subtrees::from_certificate(facts).is_some() || Networks::from_certificate(facts).is_some()
 }
 
-fn constrains_ip_addresses(facts: &CertificateFacts) -> bool {
-    let mut bases = facts.name_constraints.iter().flat_map(|it| it.permitted.iter().chain(&it.excluded));
-    bases.any(|base| matches!(base, ConstrainedName::Other(IP_ADDRESS_TAG)))
+impl Networks {
+    fn from_certificate(facts: &CertificateFacts) -> Option<Self> {
+        let constraints = facts.name_constraints.as_ref()?;
+        let permitted = ip_bases(&constraints.permitted);
+        let excluded = ip_bases(&constraints.excluded);
+
+        let is_constrained = !permitted.is_empty() || !excluded.is_empty();
+        is_constrained.then(|| Self { ca: name_text(&facts.subject), permitted, excluded })
+    }
+
+    fn broken_rule(&self, network: IpNet) -> Option<String> {
+        if self.permitted.contains(&None) || self.excluded.contains(&None) {
+            return Some("has an invalid constraint on IP addresses".into());
+        }
+        if let Some(base) =
+            self.excluded.iter().flatten().find(|base| base.contains(&network) || network.contains(*base))
+        {
+            return Some(format!("excludes the IP addresses in {base}"));
+        }
+        if self.permitted.is_empty() || self.permitted.iter().flatten().any(|base| base.contains(&network)) {
+            return None;
+        }
+
+        let ranges: Vec<String> =
+            self.permitted.iter().flatten().take(SUBTREES_SHOWN_MAX).map(IpNet::to_string).collect();
+        Some(format!("permits only IP addresses in ranges such as {}", ranges.join(", ")))
+    }
+}
+
+fn ip_bases(names: &[ConstrainedName]) -> Vec<Option<IpNet>> {
+    let base = |name: &ConstrainedName| match name {
+        ConstrainedName::Ip(octets) => Some(parse_network(octets)),
+        _ => None,
+    };
+    names.iter().filter_map(base).collect()
+}
+
+fn parse_network(octets: &[u8]) -> Option<IpNet> {
+    let parse = |octets: &[u8]| {
+        <[u8; 4]>::try_from(octets).map(IpAddr::from).or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+    };
+
+    let (address, mask) = octets.split_at(octets.len() / 2);
+    IpNet::with_netmask(parse(address)?, parse(mask)?).ok()
 }
 
 impl Subtrees {
@@ -92,7 +154,9 @@ impl Subtrees {
         if let Some(base) = self.permitted.iter().chain(&self.excluded).find(|base| !is_well_formed(base)) {
             return Some(format!("has the invalid constraint {}, so verifiers reject every DNS name", quote(base)));
         }
-        if let Some(base) = self.excluded.iter().find(|base| is_within(name, base)) {
+
+        // OpenSSL accepts a wildcard certificate for an excluded name that the wildcard matches.
+        if let Some(base) = self.excluded.iter().find(|base| is_within(name, base) || wildcard_matches(name, base)) {
             return Some(if base.is_empty() {
                 "excludes all DNS names".into()
             } else {

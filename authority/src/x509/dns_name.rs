@@ -27,7 +27,10 @@ pub enum DnsNameError {
     Empty,
     #[error("the DNS name is {bytes} bytes long, but at most {DNS_NAME_BYTES_MAX} are allowed")]
     TooLong { bytes: usize },
-    #[error("the DNS name `{0}` contains a wildcard; wildcards are never issued")]
+    #[error(
+        "the DNS name `{0}` is not allowed: a wildcard must be assigned to its service, and have `*` as the whole \
+         first label, followed by at least two more labels"
+    )]
     Wildcard(String),
     /// A label is empty, is too long, has an invalid character, or starts or ends with a hyphen. A trailing dot creates
     /// an empty label.

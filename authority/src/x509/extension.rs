@@ -142,6 +142,8 @@ pub enum ConstrainedName {
     Dns(String),
     /// Any other name type, identified by its tag in `GeneralName`.
     Other(u8),
+    /// The octets of an IP address, followed by those of its mask.
+    Ip(Vec<u8>),
 }
 
 impl fmt::Display for ConstrainedName {
@@ -150,6 +152,7 @@ impl fmt::Display for ConstrainedName {
             Self::Uri(host) => write!(f, "the URI host `{}`", Redacted::new(host)),
             Self::Directory => f.write_str("subjects (directoryName)"),
             Self::Dns(name) => write!(f, "the DNS name `{}`", Redacted::new(name)),
+            Self::Ip(_) => f.write_str("a range of IP addresses"),
             Self::Other(number) => write!(f, "names of GeneralName type {number}"),
         }
     }
@@ -319,6 +322,7 @@ fn read_authority_key_id(value: &[u8]) -> Result<Option<Vec<u8>>, DerError> {
 
 fn read_subtrees(subtrees: Element<'_>) -> Result<Vec<ConstrainedName>, DerError> {
     const DNS: u8 = tag::context(2);
+    const IP: u8 = tag::context(7);
     const DIRECTORY: u8 = tag::context_constructed(4);
     const URI: u8 = tag::context(6);
     let what = "name constraints";
@@ -334,6 +338,7 @@ fn read_subtrees(subtrees: Element<'_>) -> Result<Vec<ConstrainedName>, DerError
             URI => ConstrainedName::Uri(base.ascii(what)?.to_owned()),
             DIRECTORY => ConstrainedName::Directory,
             DNS => ConstrainedName::Dns(base.ascii(what)?.to_owned()),
+            IP => ConstrainedName::Ip(base.content.to_vec()),
             other => ConstrainedName::Other(other & 0x1f),
         });
     }

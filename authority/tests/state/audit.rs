@@ -2,6 +2,7 @@
 
 use carrack_authority::{
     Command, Entry, Outcome, State,
+    acl::AccessorId,
     acl::Token,
     acme::AcmeRecord,
     audit::Transition,
@@ -59,6 +60,10 @@ fn is_bookkeeping(record: &StateRecord, transition: &Transition) -> bool {
         | StateRecord::Crl(CrlStateRecord::SubscriberToken(..))
         | StateRecord::Acme(AcmeRecord::Order(_) | AcmeRecord::Revocation(_) | AcmeRecord::DeletedCredential(..)) => {
             true
+        }
+        // The deletion of a credential stands for the deletion of its extension.
+        StateRecord::Acme(AcmeRecord::Extension(id, _)) => {
+            !transition.after.access().acme().includes_common_name(AccessorId(*id))
         }
         // The deletion of a credential stands for the deletion of its accounts.
         StateRecord::Acme(AcmeRecord::Account(account)) => {

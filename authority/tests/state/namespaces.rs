@@ -56,7 +56,7 @@ fn refusal(outcome: Outcome) -> String {
 }
 
 /// With `team-a` and `team-b`, and token 5 that is `team-a/web`.
-fn with_teams() -> (State, Token) {
+pub(crate) fn with_teams() -> (State, Token) {
     let mut state = issuing();
     raise(&mut state);
     for (number, name) in [(11, "team-a"), (12, "team-b")] {
@@ -199,7 +199,7 @@ fn with_a_namespace_goes_all_that_is_in_it_and_its_name_is_free_when_its_last_le
     assert!(state.access().namespace("team-a").is_none());
 }
 
-fn role_free_at(state: &State) -> carrack_authority::time::Timestamp {
+pub(crate) fn role_free_at(state: &State) -> carrack_authority::time::Timestamp {
     let record = state.access().namespace("team-a").unwrap();
     record.of_namespace.as_ref().unwrap().deletion.as_ref().unwrap().free_at.unwrap()
 }

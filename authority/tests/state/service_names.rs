@@ -11,6 +11,7 @@ use carrack_authority::{
     levels::readers::{Reader, is_readable},
     revocation::REASON_BYTES_MAX,
     service_names::{NAMES_MAX, NameAssignment, RELEASED_MAX},
+    spiffe::Name,
     x509::leaf_name::LeafName,
 };
 
@@ -24,13 +25,14 @@ fn dns(names: &[&str]) -> BTreeSet<LeafName> {
     names.iter().map(|name| name.parse().unwrap()).collect()
 }
 
-fn put(state: &State, service: &str, names: &[&str], takes_over: bool) -> Command {
-    let found = state.issuance().named_services().for_service(&name(service)).filter(|found| !found.names.is_empty());
+pub(crate) fn put(state: &State, service: &str, names: &[&str], takes_over: bool) -> Command {
+    let service = Name::parse_service("service", service).unwrap();
+    let found = state.issuance().named_services().for_service(&service).filter(|found| !found.names.is_empty());
     let expected = found.map_or_else(Revision::default, |found| found.modified);
-    NameAssignment { expected, service: name(service), names: dns(names), takes_over }.into()
+    NameAssignment { expected, service, names: dns(names), takes_over }.into()
 }
 
-fn give(state: &mut State, service: &str, names: &[&str]) {
+pub(crate) fn give(state: &mut State, service: &str, names: &[&str]) {
     let command = put(state, service, names, false);
     done(state, command);
 }
@@ -214,4 +216,26 @@ fn a_common_name_needs_level_4_in_every_datacenter_and_is_withheld_from_an_older
     assert_eq!(older.assigned_names()[0].names, dns(&["web.internal"]));
     let restored = State::from_records(primary.to_records()).unwrap();
     assert!(restored.issuance().named_services().all().eq(primary.issuance().named_services().all()));
+}
+
+#[test]
+fn wildcards_addresses_and_lifetimes_need_level_5_and_are_withheld_from_an_older_datacenter() {
+    for entry in ["*.web.internal", "IP=10.0.0.0/24", "TTL=7200", "SUFFIX=shop.internal"] {
+        let mut primary = begun();
+        admit_dc2(&mut primary);
+        let reader = Reader::Datacenter(name("dc2"), SECONDARY);
+        done(&mut primary, Command::AnnounceReader { reader: reader.clone(), reads: FeatureLevel(4) });
+
+        let command = put(&primary, "web", &[entry, "CN=app"], false);
+        assert_eq!(command.level(), FeatureLevel(5));
+        assert!(refused(&mut primary, command.clone()).contains("dc2"));
+
+        done(&mut primary, Command::AnnounceReader { reader, reads: FeatureLevel(5) });
+        done(&mut primary, command);
+
+        let change = next_update(&primary, Table::Policies, &Cursor::default()).unwrap().change;
+        let older = change.readable_at(FeatureLevel(4));
+        assert!(is_readable(&older, FeatureLevel(4)));
+        assert_eq!(older.assigned_names()[0].names, dns(&["CN=app"]));
+    }
 }

@@ -240,7 +240,8 @@ pub(crate) fn put_intention(expected: u64, intention: Intention) -> Command {
 
 pub(crate) fn service(datacenter: &str, service: &str) -> Arc<Identity> {
     let trust_domain: TrustDomain = "example.org".parse().unwrap();
-    Arc::new(Identity::Spiffe(SpiffeId::service(trust_domain, name(datacenter), name(service))))
+    let service = Name::parse_service("service", service).unwrap();
+    Arc::new(Identity::Spiffe(SpiffeId::service(trust_domain, name(datacenter), service)))
 }
 
 pub(crate) fn served_pod(uid: &str) -> Arc<ServedPod> {

@@ -77,6 +77,8 @@ pub struct Config {
     /// How long a secondary keeps issuing after its last contact with the primary, which may have halted issuance in
     /// the meantime. `None` means no limit.
     pub halt_staleness_max: Option<Duration>,
+    /// Maximum number of leaves per hour for one holder and identity. Zero means no limit.
+    pub client_renewals_per_hour: u64,
     /// The rate at which the datacenter renews the leaves under a retired root.
     pub renewals_per_second: u64,
     /// How long an agent may be disconnected before the leader removes it. `None` means no limit.

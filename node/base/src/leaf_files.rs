@@ -11,20 +11,32 @@ mod pkcs12;
 mod reload_hook;
 mod renewal;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use carrack_authority::spiffe::Name;
+use zeroize::Zeroizing;
 
 pub(crate) use self::errors::LeafFileProblemKind;
 pub use self::{
     contents::{CHAIN, CRLS, LeafFileContents, ROOTS, clone_key, key_file, leaf_file},
-    directory::{FilesError, lock_if_unmanaged},
+    directory::{FilesError, create_directory, lock_if_unmanaged},
     errors::LeafFileProblems,
     permissions::{FileAccess, FileAccessError, Mode, Owner, group_name, user_name},
     pkcs12::Pkcs12Error,
     reload_hook::{CommandLine, ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal},
     renewal::{LeafFeed, LeafFileUpdateError, LeafFileWriter, RELOAD_DURATION, RELOAD_INTERVAL_MIN, WrittenRoots},
 };
+use crate::input_file::read_text_blocking;
+
+/// Maximum size of the PKCS#12 password file.
+const PASSWORD_BYTES_MAX: usize = 64 << 10;
+
+/// Reads a PKCS#12 password from the first line of a file.
+pub fn read_password(path: &Path) -> Result<Zeroizing<String>, FilesError> {
+    let failed = |source| FilesError::Io { action: "read the password file", path: path.into(), source };
+    let text = read_text_blocking(path, PASSWORD_BYTES_MAX).map_err(failed)?;
+    Ok(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned()))
+}
 
 /// Settings for one service's certificate files: their location, permissions and reload hook.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,6 +11,9 @@ pub struct AcmeCredentialRequest {
     /// The service whose identity and DNS names the credential grants, as `web` or `NAMESPACE/web`.
     pub service: Option<String>,
     pub description: Option<String>,
+    /// Adds the service's common name to every certificate, even if the CSR lacks it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub include_common_name: bool,
 }
 
 /// A credential for external account binding (EAB).
@@ -23,6 +26,8 @@ pub struct AcmeCredentialEntry {
     pub service: String,
     pub description: String,
     pub create_time: String,
+    /// Whether every certificate gets the service's common name.
+    pub include_common_name: bool,
     pub accounts: usize,
     /// The number of unexpired certificates that are neither superseded nor revoked.
     pub certificates_in_use: usize,
@@ -33,7 +38,7 @@ pub struct AcmeCredentialEntry {
 pub struct NewAcmeCredential {
     #[serde(flatten)]
     pub credential: AcmeCredentialEntry,
-    /// The directory on the responding server, or `null` if that server has no HTTPS listener.
+    /// The credential's alias of the directory on the responding server, or `null` if that server has no HTTPS listener.
     #[serde(rename = "DirectoryURL")]
     pub directory_url: Option<String>,
     /// The EAB MAC key in base64url. It is returned only once.

@@ -4,7 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::value::{Ignored, Secret, Unsupported};
+use crate::value::{Secret, Unsupported};
 
 /// The envelope of Vault's successful responses, except for the health check.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
@@ -38,11 +38,12 @@ pub struct VaultLoginRequest {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct VaultSignRequest {
-    /// Required. A CSR in PEM format.
+    /// Required by `sign`. A CSR in PEM format.
     pub csr: Option<String>,
     /// Whole seconds, or a number with a unit.
     pub ttl: Value,
-    /// carrack takes all names from the CSR, and warns if one of the names in this request is not among them.
+    /// The names must be assigned to the service. If the CSR has a URI, carrack takes all names from the CSR, and warns
+    /// if one of the names in this request is not among them.
     pub common_name: Value,
     pub alt_names: Value,
     pub ip_sans: Value,
@@ -50,8 +51,10 @@ pub struct VaultSignRequest {
     pub other_sans: Value,
     /// `pem` or `pem_bundle`.
     pub format: Option<String>,
-    pub exclude_cn_from_sans: Ignored,
-    pub private_key_format: Ignored,
+    /// Keeps the service's own common name out of the SANs. Any other `common_name` exists only as a SAN.
+    pub exclude_cn_from_sans: Value,
+    /// For `issue`: `pkcs8`, or else `der` or `pem` for SEC 1. The key is always PEM-encoded.
+    pub private_key_format: Value,
     pub not_after: Unsupported,
     pub user_ids: Unsupported,
     pub cert_metadata: Unsupported,
@@ -84,6 +87,21 @@ pub struct VaultSignResponse {
     pub serial_number: String,
     pub authority_key_id: String,
     pub expiration: u64,
+    /// The generated key in PEM. Only `issue` returns it, and the server keeps no copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub private_key: Option<Secret>,
+    /// `ec`, if the response has a key.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub private_key_type: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(default)]
+pub struct VaultCertificate {
+    /// All roots of the trust bundle in PEM.
+    pub certificate: String,
+    /// Always 0.
+    pub revocation_time: u64,
 }
 
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]

@@ -17,6 +17,8 @@ pub enum WarningCode {
     AcmeSetup,
     AcmeTrustAnchors,
     DisconnectedParties,
+    LongLivedCertificates,
+    SharedIpAddress,
     FormerPrimaryWorkloads,
     NoPromotableSecondary,
     UnfencedPromotion,

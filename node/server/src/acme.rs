@@ -9,6 +9,7 @@ mod nonces;
 mod orders;
 pub mod problem;
 mod request;
+mod slots;
 
 use std::{
     net::SocketAddr,
@@ -31,6 +32,7 @@ use self::{
 use crate::{
     audit::trail::{AuditAction, Refusal, RequestSource, RequestTrail},
     context::ServerContext,
+    service::parse_uuid,
 };
 
 /// The path below which all ACME resources are.
@@ -57,15 +59,16 @@ impl Default for AcmeService {
     }
 }
 
-/// Returns the URL of this server's directory, with a host name that its HTTPS certificate is valid for.
-pub fn directory_url(context: &ServerContext, state: &State) -> Option<String> {
+/// Returns a credential's alias of this server's directory, with a host name that the HTTPS certificate is valid for.
+/// certbot and Caddy keep one account per directory URL, so two credentials on a host need different URLs.
+pub fn directory_url(context: &ServerContext, state: &State, credential: &AcmeCredential) -> Option<String> {
     let (certificate, address) = context.acme.listener.get()?;
     let bound = Some(address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let advertised =
         state.cluster().member(context.identity.node).and_then(|it| it.addresses.grpc.parse::<HostPort>().ok());
     let mut hosts = bound.into_iter().chain(advertised.map(|it| it.host));
     let host = hosts.find(|host| certificate.is_valid_for(host)).or_else(|| certificate.first_dns_name())?;
-    Some(format!("https://{}{PREFIX}directory", HostPort { host, port: address.port() }))
+    Some(format!("https://{}{PREFIX}{}/directory", HostPort { host, port: address.port() }, credential.id))
 }
 
 /// Derives a credential's MAC key.
@@ -157,6 +160,12 @@ fn check_available(context: &ServerContext) -> Result<(), Problem> {
 }
 
 async fn route(request: &AcmeRequest<'_>, segments: &[&str]) -> Result<AcmeResponse, Problem> {
+    // An alias grants nothing, so it need not belong to a credential.
+    let segments = match segments {
+        [alias, "directory"] if parse_uuid(alias).is_some() => &segments[1..],
+        _ => segments,
+    };
+
     let method = request.call.method;
     if method == "POST" && matches!(segments, ["directory" | "new-nonce"]) {
         request.authenticate().await?;

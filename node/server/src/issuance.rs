@@ -9,4 +9,5 @@ pub mod linkerd_identity;
 pub mod listener_leaf;
 pub mod local_leaf_source;
 pub mod rate_limit;
+pub mod renewal_loops;
 pub mod service;

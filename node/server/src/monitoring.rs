@@ -3,6 +3,7 @@
 pub mod alerts;
 pub mod capacity;
 pub mod denial_history;
+pub mod lingering_leaves;
 pub mod meshes;
 pub mod metrics_task;
 pub mod reports;

@@ -17,6 +17,7 @@ pub mod parties;
 pub mod promotion;
 pub mod restore;
 pub mod rotation;
+pub mod service_names;
 pub mod status;
 pub mod switchover;
 

@@ -3,12 +3,12 @@
 
 use std::{
     fs::{
-        DirBuilder, File, OpenOptions, Permissions, {self},
+        DirBuilder, File, OpenOptions, {self},
     },
     io::{
         Write, {self},
     },
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::{Path, PathBuf},
 };
 
@@ -24,6 +24,7 @@ use carrack_authority::{
 use carrack_base::{
     input_file,
     keys::public::{NotPublicKeyError, expect_public},
+    leaf_files::FileAccess,
 };
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use zeroize::Zeroizing;
@@ -152,17 +153,28 @@ pub fn check_writable(directory: &Path) -> Result<(), CliError> {
 /// Writes named files into a directory, creating it if necessary. All files are synced to disk before the first one is
 /// renamed into place.
 pub fn write_all(directory: &Path, files: &[(String, &[u8])]) -> Result<Vec<PathBuf>, CliError> {
+    write_all_with_access(directory, files, &FileAccess::default())
+}
+
+/// Like [`write_all`], with another owner or mode for the files.
+pub fn write_all_with_access(
+    directory: &Path,
+    files: &[(String, &[u8])],
+    access: &FileAccess,
+) -> Result<Vec<PathBuf>, CliError> {
     let failed = |action, path: &Path, source| CliError::File { action, path: path.into(), source };
     let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
     made.map_err(|source| failed("create the directory", directory, source))?;
+
     for (name, contents) in files {
         let new = directory.join(format!(".{name}.new"));
-        if let Err(source) = write_synced(&new, contents) {
+        if let Err(source) = write_synced(&new, contents, access) {
             // A partial file would keep a full disk full. The write error is the one to report.
             let _ = fs::remove_file(&new);
             return Err(failed("write", &new, source));
         }
     }
+
     let mut written = Vec::new();
     for (name, _) in files {
         let path = directory.join(name);
@@ -175,16 +187,24 @@ pub fn write_all(directory: &Path, files: &[(String, &[u8])]) -> Result<Vec<Path
     Ok(written)
 }
 
-fn write_synced(path: &Path, contents: &[u8]) -> io::Result<()> {
-    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
-    // A file left by an earlier run keeps its old mode, so set the mode again before writing any secret.
-    file.set_permissions(Permissions::from_mode(FILE_MODE))?;
+fn write_synced(path: &Path, contents: &[u8], access: &FileAccess) -> io::Result<()> {
+    // A leftover file could be open in another process, or be a link that the directory's owner has placed.
+    if let Err(error) = fs::remove_file(path)
+        && error.kind() != io::ErrorKind::NotFound
+    {
+        return Err(error);
+    }
+
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(FILE_MODE).open(path)?;
+    access.apply_to(&file)?;
     file.write_all(contents)?;
     file.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
     use super::*;
 
     #[test]

@@ -44,6 +44,7 @@ async fn every_route_treats_a_namespace_as_its_row_says() {
         "/v1/carrack/ui/sign-in",
         "/v1/carrack/agent-login",
         "/v1/carrack/sign",
+        "/v1/carrack/dns-delegation/{name}",
         "/v1/auth/token/revoke-self",
         "/v1/auth/token/revoke-self",
     ];

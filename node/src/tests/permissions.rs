@@ -115,6 +115,9 @@ fn the_page_on_rights_says_what_the_table_says() {
             (RoutePermission::AclReadScoped | RoutePermission::AclWriteScoped, _) => {
                 (rights.join(""), "the request's namespace, which defaults to the token's")
             }
+            (RoutePermission::NamesRead | RoutePermission::NamesWrite, _) => {
+                (rights.join(""), "any service; the same `acl` access suffices in a namespace with DNS suffixes")
+            }
             (RoutePermission::AgentRead, _) => (rights.join(""), "the node that receives the request"),
             _ => (rights.join(""), ""),
         };

@@ -68,6 +68,7 @@ pub(super) struct BoundListeners {
     https_address: Option<SocketAddr>,
     /// The operator's certificate for the HTTPS listener.
     https_identity: Option<Arc<ServerIdentity>>,
+    https_accepts_tls12: bool,
 }
 
 pub(super) type AcceptedConnections = ReceiverStream<io::Result<Connection<BoxedStream>>>;
@@ -79,6 +80,7 @@ impl BoundListeners {
         listen: &config::Listen,
         open_files: OpenFileLimit,
         https_identity: Option<Arc<ServerIdentity>>,
+        https_accepts_tls12: bool,
     ) -> Result<Self, ListenError> {
         Ok(Self {
             raft: bind(network, Port::Raft, listen.raft).await?,
@@ -96,6 +98,7 @@ impl BoundListeners {
             http_connections: listen.http_connections,
             https_address: listen.https,
             https_identity,
+            https_accepts_tls12,
         })
     }
 
@@ -152,7 +155,7 @@ impl BoundListeners {
             tasks.spawn(serve_routes(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
-            let acceptor = Acceptor::bundle_endpoint(leaf.shown.clone(), clock, metrics.clone());
+            let acceptor = Acceptor::public_with_tls12(Port::Bundle, leaf.shown.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let router = http::router(&api_state, http::Listener::Bundle);
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
@@ -162,8 +165,12 @@ impl BoundListeners {
         if let Some(address) = self.https_address {
             context.acme.listener.get_or_init(|| (https.clone(), address));
         }
-        let https =
-            Acceptor::public(Port::Https, https, clock, Alpn::Http2OrHttp1, ConnectionLimits::HTTP, metrics.clone());
+        let https = if self.https_accepts_tls12 {
+            Acceptor::public_with_tls12(Port::Https, https, clock, metrics.clone())
+        } else {
+            Acceptor::public(Port::Https, https, clock, Alpn::Http2OrHttp1, ConnectionLimits::HTTP, metrics.clone())
+        };
+
         for (listener, acceptor, kind) in [
             (self.https, https, http::Listener::Https),
             (self.http, plain(Port::Http, ConnectionLimits::loopback(http_connections)), http::Listener::LoopbackHttp),

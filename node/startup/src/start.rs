@@ -171,7 +171,14 @@ impl ServerBuilder {
         early: EarlyListeners,
     ) -> Result<Server, StartError> {
         let (network, https) = (&*self.ports.network, self.https.as_ref().map(|https| https.identity.clone()));
-        let mut bound = BoundListeners::bind(network, &self.config.listen, self.ports.open_files, https).await?;
+        let mut bound = BoundListeners::bind(
+            network,
+            &self.config.listen,
+            self.ports.open_files,
+            https,
+            self.config.https.accepts_tls12,
+        )
+        .await?;
         let is_first = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
         let opened = self.open(identity, data.clone(), is_first).await?;
         recorded_addresses::fill_unspecified(&mut self.config.advertise, &opened.identity, &opened.replica)?;
@@ -346,7 +353,8 @@ impl ServerBuilder {
             metrics.clone(),
             self.config.acl.token_staleness_max,
             self.config.halt_staleness_max,
-        );
+        )
+        .with_renewal_limit(self.config.client_renewals_per_hour);
         let topics = Arc::new(Topics::new(replica.clone(), self.config.acl.token_staleness_max));
         let builtin = self.builtin();
         let (entropy, api_servers) = (self.ports.entropy.clone(), self.ports.api_servers.clone());

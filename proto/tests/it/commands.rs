@@ -9,6 +9,7 @@ mod annotations;
 mod audit;
 mod common_names;
 mod crls;
+mod extended_names;
 mod golden;
 mod import;
 mod intentions;
@@ -533,7 +534,7 @@ fn outcomes() -> Vec<Outcome> {
 #[test]
 fn commands_of_each_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
-    assert_eq!(names(&commands()).len(), 122, "a new command needs its golden bytes");
+    assert_eq!(names(&commands()).len(), 124, "a new command needs its golden bytes");
 }
 
 #[test]
@@ -545,7 +546,7 @@ fn an_entry_of_schema_1() {
 #[test]
 fn records_of_each_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
-    assert_eq!(names(&records()).len(), 97, "a new kind of record needs its golden bytes");
+    assert_eq!(names(&records()).len(), 98, "a new kind of record needs its golden bytes");
 }
 
 #[test]

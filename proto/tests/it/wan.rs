@@ -9,6 +9,7 @@ use carrack_authority::{
         rules::{Access, Resource, Scope},
     },
     ca_config::CaConfig,
+    ca_config::LeafLifetimes,
     federation::{
         CaTable, Change, Cursor, Datacenter, EmergencyControls, IstioAnchors, KnownDatacenter, KnownServers, Page,
         RotationSettings, Table,
@@ -233,7 +234,9 @@ fn changes() -> Vec<Change> {
     let with_settings =
         [LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed([KeyId([37; 20])].into())].map(|linkerd| {
             let istio = Some(IstioAnchors { roots: [KeyId([38; 20])].into(), is_after_revocation: true });
-            let settings = RotationSettings { period: Some(Duration::from_secs(39)), linkerd, istio };
+            let leaf_lifetimes =
+                LeafLifetimes { default: Some(Duration::from_secs(40)), earlier_leaves_expire_at: Timestamp(41) };
+            let settings = RotationSettings { period: Some(Duration::from_secs(39)), linkerd, istio, leaf_lifetimes };
             Change::ca(ca.clone(), EmergencyControls::default(), settings)
         });
     let ca = |switches: EmergencyControls| Change::CaAndSwitches(Box::new(ca.clone()), switches);

@@ -44,21 +44,21 @@ fn a_csr_needs_exactly_one_local_service_id_and_an_acceptable_key() {
 fn bad_names(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
     let (web, db) = (target.id("web"), target.id("db"));
     let with = |other| key.request(&[San::Uri(&web), other]);
-    let only = "only a single URI SAN and the DNS names of its service";
+    let only = "only a single URI SAN and the names of its service";
     vec![
         ("no extensions", key.request_with(&key.spki(), &[]), "an empty list of extensions"),
         ("an empty list of names", key.request(&[]), "invalid number of URIs: 0"),
         ("two URIs", with(San::Uri(&db)), "invalid number of URIs: 2"),
         ("the same URI twice", with(San::Uri(&web)), "invalid number of URIs: 2"),
         ("an unassigned DNS name", with(San::Dns("web.example.org")), "is not assigned to service `web`"),
-        ("an additional IP address", with(San::Ip([10, 0, 0, 1])), only),
+        ("an additional IP address", with(San::Ip([10, 0, 0, 1])), "carrack service names SERVICE --ip"),
         ("an e-mail address too", with(San::Email("root@example.org")), only),
         ("an e-mail address first", key.request(&[San::Email("root@example.org"), San::Uri(&web)]), only),
         ("a DNS name alone", key.request(&[San::Dns("web.example.org")]), "lacks a URI"),
         ("a URI as DNS name", key.request(&[San::Dns(&web)]), "the name in the CSR is refused"),
         ("a wildcard", key.request(&[San::Dns("*.example.org")]), "wildcard"),
         ("a wildcard in a URI", key.request(&[San::Uri(&target.id("*"))]), "the name in the CSR is refused"),
-        ("an address alone", key.request(&[San::Ip([127, 0, 0, 1])]), only),
+        ("an address alone", key.request(&[San::Ip([127, 0, 0, 1])]), "invalid number of URIs: 0"),
         (
             "a duplicate SAN extension",
             {

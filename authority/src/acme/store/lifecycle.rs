@@ -13,6 +13,7 @@ impl Acme {
             deleted_credentials: _,
             accounts: _,
             orders: _,
+            extensions: _,
             revocations: _,
             // Indexes.
             accounts_by_key: _,
@@ -34,6 +35,7 @@ impl Acme {
             deleted_credentials: _,
             accounts: _,
             orders: _,
+            extensions: _,
             revocations: _,
             // Indexes.
             accounts_by_key: _,
@@ -52,6 +54,7 @@ impl Acme {
             credentials: _,
             accounts: _,
             orders: _,
+            extensions: _,
             // These are needed until the leaves have expired.
             deleted_credentials: _,
             revocations: _,

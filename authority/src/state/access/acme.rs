@@ -7,9 +7,9 @@ use uuid::Uuid;
 use super::AccessState;
 use crate::{
     acme::{
-        Acme, AcmeAccount, AcmeCredential, AcmeKey, AcmeOrder, AcmeRevocation, CONTACT_BYTES_MAX, CONTACTS_MAX,
-        Finalization, JWK_BYTES_MAX, NewCredential, ORDER_TTL, ORDERS_PER_ACCOUNT_MAX, Owner, REPLACES_BYTES_MAX,
-        Resource,
+        Acme, AcmeAccount, AcmeCredential, AcmeExtension, AcmeKey, AcmeOrder, AcmeRevocation, BINDING_BYTES_MAX,
+        CONTACT_BYTES_MAX, CONTACTS_MAX, Finalization, JWK_BYTES_MAX, NewCredential, ORDER_TTL, ORDERS_PER_ACCOUNT_MAX,
+        Owner, REPLACES_BYTES_MAX, Resource,
     },
     id::{Digest, Revision, Serial},
     issuance::Grant,
@@ -19,7 +19,7 @@ use crate::{
     service_names::NAMES_MAX,
     state::{ApplyContext, ClusterState, IssuanceState, RevocationState, check, cluster::recipients::check_sealed_key},
     time::Timestamp,
-    x509::{facts::CERTIFICATE_BYTES_MAX, leaf_name::LeafName},
+    x509::facts::CERTIFICATE_BYTES_MAX,
 };
 
 impl AccessState {
@@ -168,6 +168,31 @@ impl AccessState {
         Ok(())
     }
 
+    pub(in crate::state) fn extend_acme_record(
+        &mut self,
+        id: Uuid,
+        extension: &AcmeExtension,
+    ) -> Result<(), Rejection> {
+        let owner = self.acme().owner_of_extension(id, extension).ok_or_else(|| check::not_found("the ACME record"))?;
+
+        let mut extension = extension.clone();
+        match &mut extension {
+            AcmeExtension::CommonName => {}
+            AcmeExtension::Binding(binding) => check::text("the external account binding", binding, BINDING_BYTES_MAX)?,
+            AcmeExtension::Order(order) => {
+                self.check_acme_capacity(&owner, Resource::OrderBytes, order.bytes())?;
+
+                let former = self.acme().order_extension(id);
+                order.names.extend(former.names);
+                order.deactivated.extend(former.deactivated);
+                check::at_most("names in an order", order.names.len().max(order.deactivated.len()), NAMES_MAX)?;
+            }
+        }
+
+        self.acl.acme.put_extension(id, Arc::new(extension));
+        Ok(())
+    }
+
     /// Bans the key of an ACME leaf if it is revoked as compromised, because several clients renew with the same key.
     pub(in crate::state) fn ban_compromised_acme_key(
         &mut self,
@@ -176,7 +201,8 @@ impl AccessState {
         serial: &Serial,
         reason: &str,
     ) {
-        let record = issuance.acme_revocation(serial, reason).filter(|it| it.compromised_key.is_some());
+        let record =
+            issuance.acme_revocation(cluster, serial, reason).filter(|record| record.compromised_key.is_some());
         if let Some(record) = record.filter(|_| cluster.supports(ACME)) {
             self.put_acme_revocation(record);
         }
@@ -212,9 +238,12 @@ impl AccessState {
         }
 
         let (account, owner) = self.active_acme_account(order.account)?;
-        let has_names = names.iter().filter_map(LeafName::to_dns).eq(order.names.iter().cloned());
+        let has_names = names.symmetric_difference(&self.acme().names_of(order)).all(|name| name.as_common().is_some());
         if !has_names || *issuance.grant != Grant::Token(account.credential) {
             return Err(refused("the certificate does not match its ACME order"));
+        }
+        if !self.acme().order_extension(order.id).deactivated.is_empty() {
+            return Err(refused("an authorization of the order is deactivated"));
         }
         if self.acme().is_compromised(issuance.public_key) {
             return Err(refused("the certificate's key is compromised"));

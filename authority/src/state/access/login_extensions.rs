@@ -106,7 +106,7 @@ impl AccessState {
         let Some(method) = self.extending_method(cluster, &token) else { return };
         // Avoid rewriting the token for every certificate in a burst. Renewals happen at half of the TTL, so this
         // threshold still catches them.
-        if token.expires_at.is_some_and(|end| end.since(change.now) > roots.leaf_ttl() * 3 / 4) {
+        if token.expires_at.is_some_and(|end| end.since(change.now) > roots.default_leaf_ttl() * 3 / 4) {
             return;
         }
         match self.acl.recorded_logins.get(accessor) {
@@ -164,7 +164,7 @@ impl AccessState {
     }
 
     fn put_extended_token(&mut self, change: &mut ApplyContext, roots: &RootsState, token: Token) {
-        let expires_at = token.expires_at.max(Some(change.now.plus(roots.leaf_ttl())));
+        let expires_at = token.expires_at.max(Some(change.now.plus(roots.default_leaf_ttl())));
         self.publish_token_change(change, token.accessor, token.is_local);
         self.acl.put_token(Arc::new(Token { expires_at, modified: change.revision(), ..token }));
     }

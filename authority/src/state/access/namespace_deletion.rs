@@ -70,7 +70,7 @@ impl AccessState {
             && deletion.unconfirmed.is_empty()
             && deletion.free_at.is_none()
         {
-            deletion.free_at = Some(change.now.plus(roots.leaf_ttl()));
+            deletion.free_at = Some(roots.latest_leaf_expiry(change.now));
         }
         Ok(())
     }

@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
+
 use super::AccessState;
 use crate::{
     acl::{AccessorId, Policy, Role, Token},
-    acme::{Acme, AcmeRecord},
+    acme::{Acme, AcmeExtension, AcmeRecord},
     intention::Intention,
     state::{
         InvalidSnapshot, StateHead, StateRecord,
@@ -195,6 +197,15 @@ fn compare_acme(both: [&Acme; 2], differences: &mut Differences) {
 
     let credentials = both.map(|acme| &acme.credentials);
     differences.table(Subject::Acme, credentials, |credential| StateRecord::Acme(AcmeRecord::Credential(credential)));
+
+    for change in both[0].extensions.diff(&both[1].extensions) {
+        if let DiffItem::Add(id, extension) = change
+            && **extension == AcmeExtension::CommonName
+        {
+            let record = |(id, extension)| StateRecord::Acme(AcmeRecord::Extension(id, extension));
+            differences.value(Subject::Acme, [None, Some((*id, extension.clone()))], record);
+        }
+    }
 
     // The record of a deleted credential stands for its accounts, of which there can be thousands.
     if credentials[0].len() <= credentials[1].len() {

@@ -25,6 +25,7 @@ impl State {
             AcmeCommand::UpdateAccount { account, signed_by } => self.access.update_acme_account(account, *signed_by),
             AcmeCommand::CreateOrder(order) => self.access.create_acme_order(change, order),
             AcmeCommand::Finalize(finalization) => return self.finalize_acme_order(change, proposer, finalization),
+            AcmeCommand::Extend(id, extension) => self.access.extend_acme_record(*id, extension),
             AcmeCommand::Revoke { serial, reason } => self.revoke_acme_leaf(change, serial, reason),
         }?;
         Ok(Outcome::Done)
@@ -49,8 +50,10 @@ impl State {
     }
 
     fn revoke_acme_leaf(&mut self, change: &mut ApplyContext, serial: &Serial, reason: &str) -> Result<(), Rejection> {
-        let record =
-            self.issuance.acme_revocation(serial, reason).ok_or_else(|| check::not_found("the ACME certificate"))?;
+        let record = self
+            .issuance
+            .acme_revocation(&self.cluster, serial, reason)
+            .ok_or_else(|| check::not_found("the ACME certificate"))?;
         let bans_key = record.compromised_key.is_some_and(|key| !self.access.acme().is_compromised(key));
         let requested = self.issuance.log().find(serial).map(|leaf| &leaf.issuance);
         let requested =
@@ -74,7 +77,9 @@ impl State {
             None => self.revoke_leaves(change, &batch)?,
         };
 
-        for record in Vec::from_iter(batch.iter().filter_map(|it| self.issuance.acme_revocation(&it.serial, reason))) {
+        let records =
+            batch.iter().filter_map(|leaf| self.issuance.acme_revocation(&self.cluster, &leaf.serial, reason));
+        for record in records {
             self.access.put_acme_revocation(record);
         }
         Ok(())

@@ -8,7 +8,7 @@ use crate::{
     issuer::SignedIssuer,
     levels::SERVICE_NAMES,
     outcome::{Outcome, Rejection},
-    service_names::{NAMED_SERVICES_MAX, ServiceNamesKey},
+    service_names::{NAMED_SERVICES_MAX, NameAssignment, ServiceNamesKey},
     spiffe::Name,
     state::{ApplyContext, State, check},
     x509::leaf_name::LeafName,
@@ -70,6 +70,10 @@ impl State {
         for name in &new {
             self.issuance.check_new_name(change, service, name, takes_over)?;
         }
+        if let Some(ttl) = new.iter().find_map(|name| name.as_ttl()) {
+            self.roots.ca_config().config.check_shorter_ttl("the service's lifetime", ttl)?;
+        }
+
         // This must be the last check, so that a rejected command changes nothing. If the cleanup removes any record,
         // the limit check passes.
         if former.is_none() {
@@ -79,7 +83,43 @@ impl State {
 
         let remote_expiry = self.federation.remote_leaf_expiry(&self.cluster, &self.roots);
         self.issuance.assign_names(change, &self.cluster, &self.revocation, service, names, remote_expiry);
+
+        let removed = former.iter().flat_map(|former| former.names.difference(names));
+        let withdrawn: Vec<_> = removed.filter(|name| name.as_suffix().is_some()).cloned().collect();
+        if !withdrawn.is_empty() {
+            self.issuance.release_undelegated_names(
+                change,
+                &self.cluster,
+                &self.revocation,
+                service.namespace(),
+                &withdrawn,
+                remote_expiry,
+            );
+        }
         Ok(Outcome::Done)
+    }
+
+    pub(super) fn assign_delegated_names(
+        &mut self,
+        change: &mut ApplyContext,
+        assignment: &NameAssignment,
+    ) -> Result<Outcome, Rejection> {
+        self.cluster.require_primary("a service's DNS names")?;
+
+        // A stale list would look like a change of the names that an operator has just assigned.
+        let record = self.issuance.named_services().for_service(&assignment.service);
+        if let Some(record) = record.filter(|record| !record.names.is_empty() && record.names != assignment.names) {
+            check::unchanged("the service's DNS name list", assignment.expected, record.modified)?;
+        }
+        self.issuance.check_delegated(assignment, change.ended_by)?;
+
+        self.put_service_names(
+            change,
+            assignment.expected,
+            &assignment.service,
+            &assignment.names,
+            assignment.takes_over,
+        )
     }
 
     /// Writes a service's DNS names from a backup. The caller must discard the state if this fails.

@@ -67,7 +67,7 @@ impl State {
         self.remove_datacenter(change, &former.name)?;
 
         // The old primary's workloads may still run, until their certificates expire.
-        let last_expiry = change.now.plus(self.roots.leaf_ttl());
+        let last_expiry = self.roots.latest_leaf_expiry(change.now);
         self.roots.add_party(change, &self.cluster, PartyId::Datacenter(former.name.clone()), last_expiry);
 
         let lost = LostServers::Primary(former.name.clone(), former.cluster);

@@ -142,7 +142,7 @@ impl FederationState {
     /// Returns the latest expiry of a leaf that another datacenter has issued. Those leaves are unknown here, so this
     /// assumes a full `LeafCertTTL`.
     pub(in crate::state) fn remote_leaf_expiry(&self, cluster: &ClusterState, roots: &RootsState) -> Timestamp {
-        if self.datacenters.is_empty() { Timestamp::EPOCH } else { cluster.now().plus(roots.leaf_ttl()) }
+        if self.datacenters.is_empty() { Timestamp::EPOCH } else { roots.latest_leaf_expiry(cluster.now()) }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Decides whether a signed leaf certificate is recorded in the issuance log. A server releases a certificate only
 //! after it has been recorded.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use super::IssuanceState;
 use crate::{
@@ -15,6 +15,7 @@ use crate::{
     levels::QUOTAS,
     outcome::{Rejection, WatchKey},
     root::RootPhase,
+    spiffe::Identity,
     state::{ApplyContext, ClusterState, RevocationState, RootsState, check},
     x509::leaf_name::LeafName,
 };
@@ -27,6 +28,12 @@ impl IssuanceState {
         &self.issuances
     }
 
+    /// Returns the default and maximum lifetime of an identity's leaves.
+    pub fn leaf_ttl_of(&self, roots: &RootsState, identity: &Identity) -> Duration {
+        let own = self.named_services.for_identity(identity).and_then(|record| record.ttl());
+        own.map_or_else(|| roots.default_leaf_ttl(), |ttl| ttl.min(roots.leaf_ttl()))
+    }
+
     /// Checks that neither the datacenter nor `grant` has reached its limit on unexpired certificates. A server calls
     /// this before it signs, so that a request over a limit costs no signature and no log entry.
     pub fn check_issuance_limits(&self, cluster: &ClusterState, grant: &Arc<Grant>) -> Result<(), Rejection> {
@@ -34,9 +41,14 @@ impl IssuanceState {
         self.check_quota(cluster, grant)
     }
 
-    pub(in crate::state) fn acme_revocation(&self, serial: &Serial, reason: &str) -> Option<AcmeRevocation> {
+    pub(in crate::state) fn acme_revocation(
+        &self,
+        cluster: &ClusterState,
+        serial: &Serial,
+        reason: &str,
+    ) -> Option<AcmeRevocation> {
         let issuance = &self.issuances.find(serial)?.issuance;
-        let (credential, service) = issuance.acme_owner()?;
+        let (credential, service) = issuance.acme_owner_at(cluster.feature_level())?;
         // An operator's reason is free text, such as "key compromise".
         let letters = |text: &str| text.to_ascii_lowercase().replace([' ', '-', '_'], "");
         let compromised_key = letters(reason).contains(&letters(KEY_COMPROMISE)).then_some(issuance.public_key);
@@ -122,8 +134,11 @@ impl IssuanceState {
         // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
         // timestamp.
         let signed_at = if cluster.clock().ahead.is_zero() { issuance.not_before } else { change.now };
-        if issuance.not_after > signed_at.plus(roots.leaf_ttl().saturating_add(BACKDATING)) {
-            return Err(dates_refused(issuance, "the certificate's lifetime would exceed LeafCertTTL"));
+        if issuance.not_after > signed_at.plus(self.leaf_ttl_of(roots, &issuance.identity).saturating_add(BACKDATING)) {
+            return Err(dates_refused(
+                issuance,
+                "the certificate's lifetime would exceed LeafCertTTL, or its service's limit",
+            ));
         }
         Ok(())
     }

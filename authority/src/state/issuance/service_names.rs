@@ -8,7 +8,7 @@ use crate::{
     acl::PolicyId,
     federation::{Page, Table},
     issuance::{Grant, Issuance},
-    levels::{AGENT_HTTPS, COMMON_NAMES},
+    levels::{AGENT_HTTPS, COMMON_NAMES, EXTENDED_NAMES},
     outcome::{Rejection, WatchKey},
     service_names::{AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNamesKey},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
@@ -36,10 +36,15 @@ impl IssuanceState {
         check::at_most("DNS names of a service", names.len(), NAMES_MAX)?;
         let common = Vec::from_iter(names.iter().filter(|name| name.as_common().is_some()));
         check::at_most("common names of a service", common.len(), 1)?;
-        let former = self.named_services.for_service(service).and_then(|record| record.common_name());
-        if common.first().is_some_and(|name| former != Some(*name)) {
-            cluster.require(COMMON_NAMES)?;
-            cluster.require_datacenters(federation, COMMON_NAMES)?;
+        check::at_most("lifetimes of a service", names.iter().filter_map(LeafName::as_ttl).count(), 1)?;
+
+        let former = self.named_services.for_service(service);
+        for name in names.iter().filter(|name| former.is_none_or(|former| !former.names.contains(*name))) {
+            if name.to_dns().is_none() {
+                let level = if name.as_common().is_some() { COMMON_NAMES } else { EXTENDED_NAMES };
+                cluster.require(level)?;
+                cluster.require_datacenters(federation, level)?;
+            }
         }
         Ok(())
     }
@@ -73,9 +78,24 @@ impl IssuanceState {
         takes_over: bool,
     ) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(name.describe(), reason));
-        if name.host().parse().and_then(DnsName::into_linkerd).is_ok() {
+        if name.host().replace('*', "any").parse().and_then(DnsName::into_linkerd).is_ok() {
             return refused("the name has the form of a Linkerd proxy's identity".into());
         }
+
+        // Only the same name can be taken over. Taking a part of a wildcard or a suffix would remove all of it.
+        let is_movable = |entry: &LeafName| name.is_exclusive() && entry.host() == name.host();
+        if let Some((owner, entry)) = self.named_services.conflicts(service, name).find(|(_, entry)| !is_movable(entry))
+        {
+            let owner = match entry.as_suffix() {
+                Some(_) => format!("the namespace `{}`", owner.namespace()),
+                None => format!("service `{owner}`"),
+            };
+            return refused(format!("it overlaps {} of {owner}; remove that first", entry.describe()));
+        }
+        if !name.is_exclusive() {
+            return Ok(());
+        }
+
         if let Some(owner) = self.named_services.owner(name) {
             return match takes_over {
                 _ if owner.service == *service => Ok(()),
@@ -90,7 +110,8 @@ impl IssuanceState {
                 )),
             };
         }
-        let former = self.named_services.former_owner(name, service, change.ended_by);
+
+        let former = self.named_services.former_owner(name, |other| other != service, change.ended_by);
         match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
                 "certificates of service `{}` may contain the name until {until}; use `--take-over` to assign the \
@@ -103,7 +124,7 @@ impl IssuanceState {
 
     /// Writes a service's DNS names. Removed names are remembered for as long as the service's certificates may contain
     /// them. `remote_expiry` is the latest expiry of a certificate from another datacenter.
-    fn write_names(
+    pub(super) fn write_names(
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
@@ -115,7 +136,9 @@ impl IssuanceState {
         let former = self.named_services.for_service(service).cloned();
         let created = former.as_ref().map_or(change.revision(), |former| former.created);
         let mut released = former.as_ref().map(|former| former.released.clone()).unwrap_or_default();
-        for name in former.iter().flat_map(|former| &former.names).filter(|name| !names.contains(*name)) {
+
+        let removed = former.iter().flat_map(|former| former.names.difference(&names));
+        for name in removed.filter(|name| name.is_exclusive()) {
             released.insert(
                 name.clone(),
                 self.last_expiry_with_name(cluster, revocation, service, name).max(remote_expiry),
@@ -160,7 +183,8 @@ impl IssuanceState {
         let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
         let records = own.iter().flat_map(|identity| self.issuances.for_identity(identity));
         let named = records.filter(|record| {
-            let has_name = self.issuances.names_of(record.sequence).is_some_and(|names| names.contains(name));
+            let has_name =
+                self.issuances.names_of(record.sequence).is_some_and(|names| names.iter().any(|own| name.permits(own)));
             let revoked = revocation.revoked_leaves().find_by_serial(&record.issuance.serial);
             has_name && revoked.is_none_or(|revoked| revoked.until < record.issuance.not_after)
         });
@@ -218,21 +242,28 @@ impl IssuanceState {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
             _ => None,
         };
-        let own = service.and_then(|service| self.named_services.for_service(service)).map(|record| &record.names);
-        let foreign = names.iter().find(|name| !own.is_some_and(|own| own.contains(*name)));
+        let own = service.and_then(|service| self.named_services.for_service(service));
+        let foreign = names.iter().find(|name| !own.is_some_and(|own| own.permits(name)));
         let Some(name) = foreign else { return Ok(()) };
+
         Err(match service {
             _ if name.as_common().is_some() => {
                 format!("{} is not assigned to {identity}; retry the request", name.describe())
             }
+            Some(service) if name.as_dns().is_none() => format!(
+                "{} is not assigned to service `{service}`; assign it with `carrack service names {service} --ip {}`",
+                name.describe(),
+                name.value()
+            ),
             Some(service) => format!(
                 "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign \
-                 it with `carrack service names {service} --dns {name}`"
+                 it with `carrack service names {service} --dns {}`",
+                if name.is_wildcard() { format!("'{name}'") } else { name.to_string() }
             ),
             None => {
                 format!(
-                    "the DNS name `{name}` is not allowed: only services can have DNS names, and {identity} is not \
-                     a service"
+                    "{} is not allowed: only services can have DNS names, and {identity} is not a service",
+                    name.describe()
                 )
             }
         })

@@ -36,7 +36,9 @@ impl State {
                 command,
                 AcmeCommand::ResealKey { .. } | AcmeCommand::UpdateAccount { .. } | AcmeCommand::Revoke { .. }
             ),
-            Command::AssignNames(assignment) => is_new(&assignment.expected),
+            Command::AssignNames(assignment) | Command::AssignDelegatedNames(assignment) => {
+                is_new(&assignment.expected)
+            }
             Command::PutServiceIntentions { destination, .. } => !self.access.intentions().has_destination(destination),
             Command::Bootstrap(_)
             | Command::RaiseFeatureLevel { .. }
@@ -54,6 +56,7 @@ impl State {
             | Command::RecordIssuer(_)
             | Command::SetHalt { .. }
             | Command::SetCaConfig { .. }
+            | Command::SetCaSettings(_)
             | Command::BootstrapAcl { .. }
             | Command::DeleteToken { .. }
             | Command::DeletePolicy { .. }

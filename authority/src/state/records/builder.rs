@@ -102,6 +102,7 @@ impl State {
             | StateRecord::Standing(..)
             | StateRecord::PendingActivation(_)
             | StateRecord::RotationPeriod(_)
+            | StateRecord::LeafLifetimes(_)
             | StateRecord::WrittenCaConfig(_)
             | StateRecord::ExternalProvider(_)
             | StateRecord::CredentialHistory(_)

@@ -1,7 +1,5 @@
 //! The order of the tables in a snapshot, which interleaves the parts.
 
-use std::sync::Arc;
-
 use super::StateRecord;
 
 /// The tables of a snapshot, in their stored order. Loading depends on that order, because a record follows the records
@@ -104,6 +102,7 @@ pub(in crate::state) enum Section {
     CredentialHistory,
     ChargedRevocations,
     Switchover,
+    LeafLifetimes,
 }
 
 /// Collects the tables of all parts, and puts them in their stored order.
@@ -129,6 +128,6 @@ impl<'a> Sections<'a> {
 }
 
 /// Returns `None` for a value that still has its default, which a snapshot omits.
-pub(in crate::state) fn unless_default<T: Default + PartialEq>(value: &Arc<T>) -> Option<Arc<T>> {
-    (**value != T::default()).then(|| value.clone())
+pub(in crate::state) fn unless_default<T: Clone + Default + PartialEq>(value: &T) -> Option<T> {
+    (*value != T::default()).then(|| value.clone())
 }

@@ -61,7 +61,7 @@ impl StateRecord {
             // Only the primary decides which secondaries can be promoted.
             Self::ForbiddenPromotion(_) => (true, true, false, Never),
             // These are replicated from feature level 5.
-            Self::RotationPeriod(_) => (true, true, false, Never),
+            Self::RotationPeriod(_) | Self::LeafLifetimes(_) => (true, true, false, Never),
             Self::MeshTrust(_) => (true, true, false, Derived),
             // The header has the CA configuration, and the datacenter's record has the halt flag.
             Self::Head(_) | Self::ReplicatedIssuer(..) | Self::PendingActivation(_) => (true, true, false, Derived),

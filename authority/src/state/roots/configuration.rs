@@ -5,13 +5,13 @@ use std::{sync::Arc, time::Duration};
 
 use super::RootsState;
 use crate::{
-    ca_config::{CaConfig, StoredCaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
+    ca_config::{CaConfig, LeafLifetimes, StoredCaConfig, WRITTEN_BYTES_MAX, WrittenCaConfig},
     id::Revision,
     key::KeyKind,
     outcome::{Outcome, Rejection, WatchKey},
     rotation::{ROTATION_PERIOD_LEAVES_MIN, ROTATION_PERIOD_MAX, RotationRequest},
     state::{ApplyContext, ClusterState, IssuanceState, check},
-    time::format_go_duration,
+    time::{Timestamp, format_go_duration},
 };
 
 impl RootsState {
@@ -115,6 +115,34 @@ impl RootsState {
     /// Sets `PrivateKeyType`, which tracks the key type of the active root or of the root being rotated to.
     pub(in crate::state) fn put_key_kind(&mut self, change: &mut ApplyContext, key_kind: KeyKind) {
         self.put_ca_config(change, CaConfig { key_kind, ..self.config.config });
+    }
+
+    pub const fn leaf_lifetimes(&self) -> LeafLifetimes {
+        self.leaf_lifetimes
+    }
+
+    pub(in crate::state) fn put_leaf_lifetimes(&mut self, change: &mut ApplyContext, lifetimes: LeafLifetimes) {
+        if self.leaf_lifetimes.default != lifetimes.default {
+            self.written_config = None;
+        }
+        if self.leaf_lifetimes != lifetimes {
+            self.leaf_lifetimes = lifetimes;
+            self.touch_ca_config(change);
+        }
+    }
+
+    /// Returns the lifetime of login tokens, and of the leaves of identities that have no lifetime of their own.
+    pub fn default_leaf_ttl(&self) -> Duration {
+        self.leaf_lifetimes.default.unwrap_or(Duration::MAX).min(self.leaf_ttl())
+    }
+
+    /// Returns the latest possible expiry of a leaf that was issued by `now`.
+    pub fn latest_leaf_expiry(&self, now: Timestamp) -> Timestamp {
+        now.plus(self.leaf_ttl()).max(self.leaf_lifetimes.earlier_leaves_expire_at)
+    }
+
+    pub(in crate::state) fn has_unlogged_roots(&self) -> bool {
+        !self.unlogged_roots.is_empty()
     }
 
     /// Returns `LeafCertTTL`.

@@ -52,7 +52,7 @@ impl RootsState {
         let root = root.made.id;
         let last_not_after = issuance.leaves_under(cluster, &root).last_not_after.max(self.fenced_until(&root));
 
-        let unlogged = self.unlogged_roots.contains(&root).then(|| cluster.now().plus(self.config.config.leaf_ttl));
+        let unlogged = self.unlogged_roots.contains(&root).then(|| self.latest_leaf_expiry(cluster.now()));
         let last_not_after = last_not_after.max(unlogged.unwrap_or_default());
         self.fences.insert(root, Fence { root, activation, last_not_after });
     }

@@ -44,6 +44,7 @@ impl RootsState {
             last_rotation: _,
             taken_back: _,
             rotation_period: _,
+            leaf_lifetimes,
             pending_activation: _,
             mesh_trust: _,
             tainted: _,
@@ -63,7 +64,7 @@ impl RootsState {
         proxy_reports.clear();
 
         // The lost servers may have issued certificates that the backup lacks, also to an agent that was down then.
-        let last_expiry = change.now.plus(config.config.leaf_ttl);
+        let last_expiry = change.now.plus(config.config.leaf_ttl).max(leaf_lifetimes.earlier_leaves_expire_at);
         parties.update_all(|party| {
             let is_registered = matches!(party.id, PartyId::Agent(_)) && !party.has_left();
             if is_registered || matches!(party.connection, PartyConnection::Connected(_)) {
@@ -97,6 +98,7 @@ impl RootsState {
             // The replicas become the originals.
             config: _,
             rotation_period: _,
+            leaf_lifetimes: _,
             mesh_trust: _,
             tainted: _,
             banned_root_keys: _,
@@ -170,6 +172,7 @@ impl RootsState {
             proxy_reports: _,
             partner_polling: _,
             // The new primary's CA table replaces these.
+            leaf_lifetimes: _,
             config: _,
             tainted: _,
             // These facts hold under any primary.
@@ -235,6 +238,7 @@ impl RootsState {
             last_rotation: _,
             taken_back: _,
             rotation_period: _,
+            leaf_lifetimes: _,
             pending_activation: _,
             acknowledgements: _,
             mesh_trust: _,
@@ -273,6 +277,7 @@ impl RootsState {
             last_rotation: _,
             taken_back: _,
             rotation_period: _,
+            leaf_lifetimes: _,
             pending_activation: _,
             acknowledgements: _,
             standings: _,

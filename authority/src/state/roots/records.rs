@@ -37,6 +37,7 @@ impl RootsState {
             last_rotation,
             taken_back,
             rotation_period,
+            leaf_lifetimes,
             pending_activation,
             acknowledgements,
             parties,
@@ -69,6 +70,7 @@ impl RootsState {
         );
         sections.add(Section::PendingActivation, pending_activation.map(StateRecord::PendingActivation));
         sections.add(Section::RotationPeriod, rotation_period.map(StateRecord::RotationPeriod));
+        sections.add(Section::LeafLifetimes, unless_default(leaf_lifetimes).map(StateRecord::LeafLifetimes));
         sections.add(Section::WrittenConfig, written_config.iter().cloned().map(StateRecord::WrittenCaConfig));
         sections.add(Section::RolledBack, taken_back.iter().cloned().map(StateRecord::RolledBack));
         sections
@@ -131,6 +133,10 @@ impl RootsState {
             StateRecord::PendingActivation(heard) => self.put_pending_activation_record(heard),
             StateRecord::RotationPeriod(period) => {
                 ensure_unique("the RotationPeriod", self.rotation_period.replace(period))
+            }
+            StateRecord::LeafLifetimes(lifetimes) => {
+                let former = std::mem::replace(&mut self.leaf_lifetimes, lifetimes);
+                ensure_unique("the leaf lifetimes", unless_default(&former))
             }
             StateRecord::WrittenCaConfig(written) => {
                 ensure_unique("the submitted text of the CA configuration", self.written_config.replace(written))
@@ -289,6 +295,9 @@ impl RootsState {
                 differences.value(Subject::Parties, [Some(old.clone()), Some(new.clone())], StateRecord::Party);
             }
         }
+
+        let lifetimes = both.map(|part| unless_default(&part.leaf_lifetimes));
+        differences.value(Subject::LeafLifetimes, lifetimes, StateRecord::LeafLifetimes);
 
         let histories = both.map(|part| unless_default(&part.credential_history));
         differences.value(Subject::CredentialHistory, histories, StateRecord::CredentialHistory);

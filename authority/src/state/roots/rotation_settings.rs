@@ -22,7 +22,12 @@ impl RootsState {
             roots: roots.clone(),
             is_after_revocation: *confirmed_at > self.mesh_trust.root_revoked_at,
         });
-        RotationSettings { period: self.rotation_period, linkerd: self.mesh_trust.linkerd.clone(), istio }
+        RotationSettings {
+            period: self.rotation_period,
+            linkerd: self.mesh_trust.linkerd.clone(),
+            istio,
+            leaf_lifetimes: self.leaf_lifetimes,
+        }
     }
 
     pub(in crate::state) fn replicate_rotation_settings(
@@ -36,6 +41,7 @@ impl RootsState {
         }
 
         self.put_rotation_period(change, settings.period);
+        self.put_leaf_lifetimes(change, settings.leaf_lifetimes);
 
         // The primary's revisions have no meaning here. Only the order of the confirmation and the revocation matters.
         let trust = Arc::make_mut(&mut self.mesh_trust);

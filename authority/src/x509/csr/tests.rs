@@ -125,27 +125,34 @@ fn a_request_with_no_uri_two_uris_or_the_same_uri_twice_is_refused() {
 }
 
 #[test]
-fn dns_names_beside_the_uri_are_read_and_no_wildcard() {
+fn dns_names_beside_the_uri_are_read_and_validated() {
     let verified = naming(&[(DNS, b"Web.example.org"), (URI, WEB.as_bytes()), (DNS, b"db"), (DNS, b"db")]).unwrap();
     assert_eq!(verified.identity(), &web());
-    let names: Vec<&str> = verified.dns_names().iter().map(DnsName::as_str).collect();
+    let names: Vec<&str> = verified.names().iter().map(LeafName::as_str).collect();
     assert_eq!(names, ["db", "web.example.org"]);
-    for bad in ["*.example.org", "", "10.0.0.1", "xn--e1afmkfd.org"] {
+    for bad in ["*.org", "w*.example.org", "", "10.0.0.1", "xn--e1afmkfd.org"] {
         assert!(matches!(naming(&[(URI, WEB.as_bytes()), (DNS, bad.as_bytes())]), Err(CsrError::Dns(_))), "{bad}");
     }
 }
 
 #[test]
-fn an_address_or_an_e_mail_address_beside_the_uri_is_refused() {
-    let others: [(u8, &[u8]); 3] = [(IP, &[10, 0, 0, 1]), (IP, &[0; 16]), (EMAIL, b"a@b.c")];
-    for other in others {
-        for names in [[(URI, WEB.as_bytes()), other], [other, (URI, WEB.as_bytes())]] {
-            assert!(matches!(naming(&names), Err(CsrError::UnexpectedName { .. })), "{other:?}");
-        }
+fn addresses_and_wildcards_beside_the_uri_are_read() {
+    let verified =
+        naming(&[(URI, WEB.as_bytes()), (IP, &[10, 0, 0, 1]), (IP, &[0; 16]), (DNS, b"*.example.org")]).unwrap();
+
+    let names: Vec<&str> = verified.names().iter().map(LeafName::value).collect();
+    assert_eq!(names, ["*.example.org", "10.0.0.1", "::"]);
+}
+
+#[test]
+fn other_kinds_of_names_are_refused() {
+    let email = (EMAIL, &b"a@b.c"[..]);
+    for names in [[(URI, WEB.as_bytes()), email], [email, (URI, WEB.as_bytes())]] {
+        assert!(matches!(naming(&names), Err(CsrError::UnexpectedName { .. })));
     }
-    for alone in
-        [(IP, &[10, 0, 0, 1][..]), (EMAIL, b"a@b.c"), (8, &[6, 1, 42]), (0x20, &[6, 1, 42]), (0x24, &[0x30, 0])]
-    {
+
+    assert_eq!(naming(&[(IP, &[10, 0, 0, 1])]).unwrap_err(), CsrError::UriCount { count: 0 });
+    for alone in [email, (8, &[6, 1, 42]), (0x20, &[6, 1, 42]), (0x24, &[0x30, 0])] {
         assert!(matches!(naming(&[alone]), Err(CsrError::UnexpectedName { .. })), "{alone:?}");
     }
     assert!(matches!(naming(&[(IP, &[10, 0, 0])]), Err(CsrError::Malformed(_))));

@@ -5,11 +5,16 @@ use std::sync::Arc;
 use carrack_authority::{
     State,
     acl::{AccessorId, ServiceIdentity, Token},
-    acme::{AccountKey, AcmeAccount, AcmeCommand, AcmeCredential, AcmeOrder, Finalization, NewCredential},
+    acme::{
+        AccountKey, AcmeAccount, AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, Finalization, NewCredential,
+        OrderExtension,
+    },
     issuance::{Grant, Holder, Issuance, Keeper},
+    levels::ACME_EXTENSIONS,
     time::Timestamp,
     x509::leaf_name::{LeafName, leaf_names},
 };
+use uuid::Uuid;
 
 use super::Chooser;
 use crate::world::*;
@@ -41,10 +46,26 @@ impl Chooser<'_> {
         let Some(order) = self.pick(acme.orders_of(account.id)).filter(|_| !self.once_in(6)) else {
             return self.acme_order(state, account);
         };
+        if state.cluster().supports(ACME_EXTENSIONS) && self.once_in(4) {
+            return self.acme_extension(account, order);
+        }
+
         match &order.leaf {
             Some((serial, _)) if !self.once_in(6) => AcmeCommand::Revoke { serial: *serial, reason: self.reason() },
             _ => self.acme_finalization(state, credential, order),
         }
+    }
+
+    fn acme_extension(&mut self, account: &AcmeAccount, order: &AcmeOrder) -> AcmeCommand {
+        let deactivation = OrderExtension { deactivated: leaf_names(&order.names), ..OrderExtension::default() };
+        let (mut id, extension) = self.of(&[
+            (account.credential.0, AcmeExtension::CommonName),
+            (account.id, AcmeExtension::Binding("{}".into())),
+            (order.id, AcmeExtension::Order(deactivation)),
+        ]);
+
+        self.spoil(&mut id, &[Uuid::max()]);
+        AcmeCommand::Extend(id, extension)
     }
 
     fn acme_credential(&mut self, state: &State) -> AcmeCommand {
@@ -78,7 +99,8 @@ impl Chooser<'_> {
         let names = assigned.iter().flat_map(|assigned| &assigned.names).filter_map(LeafName::to_dns).collect();
 
         AcmeCommand::CreateOrder(Box::new(AcmeOrder {
-            id: self.uuid(64),
+            // Servers generate random IDs, so an order never has the ID of an account.
+            id: Uuid::from_u64_pair(3, self.below(64) as u64),
             account: account.id,
             names,
             not_after: None,

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State,
-    ca_config::CaConfig,
+    ca_config::{CaConfig, CaSettings},
     external_ca::{ExternalProvider, ProviderWrite, RequestedRoot},
     id::Revision,
     key::KeyKind,
-    levels::PROVIDER_CREDENTIALS,
+    levels::{LEAF_LIFETIMES, PROVIDER_CREDENTIALS},
 };
 
 use super::Chooser;
@@ -23,6 +23,16 @@ impl Chooser<'_> {
                 let config = CaConfig { leaf_ttl, ..CaConfig::default() };
                 let rotation = self.once_in(4).then(|| Box::new(self.rotation_request(state)));
                 Command::SetCaConfig { expected, config, rotation_period: self.of(&[None, Some(DAY * 90)]), rotation }
+            }
+            2 if state.cluster().supports(LEAF_LIFETIMES) && self.once_in(2) => {
+                let config = CaConfig { leaf_ttl: self.of(&[DAY * 3, DAY * 2]), ..CaConfig::default() };
+                let default_leaf_ttl = self.of(&[None, Some(DAY), Some(Duration::MAX)]);
+                Command::SetCaSettings(Box::new(CaSettings {
+                    expected,
+                    config,
+                    rotation_period: None,
+                    default_leaf_ttl,
+                }))
             }
             2 => Command::SetRotationPeriod { period: self.of(&[None, Some(DAY * 30), Some(Duration::MAX)]) },
             3 => Command::DescribeCaConfig { expected, keys: self.of(&["{}", "[", ""]).into() },

@@ -8,7 +8,7 @@ use carrack_authority::{
     id::{NodeId, Serial},
     issuance::{Grant, Holder, Issuance, Keeper, Review, ServiceAccount},
     issuer::{Issuer, IssuerPhase, SignedIssuer},
-    levels::RELEASED_LEAVES,
+    levels::{EXTENDED_NAMES, RELEASED_LEAVES},
     root::RootPhase,
     service_names::NameAssignment,
     spiffe::{Identity, SpiffeId, SpiffePath},
@@ -167,7 +167,18 @@ impl Chooser<'_> {
         let service = name(self.of(&SERVICES));
         let found = state.issuance().named_services().for_service(&service).filter(|found| !found.names.is_empty());
         let expected = self.expected(found.map(|found| found.modified));
-        NameAssignment { expected, service, names: self.names(), takes_over: self.once_in(3) }.into()
+        let mut assignment = NameAssignment { expected, service, names: self.names(), takes_over: self.once_in(3) };
+
+        if state.cluster().supports(EXTENDED_NAMES) {
+            match self.below(6) {
+                0 => return Command::AssignDelegatedNames(assignment),
+                1 => {
+                    assignment.names.extend([self.of(&["*.web.internal", "IP=10.0.0.7", "TTL=86400"]).parse().unwrap()])
+                }
+                _ => {}
+            }
+        }
+        assignment.into()
     }
 
     fn issuer_request(&mut self, state: &State) -> Command {

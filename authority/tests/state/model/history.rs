@@ -154,7 +154,8 @@ fn check_grant(before: &State, issuance: &Issuance, names: &BTreeSet<LeafName>) 
     assert!(is_authorized, "{} does not authorize {}", issuance.grant, issuance.identity);
 
     for name in names {
-        let owner = &before.issuance().named_services().owner(name).expect("a leaf has an unassigned name").service;
-        assert!(matches!(path, Some(SpiffePath::Service { service, .. }) if service == owner));
+        let Some(SpiffePath::Service { service, .. }) = path else { panic!("{} has names", issuance.identity) };
+        let record = before.issuance().named_services().for_service(service);
+        assert!(record.is_some_and(|record| record.names.contains(name)), "a leaf has an unassigned name");
     }
 }

@@ -91,7 +91,7 @@ fn check_names(state: &State) {
     let table = state.issuance().named_services();
     let mut owners: BTreeMap<&LeafName, &Name> = BTreeMap::new();
     for record in table.all() {
-        for name in &record.names {
+        for name in record.names.iter().filter(|name| name.is_exclusive()) {
             assert_eq!(owners.insert(name, &record.service), None, "two services own the same name");
             assert_eq!(table.owner(name), Some(record));
         }
@@ -112,9 +112,11 @@ pub(super) fn check_name_reservations(state: &State, after: u64) {
             continue;
         }
 
-        let known =
-            state.issuance().named_services().for_service(service).expect("the names of a valid leaf are not reserved");
-        assert!(names.iter().all(|name| known.names.contains(name) || known.released.contains_key(name)));
+        let known = state.issuance().named_services().for_service(service);
+        for name in names.iter().filter(|name| name.is_exclusive()) {
+            let known = known.expect("the names of a valid leaf are not reserved");
+            assert!(known.names.contains(name) || known.released.contains_key(name));
+        }
     }
 }
 

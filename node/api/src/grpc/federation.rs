@@ -8,7 +8,7 @@ use carrack_authority::{
     acl::token::federation_secret_digest,
     audit::Actor,
     federation::{AdmitDatacenter, DatacenterInfo},
-    levels::{CRLS, TAKEOVER},
+    levels::{CRLS, LEAF_LIFETIMES, TAKEOVER},
     redacted::Redacted,
     spiffe::Name,
     takeover::LostServers,
@@ -84,6 +84,7 @@ impl FederationService {
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         check_supplies_crls(&state, request.feature_level)?;
+        check_enforces_lifetimes(&state, request.feature_level)?;
         let token = state.federation().federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
             // A datacenter that has joined does not send this request. The caller is therefore a different cluster, and
@@ -126,6 +127,7 @@ impl FederationService {
         trail.set_target("datacenter/{name}", Some(request.datacenter.clone()));
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         check_supplies_crls(&state, request.feature_level)?;
+        check_enforces_lifetimes(&state, request.feature_level)?;
         let admit = AdmitDatacenter {
             secret: federation_secret_digest(&request.secret),
             facts: parse_datacenter_facts(&request)?,
@@ -154,6 +156,19 @@ fn check_supplies_crls(state: &State, feature_level: u32) -> Result<(), Status> 
     }
     let cause = "it has no CRLs until it is upgraded to feature level 4";
     state.require_no_crl_subscribers("the datacenter", cause).map_err(|rejection| rejection_status(&rejection))
+}
+
+/// An older datacenter would issue every certificate for the full `LeafCertTTL`.
+fn check_enforces_lifetimes(state: &State, feature_level: u32) -> Result<(), Status> {
+    let has_service_ttl = || state.issuance().named_services().all().any(|record| record.ttl().is_some());
+
+    if feature_level < LEAF_LIFETIMES.0 && (state.roots().leaf_lifetimes().default.is_some() || has_service_ttl()) {
+        return Err(Status::failed_precondition(
+            "the datacenter would ignore DefaultLeafTTL and the lifetimes of services; upgrade it to feature level 5, \
+             or remove those settings",
+        ));
+    }
+    Ok(())
 }
 
 fn parse_datacenter_facts(request: &JoinFederationRequest) -> Result<DatacenterInfo, Status> {

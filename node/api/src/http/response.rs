@@ -129,7 +129,7 @@ impl<T> ResponseBuilder<T> {
         note.into_iter().fold(self, |response, note| response.with(HeaderName::from_static(names::NOTE), note))
     }
 
-    /// Sets the header with the warnings of a response that has no body.
+    /// Sets the header with the warnings of a response whose body has no field for them.
     pub fn with_warnings(self, warnings: &[Warning]) -> Reply<T> {
         if warnings.is_empty() {
             return Ok(self);

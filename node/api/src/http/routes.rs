@@ -42,8 +42,8 @@ use super::{
     request::{
         authorization::RoutePermission::{
             AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
-            IntentionWrite, Management, NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public,
-            ServiceWrite,
+            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorRead,
+            OperatorWrite, Public, ServiceWrite,
         },
         body,
         context::RequestContext,
@@ -453,11 +453,13 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&WITHDRAW_ISSUER, OperatorWrite, revoked_issuers::withdraw)
             .audited("issuer.withdraw")
             .writes(Table::Revocations),
-        route(&LIST_SERVICE_NAMES, OperatorRead, dns_names::list).scoped(),
-        route(&CHANGE_SERVICE_NAMES, OperatorWrite, dns_names::change)
+        route(&LIST_SERVICE_NAMES, NamesRead, dns_names::list),
+        route(&READ_DNS_DELEGATION, NamesRead, dns_names::read_delegation).any_namespace(),
+        route(&CHANGE_DNS_DELEGATION, OperatorWrite, dns_names::change_delegation)
             .audited("dns-names.write")
-            .scoped()
+            .any_namespace()
             .writes(Table::Policies),
+        route(&CHANGE_SERVICE_NAMES, NamesWrite, dns_names::change).audited("dns-names.write").writes(Table::Policies),
         route(&SIGN_JWT_SVID, AnyToken, jwt_svids::sign)
             .audited_if_denied("jwt-svid.issue")
             .scoped()
@@ -475,7 +477,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
         route(&READ_ISSUANCE_LOG, OperatorRead, issuance_log::read),
         route(&LIST_AUDIT_SERVERS, AuditRead, audit::servers).any_namespace(),
         route(&READ_AUDIT_LOG, AuditRead, audit::read).any_namespace(),
-        // Vault API: the routes that cert-manager's Vault issuer and the Vault CLI use.
+        // Vault API: the routes that cert-manager, Vault Agent and the Vault CLI use.
         route(&VAULT_HEALTH, Public, vault::health::read).any_namespace().node_local().vault_api(),
         route(&VAULT_LOG_IN, Public, login::vault::login).audited("login").scoped().vault_api(),
         route(&VAULT_LOG_IN, Public, login::vault::login).put_alias().audited("login").scoped().vault_api(),
@@ -491,6 +493,14 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .put_alias()
             .audited_if_denied("certificate.issue")
             .vault_api(),
+        route(&VAULT_ISSUE, ServiceWrite, vault::sign::issue).audited_if_denied("certificate.issue").vault_api(),
+        route(&VAULT_ISSUE, ServiceWrite, vault::sign::issue)
+            .put_alias()
+            .audited_if_denied("certificate.issue")
+            .vault_api(),
+        route(&VAULT_READ_CA_PEM, Public, vault::roots::pem).any_namespace().vault_api(),
+        route(&VAULT_READ_CA_CHAIN, Public, vault::roots::pem).any_namespace().vault_api(),
+        route(&VAULT_READ_CA, Public, vault::roots::json).any_namespace().vault_api(),
         // OpenID Connect discovery, for clients that verify JWT-SVIDs.
         route(&READ_OPENID_CONFIGURATION, Public, jwt_svids::configuration).any_namespace(),
         route(&READ_JWKS, Public, jwt_svids::keys).any_namespace(),

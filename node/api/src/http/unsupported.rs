@@ -32,10 +32,13 @@ pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
     ("/v1/internal", "Consul's internal routes"),
     ("/acme", "ACME at this address; use the HTTPS port of a server"),
     ("/ui", "the web UI at this address; only servers serve it, unless ui.disabled is set"),
-    // Vault routes. carrack implements only those that cert-manager needs.
+    // Vault routes. carrack implements only those that cert-manager and Vault Agent need.
     ("/v1/sys/", "this part of Vault's API; the health check is at /v1/sys/health"),
     ("/v1/auth/", "this part of Vault's auth API; log in at /v1/auth/<auth method>/login"),
-    ("/v1/pki", "this part of Vault's PKI API; certificates are signed at /v1/pki/sign/<service>"),
+    (
+        "/v1/pki",
+        "this part of Vault's PKI API; certificates are signed at /v1/pki/sign/<service>, and roots are at /v1/pki/cert/ca",
+    ),
 ];
 
 /// Returns the error for a path that has no route. The error echoes only the known prefix of the path.

@@ -1,10 +1,12 @@
-//! A Vault-compatible API, sufficient for cert-manager's Vault issuer: login, signing, health, and the token operations
-//! of the Vault CLI. This module only translates Vault's formats. The `login` module performs logins, and the issuance
-//! service signs certificates.
+//! A Vault-compatible API for cert-manager, Vault Agent and the Vault CLI: login, certificates, roots, health and token
+//! operations. This module only translates Vault's formats. The `login` module performs logins, and the issuance service
+//! signs certificates.
 
 mod advice;
 mod chain;
 pub(crate) mod health;
+mod names;
+pub(crate) mod roots;
 pub(crate) mod sign;
 pub(crate) mod token;
 

@@ -1,4 +1,4 @@
-//! The settings of the certificate that a server presents on its HTTPS port.
+//! The TLS settings of a server's HTTPS port.
 
 use std::{net::IpAddr, path::PathBuf};
 
@@ -9,13 +9,14 @@ use super::{key::SEPARATOR, read::Reader};
 /// Maximum number of configured names. A server certificate also has up to ten names of its own.
 const NAMES_MAX: usize = 20;
 
-/// The certificate of the HTTPS port.
+/// The certificate and the TLS versions of the HTTPS port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HttpsSettings {
     /// Additional names for the certificate from the server CA.
     pub names: HostNames,
     /// The operator's certificate, which the HTTPS port presents instead.
     pub files: Option<CertificateFiles>,
+    pub accepts_tls12: bool,
 }
 
 /// The PEM files of a certificate chain and its private key.
@@ -37,7 +38,13 @@ impl HttpsSettings {
             }
         }
         let files = reader.file(CHAIN).zip(reader.file(KEY)).map(|(chain, key)| CertificateFiles { chain, key });
-        Self { names, files }
+
+        let accepts_tls12 = reader.read("https.min_tls_version", "use 1.2 or 1.3", |text| match text {
+            "1.2" => Ok(true),
+            "1.3" => Ok(false),
+            _ => Err("this TLS version is not supported"),
+        });
+        Self { names, files, accepts_tls12: accepts_tls12.unwrap_or_default() }
     }
 }
 

@@ -240,6 +240,8 @@ keys! {
     "https.names", "https-name", NAMES, "":
         "Additional DNS name or IP address for this server's certificate, such as that of a load balancer; may be \
          repeated";
+    "https.min_tls_version", "https-min-tls-version", "1.2|1.3", "1.3":
+        "Oldest TLS version that listen.https accepts; other listeners are not affected";
     "https.cert_file", "https-cert-file", "FILE", "":
         "PEM certificate chain for listen.https, instead of the certificate from the server CA; reloaded when it changes";
     "https.key_file", "https-key-file", "FILE", "":
@@ -289,6 +291,9 @@ keys! {
     "ca.renewals_per_second", "renewals-per-second", "NUMBER", "1000":
         "Rate at which this datacenter renews its certificates after a root rotation; at most 80% of a CSRMaxPerSecond \
          limit is used";
+    "ca.client_renewals_per_hour", "client-renewals-per-hour", "NUMBER", "0":
+        "Maximum number of certificates per hour for one ACME account and its names, or for one token and slot; 0: \
+         no limit";
     "ca.halt_staleness_max", "halt-staleness-max", "DURATION|unlimited", "unlimited":
         "How long a secondary datacenter keeps issuing after losing contact with the primary, which may have halted \
          issuance in the meantime";

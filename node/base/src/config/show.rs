@@ -36,6 +36,7 @@ impl Config {
                 let dns = https.names.dns.iter().map(ToString::to_string);
                 names(&Vec::from_iter(dns.chain(https.names.ips.iter().map(ToString::to_string))))
             }
+            "https.min_tls_version" => Some(if https.accepts_tls12 { "1.2" } else { "1.3" }.into()),
             "https.cert_file" => file(https.files.as_ref().map(|files| &files.chain)),
             "https.key_file" => file(https.files.as_ref().map(|files| &files.key)),
             "key_encryption.wrapping_key" => match &self.key_encryption.wrapping_key {
@@ -84,6 +85,7 @@ impl Config {
             "ca.csr_max_per_second" => number(self.ca.csr_max_per_second.into()),
             "ca.csr_max_concurrent" => number(self.ca.csr_max_concurrent.into()),
             "ca.renewals_per_second" => number(self.renewals_per_second),
+            "ca.client_renewals_per_hour" => number(self.client_renewals_per_hour),
             "ca.halt_staleness_max" => bound(self.halt_staleness_max),
             "agent.remove_after" => bound(self.agent_remove_after),
             "acl.token_staleness_max" => bound(self.acl.token_staleness_max),

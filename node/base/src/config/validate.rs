@@ -27,6 +27,8 @@ use super::{
 };
 use crate::data_directory::{has_detected_address, listens_on_ipv6, read_node_identity, remembered_address};
 
+/// The highest value of `ca.client_renewals_per_hour`: one per second.
+const CLIENT_RENEWALS_MAX: u64 = 3600;
 /// Minimum heartbeat interval. A shorter one costs more CPU than the faster failover is worth.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
 /// Upper limit for the election timeout. Waiting longer for a new leader would amount to an outage.
@@ -83,6 +85,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let advertise = listeners.advertise(reader, detected, is_recorded);
     let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
     let renewals_per_second = reader.number("ca.renewals_per_second", 1, CSR_LIMIT_MAX.into());
+    let client_renewals_per_hour = reader.number("ca.client_renewals_per_hour", 0, CLIENT_RENEWALS_MAX);
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
     let agent_remove_after = optional_limit(reader, "agent.remove_after", "an agent needs time to restart");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
@@ -105,6 +108,7 @@ pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
         listen: listeners.complete()?,
         advertise: advertise?,
         ca: ca?,
+        client_renewals_per_hour: client_renewals_per_hour?,
         halt_staleness_max: halt_staleness_max?,
         renewals_per_second: renewals_per_second?,
         agent_remove_after: agent_remove_after?,

@@ -3,14 +3,17 @@
 use std::sync::Arc;
 
 use aws_lc_rs::{
-    encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der},
+    encoding::{AsDer, EcPrivateKeyRfc5915Der, Pkcs8V1Der, PublicKeyX509Der},
     rsa,
     signature::{
         ECDSA_P256_SHA256_ASN1_SIGNING, ECDSA_P384_SHA384_ASN1_SIGNING, EcdsaKeyPair, EcdsaSigningAlgorithm,
         Ed25519KeyPair, KeyPair as _, ML_DSA_44_SIGNING, ML_DSA_65_SIGNING, ML_DSA_87_SIGNING, PqdsaKeyPair,
     },
 };
-use carrack_authority::key::{KeyKind, Signer};
+use carrack_authority::{
+    key::{Der, KeyKind, Signer},
+    x509::pem,
+};
 use rustls_pki_types::{PrivateKeyDer, pem::PemObject};
 use zeroize::{Zeroize, Zeroizing};
 
@@ -22,6 +25,14 @@ use super::{
 /// Maximum size of a PEM private key to import. An RSA 4096 key takes 3.3 KiB, and some files also contain the
 /// certificate.
 pub const KEY_PEM_BYTES_MAX: usize = 64 * 1024;
+
+/// Encodes a P-256 key as `EC PRIVATE KEY` (SEC 1, RFC 5915). Returns `None` for any other type of key.
+pub fn p256_to_sec1_pem(key: &SecretKey) -> Option<Zeroizing<String>> {
+    let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, key.expose_pkcs8()).ok()?;
+    let sec1: EcPrivateKeyRfc5915Der<'_> = pair.private_key().as_der().ok()?;
+
+    Some(Zeroizing::new(pem::encode("EC PRIVATE KEY", &Der::from(sec1.as_ref()))))
+}
 
 /// Generates and imports private keys with aws-lc.
 #[derive(Clone, Copy, Debug, Default)]

@@ -70,7 +70,7 @@ impl LeafFileContents {
         Ok(files)
     }
 
-    pub(super) fn pkcs12_file(&self, service: &Name, password: &str) -> Result<NamedFile, Pkcs12Error> {
+    pub fn pkcs12_file(&self, service: &Name, password: &str) -> Result<NamedFile, Pkcs12Error> {
         Ok((format!("{}.p12", stem(service)), pkcs12::encode(self, service, password)?))
     }
 }

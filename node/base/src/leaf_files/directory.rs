@@ -189,8 +189,7 @@ impl ManagedDirectory {
     fn write(&self, path: &Path, contents: &[u8]) -> io::Result<()> {
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
         file.write_all(contents)?;
-        self.access.set_owner(path)?;
-        file.set_permissions(Permissions::from_mode(self.access.file_mode()))?;
+        self.access.apply_to(&file)?;
         file.sync_all()
     }
 
@@ -215,7 +214,7 @@ impl ManagedDirectory {
     }
 }
 
-fn create_directory(path: &Path, access: &FileAccess) -> Result<(), FilesError> {
+pub fn create_directory(path: &Path, access: &FileAccess) -> Result<(), FilesError> {
     DirBuilder::new().mode(0o700).create(path).map_err(failed("create the directory", path))?;
     let opened = access.set_owner(path).and_then(|()| {
         // Set the mode explicitly, because the umask restricts the mode that is passed at creation.

@@ -1,7 +1,14 @@
 //! The owner and mode of certificate files. The files include the private key, so modes that give access to other users
 //! are always rejected.
 
-use std::{fmt, io, os::unix::fs::chown, path::Path, str::FromStr};
+use std::{
+    fmt,
+    fs::{File, Permissions},
+    io,
+    os::unix::fs::{PermissionsExt, chown, fchown},
+    path::Path,
+    str::FromStr,
+};
 
 use carrack_authority::redacted::Redacted;
 use zeroize::Zeroizing;
@@ -137,8 +144,12 @@ impl FileAccess {
         self.owner.as_ref().map_or_else(|| rustix::process::geteuid().as_raw(), |owner| owner.user)
     }
 
-    pub(super) fn file_mode(&self) -> u32 {
-        self.mode.0
+    /// Sets the owner and the mode of an open file. The owner may control its directory, so a path would not be safe.
+    pub fn apply_to(&self, file: &File) -> io::Result<()> {
+        if let Some(owner) = &self.owner {
+            fchown(file, Some(owner.user), owner.group)?;
+        }
+        file.set_permissions(Permissions::from_mode(self.mode.0))
     }
 
     /// Returns the mode of the directories that contain the files. Users who can read the files can traverse the

@@ -26,6 +26,7 @@ use super::{
     directory::{FilesError, ManagedDirectory},
     errors::{LeafFileProblemKind, LeafFileProblems},
     pkcs12::Pkcs12Error,
+    read_password,
 };
 use crate::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions},
@@ -50,8 +51,6 @@ pub const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const RELOAD_DURATION: Duration = Duration::from_secs(2);
 /// How long new CRLs wait at startup, so that they are written together with the first certificate.
 const FIRST_LEAF_WAIT: Duration = Duration::from_secs(5);
-/// Maximum size of the PKCS#12 password file.
-const PASSWORD_BYTES_MAX: usize = 64 << 10;
 
 /// The source of the certificates that are written to files.
 pub trait LeafFeed: Send {
@@ -268,12 +267,8 @@ impl LeafFileWriter {
         }
     }
 
-    /// Reads the PKCS#12 password from the first line of the password file.
     fn password(&self) -> Result<Option<Zeroizing<String>>, FilesError> {
-        let Some(path) = &self.settings.pkcs12_password_file else { return Ok(None) };
-        let failed = |source| FilesError::Io { action: "read the password file", path: path.clone(), source };
-        let text = read_text_blocking(path, PASSWORD_BYTES_MAX).map_err(failed)?;
-        Ok(Some(Zeroizing::new(text.lines().next().unwrap_or_default().to_owned())))
+        self.settings.pkcs12_password_file.as_deref().map(read_password).transpose()
     }
 
     /// After each update, runs the reload hook, removes the previous files, and acknowledges the new ones.

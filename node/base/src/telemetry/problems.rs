@@ -304,6 +304,15 @@ problems! {
         "A compromised server had the MAC keys of ACME credentials, or a valid ACME certificate has a compromised key.",
         "[Replace each credential](../guides/acme.md#replacing-a-credential) after the server has been removed, and \
          revoke the certificates that `carrack status` names.";
+    RenewalLoop = "renewal_loop", Warning, Datacenter, "5m":
+        "A client has renewed the same certificate at least 50 times in 10 minutes. Each certificate counts toward its \
+         token's quota until it expires.",
+        "Fix the client that `carrack status` names, or delete its token. `ca.client_renewals_per_hour` \
+         [limits such clients](../guides/acme.md#renewal-loops).";
+    NamespaceCertificatesUnrevoked = "namespace_certificates_unrevoked", Warning, Datacenter, "5m":
+        "Certificates of a deleted namespace are not revoked, so verifiers that only check CRLs still accept them.",
+        "Revoke the important ones with `carrack leaf revoke`, [withdraw their issuers](../guides/withdrawing-issuers.md), \
+         or wait until they expire.";
     AgentFilesFailing = "agent_files_failing", Warning, Datacenter, "5m":
         "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
         "Run `carrack agent cache` on that host for the cause. See [reload \

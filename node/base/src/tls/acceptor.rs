@@ -20,7 +20,7 @@ use super::{
     channel_binding::ChannelBinding,
     client::{Alpn, timed_out},
     clock::TlsClock,
-    config::{agents_server, bundle_endpoint_server, mutual_server, public_server},
+    config::{agents_server, mutual_server, public_server, public_server_with_tls12},
     connection::{Connection, Transport},
     connection_limits::{ConnectionPermit, ConnectionSlot, ConnectionTracker, ExceededLimit},
     identity::ServerIdentity,
@@ -188,10 +188,15 @@ impl Acceptor {
         Self::new(Port::Linkerd, security, ConnectionLimits::RPC, metrics)
     }
 
-    /// Creates the acceptor for the SPIFFE bundle endpoint, a public port that also accepts TLS 1.2.
-    pub fn bundle_endpoint(identity: Arc<ServerIdentity>, clock: &TlsClock, metrics: Arc<Metrics>) -> Self {
-        let tls = TlsAcceptor::from(bundle_endpoint_server(identity, clock));
-        Self::new(Port::Bundle, ListenerSecurity::Public(tls), ConnectionLimits::HTTP, metrics)
+    /// Creates an acceptor for a client-facing HTTP port that also accepts TLS 1.2.
+    pub fn public_with_tls12(
+        port: Port,
+        identity: Arc<ServerIdentity>,
+        clock: &TlsClock,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let tls = TlsAcceptor::from(public_server_with_tls12(identity, clock));
+        Self::new(port, ListenerSecurity::Public(tls), ConnectionLimits::HTTP, metrics)
     }
 
     /// Creates the acceptor for the gRPC port that agents and joining nodes use. Agents authenticate with their key,

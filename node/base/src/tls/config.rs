@@ -80,8 +80,8 @@ pub(super) fn public_server(identity: Arc<ServerIdentity>, clock: &TlsClock, alp
     server_without_client_auth(identity, clock, alpn, &[&TLS13])
 }
 
-/// Builds the server configuration for `listen.bundle`, the only port that accepts TLS 1.2.
-pub(super) fn bundle_endpoint_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> Arc<Config> {
+/// Builds the server configuration for a client-facing HTTP port that also accepts TLS 1.2.
+pub(super) fn public_server_with_tls12(identity: Arc<ServerIdentity>, clock: &TlsClock) -> Arc<Config> {
     server_without_client_auth(identity, clock, Alpn::Http2OrHttp1, BUNDLE_ENDPOINT_VERSIONS)
 }
 

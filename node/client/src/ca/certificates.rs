@@ -31,10 +31,16 @@ pub struct HaltRequest {
 pub struct ServiceNamesRequest {
     /// Required. The service name, as `web` or `NAMESPACE/web`.
     pub service: Option<String>,
-    /// The DNS names to add. `Add` or `Remove` must have a name, unless the common name changes.
+    /// The DNS names and wildcards to add. A request must change at least one thing.
     pub add: Vec<String>,
-    /// The DNS names to remove. A name cannot be in both lists.
+    /// The DNS names, IP addresses and ranges to remove. A request cannot both add and remove a name.
     pub remove: Vec<String>,
+    /// The IP addresses to add. A range in CIDR notation only permits requests for its addresses.
+    #[serde(rename = "AddIPAddresses", skip_serializing_if = "Vec::is_empty")]
+    pub add_ip_addresses: Vec<String>,
+    /// The default and maximum lifetime of the service's certificates, at most `LeafCertTTL`. `0s` removes it.
+    #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<GoDuration>,
     /// Replaces the common name in the subject of the service's certificates.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub common_name: Option<String>,
@@ -115,6 +121,9 @@ pub struct IssuanceEntry {
     /// The certificate's additional DNS names. Omitted if there are none.
     #[serde(rename = "DNSNames", skip_serializing_if = "Vec::is_empty", default)]
     pub dns_names: Vec<String>,
+    /// The IP addresses. Omitted if there are none.
+    #[serde(rename = "IPAddresses", skip_serializing_if = "Vec::is_empty", default)]
+    pub ip_addresses: Vec<String>,
     /// The common name in the certificate's subject. `Hash` covers it only through `CertificateDigest`.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub common_name: Option<String>,
@@ -148,6 +157,25 @@ pub struct IssuanceEntry {
     pub hash: String,
 }
 
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DnsDelegationRequest {
+    /// The DNS suffixes to delegate. None may overlap a suffix or a name of another namespace.
+    pub add: Vec<String>,
+    /// The DNS suffixes to withdraw. The namespace's services lose their names under them.
+    pub remove: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct DnsDelegation {
+    /// The name of the namespace.
+    pub namespace: String,
+    /// The suffixes under which the namespace's administrators can assign DNS names.
+    #[serde(rename = "DNSSuffixes")]
+    pub dns_suffixes: Vec<String>,
+}
+
 /// A service with its DNS names.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
@@ -155,8 +183,14 @@ pub struct ServiceNamesEntry {
     pub service: String,
     #[serde(rename = "DNSNames")]
     pub dns_names: Vec<String>,
+    /// The IP addresses and ranges. Omitted if there are none.
+    #[serde(rename = "IPAddresses", skip_serializing_if = "Vec::is_empty")]
+    pub ip_addresses: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub common_name: Option<String>,
+    /// The service's own certificate lifetime.
+    #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
+    pub ttl: Option<String>,
     /// The removed names that the service's certificates may still contain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<ReleasedDnsName>,

@@ -7,6 +7,7 @@ use crate::{
     acl::*,
     cluster::{EmptyRequest, JoinToken},
     endpoint::endpoints,
+    value::Text,
     vault::*,
 };
 
@@ -157,4 +158,12 @@ endpoints! {
     VAULT_REVOKE_TOKEN: POST "/v1/auth/token/revoke-self" (EmptyRequest) -> ();
     /// Signs a CSR for a service, in Vault's format. The mount can have any name.
     VAULT_SIGN: POST "/v1/{mount}/sign/{service}" (VaultSignRequest) -> VaultResponse<VaultSignResponse, ()>;
+    /// Generates a P-256 key and issues its certificate for a service, in Vault's format. The request has no `csr`.
+    VAULT_ISSUE: POST "/v1/{mount}/issue/{service}" (VaultSignRequest) -> VaultResponse<VaultSignResponse, ()>;
+    /// Returns the trust bundle as PEM.
+    VAULT_READ_CA_PEM: GET "/v1/{mount}/ca/pem" () -> Text;
+    /// Returns the trust bundle as PEM, like `ca/pem`.
+    VAULT_READ_CA_CHAIN: GET "/v1/{mount}/ca_chain" () -> Text;
+    /// Returns the trust bundle in Vault's JSON format, for templates.
+    VAULT_READ_CA: GET "/v1/{mount}/cert/ca" () -> VaultResponse<VaultCertificate, ()>;
 }

@@ -165,10 +165,14 @@ endpoints! {
     /// after `after`.
     READ_ISSUANCE_LOG: GET "/v1/carrack/issuance" () -> IssuanceLogPage,
         [number("after", "Continues after this `Sequence`."), number("limit", "The page size, at most 1000."), INDEX, WAIT];
-    /// Lists the DNS names of services.
+    /// Lists the names of services. For a namespace with DNS suffixes, `acl:read` there suffices.
     LIST_SERVICE_NAMES: GET "/v1/carrack/service-names" () -> Vec<ServiceNamesEntry>, BLOCKING;
-    /// Adds and removes DNS names of a service, and sets its common name.
+    /// Changes the names and the lifetime of a service. Under a namespace's DNS suffixes, `acl:write` there suffices.
     CHANGE_SERVICE_NAMES: PUT "/v1/carrack/service-names" (ServiceNamesRequest) -> ServiceNamesEntry;
+    /// Lists the DNS suffixes that are delegated to a namespace.
+    READ_DNS_DELEGATION: GET "/v1/carrack/dns-delegation/{name}" () -> DnsDelegation;
+    /// Delegates DNS suffixes to a namespace, or withdraws them.
+    CHANGE_DNS_DELEGATION: PUT "/v1/carrack/dns-delegation/{name}" (DnsDelegationRequest) -> DnsDelegation;
 }
 
 endpoints! {

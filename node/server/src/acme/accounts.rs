@@ -3,7 +3,8 @@
 use carrack_authority::{
     State,
     acl::AccessorId,
-    acme::{AccountKey, AcmeAccount, AcmeCommand, CONTACT_BYTES_MAX, CONTACTS_MAX},
+    acme::{AccountKey, AcmeAccount, AcmeCommand, AcmeExtension, BINDING_BYTES_MAX, CONTACT_BYTES_MAX, CONTACTS_MAX},
+    levels::ACME_EXTENSIONS,
     time::Timestamp,
 };
 use carrack_base::jwt::flattened::{FlattenedJws, JwsError, parse_key};
@@ -39,7 +40,15 @@ fn account_url(request: &AcmeRequest<'_>, account: &AcmeAccount) -> String {
 
 fn respond(request: &AcmeRequest<'_>, account: &AcmeAccount) -> AcmeResponse {
     let (url, status) = (account_url(request, account), if account.is_deactivated { "deactivated" } else { "valid" });
-    let body = json!({ "status": status, "contact": account.contacts, "orders": format!("{url}/orders") });
+    let mut body = json!({ "status": status, "contact": account.contacts, "orders": format!("{url}/orders") });
+
+    let applied = request.context.replica.state();
+    if let Some(AcmeExtension::Binding(text)) = applied.state.access().acme().extension(account.id)
+        && let Ok(binding) = serde_json::from_str(text)
+    {
+        body["externalAccountBinding"] = binding;
+    }
+
     AcmeResponse { location: Some(url), ..AcmeResponse::json(body) }
 }
 
@@ -71,8 +80,16 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     let (id, contacts) = (random_uuid(request.context), check_contacts(fields.contact.unwrap_or_default())?);
     let account = AcmeAccount { id, credential, key, contacts, is_deactivated: false, busy_until: Timestamp::EPOCH };
     request.admit(&jws, &applied.state, &account).await?;
+
     match request.commit(AcmeCommand::CreateAccount(Box::new(account.clone()))).await {
-        Ok(_) => Ok(respond(request, &account).created()),
+        Ok(_) => {
+            // Earlier releases accept a binding of any size, so a padded one is omitted instead of refused.
+            let binding = fields.external_account_binding.to_string();
+            if applied.state.cluster().supports(ACME_EXTENSIONS) && binding.len() <= BINDING_BYTES_MAX {
+                request.commit(AcmeCommand::Extend(id, AcmeExtension::Binding(binding))).await?;
+            }
+            Ok(respond(request, &account).created())
+        }
         // A concurrent request has registered the same key.
         Err(problem) if problem.status == 409 => {
             let applied = request.read().await?;

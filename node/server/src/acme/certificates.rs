@@ -19,8 +19,9 @@ use serde_json::json;
 
 use super::{
     AcmeBody, AcmeResponse,
+    orders::spiffe_id,
     problem::{Problem, ProblemType},
-    request::{AcmeRequest, parse_json},
+    request::{AccountRequest, AcmeRequest, parse_json},
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -74,8 +75,10 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
         (request.read().await?, None, Some(key), payload)
     } else {
         let signed = request.authenticate_account(&jws).await?;
+        check_permission(request, &signed)?;
         (signed.applied, Some(signed.credential.service.clone()), None, signed.payload)
     };
+
     let (state, fields) = (&applied.state, parse_json::<RevocationFields>("payload", &payload)?);
     let der = BASE64_URL.decode(&fields.certificate).ok().map(Der::from);
     let der = der.ok_or_else(|| ProblemType::Malformed.with("`certificate` must be DER in base64url, not PEM"))?;
@@ -95,6 +98,7 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     if key.is_some() {
         request.redeem_nonce(&jws, state).await?;
     }
+
     let reason = reason_name(fields.reason.unwrap_or(0))?;
     let bans_key = reason == KEY_COMPROMISE && !state.access().acme().is_compromised(facts.public_key.digest());
     if !bans_key && state.revocation().revoked_leaves().find_by_serial(&facts.serial).is_some() {
@@ -104,8 +108,19 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     Ok(AcmeResponse::new(200, AcmeBody::Empty))
 }
 
+/// Checks that the account's credential could still obtain a certificate for its service.
+fn check_permission(request: &AcmeRequest<'_>, signed: &AccountRequest) -> Result<(), Problem> {
+    let state = &signed.applied.state;
+    let token = state.access().acl().token(signed.credential.id, state.now());
+    let token = token.ok_or_else(|| ProblemType::Unauthorized.with("the credential's token has expired"))?;
+
+    let id = spiffe_id(request.context, &signed.credential);
+    let permitted = state.authorizer(token).check_identity(&id.path);
+    permitted.map_err(|missing| ProblemType::Unauthorized.with(missing.message_for(token.accessor)))
+}
+
 /// Parses a certificate ID (RFC 9773 section 4.1). The serial is `None` if it is too long to be one of carrack's.
-fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> {
+pub(super) fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> {
     let (issuer, serial) = id.split_once('.')?;
     let decode = |text| BASE64_URL.decode(text).ok().filter(|bytes| !bytes.is_empty());
     let digits = Vec::from_iter(decode(serial)?.into_iter().skip_while(|byte| *byte == 0));
@@ -131,7 +146,7 @@ pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> 
     let (state, now) = (&applied.state, request.context.now());
     let leaf = serial.and_then(|serial| state.issuance().log().find(&serial)).map(|record| &record.issuance);
     let leaf = leaf.filter(|leaf| leaf.issuer == issuer);
-    let lifetime = leaf.map_or(state.roots().ca_config().config.leaf_ttl, |leaf| leaf.not_after.since(leaf.not_before));
+    let lifetime = leaf.map_or(state.roots().default_leaf_ttl(), |leaf| leaf.not_after.since(leaf.not_before));
     let window = match leaf.filter(|leaf| !needs_replacement(state, leaf)) {
         Some(leaf) => [45, 55].map(|percent| leaf.not_before.plus(lifetime * percent / 100)),
         // An unknown serial may have been lost in a recovery, together with its revocation.

@@ -1,12 +1,20 @@
 //! Finalizes ACME orders through the issuance service. A server without an issuer passes the work to another server.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use base64::Engine;
 use carrack_authority::{
-    State, acme::AcmeOrder, issuance::Keeper, issuer::IssuerPhase, spiffe::Name, x509::VerifiedCsr,
+    Command, State,
+    acme::AcmeOrder,
+    issuance::Keeper,
+    issuer::IssuerPhase,
+    key::KeyKind,
+    x509::{CertificateFacts, VerifiedCsr, csr::verify_stub, leaf_name::LeafName},
 };
-use carrack_base::jwt::{flattened::account_key, token::BASE64_URL};
+use carrack_base::{
+    jwt::{flattened::account_key, token::BASE64_URL},
+    log,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -15,9 +23,10 @@ use uuid::Uuid;
 use super::{
     AcmeResponse, PEER_FINALIZE_PATH, REQUEST_TIMEOUT,
     nonces::peer_request,
-    orders::{missing_order, respond, spiffe_id},
+    orders::{included_common_name, missing_order, respond, spiffe_id},
     problem::{Problem, ProblemType},
     request::{AcmeRequest, parse_json},
+    slots,
 };
 use crate::{
     cluster::peer_calls,
@@ -40,13 +49,14 @@ struct FinalizeJob {
     csr: String,
 }
 
-/// Finalizes an order. An order that already has a certificate is returned unchanged.
+/// Finalizes an order. A retry with the same key returns the order unchanged.
 pub(super) async fn finalize(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {
     let signed = request.authenticate().await?;
     let (context, order) = (request.context, signed.order(id)?);
     if order.leaf.is_none() {
-        signed.check_names(context, &order.names).map_err(|reason| ProblemType::OrderNotReady.with(reason))?;
+        signed.check_ready(context, order).map_err(|problem| ProblemType::OrderNotReady.with(problem.detail))?;
     }
+
     let job = FinalizeJob { order: order.id, csr: parse_json::<FinalizeFields>("payload", &signed.payload)?.csr };
     let mut applied = signed.applied.clone();
     let index = loop {
@@ -60,8 +70,41 @@ pub(super) async fn finalize(request: &AcmeRequest<'_>, id: &str) -> Result<Acme
             result => break result?,
         }
     };
+
     let applied = request.state_after(index).await?;
-    Ok(respond(request, &signed, applied.state.access().acme().order(job.order).ok_or_else(missing_order)?))
+    let order = applied.state.access().acme().order(job.order).ok_or_else(missing_order)?;
+    let key = certified_key(order, &job.csr).ok_or_else(|| {
+        ProblemType::OrderNotReady
+            .with("the order is already finalized with another key; create a new order for this CSR")
+    })?;
+
+    // The client needs its certificate even if the old one stays in use, which is the safe state.
+    if let Err(problem) = release_replaced(request, &applied.state, order, key).await {
+        log::warn!(reason = problem.detail, "cannot record that an ACME certificate was replaced");
+    }
+    Ok(respond(request, &signed, order))
+}
+
+/// Returns the type of the CSR's key, if the order's certificate is for that key.
+fn certified_key(order: &AcmeOrder, csr: &str) -> Option<KeyKind> {
+    let (_, certificate) = order.leaf.as_ref()?;
+    let certified = CertificateFacts::read(certificate.as_bytes()).ok()?.public_key;
+    let requested = verify_stub(&BASE64_URL.decode(csr).ok()?).ok()?;
+
+    (requested.digest() == certified.digest()).then_some(requested.kind)
+}
+
+async fn release_replaced(
+    request: &AcmeRequest<'_>,
+    state: &State,
+    order: &AcmeOrder,
+    key: KeyKind,
+) -> Result<(), Problem> {
+    let leaves = slots::replaced_leaves(state, order, key);
+    if !leaves.is_empty() {
+        request.commit_command(Command::Release { logins: Vec::new(), leaves }).await?;
+    }
+    Ok(())
 }
 
 async fn issue_on_any_server(context: &ServerContext, state: &State, job: &FinalizeJob) -> Result<u64, Problem> {
@@ -98,35 +141,49 @@ async fn issue(context: &ServerContext, state: &State, job: &FinalizeJob) -> Res
         state.access().acme().account(order.account).and_then(|it| state.access().acme().credential(it.credential));
     let token = credential.and_then(|credential| state.access().acl().token(credential.id, state.now()));
     let (credential, token) = credential.zip(token).ok_or_else(missing_order)?;
+
+    let names = state.access().acme().names_of(order);
+    let record = state.issuance().named_services().for_service(&credential.service);
+    let common_name = record.and_then(|record| record.common_name());
+
     let der =
         BASE64_URL.decode(&job.csr).map_err(|_| ProblemType::BadCsr.with("`csr` must be DER in base64url, not PEM"))?;
-    let csr = VerifiedCsr::verify_for_order(&der, &spiffe_id(context, credential), &order.names);
+    let csr = VerifiedCsr::verify_for_order(&der, &spiffe_id(context, credential), &names);
     let csr = csr.map_err(|error| ProblemType::BadCsr.with(error))?;
-    check_csr(state, &credential.service, order, &csr).map_err(|reason| ProblemType::BadCsr.with(reason))?;
+    check_csr(state, &names, common_name, &csr).map_err(|reason| ProblemType::BadCsr.with(reason))?;
+
     let ttl = order.not_after.map(|end| end.since(context.now()));
     if ttl.is_some_and(|ttl| ttl < Duration::from_secs(1)) {
         return Err(ProblemType::OrderNotReady.with("the order's `notAfter` has passed; create a new order"));
     }
+
+    let slot = slots::slot(state, order, csr.public_key().kind);
+    let additional = included_common_name(state, credential);
     let request = IssueRequest {
         subject: LeafSubject::AcmeOrder { csr, order: order.id },
         granted: IssuanceCredential::Token(token.clone()),
         keeper: Keeper::Login(token.accessor),
-        slot: Some(order.slot()),
+        slot: Some(slot),
         ttl,
-        dns_names: DnsNameSelection::Requested,
+        dns_names: DnsNameSelection::Additional(additional.into_iter().cloned().collect()),
     };
     Ok(context.issuance_service.issue(request).await?.index)
 }
 
-fn check_csr(state: &State, service: &Name, order: &AcmeOrder, csr: &VerifiedCsr) -> Result<(), String> {
-    let ordered = || Vec::from_iter(order.names.iter().map(|name| name.as_str())).join(", ");
-    if *csr.dns_names() != order.names {
-        return Err(format!("the CSR must request exactly the order's DNS names: {}", ordered()));
+fn check_csr(
+    state: &State,
+    names: &BTreeSet<LeafName>,
+    common_name: Option<&LeafName>,
+    csr: &VerifiedCsr,
+) -> Result<(), String> {
+    let ordered = || Vec::from_iter(names.iter().map(LeafName::value)).join(", ");
+    if csr.names() != names {
+        return Err(format!("the CSR must request exactly the order's DNS names and IP addresses: {}", ordered()));
     }
-    let assigned = state.issuance().named_services().for_service(service).and_then(|record| record.common_name());
+
     let is_allowed = |name: &str| {
-        assigned.is_some_and(|own| own.host() == name)
-            || order.names.iter().any(|it| it.as_str().eq_ignore_ascii_case(name))
+        common_name.is_some_and(|own| own.host() == name)
+            || LeafName::parse_host(name).is_ok_and(|name| names.contains(&name))
     };
     if !csr.common_name().is_none_or(is_allowed) {
         return Err(format!(

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     State,
-    acme::AcmeCredential,
+    acme::{AcmeCredential, is_dry_run_slot},
     issuance::{Grant, IssuanceRecord},
     time::Timestamp,
 };
@@ -22,7 +22,8 @@ fn overdue_leaves(state: &State, now: Timestamp) -> impl Iterator<Item = (&AcmeC
         .credentials()
         .flat_map(|it| state.issuance().acme_leaves_in_use(it).map(move |leaf| (&**it, leaf)));
     all.filter(move |(_, IssuanceRecord { issuance, .. })| {
-        now > issuance.not_before.plus(issuance.not_after.since(issuance.not_before) * 4 / 5)
+        !is_dry_run_slot(&issuance.holder.slot)
+            && now > issuance.not_before.plus(issuance.not_after.since(issuance.not_before) * 4 / 5)
     })
 }
 
@@ -37,8 +38,14 @@ pub fn overdue_counts(state: &State, now: Timestamp) -> BTreeMap<String, i64> {
 pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut overdue = overdue_leaves(state, now);
     let mut messages = Vec::from_iter(overdue.by_ref().take(NAMED_MAX).map(|(credential, record)| {
-        let names =
-            state.issuance().log().names_of(record.sequence).into_iter().flatten().filter_map(|name| name.as_dns());
+        let names = state
+            .issuance()
+            .log()
+            .names_of(record.sequence)
+            .into_iter()
+            .flatten()
+            .filter(|name| name.as_common().is_none())
+            .map(|name| name.value());
         let (serial, not_after) = (record.issuance.serial, record.issuance.not_after);
         format!(
             "the ACME client of service {} has not renewed its certificate for {}, which expires at {not_after}: check \

@@ -1,16 +1,17 @@
 //! Creates and reads ACME orders and their authorizations (RFC 8555 sections 7.4 and 7.5). An authorization is valid
-//! while its DNS name is assigned to the account's service.
+//! while its name is assigned to the account's service, unless the client deactivates it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
 
 use carrack_authority::{
     State,
-    acme::{AcmeCommand, AcmeCredential, AcmeOrder, REPLACES_BYTES_MAX},
+    acme::{AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, OrderExtension, REPLACES_BYTES_MAX},
     issuance::Grant,
+    levels::ACME_EXTENSIONS,
     service_names::NAMES_MAX,
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
-    x509::{dns_name::DnsName, leaf_name::leaf_names},
+    x509::leaf_name::LeafName,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -61,14 +62,25 @@ impl AccountRequest {
     }
 
     /// Checks that the names are assigned to the account's service. The error says how to assign one.
-    pub(super) fn check_names(&self, context: &ServerContext, names: &BTreeSet<DnsName>) -> Result<(), String> {
+    pub(super) fn check_names(&self, context: &ServerContext, names: &BTreeSet<LeafName>) -> Result<(), String> {
         let identity = Identity::Spiffe(spiffe_id(context, &self.credential));
         self.applied.state.issuance().check_names_of(
             self.applied.state.cluster(),
             &identity,
             &Grant::Token(self.credential.id),
-            &leaf_names(names),
+            names,
         )
+    }
+
+    /// Checks that all authorizations of an order are valid.
+    pub(super) fn check_ready(&self, context: &ServerContext, order: &AcmeOrder) -> Result<(), Problem> {
+        let acme = self.applied.state.access().acme();
+        if let Some(name) = acme.order_extension(order.id).deactivated.first() {
+            let detail = format!("the authorization for {} is deactivated; create a new order", name.describe());
+            return Err(ProblemType::Unauthorized.with(detail));
+        }
+
+        self.check_names(context, &acme.names_of(order)).map_err(|reason| ProblemType::RejectedIdentifier.with(reason))
     }
 }
 
@@ -76,24 +88,32 @@ pub(super) fn missing_order() -> Problem {
     Problem::not_found("the account has no such order; an order expires after one hour, so create a new one")
 }
 
-fn identifier(name: &DnsName) -> Value {
-    json!({ "type": "dns", "value": name.as_str() })
+/// Returns the service's common name, if the credential adds it to every certificate.
+pub(super) fn included_common_name<'a>(state: &'a State, credential: &AcmeCredential) -> Option<&'a LeafName> {
+    let record = state.issuance().named_services().for_service(&credential.service)?;
+    record.common_name().filter(|_| state.access().acme().includes_common_name(credential.id))
+}
+
+fn identifier(name: &LeafName) -> Value {
+    json!({ "type": if name.as_address().is_some() { "ip" } else { "dns" }, "value": name.value() })
 }
 
 pub(super) fn respond(request: &AcmeRequest<'_>, signed: &AccountRequest, order: &AcmeOrder) -> AcmeResponse {
     let (id, url) = (order.id, request.url(&format!("order/{}", order.id)));
-    let authorizations = (0..order.names.len()).map(|position| request.url(&format!("authorization/{id}/{position}")));
+    let names = signed.applied.state.access().acme().names_of(order);
+    let authorizations = (0..names.len()).map(|position| request.url(&format!("authorization/{id}/{position}")));
     let mut body = json!({
         "status": "ready",
         "expires": order.expires_at.floor_to_second().to_string(),
-        "identifiers": Vec::from_iter(order.names.iter().map(identifier)),
+        "identifiers": Vec::from_iter(names.iter().map(identifier)),
         "authorizations": Vec::from_iter(authorizations),
         "finalize": format!("{url}/finalize"),
     });
+
     if order.leaf.is_some() {
         (body["status"], body["certificate"]) = ("valid".into(), request.url(&format!("certificate/{id}")).into());
-    } else if let Err(reason) = signed.check_names(request.context, &order.names) {
-        (body["status"], body["error"]) = ("invalid".into(), ProblemType::RejectedIdentifier.with(reason).document());
+    } else if let Err(problem) = signed.check_ready(request.context, order) {
+        (body["status"], body["error"]) = ("invalid".into(), problem.document());
     }
     for (field, value) in [("notAfter", order.not_after.map(|it| it.to_string())), ("replaces", order.replaces.clone())]
     {
@@ -102,19 +122,39 @@ pub(super) fn respond(request: &AcmeRequest<'_>, signed: &AccountRequest, order:
     AcmeResponse { location: Some(url), ..AcmeResponse::json(body) }
 }
 
-fn parse_names(identifiers: &[Identifier]) -> Result<BTreeSet<DnsName>, Problem> {
+fn parse_names(signed: &AccountRequest, identifiers: &[Identifier]) -> Result<BTreeSet<LeafName>, Problem> {
+    let record = signed.applied.state.issuance().named_services().for_service(&signed.credential.service);
+    let has_addresses = record.is_some_and(|record| record.names.iter().any(|name| name.as_network().is_some()));
+
+    // On renewal, certbot also orders the common name of its certificate, which need not be a valid DNS name.
+    let is_dns_name =
+        |text| LeafName::parse_dns(text).is_ok_and(|name| record.is_some_and(|record| record.permits(&name)));
+    let common_name = included_common_name(&signed.applied.state, &signed.credential);
+    let common_name = common_name.filter(|name| !is_dns_name(name.host()));
+
     let parse = |Identifier { kind, value }: &Identifier| match kind.as_str() {
-        "dns" => value.to_ascii_lowercase().parse().map_err(|error| ProblemType::RejectedIdentifier.with(error)),
-        _ => Err(ProblemType::UnsupportedIdentifier.with("only DNS names can be ordered; remove any IP address")),
+        "dns"
+            if let Some(name) = common_name
+                && name.host().eq_ignore_ascii_case(value) =>
+        {
+            Ok(name.clone())
+        }
+        "dns" => LeafName::parse_dns(value).map_err(|error| ProblemType::RejectedIdentifier.with(error)),
+        "ip" if has_addresses => {
+            value.parse::<IpAddr>().map(LeafName::from).map_err(|error| ProblemType::RejectedIdentifier.with(error))
+        }
+        _ => Err(ProblemType::UnsupportedIdentifier
+            .with("only DNS names can be ordered, and the IP addresses from `carrack service names SERVICE --ip`")),
     };
-    let names = identifiers.iter().map(parse).collect::<Result<BTreeSet<DnsName>, _>>()?;
+    let names = identifiers.iter().map(parse).collect::<Result<BTreeSet<_>, _>>()?;
+
     let has_valid_count = (1..=NAMES_MAX).contains(&names.len());
     let wrong_count = || ProblemType::Malformed.with(format!("an order must have 1 to {NAMES_MAX} identifiers"));
     has_valid_count.then_some(names).ok_or_else(wrong_count)
 }
 
 /// Checks the requested validity period, and returns its end.
-fn parse_validity(fields: &OrderFields, state: &State, now: Timestamp) -> Result<Option<Timestamp>, Problem> {
+fn parse_validity(fields: &OrderFields, ttl: Duration, now: Timestamp) -> Result<Option<Timestamp>, Problem> {
     let parse = |text: &Option<String>| {
         let date = text.as_deref().filter(|text| !text.is_empty()).map(|text| OffsetDateTime::parse(text, &Rfc3339));
         let invalid = |_| ProblemType::Malformed.with("`notBefore` and `notAfter` must be RFC 3339 times");
@@ -127,32 +167,48 @@ fn parse_validity(fields: &OrderFields, state: &State, now: Timestamp) -> Result
             ProblemType::Malformed.with("a certificate is valid from the time of its issuance; omit `notBefore`")
         );
     }
-    let (not_after, ttl) = (parse(&fields.not_after)?, state.roots().ca_config().config.leaf_ttl);
+
+    let not_after = parse(&fields.not_after)?;
     if not_after.is_some_and(|at| at <= now || at > now.plus(ttl + CLOCK_SKEW)) {
         let ttl = format_go_duration(ttl);
-        let detail =
-            format!("`notAfter` must be within the next {ttl} (LeafCertTTL); request a shorter lifetime, or none");
+        let detail = format!(
+            "`notAfter` must be within the next {ttl} (LeafCertTTL, or the service's limit); request a shorter \
+             lifetime, or none"
+        );
         return Err(ProblemType::Malformed.with(detail));
     }
     Ok(not_after)
 }
 
 pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Problem> {
-    let signed = request.authenticate().await?;
+    let mut signed = request.authenticate().await?;
     let fields: OrderFields = parse_json("payload", &signed.payload)?;
-    let (id, names) = (random_uuid(request.context), parse_names(&fields.identifiers)?);
+    let mut names = parse_names(&signed, &fields.identifiers)?;
     signed.check_names(request.context, &names).map_err(|reason| ProblemType::RejectedIdentifier.with(reason))?;
+
+    let state = &signed.applied.state;
+    let identity = Identity::Spiffe(spiffe_id(request.context, &signed.credential));
+    let ttl = state.issuance().leaf_ttl_of(state.roots(), &identity);
+
+    let id = random_uuid(request.context);
     let order = AcmeOrder {
         id,
         account: signed.account.id,
-        names,
-        not_after: parse_validity(&fields, &signed.applied.state, request.context.now())?,
+        names: names.iter().filter_map(LeafName::to_dns).collect(),
+        not_after: parse_validity(&fields, ttl, request.context.now())?,
         replaces: fields.replaces.as_str().filter(|text| text.len() <= REPLACES_BYTES_MAX).map(str::to_owned),
         expires_at: Timestamp::EPOCH,
         leaf: None,
     };
-    let applied = request.commit(AcmeCommand::CreateOrder(Box::new(order))).await?;
-    Ok(respond(request, &signed, applied.state.access().acme().order(id).ok_or_else(missing_order)?).created())
+    signed.applied = request.commit(AcmeCommand::CreateOrder(Box::new(order))).await?;
+
+    names.retain(|name| name.to_dns().is_none());
+    if !names.is_empty() {
+        let extension = OrderExtension { names, ..OrderExtension::default() };
+        signed.applied = request.commit(AcmeCommand::Extend(id, AcmeExtension::Order(extension))).await?;
+    }
+
+    Ok(respond(request, &signed, signed.applied.state.access().acme().order(id).ok_or_else(missing_order)?).created())
 }
 
 pub(super) async fn read(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {
@@ -175,19 +231,39 @@ pub(super) async fn authorization(
 ) -> Result<AcmeResponse, Problem> {
     let signed = request.authenticate().await?;
     let order = signed.order(id)?;
-    let name = position.parse().ok().and_then(|position| order.names.iter().nth(position));
+    let acme = signed.applied.state.access().acme();
+    let name = position.parse().ok().and_then(|position| acme.names_of(order).into_iter().nth(position));
     let name = name.ok_or_else(|| Problem::not_found("the order has no such authorization"))?;
-    if !signed.payload.is_empty() && parse_json::<Value>("payload", &signed.payload)?["status"] == "deactivated" {
-        let (service, kind) = (&signed.credential.service, ProblemType::Malformed);
-        return Err(kind.with(format!(
-            "an authorization cannot be deactivated; an operator can run `carrack service names {service} --remove {name}`"
-        )));
+
+    let deactivates =
+        !signed.payload.is_empty() && parse_json::<Value>("payload", &signed.payload)?["status"] == "deactivated";
+    let was_deactivated = acme.order_extension(order.id).deactivated.contains(&name);
+    if deactivates && !was_deactivated {
+        let level = signed.applied.state.cluster().require(ACME_EXTENSIONS);
+        level.map_err(|rejection| {
+            ProblemType::Malformed.with(format!("an authorization cannot be deactivated: {rejection}"))
+        })?;
+
+        let extension = OrderExtension { deactivated: [name.clone()].into(), ..OrderExtension::default() };
+        request.commit(AcmeCommand::Extend(order.id, AcmeExtension::Order(extension))).await?;
     }
-    let is_valid = signed.check_names(request.context, &BTreeSet::from([name.clone()])).is_ok();
-    Ok(AcmeResponse::json(json!({
-        "status": if is_valid { "valid" } else { "revoked" },
+
+    let status = match signed.check_names(request.context, &[name.clone()].into()) {
+        _ if deactivates || was_deactivated => "deactivated",
+        Ok(()) => "valid",
+        Err(_) => "revoked",
+    };
+    let mut body = json!({
+        "status": status,
         "expires": order.expires_at.floor_to_second().to_string(),
-        "identifier": identifier(name),
+        "identifier": identifier(&name),
         "challenges": [],
-    })))
+    });
+
+    // RFC 8555 section 7.1.4 names a wildcard's authorization after its parent domain.
+    if let Some(parent) = name.as_str().strip_prefix("*.") {
+        body["identifier"]["value"] = parent.into();
+        body["wildcard"] = true.into();
+    }
+    Ok(AcmeResponse::json(body))
 }

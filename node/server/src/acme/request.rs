@@ -120,7 +120,11 @@ impl AcmeRequest<'_> {
 
     /// Commits a command, and returns a state that includes it.
     pub(super) async fn commit(&self, command: AcmeCommand) -> Result<Arc<AppliedState>, Problem> {
-        let proposed = self.trail.propose(self.context, Command::Acme(command), self.deadline).await?;
+        self.commit_command(Command::Acme(command)).await
+    }
+
+    pub(super) async fn commit_command(&self, command: Command) -> Result<Arc<AppliedState>, Problem> {
+        let proposed = self.trail.propose(self.context, command, self.deadline).await?;
         proposed.outcome.into_result()?;
         self.state_after(proposed.index).await
     }

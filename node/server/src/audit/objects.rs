@@ -74,6 +74,9 @@ fn access_control(record: &StateRecord, state: &State) -> Option<Object> {
         StateRecord::Acme(AcmeRecord::Credential(it)) => {
             (format!("acme-credential/{}", it.id), json!({ "Service": it.service.as_str() }))
         }
+        StateRecord::Acme(AcmeRecord::Extension(id, _)) => {
+            (format!("acme-credential/{id}"), json!({ "IncludeCommonName": true }))
+        }
         StateRecord::Acme(AcmeRecord::Account(it)) => {
             let (credential, key) = (it.credential.to_string(), it.key.thumbprint().to_string());
             let value = json!({ "Credential": credential, "KeyThumbprint": key, "Deactivated": it.is_deactivated });
@@ -98,6 +101,13 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
                 "CSRMaxConcurrent": config.csr_max_concurrent,
             });
             ("ca-config".into(), value)
+        }
+        StateRecord::LeafLifetimes(lifetimes) => {
+            let value = json!({
+                "DefaultLeafTTL": lifetimes.default.map(format_go_duration),
+                "EarlierLeavesExpireAt": lifetimes.earlier_leaves_expire_at.to_string(),
+            });
+            ("leaf-lifetimes".into(), value)
         }
         StateRecord::RotationPeriod(it) => ("rotation-schedule".into(), json!({ "Period": format_go_duration(*it) })),
         StateRecord::Rotation(it) => {

@@ -9,6 +9,7 @@ pub mod jwt_svid;
 mod signing;
 
 use std::{
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
@@ -21,7 +22,7 @@ use carrack_agent::issue_error::{HALT_UNKNOWN, ISSUE_TIMEOUT, IssueError, NO_ROO
 use carrack_authority::{
     Command, Outcome, Rejection, State,
     acl::Token,
-    acme::{AcmeCommand, Finalization},
+    acme::{AcmeCommand, Finalization, is_acme_slot},
     error_text::variant_words,
     id::{KeyId, NodeId, Revision},
     issuance::{Grant, Issuance, Keeper, Review, SLOT_BYTES_MAX, ServiceAccount},
@@ -31,7 +32,9 @@ use carrack_authority::{
     root::Root,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, TrustDomain},
     time::Timestamp,
-    x509::{dns_constraints::DnsConstraints, facts::CertificateFacts, served_chain::ParentCertificates},
+    x509::{
+        dns_constraints::DnsConstraints, facts::CertificateFacts, leaf_name::LeafName, served_chain::ParentCertificates,
+    },
 };
 use carrack_base::{
     config::{UNLIMITED, duration},
@@ -51,7 +54,7 @@ use tokio::{
 
 pub use self::signing::LeafSubject;
 use self::signing::{SignedLeaf, sign_leaf};
-use super::rate_limit::CsrRateLimiter;
+use super::{rate_limit::CsrRateLimiter, renewal_loops::RenewalLimit};
 use crate::{cluster::clock_problems, reconciler::StepError, service::login::node_pods::served_pod};
 
 /// The maximum number of concurrent requests, which is also the default if `CSRMaxConcurrent` is 0. It is roughly the
@@ -95,18 +98,20 @@ pub struct IssueRequest {
     /// A label that distinguishes several leaves that one holder has for the same identity. If `None`, the label is
     /// derived from the public key.
     pub slot: Option<String>,
-    /// The requested TTL, which is capped at `LeafCertTTL`.
+    /// The requested TTL, which is capped at the identity's lifetime.
     pub ttl: Option<Duration>,
     pub dns_names: DnsNameSelection,
 }
 
 /// Selects which of a service's registered DNS names are added to its leaf.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DnsNameSelection {
     /// Only the DNS names that the CSR requests, and the service's common name if the CSR has it too.
     Requested,
-    /// The common name, and all registered DNS names unless the CSR requests specific ones.
+    /// The common name, and all registered DNS names and addresses unless the CSR requests specific ones.
     All,
+    /// Like `Requested`, with these names from outside of the CSR.
+    Additional(BTreeSet<LeafName>),
 }
 
 /// A leaf whose record is committed.
@@ -170,6 +175,7 @@ pub struct IssuanceService {
     changed: Notify,
     token_staleness_max: Option<Duration>,
     halt_staleness_max: Option<Duration>,
+    renewal_limit: RenewalLimit,
 }
 
 impl IssuanceService {
@@ -196,7 +202,13 @@ impl IssuanceService {
             changed: Notify::new(),
             token_staleness_max,
             halt_staleness_max,
+            renewal_limit: RenewalLimit::default(),
         }
+    }
+
+    #[must_use]
+    pub fn with_renewal_limit(self, per_hour: u64) -> Self {
+        Self { renewal_limit: RenewalLimit { per_hour }, ..self }
     }
 
     /// Returns the key id of the active issuer.
@@ -242,11 +254,8 @@ impl IssuanceService {
         }
         let active = self.active.load_full().ok_or_else(|| self.no_issuer_error(state))?;
         let _place = self.admit(state)?;
-        if request.slot.as_ref().is_some_and(|slot| slot.len() > SLOT_BYTES_MAX) {
-            return Err(IssueError::InvalidRequest(format!(
-                "the slot name in the certificate request is longer than {SLOT_BYTES_MAX} bytes"
-            )));
-        }
+        check_slot(&request)?;
+
         match self.sign_and_record(&active, request.clone()).await {
             // A rotation or renewal replaced the issuer during the request. Retry with the new issuer instead of
             // returning an error.
@@ -277,11 +286,9 @@ impl IssuanceService {
         if let IssuanceCredential::ServiceAccount(account) = &request.granted {
             self.check_limits(state, Grant::ServiceAccount(account.clone()))?;
         }
-        let leaf_ttl = state.roots().ca_config().config.leaf_ttl;
-        let ttl = request.ttl.map_or(leaf_ttl, |ttl| ttl.min(leaf_ttl));
+
         let order = if let LeafSubject::AcmeOrder { order, .. } = request.subject { Some(order) } else { None };
-        let SignedLeaf { issuance, names, certificate, key } =
-            self.sign(active, applied.clone(), request, now, ttl).await?;
+        let SignedLeaf { issuance, names, certificate, key } = self.sign(active, applied.clone(), request, now).await?;
         let command = match order {
             Some(order) => {
                 let (issuance, certificate) = (issuance.clone(), certificate.clone());
@@ -373,11 +380,12 @@ impl IssuanceService {
         applied: Arc<AppliedState>,
         request: IssueRequest,
         now: Timestamp,
-        ttl: Duration,
     ) -> Result<SignedLeaf, IssueError> {
         let serial = random_serial(&*self.entropy);
         let (active, node) = (active.clone(), self.node);
-        let work = move || sign_leaf(&active, (&applied.state, node), request, serial, now, ttl);
+        let limit = self.renewal_limit;
+        let work = move || sign_leaf(&active, (&applied.state, node), request, serial, now, limit);
+
         let began = Instant::now();
         let signed = self.pool.run(work).await.map_err(|error| match error {
             PoolError::Overloaded { .. } => {
@@ -402,6 +410,22 @@ impl IssuanceService {
             other => Err(IssueError::Unavailable(format!("unexpected result: {}", variant_words(&other)))),
         }
     }
+}
+
+fn check_slot(request: &IssueRequest) -> Result<(), IssueError> {
+    let slot = request.slot.as_deref().unwrap_or_default();
+
+    if slot.len() > SLOT_BYTES_MAX {
+        return Err(IssueError::InvalidRequest(format!(
+            "the slot name in the certificate request is longer than {SLOT_BYTES_MAX} bytes"
+        )));
+    }
+    if is_acme_slot(slot) && !matches!(request.subject, LeafSubject::AcmeOrder { .. }) {
+        return Err(IssueError::InvalidRequest(
+            "slot names of `acme:` and 24 hexadecimal digits are reserved for ACME; choose another name".into(),
+        ));
+    }
+    Ok(())
 }
 
 /// Returns the error message for a secondary that must stop issuing because it cannot know whether the primary has

@@ -1,10 +1,13 @@
-//! Removes the record of a deleted namespace once its last leaf has expired in every datacenter.
+//! Revokes the leaves of a deleted namespace, and removes its record once they have expired in every datacenter.
 
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, WatchKey,
-    plan::{namespaces::plan, renew::RECHECK_INTERVAL},
+    plan::{
+        namespaces::{next_revocations, plan},
+        renew::RECHECK_INTERVAL,
+    },
 };
 use carrack_base::log;
 use carrack_raft::{AppliedState, Replica};
@@ -15,7 +18,7 @@ use crate::reconciler::{ItemFailures, Step, StepError, Task, TaskScope, propose}
 /// Minimum interval between checks.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// The leader task that makes the names of deleted namespaces available again.
+/// The leader task that revokes the leaves of deleted namespaces, and makes their names available again.
 pub struct NamespacesTask {
     pub replica: Replica,
 }
@@ -35,6 +38,13 @@ impl Task for NamespacesTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
+            let revocations = next_revocations(&observed.state);
+            if !revocations.is_empty() {
+                log::info!(count = revocations.len(), "revoking the certificates of deleted namespaces");
+                propose(&self.replica, Command::RevokeLeaves(revocations)).await?;
+                return Ok(Step::Acted);
+            }
+
             let now = observed.state.now();
             let (commands, look_again) = plan(&observed.state, now);
             if commands.is_empty() {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
     Command, State,
-    acme::{AcmeCommand, AcmeCredential, NewCredential},
-    levels::ACME,
+    acme::{AcmeCommand, AcmeCredential, AcmeExtension, NewCredential},
+    levels::{ACME, ACME_EXTENSIONS},
     root::SealedKey,
     spiffe::Name,
     time::format_go_duration,
@@ -33,6 +33,7 @@ pub fn entry(credential: &AcmeCredential, state: &State) -> AcmeCredentialEntry 
         service: credential.service.to_string(),
         description: token.map(|token| token.description.clone()).unwrap_or_default(),
         create_time: token.map(|token| token.created_at.floor_to_second().to_string()).unwrap_or_default(),
+        include_common_name: state.access().acme().includes_common_name(credential.id),
         accounts: state.access().acme().accounts_of(credential.id).count(),
         certificates_in_use: state.issuance().acme_leaves_in_use(credential).count(),
     }
@@ -43,10 +44,12 @@ pub async fn create(
     session: &dyn Session,
     service: Name,
     description: Option<String>,
+    includes_common_name: bool,
 ) -> Result<NewAcmeCredential, ServiceError> {
     let (server, view) = (session.server(), session.committed_view().await?);
     let (state, namespace) = (view.state(), parse_namespace(service.namespace())?);
-    state.cluster().require(ACME)?;
+    state.cluster().require(if includes_common_name { ACME_EXTENSIONS } else { ACME })?;
+
     let draft = TokenDraft::new(TokenRequest {
         description: description.unwrap_or_else(|| format!("ACME credential of {service}")),
         service_identities: vec![ServiceIdentityEntry {
@@ -61,14 +64,20 @@ pub async fn create(
     server.entropy.fill(&mut credential.salt);
     let key = state.access().acme().key().is_none().then(|| generate_key(server, state)).transpose()?;
     let new = NewCredential { token, credential: credential.clone(), key };
-    let proposed = session.propose(Command::Acme(AcmeCommand::CreateCredential(Box::new(new)))).await?;
+
+    let mut proposed = session.propose(Command::Acme(AcmeCommand::CreateCredential(Box::new(new)))).await?;
+    if includes_common_name {
+        proposed =
+            session.propose(Command::Acme(AcmeCommand::Extend(credential.id.0, AcmeExtension::CommonName))).await?;
+    }
+
     let state = &session.latest_state_after(proposed.index).await.state;
     let mac_key = acme::mac_key(server, state, &credential).map_err(|problem| {
         ServiceError::Unavailable(format!("{}; delete the unusable credential {}", problem.detail, credential.id))
     })?;
-    let directory_url = acme::directory_url(server, state);
+    let directory_url = acme::directory_url(server, state, &credential);
     Ok(NewAcmeCredential {
-        warnings: warnings(state, &credential.service, directory_url.is_some()).into(),
+        warnings: warnings(state, &credential, directory_url.is_some()).into(),
         credential: entry(&credential, state),
         directory_url,
         mac_key: URL_SAFE_NO_PAD.encode(*mac_key).into(),
@@ -83,21 +92,31 @@ fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, Serv
     sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
 }
 
-fn warnings(state: &State, service: &Name, has_directory: bool) -> Vec<Warning> {
-    let names = state.issuance().named_services().for_service(service).into_iter().flat_map(|record| &record.names);
-    let ttl = state.roots().ca_config().config.leaf_ttl;
+fn warnings(state: &State, credential: &AcmeCredential, has_directory: bool) -> Vec<Warning> {
+    let record = state.issuance().named_services().for_service(&credential.service);
+    let mut names = record.into_iter().flat_map(|record| &record.names);
+    let ttl = record.and_then(|record| record.ttl()).unwrap_or_else(|| state.roots().default_leaf_ttl());
+    let ttl = ttl.min(state.roots().ca_config().config.leaf_ttl);
+
+    let lacks_common_name = state.access().acme().includes_common_name(credential.id)
+        && record.and_then(|record| record.common_name()).is_none();
+    let no_common_name = lacks_common_name.then(|| {
+        "The service has no common name. An operator can set one with `carrack service names SERVICE --common-name`.".into()
+    });
+
     // An unknown name is not repeated, because it may be a secret that was passed as the wrong argument.
-    let no_names = (names.filter_map(|name| name.as_dns()).count() == 0).then(|| {
+    let no_names = (!names.any(|name| name.as_dns().is_some() || name.as_network().is_some())).then(|| {
         "The service has no DNS name to order. An operator can add one with `carrack service names SERVICE --dns NAME`."
             .into()
     });
     let short_ttl = (ttl < DAILY_RENEWAL_TTL_MIN).then(|| {
         let (ttl, interval) = (format_go_duration(ttl), format_go_duration(ttl / 6));
-        format!("LeafCertTTL is {ttl}, so daily renewal is too rare. Make the client check at least every {interval}.")
+        format!("The lifetime is {ttl}, so daily renewal is too rare. Make the client check at least every {interval}.")
     });
     let no_directory =
         (!has_directory).then(|| "This server has no HTTPS listener. Set `listen.https` to serve ACME.".into());
-    [no_names, short_ttl, no_directory]
+
+    [no_names, no_common_name, short_ttl, no_directory]
         .into_iter()
         .flatten()
         .map(|it: String| Warning::new(WarningCode::AcmeSetup, it))

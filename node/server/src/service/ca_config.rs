@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use carrack_authority::{
     Command, State, WatchKey,
+    ca_config::CaSettings,
     id::Revision,
     key::KeyKind,
     levels::{TAKEOVER_REPAIRS, WRITTEN_CONFIG},
@@ -150,6 +151,7 @@ pub async fn write_update(
                 .await?;
     }
     let rotation_period = wanted.rotation_period.unwrap_or(view.state().roots().rotation_period());
+    let default_ttl_change = wanted.default_ttl_change(view.state(), rotation.is_some())?;
     if is_plan {
         return Ok(ConfigOutcome::Planned(CaConfigPlan {
             rotates: rotation.is_some(),
@@ -168,7 +170,7 @@ pub async fn write_update(
         session.propose(provider_command(session, view.state(), expected, provider)?).await?;
     }
     let is_same = config == stored.config && rotation_period == view.state().roots().rotation_period();
-    if is_same && rotation.is_none() {
+    if is_same && rotation.is_none() && default_ttl_change.is_none() {
         store_written_config(session, stored.modified, wanted).await;
         // This may repeat an earlier request whose client missed the response, so wait for the same rotation.
         return finish(session, pending_config_rotation(view.state()), began, warnings).await;
@@ -177,7 +179,14 @@ pub async fn write_update(
     let expected = read.map_or(stored.modified, Revision);
     let rotates = rotation.is_some();
     log::warn!(rotates, accessor = view.accessor.map(log::display), "an operator is changing the CA configuration");
-    let proposed = session.propose(Command::SetCaConfig { expected, config, rotation_period, rotation }).await?;
+
+    let command = match default_ttl_change {
+        Some(default_leaf_ttl) => {
+            Command::SetCaSettings(Box::new(CaSettings { expected, config, rotation_period, default_leaf_ttl }))
+        }
+        None => Command::SetCaConfig { expected, config, rotation_period, rotation },
+    };
+    let proposed = session.propose(command).await?;
     store_written_config(session, Revision(proposed.index), wanted).await;
     finish(session, rotates.then_some(Revision(proposed.index)), began, warnings).await
 }
@@ -445,8 +454,12 @@ fn config_response(state: &State, settings: Option<&Settings>) -> CaConfigRespon
         ("RootCertTTL", format_go_duration(config.root_ttl).into()),
     ];
     let period = state.roots().rotation_period().map(|period| ("RotationPeriod", format_go_duration(period).into()));
+    let default_ttl =
+        state.roots().leaf_lifetimes().default.map(|ttl| ("DefaultLeafTTL", format_go_duration(ttl).into()));
+
     let mut effective = settings.map(public_settings).unwrap_or_default();
-    effective.extend(general.into_iter().chain(period).map(|(name, value)| (name.to_owned(), value)));
+    effective
+        .extend(general.into_iter().chain(period).chain(default_ttl).map(|(name, value)| (name.to_owned(), value)));
     let written = state.roots().written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
     CaConfigResponse {
         provider: configured_provider(state).map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),

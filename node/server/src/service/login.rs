@@ -173,7 +173,7 @@ async fn create_token(
         )));
     }
     let now = session.now();
-    let ttl = method.max_token_ttl.unwrap_or_else(|| view.state().roots().ca_config().config.leaf_ttl);
+    let ttl = method.max_token_ttl.unwrap_or_else(|| view.state().roots().default_leaf_ttl());
     let secret = random_uuid(session.server());
     let token = Token {
         accessor: AccessorId(random_uuid(session.server())),

@@ -35,7 +35,7 @@ use self::cross_signing::{probe_cross_signing, provider_accepts_next_root, will_
 use super::compromise::exposure::key_id;
 use crate::{
     acme,
-    monitoring::{meshes::rotation_warnings, waits},
+    monitoring::{lingering_leaves::long_lived_under, meshes::rotation_warnings, waits},
     service::{ServiceError, Session},
 };
 
@@ -127,6 +127,8 @@ pub(super) fn review_next_root(
     let meshes = rotation_warnings(state, active.id, next, is_cross_signed, session.now());
     warnings.extend(meshes.into_iter().map(|message| Warning::new(WarningCode::MeshTrustAnchors, message)));
     warnings.extend(acme::monitoring::rotation_warning(state));
+    warnings
+        .extend(long_lived_under(state, active.id).map(|text| Warning::new(WarningCode::LongLivedCertificates, text)));
 
     let planned = waits::planned(session.server(), state, is_cross_signed.then_some(active.id).as_slice());
     warnings.extend(waits::warnings(&planned, session.now()));

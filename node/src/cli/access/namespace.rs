@@ -7,8 +7,10 @@ use carrack_authority::error_text::counted;
 use carrack_client::{
     Response,
     acl::{AclDefaults, NamespaceContents, NamespaceEntry, NamespaceRequest},
+    ca::DnsDelegationRequest,
     endpoints::{
-        CREATE_NAMESPACE, DELETE_NAMESPACE, LIST_NAMESPACES, READ_NAMESPACE, READ_NAMESPACE_CONTENTS, UPDATE_NAMESPACE,
+        CHANGE_DNS_DELEGATION, CREATE_NAMESPACE, DELETE_NAMESPACE, LIST_NAMESPACES, READ_DNS_DELEGATION,
+        READ_NAMESPACE, READ_NAMESPACE_CONTENTS, UPDATE_NAMESPACE,
     },
 };
 use clap::{Args, Subcommand};
@@ -48,9 +50,21 @@ pub enum NamespaceCommand {
         #[command(flatten)]
         settings: SettingArgs,
     },
+    /// Show or change the DNS suffixes under which a namespace's administrators can name its services
+    Delegate {
+        /// Name of the namespace
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// DNS suffix to delegate, such as shop.internal; can be repeated
+        #[arg(long = "dns-suffix", value_name = "SUFFIX")]
+        add: Vec<String>,
+        /// DNS suffix to withdraw. The namespace's services lose their names under it; can be repeated
+        #[arg(long, value_name = "SUFFIX")]
+        remove: Vec<String>,
+    },
     /// List namespaces
     List,
-    /// Delete a namespace with its tokens, policies, roles and intentions
+    /// Delete a namespace with its tokens, policies, roles and intentions, and revoke its certificates
     Delete {
         /// Name of the namespace
         #[arg(value_name = "NAME")]
@@ -100,6 +114,9 @@ impl NamespaceCommand {
                 let body = found.edited(|namespace| settings.apply_to(&mut namespace.description, &mut namespace.acls));
                 print(&client.send(UPDATE_NAMESPACE.with_json(&body).variable(name)).await?, output)
             }
+            Self::Delegate { name, add, remove } => {
+                delegate(name, &DnsDelegationRequest { add: add.clone(), remove: remove.clone() }, client, output).await
+            }
             Self::List => list(client, output).await,
             Self::Delete { name, force } => delete(name, *force, client, output).await,
         }
@@ -142,6 +159,31 @@ async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<()
         output.labeled_values([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
     }
     Ok(())
+}
+
+async fn delegate(
+    name: &str,
+    change: &DnsDelegationRequest,
+    client: &Client,
+    output: &mut Output<'_>,
+) -> Result<(), CliError> {
+    let delegation = if change.add.is_empty() && change.remove.is_empty() {
+        client.send(READ_DNS_DELEGATION.request().variable(name)).await?
+    } else {
+        client.send(CHANGE_DNS_DELEGATION.with_body(change).variable(name)).await?
+    };
+    if !change.remove.is_empty() {
+        output.note("services lose their DNS names under a withdrawn suffix, but their certificates stay valid");
+    }
+
+    if output.format() == Format::Json {
+        return output.json(&delegation);
+    }
+    let suffixes = if delegation.dns_suffixes.is_empty() { "none".into() } else { delegation.dns_suffixes.join(", ") };
+    output.labeled_values([
+        LabeledValue::text("Name", &delegation.namespace),
+        LabeledValue::text("DNS suffixes", &suffixes),
+    ])
 }
 
 async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {

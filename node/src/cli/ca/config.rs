@@ -84,9 +84,10 @@ const PROVIDER_CREDENTIAL_SETTINGS: [&str; 6] = ["Token", "TokenFile", "AuthMeth
 const CAS_RETRIES_MAX: usize = 20;
 
 /// The CA settings that apply to every CA provider. All others are dropped when the provider changes.
-const GENERAL_SETTINGS: [&str; 8] = [
+const GENERAL_SETTINGS: [&str; 9] = [
     "CSRMaxConcurrent",
     "CSRMaxPerSecond",
+    "DefaultLeafTTL",
     "IntermediateCertTTL",
     "LeafCertTTL",
     "PrivateKeyBits",

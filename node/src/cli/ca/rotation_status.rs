@@ -140,7 +140,7 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
                 visible(&leaf.not_after)
             );
         }
-        if leaf.slot.starts_with(acme::SLOT_PREFIX) {
+        if acme::is_acme_slot(&leaf.slot) {
             return format!(
                 "  an ACME client has a certificate for {identity}, which expires {}. Make the client renew it, or \
                  revoke it with `carrack leaf revoke {serial}`",

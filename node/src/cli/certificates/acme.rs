@@ -34,6 +34,9 @@ pub enum CredentialCommand {
         /// Human-readable description
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
+        /// Add the service's common name to every certificate. A common name can grant a database login
+        #[arg(long)]
+        include_common_name: bool,
     },
     /// List the credentials of this datacenter
     List,
@@ -49,9 +52,13 @@ impl AcmeCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Credential(command) = self;
         match command {
-            CredentialCommand::Create { service, description } => {
-                let service = Some(service.to_string());
-                create(&AcmeCredentialRequest { service, description: description.clone() }, client, output).await
+            CredentialCommand::Create { service, description, include_common_name } => {
+                let body = AcmeCredentialRequest {
+                    service: Some(service.to_string()),
+                    description: description.clone(),
+                    include_common_name: *include_common_name,
+                };
+                create(&body, client, output).await
             }
             CredentialCommand::List => list(client, output).await,
             CredentialCommand::Delete { id } => {

@@ -8,7 +8,7 @@ use carrack_authority::{
     issuance::{EMPTY_HEAD, Grant, Holder, Issuance, Keeper, Review, ServiceAccount, link},
     spiffe::{Identity, Name},
     time::Timestamp,
-    x509::dns_name::DnsName,
+    x509::leaf_name::LeafName,
 };
 use carrack_base::system::SystemClock;
 use carrack_client::{
@@ -169,11 +169,7 @@ impl Export<'_> {
             _ => None,
         };
         let Some(before) = before else { return Ok(shown) };
-        let names = record
-            .dns_names
-            .iter()
-            .map(|name| name.parse::<DnsName>().map(|name| (&name).into()))
-            .collect::<Result<_, _>>();
+        let names = record.dns_names.iter().map(|name| LeafName::parse_dns(name)).collect::<Result<_, _>>();
         let names = names.map_err(|error| unusable(error.to_string()))?;
         let (issuance, recorded_at) = issuance(record).map_err(unusable)?;
         let computed = link(&before, record.sequence, record.index, recorded_at, &issuance, &names);

@@ -31,7 +31,10 @@ use carrack_base::{
         aws_lc::AwsLcKeyFactory,
         secret::{KeyFactory, SecretKey},
     },
-    leaf_files::{CHAIN as CHAIN_FILE, ROOTS as ROOTS_FILE, key_file, leaf_file, lock_if_unmanaged},
+    leaf_files::{
+        CHAIN as CHAIN_FILE, FileAccess, LeafFileContents, Mode, Owner, ROOTS as ROOTS_FILE, clone_key,
+        create_directory, key_file, leaf_file, lock_if_unmanaged, read_password,
+    },
 };
 use carrack_client::{
     Response,
@@ -98,6 +101,15 @@ pub struct LeafGetArgs {
     /// File with the bearer token for --login, a JWT signed by the platform
     #[arg(long, value_name = "FILE", default_value = SERVICE_ACCOUNT_TOKEN, requires = "login")]
     pub bearer_token_file: PathBuf,
+    /// Owner of the files; default: the current user
+    #[arg(long, value_name = "USER[:GROUP]")]
+    pub owner: Option<Owner>,
+    /// Permissions of the files, including the private key: 0600, or 0640 to let the group read them [default: 0600]
+    #[arg(long, value_name = "MODE")]
+    pub mode: Option<Mode>,
+    /// Also write a PKCS#12 file, for example for Java, with the first line of FILE as its password
+    #[arg(long, value_name = "FILE")]
+    pub pkcs12_password_file: Option<PathBuf>,
     /// Options for automatic renewal.
     #[command(flatten)]
     pub renewal: RenewalArgs,
@@ -121,7 +133,7 @@ pub struct RequestArgs {
     /// the previous one in the same slot; default for `leaf get`: the host name and output directory
     #[arg(long, value_name = "NAME")]
     pub slot: Option<String>,
-    /// Lifetime of the certificate; at most the CA's LeafCertTTL
+    /// Lifetime of the certificate; at most the service's limit, which is LeafCertTTL by default
     #[arg(long, value_name = "DURATION", value_parser = duration_text)]
     pub ttl: Option<String>,
 }
@@ -142,18 +154,22 @@ impl LeafGetArgs {
         if self.renewal.renew {
             return renewal::run(self, client).await;
         }
+
         // Fail early if another process manages the directory. The check is repeated when the files are written.
         drop(self.ensure_unmanaged()?);
-        files::check_writable(&self.out)?;
+        let password = self.pkcs12_password_file.as_deref().map(read_password).transpose().map_err(files_error)?;
+        self.prepare_directory()?;
+
         let client = &self.log_in(client, output).await?;
         let issued = async { self.sign(&self.identity(client).await?, client).await }.await;
         if issued.is_err() && self.login.is_some() {
             // Nothing else can use the token. If its deletion fails too, it expires on its own.
             drop(client.unscoped().send(LOG_OUT.request()).await);
         }
+
         let (key, signed, served) = issued?;
         let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
-        let written = self.write(&key, &served, &signed)?;
+        let written = self.write(&key, &served, &signed, password.as_deref().map(String::as_str))?;
         if let Some(kind) = downgraded {
             output.note(&format!(
                 "the new {} key replaced a post-quantum key; to keep that type, repeat this command with `--key {kind}`",
@@ -162,6 +178,19 @@ impl LeafGetArgs {
         }
         self.request.note_shortened_ttl(&signed, output);
         print(&signed, &written, output)
+    }
+
+    fn access(&self) -> FileAccess {
+        FileAccess { owner: self.owner.clone(), mode: self.mode.unwrap_or_default() }
+    }
+
+    /// Checks that the output directory is writable. A new directory is opened to the users who may read the files.
+    fn prepare_directory(&self) -> Result<(), CliError> {
+        if self.access() != FileAccess::default() && !self.out.exists() {
+            std::fs::create_dir_all(self.out.parent().unwrap_or(&self.out)).map_err(files_error)?;
+            create_directory(&self.out, &self.access()).map_err(files_error)?;
+        }
+        files::check_writable(&self.out)
     }
 
     /// Returns a client with the token from `--login`, or an unchanged client without that flag.
@@ -203,16 +232,29 @@ impl LeafGetArgs {
 
     /// Writes the roots and chain first, then the key and the leaf. A concurrent reader sees either the old key pair,
     /// or a new key whose certificate follows immediately.
-    fn write(&self, key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<Vec<PathBuf>, CliError> {
+    fn write(
+        &self,
+        key: &SecretKey,
+        served: &str,
+        signed: &SignedCertificate,
+        password: Option<&str>,
+    ) -> Result<Vec<PathBuf>, CliError> {
         let _held = self.ensure_unmanaged()?;
+        let keystore = password.map(|password| {
+            file_contents(key, served, signed)?.pkcs12_file(self.service.unresolved(), password).map_err(files_error)
+        });
+        let keystore = keystore.transpose()?;
+
         let key = key.to_pem();
-        let files: [(String, &[u8]); 4] = [
+        let mut files = vec![
             (ROOTS_FILE.into(), signed.roots_pem.as_bytes()),
             (CHAIN_FILE.into(), signed.chain_pem.as_bytes()),
             (key_file(self.service.unresolved()), key.as_bytes()),
             (leaf_file(self.service.unresolved()), served.as_bytes()),
         ];
-        files::write_all(&self.out, &files)
+        files.extend(keystore.iter().map(|(name, contents)| (name.clone(), contents.as_slice())));
+
+        files::write_all_with_access(&self.out, &files, &self.access())
     }
 
     /// Fails if another process renews the files in the output directory. Overwriting them would lose their owner, mode
@@ -224,6 +266,20 @@ impl LeafGetArgs {
             CliError::usage(what, "use the existing files, or choose another directory with --out")
         })
     }
+}
+
+fn files_error(error: impl std::error::Error + Send + Sync + 'static) -> CliError {
+    CliError::Setup { what: "the certificate files", source: error.into() }
+}
+
+fn file_contents(key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<LeafFileContents, CliError> {
+    // `Csr::check` has verified that the chain starts with the leaf.
+    let mut chain = pem::decode_certificates(served).map_err(files_error)?;
+    let leaf = chain.remove(0);
+
+    let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(files_error)?.not_after;
+    let roots = pem::decode_certificates(&signed.roots_pem).map_err(files_error)?;
+    Ok(LeafFileContents { key: clone_key(key), leaf, chain, roots, not_after })
 }
 
 /// Returns the trust domain, and `datacenter` or else the server's datacenter.
@@ -263,8 +319,8 @@ impl RequestArgs {
             && duration::parse(ttl).is_ok_and(|ttl| lifetime < ttl)
         {
             output.note(&format!(
-                "the certificate expires at {}, sooner than --ttl {ttl}; the CA's LeafCertTTL and the issuer's expiry \
-                 limit its lifetime",
+                "the certificate expires at {}, sooner than --ttl {ttl}; the CA's LeafCertTTL, the service's \
+                 limit and the issuer's expiry bound its lifetime",
                 signed.valid_before
             ));
         }
@@ -373,13 +429,14 @@ fn print(signed: &SignedCertificate, written: &[PathBuf], output: &mut Output<'_
         ("Serial", Some(signed.serial_number.clone())),
         ("Valid until", Some(signed.valid_before.clone())),
     ])?;
-    if let [roots, chain, key, leaf] = written {
+    if let [roots, chain, key, leaf, keystore @ ..] = written {
         output.line("")?;
         output.labeled_values([
             ("Key", Some(shown(key))),
             ("Leaf and issuer", Some(shown(leaf))),
             ("Issuer", Some(shown(chain))),
             ("Roots", Some(shown(roots))),
+            ("PKCS#12", keystore.first().map(|path| shown(path))),
         ])?;
         let word = |path: &Path| shell_quote(&shown(path));
         let check = format!("openssl verify -CAfile {} -untrusted {} {}", word(roots), word(chain), word(leaf));

@@ -100,6 +100,7 @@ const SHARED: &[&str] = &[
     "namespace read: other",
     "namespace update: other --description text",
     "namespace list",
+    "namespace delegate: other",
     "namespace delete: other",
     "logout",
     "ui",

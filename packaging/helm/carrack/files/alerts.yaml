@@ -482,6 +482,22 @@ groups:
         annotations:
           summary: "A compromised server had the MAC keys of ACME credentials, or a valid ACME certificate has a compromised key."
           runbook_url: docs/operations/troubleshooting.md#acme_credential_exposed
+      - alert: CarrackRenewalLoop
+        expr: max without (instance, pod) (carrack_problems{code="renewal_loop"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A client has renewed the same certificate at least 50 times in 10 minutes. Each certificate counts toward its token's quota until it expires."
+          runbook_url: docs/operations/troubleshooting.md#renewal_loop
+      - alert: CarrackNamespaceCertificatesUnrevoked
+        expr: max without (instance, pod) (carrack_problems{code="namespace_certificates_unrevoked"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Certificates of a deleted namespace are not revoked, so verifiers that only check CRLs still accept them."
+          runbook_url: docs/operations/troubleshooting.md#namespace_certificates_unrevoked
       - alert: CarrackAgentFilesFailing
         expr: max without (instance, pod) (carrack_problems{code="agent_files_failing"}) > 0
         for: 5m

@@ -3,9 +3,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use carrack_authority::{
+    ca_config::LeafLifetimes,
     federation::{IstioAnchors, RotationSettings},
     id::KeyId,
     mesh::LinkerdAnchors,
+    time::Timestamp,
 };
 
 use super::{MalformedMessage, key_id_from_wire, millis};
@@ -23,6 +25,8 @@ pub(super) fn to_wire(settings: &RotationSettings) -> wan::RotationSettings {
         is_linkerd_overridden: settings.linkerd == LinkerdAnchors::Overridden,
         istio: settings.istio.as_ref().map(|anchors| anchors_to_wire(&anchors.roots)),
         is_istio_after_revocation: settings.istio.as_ref().is_some_and(|anchors| anchors.is_after_revocation),
+        default_leaf_ttl_ms: settings.leaf_lifetimes.default.map(millis),
+        earlier_leaves_expire_at_ms: settings.leaf_lifetimes.earlier_leaves_expire_at.0,
     }
 }
 
@@ -37,7 +41,12 @@ pub(super) fn from_wire(settings: &wan::RotationSettings) -> Result<RotationSett
     let istio =
         istio_roots.map(|roots| IstioAnchors { roots, is_after_revocation: settings.is_istio_after_revocation });
 
-    Ok(RotationSettings { period: settings.period_ms.map(Duration::from_millis), linkerd, istio })
+    let leaf_lifetimes = LeafLifetimes {
+        default: settings.default_leaf_ttl_ms.map(Duration::from_millis),
+        earlier_leaves_expire_at: Timestamp(settings.earlier_leaves_expire_at_ms),
+    };
+
+    Ok(RotationSettings { period: settings.period_ms.map(Duration::from_millis), linkerd, istio, leaf_lifetimes })
 }
 
 fn anchors_to_wire(roots: &BTreeSet<KeyId>) -> wan::TrustAnchors {

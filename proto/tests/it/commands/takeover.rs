@@ -73,6 +73,7 @@ fn ca_with_settings(table: CaTable) -> Command {
         period: Some(Duration::from_secs(28)),
         linkerd: LinkerdAnchors::Overridden,
         istio: Some(IstioAnchors { roots: [KeyId([29; 20])].into(), is_after_revocation: true }),
+        leaf_lifetimes: super::extended_names::LIFETIMES,
     };
 
     Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {

@@ -107,6 +107,7 @@ pub(crate) fn commands() -> Vec<Command> {
         .chain([for_node])
         .chain(super::common_names::commands())
         .chain(super::acme::commands())
+        .chain(super::extended_names::commands())
         .collect()
 }
 
@@ -191,5 +192,6 @@ pub(crate) fn records() -> Vec<StateRecord> {
         .chain([StateRecord::ProvenNode(Digest([56; 32]), proven_node())])
         .chain(super::common_names::records())
         .chain(super::acme::records())
+        .chain(super::extended_names::records())
         .collect()
 }

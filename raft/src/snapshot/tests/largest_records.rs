@@ -334,6 +334,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::FormerPosition(..)
         | StateRecord::SupersededBy(..)
         | StateRecord::CredentialHistory(_)
+        | StateRecord::LeafLifetimes(_)
         | StateRecord::ForbiddenPromotion(_)
         | StateRecord::ReplacedServerCa(_)
         | StateRecord::UnloggedRoot(..)

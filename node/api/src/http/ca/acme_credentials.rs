@@ -27,7 +27,9 @@ pub(crate) async fn create(request: RequestContext, body: AcmeCredentialRequest)
     let service = parse_service("Service", &body.service.ok_or_else(missing)?, &request.namespace()?)?;
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&parse_namespace(service.namespace())?), view.state())?;
-    Ok(request.json(&acme::create(&request, service, body.description).await?)?.with_no_store())
+    Ok(request
+        .json(&acme::create(&request, service, body.description, body.include_common_name).await?)?
+        .with_no_store())
 }
 
 /// `DELETE /v1/carrack/acme/credential/<id>`

@@ -46,6 +46,12 @@ fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<LeafName>>) -> Is
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),
         dns_names: dns_names.into_iter().flatten().filter_map(LeafName::as_dns).map(Into::into).collect(),
+        ip_addresses: dns_names
+            .into_iter()
+            .flatten()
+            .filter_map(LeafName::as_address)
+            .map(|address| address.to_string())
+            .collect(),
         common_name: dns_names.into_iter().flatten().find_map(LeafName::as_common).map(Into::into),
         grant: issuance.grant.to_string(),
         public_key_digest: issuance.public_key.to_string(),

@@ -35,6 +35,10 @@ pub enum RoutePermission {
     OperatorRead,
     /// `operator:write`
     OperatorWrite,
+    /// `operator:read`, or `acl:read` in a namespace that has DNS suffixes. The handler checks which namespace.
+    NamesRead,
+    /// Like [`Self::NamesRead`], with write access.
+    NamesWrite,
     /// `acl:read` in the namespace `default`.
     AclRead,
     /// `acl:write` in the namespace `default`.
@@ -64,8 +68,8 @@ impl RoutePermission {
             Self::ServiceWrite => Some("service:write"),
             Self::IntentionRead => Some("intention:read"),
             Self::IntentionWrite => Some("intention:write"),
-            Self::OperatorRead => Some("operator:read"),
-            Self::OperatorWrite => Some("operator:write"),
+            Self::OperatorRead | Self::NamesRead => Some("operator:read"),
+            Self::OperatorWrite | Self::NamesWrite => Some("operator:write"),
             Self::AclRead | Self::AclReadScoped => Some("acl:read"),
             Self::AclWrite | Self::AclWriteScoped => Some("acl:write"),
             Self::NamespaceRead => Some("namespace:read"),
@@ -169,8 +173,8 @@ impl<'a> RequiredPermission<'a> {
             (RoutePermission::IntentionWrite, PathVariable::Destination(destination)) => {
                 Self::IntentionWrite(destination)
             }
-            (RoutePermission::OperatorRead, _) => Self::OperatorRead,
-            (RoutePermission::OperatorWrite, _) => Self::OperatorWrite,
+            (RoutePermission::OperatorRead | RoutePermission::NamesRead, _) => Self::OperatorRead,
+            (RoutePermission::OperatorWrite | RoutePermission::NamesWrite, _) => Self::OperatorWrite,
             (RoutePermission::AclRead, _) => Self::AclRead(here),
             (RoutePermission::AclWrite, _) => Self::AclWrite(here),
             (RoutePermission::AclReadScoped, _) => Self::AclRead(within),
@@ -369,7 +373,19 @@ impl RoutePermission {
         {
             return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
         }
-        caller.require(need, state)?;
-        Ok(caller)
+
+        match caller.require(need, state) {
+            Err(denial) if !self.is_delegated_to(&caller, state) => Err(denial),
+            _ => Ok(caller),
+        }
+    }
+
+    fn is_delegated_to(self, caller: &Caller, state: &State) -> bool {
+        let (Self::NamesRead | Self::NamesWrite, Caller::Token(token)) = (self, caller) else { return false };
+        let authorizer = state.authorizer(token);
+
+        state.issuance().named_services().delegated_namespaces().any(|namespace| {
+            if self == Self::NamesWrite { authorizer.acl_write(&namespace) } else { authorizer.acl_read(&namespace) }
+        })
     }
 }

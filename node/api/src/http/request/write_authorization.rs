@@ -7,8 +7,8 @@
 
 use carrack_authority::{
     Command, State,
-    acl::{Role, Token},
-    acme::AcmeCommand,
+    acl::{AccessorId, Role, Token},
+    acme::{AcmeCommand, AcmeExtension},
     crl::CrlCommand,
     id::Revision,
     spiffe::Name,
@@ -53,6 +53,12 @@ pub(crate) fn authorize(
         }
         Command::PutLoginToken { token, .. } => require_for_token(token)?,
         Command::Acme(AcmeCommand::CreateCredential(new)) => require_for_token(&new.token)?,
+        Command::Acme(AcmeCommand::Extend(id, AcmeExtension::CommonName))
+            if let Some(token) = stored_token(AccessorId(*id)) =>
+        {
+            require_for_token(token)?
+        }
+        Command::AssignDelegatedNames(assignment) => require_acl_write(assignment.service.namespace())?,
         Command::RecordLogin(new) => require_for_token(&new.token)?,
         Command::PutToken { expected, token } => {
             require_for_token(token)?;
@@ -168,7 +174,7 @@ fn nothing_to_delete(state: &State, what: &str) -> Result<Verdict, HttpError> {
 mod tests {
     use std::sync::Arc;
 
-    use carrack_authority::acl::{AccessorId, PolicyId};
+    use carrack_authority::acl::PolicyId;
     use uuid::Uuid;
 
     use super::*;

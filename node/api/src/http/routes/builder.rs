@@ -11,8 +11,8 @@ use crate::http::request::{
         RoutePermission,
         RoutePermission::{
             AclRead, AclReadScoped, AclWrite, AclWriteScoped, AgentRead, AnyToken, AuditRead, IntentionRead,
-            IntentionWrite, Management, NamespaceRead, NamespaceWrite, OperatorRead, OperatorWrite, Public,
-            ServiceWrite,
+            IntentionWrite, Management, NamesRead, NamesWrite, NamespaceRead, NamespaceWrite, OperatorRead,
+            OperatorWrite, Public, ServiceWrite,
         },
     },
     body,
@@ -27,7 +27,9 @@ pub(super) fn route<B, R, A>(
 ) -> Route {
     let operation = &endpoint.operation;
     let namespace_use = match permission {
-        ServiceWrite | IntentionRead | IntentionWrite | AclReadScoped | AclWriteScoped => NamespaceUse::Scoped,
+        ServiceWrite | IntentionRead | IntentionWrite | AclReadScoped | AclWriteScoped | NamesRead | NamesWrite => {
+            NamespaceUse::Scoped
+        }
         NamespaceRead | NamespaceWrite => NamespaceUse::Independent,
         // Routes with these permissions accept a namespace only if their table entry opts in.
         Public | AnyToken | OperatorRead | OperatorWrite | AclRead | AclWrite | AgentRead | AuditRead | Management => {

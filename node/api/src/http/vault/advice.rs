@@ -58,9 +58,7 @@ fn csr_advice(refusal: &CsrError, id: &SpiffeId) -> String {
 }
 
 fn omit_field_advice(field: &str, id: &SpiffeId) -> String {
-    format!(
-        "leave `{field}` out of the Certificate; the only allowed names are `uris: [{id}]` and the service's DNS names"
-    )
+    format!("leave `{field}` out of the Certificate; the only allowed names are `uris: [{id}]` and the service's own")
 }
 
 fn uri_advice(id: &SpiffeId) -> String {

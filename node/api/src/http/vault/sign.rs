@@ -1,28 +1,39 @@
-//! The `sign/<service>` route of Vault's PKI API. It issues a certificate for the service in the path, from the
-//! caller's CSR. The CSR passes the same validation as any other, and errors are explained in terms of cert-manager's
-//! `Certificate` resource.
+//! The `sign/<service>` and `issue/<service>` routes of Vault's PKI API. They issue a certificate for the service in the
+//! path. Errors about a CSR are explained in terms of cert-manager's `Certificate` resource.
 
 use std::time::Duration;
 
+use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     issuance::Keeper,
-    key::Der,
+    key::{Der, KeyKind},
     redacted::Redacted,
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
-    x509::{CertificateFacts, common_name, csr::CSR_BYTES_MAX, pem},
+    x509::{
+        CertificateFacts, common_name,
+        csr::{CSR_BYTES_MAX, CsrPreview},
+        pem,
+    },
 };
-use carrack_base::config::duration;
-use carrack_client::vault::{VaultResponse, VaultSignRequest, VaultSignResponse};
+use carrack_base::{
+    config::duration,
+    keys::{aws_lc::p256_to_sec1_pem, secret::SecretKey},
+};
+use carrack_client::{
+    value::Secret,
+    vault::{VaultResponse, VaultSignRequest, VaultSignResponse},
+};
 use carrack_server::issuance::service::{
     DnsNameSelection, IssuanceCredential, IssueRequest, LeafSubject, RecordedLeaf,
 };
 use serde_json::Value;
 
 use super::{
-    super::{error::HttpError, request::context::RequestContext},
+    super::{embedded_agent::map_issue_error, error::HttpError, request::context::RequestContext},
     advice::map_issue_error_with_advice,
     chain::chain_to_root,
+    names::RequestedNames,
     respond,
 };
 use crate::http::response::Reply;
@@ -31,39 +42,34 @@ use crate::http::response::Reply;
 /// more.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
-/// The parsed body of a Vault sign request.
+type CertificateReply = Reply<VaultResponse<VaultSignResponse, ()>>;
+
+/// The options that both routes share.
 struct SignOptions {
-    csr: Der,
     ttl: Option<Duration>,
-    /// The subject names from the request body, as opposed to those in the CSR.
-    names: Vec<String>,
+    names: RequestedNames,
     /// Whether to append the CA chain to the certificate's PEM (`format=pem_bundle`).
     is_bundle: bool,
+    is_pkcs8: bool,
 }
 
 impl SignOptions {
-    fn new(body: VaultSignRequest) -> Result<Self, HttpError> {
-        let (csr, ttl) = (body.csr, ttl(body.ttl)?);
-        let names = [
-            ("common_name", body.common_name),
-            ("alt_names", body.alt_names),
-            ("ip_sans", body.ip_sans),
-            ("uri_sans", body.uri_sans),
-            ("other_sans", body.other_sans),
-        ];
-        let names =
-            names.into_iter().map(|(field, value)| parse_names(field, value)).collect::<Result<Vec<_>, _>>()?.concat();
+    fn take_from(body: &mut VaultSignRequest) -> Result<Self, HttpError> {
+        let ttl = ttl(body.ttl.take())?;
+        let names = RequestedNames::take_from(body)?;
         let is_bundle = match body.format.as_deref() {
             None | Some("pem") => false,
             Some("pem_bundle") => true,
             Some(_) => return Err(HttpError::BadRequest("`format` must be pem or pem_bundle".into())),
         };
-        let csr = csr.ok_or_else(|| {
-            HttpError::BadRequest("`csr` is missing: set it to a PEM-encoded certificate signing request".into())
-        })?;
-        let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
-        let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
-        Ok(Self { csr, ttl, names, is_bundle })
+
+        Ok(Self { ttl, names, is_bundle, is_pkcs8: body.private_key_format == "pkcs8" })
+    }
+
+    fn encode_key(&self, key: &SecretKey) -> Result<Secret, HttpError> {
+        let pem = if self.is_pkcs8 { Some(key.to_pem()) } else { p256_to_sec1_pem(key) };
+        let pem = pem.ok_or_else(|| HttpError::Internal("the generated key cannot be encoded".into()))?;
+        Ok(pem.trim_end().to_owned().into())
     }
 
     /// Returns warnings for requested properties that the certificate lacks, which the client might not notice.
@@ -72,18 +78,17 @@ impl SignOptions {
         let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
             let (requested, end) = (format_go_duration(ttl), issued.issuance.not_after);
             format!(
-                "the requested ttl {requested} exceeds the maximum certificate lifetime (LeafCertTTL); this certificate \
-                 expires at {end}"
+                "the requested ttl {requested} exceeds the maximum certificate lifetime (LeafCertTTL, or the service's \
+                 limit); this certificate expires at {end}"
             )
         });
         let is_given = |name: &String| {
-            let mut addresses = facts.ip_addresses.iter().map(ToString::to_string);
             facts.uris.contains(name)
-                || facts.dns_names.contains(name)
+                || facts.dns_names.contains(&name.to_ascii_lowercase())
                 || common_name(&facts.subject).as_ref() == Some(name)
-                || addresses.any(|own| own == *name)
+                || name.parse().is_ok_and(|address| facts.ip_addresses.contains(&address))
         };
-        let missing = self.names.iter().find(|name| !is_given(name)).map(|name| {
+        let missing = self.names.all().find(|name| !is_given(name)).map(|name| {
             format!(
                 "the certificate contains only the names from the CSR, and does not include `{}`",
                 Redacted::new(name)
@@ -106,42 +111,81 @@ fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
     Ok(Some(read.ok_or_else(wrong)?).filter(|ttl| !ttl.is_zero()))
 }
 
-/// Parses a list of names from a JSON array or a comma-separated string.
-fn parse_names(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
-    let wrong =
-        || HttpError::BadBody(format!("the field `{name}` of the request must be a comma-separated list of names"));
-    let list = match value {
-        Value::Null => Vec::new(),
-        Value::String(text) => text.split(',').map(|name| name.trim().to_owned()).collect(),
-        Value::Array(list) => {
-            let texts = list.iter().map(|value| value.as_str().map(str::to_owned));
-            texts.collect::<Option<Vec<_>>>().ok_or_else(wrong)?
-        }
-        _ => return Err(wrong()),
+/// `POST /v1/<mount>/sign/<service>`
+pub(crate) async fn sign(request: RequestContext, mut body: VaultSignRequest) -> CertificateReply {
+    let mut options = SignOptions::take_from(&mut body)?;
+    let id = service_id(&request)?;
+    let explain = |error| map_issue_error_with_advice(error, &id);
+
+    let csr = body.csr.ok_or_else(|| {
+        HttpError::BadRequest("`csr` is missing: set it to a PEM-encoded certificate signing request".into())
+    })?;
+    let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
+    let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?.as_bytes().to_vec();
+
+    // The issuance service reports and counts a malformed CSR.
+    let Some(plain) = CsrPreview::read(&csr).ok().filter(|preview| !preview.has_uri) else {
+        return certify(&request, &options, LeafSubject::Csr(csr), DnsNameSelection::Requested, explain).await;
     };
-    Ok(list.into_iter().filter(|name| !name.is_empty()).collect())
+
+    options.names.common_names.extend(plain.common_name);
+    let names = options.names.resolve(request.local_view()?.state(), &id)?;
+    certify(&request, &options, LeafSubject::PlainCsr(csr, id.clone()), DnsNameSelection::Additional(names), explain)
+        .await
 }
 
-/// `POST /v1/<mount>/sign/<service>`
-pub(crate) async fn sign(
-    request: RequestContext,
-    body: VaultSignRequest,
-) -> Reply<VaultResponse<VaultSignResponse, ()>> {
-    let options = SignOptions::new(body)?;
-    let (own, context) = (&request.api_state.context.identity, &request.api_state.context);
-    let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), request.service()?.clone());
+/// `POST /v1/<mount>/issue/<service>`
+pub(crate) async fn issue(request: RequestContext, mut body: VaultSignRequest) -> CertificateReply {
+    if body.csr.is_some() {
+        return Err(HttpError::BadRequest("`issue` generates the key; send a CSR to `sign` instead".into()));
+    }
+    if !body.private_key_format.is_null()
+        && !matches!(body.private_key_format.as_str(), Some("" | "der" | "pem" | "pkcs8"))
+    {
+        return Err(HttpError::BadRequest("`private_key_format` must be der, pem or pkcs8".into()));
+    }
+
+    let options = SignOptions::take_from(&mut body)?;
+    let id = service_id(&request)?;
+    let names = options.names.resolve(request.local_view()?.state(), &id)?;
+    let selection = if names.is_empty() { DnsNameSelection::All } else { DnsNameSelection::Additional(names) };
+
+    // Like `sign`, respond to an unassigned name with 400.
+    let explain = |error| match error {
+        IssueError::ForeignDnsName(reason) => HttpError::BadRequest(reason),
+        error => map_issue_error(error),
+    };
+    let subject =
+        LeafSubject::NewKey { factory: request.api_state.context.key_maker.clone(), kind: KeyKind::EcP256, id };
+    certify(&request, &options, subject, selection, explain).await
+}
+
+fn service_id(request: &RequestContext) -> Result<SpiffeId, HttpError> {
+    let own = &request.api_state.context.identity;
+    Ok(SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), request.service()?.clone()))
+}
+
+async fn certify(
+    request: &RequestContext,
+    options: &SignOptions,
+    subject: LeafSubject,
+    dns_names: DnsNameSelection,
+    explain: impl FnOnce(IssueError) -> HttpError,
+) -> CertificateReply {
+    let context = &request.api_state.context;
     let token = request.local_view()?.token()?.clone();
     let issuance = IssueRequest {
-        subject: LeafSubject::Csr(options.csr.as_bytes().to_vec()),
+        subject,
         keeper: Keeper::Login(token.accessor),
-        granted: IssuanceCredential::TokenFor(token, Identity::Spiffe(id.clone())),
+        granted: IssuanceCredential::TokenFor(token, Identity::Spiffe(service_id(request)?)),
         slot: None,
         ttl: options.ttl,
-        dns_names: DnsNameSelection::Requested,
+        dns_names,
     };
+
     let now = request.now();
-    let issued =
-        context.issuance_service.issue(issuance).await.map_err(|error| map_issue_error_with_advice(error, &id))?;
+    let issued = context.issuance_service.issue(issuance).await.map_err(explain)?;
+
     let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
     let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
     let applied = context.replica.state();
@@ -149,8 +193,9 @@ pub(crate) async fn sign(
     let chain = chain.ok_or_else(|| {
         HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into())
     })?;
+
     let warnings = options.warnings(&issued, &facts, now);
-    respond(&request, sign_response(&options, &issued, &facts, &chain), (), warnings)
+    respond(request, sign_response(options, &issued, &facts, &chain)?, (), warnings)
 }
 
 fn sign_response(
@@ -158,18 +203,24 @@ fn sign_response(
     issued: &RecordedLeaf,
     facts: &CertificateFacts,
     chain: &[Der],
-) -> VaultSignResponse {
+) -> Result<VaultSignResponse, HttpError> {
     let ca_chain: Vec<String> = chain.iter().map(certificate_pem).collect();
     let certificate = certificate_pem(&issued.certificate);
-    let bundle = || std::iter::once(&certificate).chain(&ca_chain).map(String::as_str).collect::<Vec<_>>().join("\n");
-    VaultSignResponse {
-        certificate: if options.is_bundle { bundle() } else { certificate.clone() },
+    let private_key = issued.key.as_ref().map(|key| options.encode_key(key)).transpose()?;
+
+    let certificates = std::iter::once(&certificate).chain(&ca_chain).map(String::as_str);
+    let bundle: Vec<&str> = private_key.iter().map(Secret::expose).chain(certificates).collect();
+
+    Ok(VaultSignResponse {
+        certificate: if options.is_bundle { bundle.join("\n") } else { certificate.clone() },
         issuing_ca: ca_chain.first().cloned().unwrap_or_default(),
         serial_number: issued.issuance.serial.to_string(),
         authority_key_id: facts.authority_key_id.map(|id| id.to_string()).unwrap_or_default(),
         expiration: issued.issuance.not_after.seconds(),
         ca_chain,
-    }
+        private_key_type: private_key.as_ref().map(|_| "ec".into()),
+        private_key,
+    })
 }
 
 /// Encodes a certificate as PEM without a trailing newline, as Vault does.
@@ -200,12 +251,5 @@ mod tests {
         for value in [json!("-5h"), json!("soon"), json!(-1), json!(["1h"]), json!("99999999999999999999d")] {
             assert!(ttl(value.clone()).is_err(), "{value}");
         }
-    }
-
-    #[test]
-    fn names_come_parted_by_commas_or_as_a_list() {
-        assert_eq!(parse_names("alt_names", json!("a, b,")), Ok(vec!["a".into(), "b".into()]));
-        assert_eq!(parse_names("alt_names", json!(["a"])), Ok(vec!["a".into()]));
-        assert!(parse_names("alt_names", json!([1])).is_err() && parse_names("alt_names", json!(1)).is_err());
     }
 }

@@ -8,66 +8,96 @@ use carrack_authority::{
     State,
     issuance::Grant,
     leaf::ip_addresses,
-    spiffe::{Identity, SpiffeId, SpiffePath},
-    x509::{VerifiedCsr, dns_constraints::DnsConstraints, leaf_name::LeafName},
+    service_names::NAMES_MAX,
+    spiffe::Identity,
+    x509::{
+        CsrError, VerifiedCsr,
+        dns_constraints::{DnsConstraints, NameViolation},
+        dns_name::DnsNameError,
+        extension::AlternativeName,
+        leaf_name::LeafName,
+    },
 };
 use carrack_base::log;
 
 use super::DnsNameSelection;
 
-/// Returns the DNS names and the common name to add to the leaf for `csr`, under a root with these `constraints`.
+/// Returns the names to add to the leaf for `csr`, under a root with these `constraints`.
 pub(super) fn select(
     state: &State,
     constraints: &DnsConstraints,
     csr: &VerifiedCsr,
     grant: &Grant,
-    wanted: DnsNameSelection,
+    selection: &DnsNameSelection,
 ) -> Result<BTreeSet<LeafName>, IssueError> {
-    let check = |name: &str| {
-        constraints.check(name).map_err(|violation| {
-            IssueError::ForeignDnsName(format!(
-                "{violation}; the certificate would not verify, so use a name that the CA allows"
-            ))
-        })
-    };
-    if let Identity::LinkerdDns(name) = csr.identity() {
-        check(name)?;
+    let record = state.issuance().named_services().for_identity(csr.identity());
+    if let Some(error) =
+        csr.names().iter().filter(|name| !record.is_some_and(|record| record.permits(name))).find_map(csr_error)
+    {
+        return Err(IssueError::CsrRefused(error));
     }
-    let mut names: BTreeSet<LeafName> = csr.dns_names().iter().map(LeafName::from).collect();
-    names.iter().try_for_each(|name| check(name.as_str()))?;
+
+    let mut names = csr.names().clone();
+    if let DnsNameSelection::Additional(additional) = selection {
+        names.extend(additional.iter().cloned());
+    }
+
+    check_constraints(constraints, csr.identity(), &names).map_err(|violation| {
+        IssueError::ForeignDnsName(format!(
+            "{violation}; the certificate would not verify, so use a name that the CA allows"
+        ))
+    })?;
     state
         .issuance()
         .check_names_of(state.cluster(), csr.identity(), grant, &names)
         .map_err(IssueError::ForeignDnsName)?;
-    if constraints.constrains_ip_addresses && !ip_addresses(csr.identity(), &names).is_empty() {
-        return Err(IssueError::ForeignDnsName(
-            "the CA has name constraints on IP addresses, so it cannot certify the loopback addresses".into(),
-        ));
-    }
-    let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = csr.identity() else {
-        return Ok(names);
-    };
+
+    let Some(record) = record else { return Ok(names) };
+    let wants_all = *selection == DnsNameSelection::All;
     let is_added = |name: &&LeafName| match name.as_common() {
-        Some(common) => wanted == DnsNameSelection::All || csr.common_name() == Some(common),
-        None => wanted == DnsNameSelection::All && csr.dns_names().is_empty(),
+        Some(common) => wants_all || csr.common_name() == Some(common),
+        None => wants_all && csr.names().is_empty() && name.is_certifiable(),
     };
-    for name in state
-        .issuance()
-        .named_services()
-        .for_service(service)
-        .into_iter()
-        .flat_map(|record| &record.names)
-        .filter(is_added)
-    {
-        match constraints.check(name.host()) {
+
+    for name in record.names.iter().filter(is_added) {
+        match constraints.check_name(name) {
             Ok(()) => names.extend([name.clone()]),
             // An older release or a rollback can leave a registered name that violates the root's name constraints.
             // Refusing the leaf would cut the service off from the mesh.
             Err(violation) => {
-                log::warn!(%service, %violation, "omitted a service's registered name from its certificate, \
+                log::warn!(service = %record.service, %violation, "omitted a service's registered name from its certificate, \
                     because the name violates the root's name constraints")
             }
         }
     }
+
+    if names.len() > NAMES_MAX {
+        return Err(IssueError::InvalidRequest(format!("a certificate can have at most {NAMES_MAX} names")));
+    }
     Ok(names)
+}
+
+/// Returns the error for an unassigned address or wildcard in a CSR. Clients rely on the error code of an invalid CSR
+/// for these, which differs from the code for an unassigned DNS name.
+fn csr_error(name: &LeafName) -> Option<CsrError> {
+    if name.is_wildcard() {
+        return Some(DnsNameError::Wildcard(name.to_string()).into());
+    }
+
+    let allowed = "an operator can assign it with `carrack service names SERVICE --ip ADDRESS`";
+    name.as_address().map(|address| CsrError::UnexpectedName { name: AlternativeName::Ip(address), allowed })
+}
+
+fn check_constraints(
+    constraints: &DnsConstraints,
+    identity: &Identity,
+    names: &BTreeSet<LeafName>,
+) -> Result<(), NameViolation> {
+    if let Identity::LinkerdDns(name) = identity {
+        constraints.check(name)?;
+    }
+
+    names.iter().try_for_each(|name| constraints.check_name(name))?;
+    // An agent's certificate also has the loopback addresses.
+    ip_addresses(identity, names).into_iter().try_for_each(|address| constraints.check_name(&address.into()))
 }

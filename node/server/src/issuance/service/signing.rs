@@ -21,7 +21,7 @@ use carrack_authority::{
 use carrack_base::keys::secret::{KeyFactory, SecretKey};
 use uuid::Uuid;
 
-use super::{ActiveIssuer, IssuanceCredential, IssueRequest, dns_names};
+use super::{ActiveIssuer, IssuanceCredential, IssueRequest, RenewalLimit, dns_names};
 
 /// The shortest lifetime that Kubernetes accepts for a pod's certificate.
 const POD_LIFETIME_MIN: Duration = Duration::from_secs(3600);
@@ -31,6 +31,8 @@ const POD_LIFETIME_MIN: Duration = Duration::from_secs(3600);
 pub enum LeafSubject {
     /// A DER-encoded PKCS#10 request, whose signature proves possession of the key.
     Csr(Vec<u8>),
+    /// A request without a URI SAN, for this identity.
+    PlainCsr(Vec<u8>, SpiffeId),
     /// A key that this server generates, so it needs no proof of possession.
     NewKey { factory: Arc<dyn KeyFactory>, kind: KeyKind, id: SpiffeId },
     /// A pod's key, whose possession Kubernetes has verified. `lifetime_max` includes the backdating.
@@ -49,6 +51,10 @@ impl LeafSubject {
         match self {
             Self::Csr(der) => {
                 Ok((VerifiedCsr::verify(der, &CsrLimits::default()).map_err(IssueError::CsrRefused)?, None))
+            }
+            Self::PlainCsr(der, id) => {
+                checked_identity(id)?;
+                Ok((VerifiedCsr::verify_for_order(der, id, &BTreeSet::new()).map_err(IssueError::CsrRefused)?, None))
             }
             Self::NewKey { factory, kind, id } => {
                 let identity = checked_identity(id)?;
@@ -86,12 +92,21 @@ pub(super) fn sign_leaf(
     request: IssueRequest,
     serial: Serial,
     now: Timestamp,
-    ttl: Duration,
+    limit: RenewalLimit,
 ) -> Result<SignedLeaf, IssueError> {
     let mistake =
         |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_ports::error_chain::format_chain(error));
     let (csr, key) = request.subject.verify_or_generate()?;
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
+
+    let public_key = csr.public_key().digest();
+    let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
+    let holder = Holder { keeper: request.keeper, slot: slot.into() };
+    if matches!(grant, Grant::Token(_)) {
+        limit.check(state, csr.identity(), &holder, now)?;
+    }
+
+    let ttl = state.issuance().leaf_ttl_of(state.roots(), csr.identity()).min(request.ttl.unwrap_or(Duration::MAX));
     let clocks = state.cluster().clock().to_wall_time(now);
     let ttl = match request.subject {
         LeafSubject::PodKey { lifetime_max, .. } => {
@@ -100,10 +115,14 @@ pub(super) fn sign_leaf(
                 lifetime_max.saturating_sub(backdating.map_err(|error| IssueError::Unavailable(error.to_string()))?),
             )
         }
-        LeafSubject::Csr(_) | LeafSubject::NewKey { .. } | LeafSubject::AcmeOrder { .. } => ttl,
+        LeafSubject::Csr(_)
+        | LeafSubject::PlainCsr(..)
+        | LeafSubject::NewKey { .. }
+        | LeafSubject::AcmeOrder { .. } => ttl,
     };
+
     let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
-    let names = dns_names::select(state, &active.constraints, &csr, &grant, request.dns_names)?;
+    let names = dns_names::select(state, &active.constraints, &csr, &grant, &request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
         authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
         error => IssueError::Unavailable(carrack_ports::error_chain::format_chain(&error)),
@@ -114,8 +133,7 @@ pub(super) fn sign_leaf(
             "Kubernetes requires a lifetime of one hour, but the issuer expires sooner; see `carrack ca status`".into(),
         ));
     }
-    let public_key = csr.public_key().digest();
-    let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
+
     let issuance = Issuance {
         serial,
         identity: Arc::new(csr.identity().clone()),
@@ -125,7 +143,7 @@ pub(super) fn sign_leaf(
         not_before: signed.facts.not_before,
         not_after: signed.facts.not_after,
         issuer: active.id,
-        holder: Arc::new(Holder { keeper: request.keeper, slot: slot.into() }),
+        holder: Arc::new(holder),
         deadline: now.plus(ISSUE_TIMEOUT),
     };
     Ok(SignedLeaf { issuance, names, certificate: signed.der, key })

@@ -398,7 +398,8 @@ fn public_hsm_settings(settings: &HsmSettings) -> Map<String, Value> {
 
 /// Returns the configuration as it was written, in JSON, with the secret fields removed.
 pub(super) fn without_secrets(config: &Value) -> String {
-    const DURATIONS: [&str; 4] = ["LeafCertTTL", "IntermediateCertTTL", "RootCertTTL", "RotationPeriod"];
+    const DURATIONS: [&str; 5] =
+        ["LeafCertTTL", "DefaultLeafTTL", "IntermediateCertTTL", "RootCertTTL", "RotationPeriod"];
     let mut keys = config.as_object().cloned().unwrap_or_default();
     keys.retain(|name, _| !["PrivateKey", "Token", "Pin"].iter().any(|secret| is_name(name, secret)));
     let methods =

@@ -2,7 +2,7 @@
 
 use std::{fmt, time::Duration};
 
-use carrack_authority::{ca_config::CaConfig, key::KeyKind, time::format_go_duration};
+use carrack_authority::{State, ca_config::CaConfig, key::KeyKind, levels::LEAF_LIFETIMES, time::format_go_duration};
 use carrack_base::{config::rate, json_body::Object};
 use carrack_client::{
     ca::CaConfigRequest,
@@ -32,6 +32,8 @@ pub struct CaConfigUpdate {
     pub supplied: Option<(Zeroizing<String>, String)>,
     /// `RotationPeriod`. `None` (absent) keeps the current period, and `Some(None)` (zero) disables automatic rotation.
     pub(super) rotation_period: Option<Option<Duration>>,
+    /// `DefaultLeafTTL`. `None` (absent) keeps the current value, and `Some(None)` (zero) removes it.
+    pub(super) default_leaf_ttl: Option<Option<Duration>>,
     /// `ForceWithoutCrossSigning`: allows a rotation in which the old root does not cross-sign the new one.
     pub(super) without_cross_signing: bool,
     /// The expected `ModifyIndex` for a compare-and-set. `None` writes unconditionally.
@@ -79,6 +81,8 @@ impl KeyKindChange {
 struct GeneralSettings {
     #[serde(rename = "LeafCertTTL")]
     leaf_ttl: GoDuration,
+    #[serde(rename = "DefaultLeafTTL")]
+    default_leaf_ttl: GoDuration,
     #[serde(rename = "IntermediateCertTTL")]
     intermediate_ttl: GoDuration,
     #[serde(rename = "RootCertTTL")]
@@ -144,6 +148,7 @@ impl CaConfigUpdate {
             supplied: is_supplied
                 .then(|| (settings.private_key.unwrap_or_default(), settings.root_cert.unwrap_or_default())),
             rotation_period: settings.rotation_period.get().map(|_| settings.rotation_period.non_zero()),
+            default_leaf_ttl: settings.default_leaf_ttl.get().map(|_| settings.default_leaf_ttl.non_zero()),
             // Consul clients send this flag either at the top level or in `Config`.
             without_cross_signing: request.force_without_cross_signing || settings.force_without_cross_signing,
             modify_index: Some(request.modify_index).filter(|index| *index > 0),
@@ -171,6 +176,24 @@ impl CaConfigUpdate {
     /// Returns the requested configuration with the given key type.
     pub fn config_with(&self, key_kind: KeyKind) -> CaConfig {
         CaConfig { key_kind, ..self.config }
+    }
+
+    /// Returns the new `DefaultLeafTTL`, or `None` if it does not change.
+    pub(super) fn default_ttl_change(
+        &self,
+        state: &State,
+        rotates: bool,
+    ) -> Result<Option<Option<Duration>>, ServiceError> {
+        let current = state.roots().leaf_lifetimes().default;
+        let Some(ttl) = self.default_leaf_ttl.filter(|ttl| *ttl != current) else { return Ok(None) };
+
+        if rotates {
+            let text = "DefaultLeafTTL cannot change together with the root; send two separate requests";
+            return Err(ServiceError::Invalid(text.into()));
+        }
+        state.cluster().require(LEAF_LIFETIMES)?;
+        ttl.map_or(Ok(()), |ttl| self.config.check_shorter_ttl("DefaultLeafTTL", ttl))?;
+        Ok(Some(ttl))
     }
 
     /// Returns the requested key type, compared with the `present` one.

@@ -102,7 +102,7 @@ impl Planner<'_> {
             .logins()
             .method(method)
             .and_then(|method| method.max_token_ttl)
-            .unwrap_or(state.roots().ca_config().config.leaf_ttl);
+            .unwrap_or(state.roots().default_leaf_ttl());
         let stored = state.access().acl().token(accessor, now).and_then(|token| token.expires_at);
         stored.filter(|expiry| expiry.since(now) > ttl / 2).unwrap_or(now.plus(ttl))
     }

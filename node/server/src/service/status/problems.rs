@@ -23,9 +23,10 @@ use crate::{
     agent_feed::{connections::ClonedAgent, overdue_agents::OverdueAgent},
     cluster::{clock_problems, leaderless, quorum_check::name as server_name},
     context::ServerContext,
+    issuance::renewal_loops,
     leader::rotate::ROTATE,
     monitoring::{
-        alerts, capacity, meshes,
+        alerts, capacity, lingering_leaves, meshes,
         metrics_task::watched_certificates,
         reports::{self, settings},
         supplied_certificates, waits,
@@ -59,6 +60,11 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     }
     let compromised = alerts::compromised_roots(context, state).into_iter().map(|root| root.problem);
     problems.extend(Code::RootCompromised.each(compromised));
+    let delays =
+        state.roots().tainted_roots().filter_map(|tainted| lingering_leaves::long_lived_under(state, tainted.root));
+    problems.extend(Code::RootCompromised.each(delays));
+    problems.extend(Code::NamespaceCertificatesUnrevoked.each(lingering_leaves::of_deleted_namespaces(state)));
+    problems.extend(Code::RenewalLoop.each(renewal_loops::problems(state, context.now())));
     problems.extend(exposure::problems(state));
     problems.extend(crate::service::crl::problems(state, context.now()));
     problems.extend(waits::problems(context, state));

@@ -93,6 +93,7 @@ impl NamespaceClass {
                 NamespaceCommand::Create { .. }
                 | NamespaceCommand::Read { .. }
                 | NamespaceCommand::Update { .. }
+                | NamespaceCommand::Delegate { .. }
                 | NamespaceCommand::List
                 | NamespaceCommand::Delete { .. },
             )

@@ -25,6 +25,7 @@ fn example() -> (Issuance, Timestamp) {
 fn printed(sequence: u64, before: Digest) -> IssuanceEntry {
     let (issuance, recorded_at) = example();
     IssuanceEntry {
+        ip_addresses: Vec::new(),
         sequence,
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),

@@ -1,7 +1,7 @@
 //! `carrack leaf get --renew`: keeps running and renews the certificate files, on the same schedule that agents and
 //! servers use.
 
-use std::{error::Error, path::PathBuf, sync::Arc, time::Duration};
+use std::{error::Error, sync::Arc, time::Duration};
 
 use carrack_agent::leaf_cache::renewal_time;
 use carrack_authority::{
@@ -17,8 +17,8 @@ use carrack_base::{
     jitter::spread,
     keys::secret::SecretKey,
     leaf_files::{
-        CommandLine, FileAccess, LeafFeed, LeafFileContents, LeafFileProblems, LeafFileSettings, LeafFileUpdateError,
-        LeafFileWriter, Mode, Owner, ReloadHook, ReloadSignal, WrittenRoots, clone_key,
+        CommandLine, LeafFeed, LeafFileContents, LeafFileProblems, LeafFileSettings, LeafFileUpdateError,
+        LeafFileWriter, ReloadHook, ReloadSignal, WrittenRoots, clone_key,
     },
     loaded_trust::Programs,
     system::{SystemClock, SystemEntropy},
@@ -65,15 +65,6 @@ pub struct RenewalArgs {
     /// Signal to send after the files are updated, and the PID file of the target process, such as HUP:/run/nginx.pid
     #[arg(long, value_name = "SIGNAL:PIDFILE", requires = "renew", help_heading = "Automatic renewal")]
     pub signal: Option<ReloadSignal>,
-    /// Owner of the files; default: the current user
-    #[arg(long, value_name = "USER[:GROUP]", requires = "renew", help_heading = "Automatic renewal")]
-    pub owner: Option<Owner>,
-    /// Permissions of the files, including the private key: 0600, or 0640 to let the group read them [default: 0600]
-    #[arg(long, value_name = "MODE", requires = "renew", help_heading = "Automatic renewal")]
-    pub mode: Option<Mode>,
-    /// Also write a PKCS#12 file, for example for Java, with the first line of FILE as its password
-    #[arg(long, value_name = "FILE", requires = "renew", help_heading = "Automatic renewal")]
-    pub pkcs12_password_file: Option<PathBuf>,
     /// Also write the CRLs of all roots and issuers to crl.pem. New issuers then wait until the program has loaded it
     #[arg(long, requires = "renew", help_heading = "Automatic renewal")]
     pub crl: bool,
@@ -90,9 +81,9 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     let settings = LeafFileSettings {
         service: arguments.service.unresolved().clone(),
         directory: arguments.out.clone(),
-        access: FileAccess { owner: wanted.owner.clone(), mode: wanted.mode.unwrap_or_default() },
+        access: arguments.access(),
         telling: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
-        pkcs12_password_file: wanted.pkcs12_password_file.clone(),
+        pkcs12_password_file: arguments.pkcs12_password_file.clone(),
         writes_crls: wanted.crl,
     };
     let problems = Arc::<LeafFileProblems>::default();

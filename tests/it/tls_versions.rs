@@ -1,0 +1,29 @@
+//! The setting `https.min_tls_version`.
+
+use std::net::SocketAddr;
+
+use carrack_tests::{cluster::Cluster, openssl::openssl};
+
+#[track_caller]
+fn assert_handshake(address: SocketAddr, version: &str, succeeds: bool) {
+    let (_, output) = openssl(&["s_client", "-brief", "-connect", &address.to_string(), version]);
+    let expected = if succeeds { "CONNECTION ESTABLISHED" } else { "alert protocol version" };
+    assert!(output.contains(expected), "{version}: {output}");
+}
+
+#[test]
+fn https_refuses_tls_1_2_by_default() {
+    let cluster = Cluster::form(1);
+
+    assert_handshake(cluster.any().https, "-tls1_3", true);
+    assert_handshake(cluster.any().https, "-tls1_2", false);
+}
+
+#[test]
+fn min_tls_version_enables_tls_1_2_only_for_https() {
+    let cluster = Cluster::form_with(1, &["--https-min-tls-version", "1.2"]);
+
+    assert_handshake(cluster.any().https, "-tls1_3", true);
+    assert_handshake(cluster.any().https, "-tls1_2", true);
+    assert_handshake(cluster.any().grpc, "-tls1_2", false);
+}
