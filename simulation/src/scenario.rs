@@ -264,6 +264,11 @@ impl Scenario {
         matches!(self.seed % 16, 3 | 11)
     }
 
+    /// Returns whether services compete for a wildcard and for the names that it matches.
+    pub const fn has_wildcards(&self) -> bool {
+        self.seed % 32 == 11
+    }
+
     /// Returns whether clients obtain certificates through ACME. These runs also have DNS names.
     pub const fn has_acme(&self) -> bool {
         self.seed % 32 == 27

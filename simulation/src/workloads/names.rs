@@ -21,15 +21,18 @@ use crate::{
 
 /// There are only a few DNS names, so that services compete for them.
 const NAMES: [&str; 3] = ["a.internal", "b.internal", "c.internal"];
+const OVERLAPPING_NAMES: [&str; 3] = ["*.shop.internal", "a.shop.internal", "b.shop.internal"];
 
 pub(super) async fn run(mut worker: Worker) {
     let incarnation = ProcessIncarnation::new(format!("names of {}", worker.host), 1);
     let keys = SeededKeyFactory::new(worker.shared.seed, &incarnation, KeyRegistry::default());
     let mut signers: BTreeMap<String, Arc<dyn Signer>> = BTreeMap::new();
+    let names = if worker.shared.scenario.has_wildcards() { OVERLAPPING_NAMES } else { NAMES };
+
     while worker.should_continue().await {
         let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
-        let name = *NAMES.choose(&mut worker.random).expect("the list of DNS names is empty");
+        let name = *names.choose(&mut worker.random).expect("the list of DNS names is empty");
         if worker.random.random_ratio(1, 3) {
             change(&mut worker, &service, name).await;
             continue;

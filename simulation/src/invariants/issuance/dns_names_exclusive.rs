@@ -1,7 +1,8 @@
 //! Invariant: each DNS name belongs to one service. A certificate contains only its own service's names, and exactly
 //! the names in its issuance record. A service cannot get a name that is in another service's unexpired certificate,
 //! unless an operator explicitly forces it. See CVE-2022-25243, in which Vault issued certificates for names that the
-//! role did not allow. A common name counts as the DNS name with the same text.
+//! role did not allow. A common name counts as the DNS name with the same text, and a wildcard as every name that
+//! it matches.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,7 +127,9 @@ fn check_names_owned(
     let records: Vec<_> =
         states.iter().filter_map(|state| state.issuance().named_services().for_service(service)).collect();
     let has = |name: &LeafName| {
-        records.iter().any(|record| record.names.contains(name)) || assigned.contains(&(service.clone(), name.clone()))
+        let in_entry = assigned.iter().filter(|(owner, _)| owner == service).map(|(_, own)| own);
+        let mut owned = records.iter().flat_map(|record| &record.names).chain(in_entry);
+        owned.any(|own| is_valid_for(own.as_str(), name.as_str()))
     };
     match names.iter().find(|name| !has(name)) {
         Some(name) => Err(format!("a leaf for {service} has DNS name {name}, which is not assigned to that service")),
@@ -145,7 +148,7 @@ fn check_names_unused(
         before.issuance().named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
     let names = Vec::from_iter(names.iter().filter(|name| had.iter().all(|own| own.host() != name.host())));
     for (sequence, others) in before.issuance().log().named() {
-        let Some(name) = names.iter().find(|name| others.iter().any(|other| other.host() == name.host())) else {
+        let Some(name) = names.iter().find(|name| others.iter().any(|other| share_a_host(other, name))) else {
             continue;
         };
         let Some(record) = before.issuance().log().after(sequence - 1).next() else { continue };
@@ -165,8 +168,19 @@ fn check_names_unused(
 
 /// Returns a DNS name that is assigned to two services.
 fn find_shared_name(state: &State) -> Option<&LeafName> {
-    let mut owners = BTreeMap::new();
-    state.issuance().named_services().all().find_map(|record| {
-        record.names.iter().find(|name| *owners.entry(name.host()).or_insert(&record.service) != &record.service)
+    let records = || state.issuance().named_services().all();
+
+    records().find_map(|record| {
+        let others = records().filter(|other| other.service != record.service);
+        others.flat_map(|other| &other.names).find(|name| record.names.iter().any(|own| share_a_host(own, name)))
     })
+}
+
+fn share_a_host(one: &LeafName, other: &LeafName) -> bool {
+    is_valid_for(one.host(), other.host()) || is_valid_for(other.host(), one.host())
+}
+
+/// Matches a host name like a TLS client, independently of the server's rules.
+fn is_valid_for(certified: &str, host: &str) -> bool {
+    certified == host || host.split_once('.').is_some_and(|(_, parent)| certified == format!("*.{parent}"))
 }
