@@ -17,6 +17,7 @@ mod identities;
 mod node_consul;
 mod node_pods;
 mod openapi;
+mod ordinary_servers;
 mod packaging;
 mod pod_certificates;
 mod pods;
