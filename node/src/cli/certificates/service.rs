@@ -98,7 +98,8 @@ impl NamesArgs {
 
         let ttl = if self.no_ttl { Some("0s") } else { self.ttl.as_deref() };
         let body = ServiceNamesRequest {
-            service: Some(service.to_string()),
+            // The server would put a bare name into the token's namespace.
+            service: Some(format!("{}/{}", service.namespace(), service.local())),
             add: self.add.clone(),
             remove: self.remove.clone(),
             add_ip_addresses: self.addresses.clone(),
