@@ -311,7 +311,7 @@ problems! {
          [limits such clients](../guides/acme.md#renewal-loops).";
     NamespaceCertificatesUnrevoked = "namespace_certificates_unrevoked", Warning, Datacenter, "5m":
         "Certificates of a deleted namespace are not revoked, so verifiers that only check CRLs still accept them.",
-        "Revoke the important ones with `carrack leaf revoke`, [withdraw their issuers](../guides/withdrawing-issuers.md), \
+        "Revoke the important ones with `carrack leaf revoke`, [withdraw their issuers](withdrawing-issuers.md), \
          or wait until they expire.";
     AgentFilesFailing = "agent_files_failing", Warning, Datacenter, "5m":
         "An agent cannot update its certificate files, or its reload hook fails, so a program's certificate will expire.",
