@@ -17,8 +17,8 @@ fuzz_target!(|input: &str| {
     let [absolute, relative] =
         ["/kubepods/burstable", "/../.."].map(|parent| format!("{parent}/{POD}/{}", "a".repeat(64)));
     for own in [&*absolute, &relative, "/system.slice/web.service", "/user.slice/user-1000.slice/user@1000.service"] {
-        let [expected, found] =
-            [String::new(), format!("/{below}")].map(|rest| identify(&format!("0::{own}{rest}\n"), PidNamespace::Shared, "", inspection));
+        let [expected, found] = [String::new(), format!("/{below}")]
+            .map(|rest| identify(&format!("0::{own}{rest}\n"), PidNamespace::Shared, "", inspection));
         let may_refuse = !matches!(expected, Workload::Pod { .. });
         assert!(found == expected || may_refuse && matches!(found, Workload::Unidentified(_)), "{own}: {found:?}");
     }
