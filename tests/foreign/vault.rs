@@ -87,7 +87,7 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
 
     let refused = vault.run(token, &["write", "pki/sign/web", "csr=@dns.csr"]);
     assert_eq!(refused.code, Some(2), "{}", refused.output);
-    for words in ["Code: 400", "write `uris: [spiffe://"] {
+    for words in ["Code: 400", "is not assigned to service `web`"] {
         assert!(refused.errors.contains(words), "{}", refused.errors);
     }
     let unsupported = vault.run(token, &["read", "pki/roles/web"]);
