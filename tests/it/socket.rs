@@ -94,7 +94,10 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     wait::until("the proxy to log why it cannot authorize a client", || {
         drop(EchoClient::connect(outbound));
         let log = web.log();
-        let mut undecided = log.lines().filter(|line| line.contains("no authorization decision"));
+
+        // The proxy notices the rejection either while it authorizes this client, or before the client connects.
+        let messages = ["no authorization decision", "resetting new connections"];
+        let mut undecided = log.lines().filter(|line| messages.iter().any(|message| line.contains(message)));
         wait::holds(undecided.any(|line| line.contains("no binding rule of the auth method")), || log.clone())
     });
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
