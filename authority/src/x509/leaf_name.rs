@@ -36,7 +36,7 @@ pub enum LeafNameError {
     Ttl(String),
 }
 
-/// A name in a certificate, or a rule for a service's certificates. The released formats store a list of these texts,
+/// A name in a certificate, or a rule for a service's certificates. The released formats store a list of these strings,
 /// so every kind is replicated, restored and audited in the same way.
 ///
 /// | text | meaning | in certificates | feature level |

@@ -47,7 +47,7 @@ impl<'a> Relay<'a> {
         self.client.has_sent_data.load(Relaxed)
     }
 
-    /// Relays until both directions have ended. After an error, or if this future is cancelled, dropping the connections
+    /// Relays until both directions have closed. After an error, or if this future is cancelled, dropping the connections
     /// resets them.
     pub(super) async fn run(&self) -> io::Result<()> {
         let result = tokio::select! {
@@ -120,7 +120,7 @@ async fn forward<'a>(mut source: &Side<'a>, mut destination: &Side<'a>) -> Resul
     let read_failed = move |error| Failure::Read(source.fail(error));
     let write_failed = move |error| Failure::Write(destination.fail(error));
 
-    // A TLS stream that ends without close_notify is a read error.
+    // A TLS stream that closes without close_notify is a read error.
     let mut buffer = Vec::with_capacity(COPY_BYTES);
     while source.read_buf(&mut buffer).await.map_err(read_failed)? > 0 {
         source.has_sent_data.store(true, Relaxed);
@@ -143,7 +143,7 @@ async fn forward<'a>(mut source: &Side<'a>, mut destination: &Side<'a>) -> Resul
 struct Side<'a> {
     stream: Mutex<&'a mut dyn RelayStream>,
     has_sent_data: AtomicBool,
-    /// The peer has ended its stream, and the relay has forwarded all of it.
+    /// The peer has closed its stream, and the relay has forwarded all of it.
     is_half_closed: AtomicBool,
     has_failed: AtomicBool,
 }
