@@ -183,7 +183,8 @@ impl Scenario {
             has_key_encryption: seed % KEY_ENCRYPTION_EVERY == KEY_ENCRYPTION_EVERY - 1,
             // A quarter of the seeds that have programs.
             has_gateways: seed % 32 == 28,
-            has_proxy_restarts: seed % 32 == 20,
+            // An eighth of the seeds that have programs.
+            has_proxy_restarts: seed % 64 == 12,
             has_node_pods: seed % 64 == 53,
             plan: Vec::new(),
         };
