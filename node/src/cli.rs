@@ -10,10 +10,12 @@ pub mod cluster;
 pub mod ca;
 pub mod client;
 pub mod config;
+mod datacenter;
 pub mod dev;
 pub mod error;
 pub mod files;
 mod generated;
+mod help;
 mod id_prefixes;
 pub mod intention;
 pub mod output;
@@ -35,17 +37,20 @@ use std::{
 use access::{acl, audit, login, namespace, namespace::class::NamespaceClass, ui};
 #[cfg(test)]
 pub(crate) use ca::config::is_ca_config_key;
-use carrack_authority::id::FeatureLevel;
+use carrack_authority::{id::FeatureLevel, spiffe::Name};
 use carrack_base::{
     telemetry::logs,
     terminal_text::{multi_line, with_continuation_marks},
 };
 use certificates::{bundle, issuance, jwt, leaf, service};
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, builder::NonEmptyStringValueParser};
 use client::{Client, connection::ConnectionArgs};
 use cluster::{clock, federation, import, members, snapshot, status, token, upgrade};
 use error::{CliError, redaction::redact_secrets};
-use output::{Format, Output, TableWidth};
+use output::{
+    Format, Output, TableWidth, field,
+    secret_file::{SecretFile, SecretFileArgs},
+};
 
 /// The text of `carrack --version`, on one line. It starts with the version number, which scripts read as the second
 /// word of the output.
@@ -61,7 +66,7 @@ static VERSION: LazyLock<String> = LazyLock::new(|| {
 
 /// A highly available certificate authority for service meshes.
 #[derive(Parser)]
-#[command(name = "carrack", version = VERSION.as_str(), propagate_version = true, max_term_width = 120)]
+#[command(name = "carrack", version = VERSION.as_str(), propagate_version = true, max_term_width = help::WIDTH_MAX)]
 pub struct Cli {
     /// Output format
     #[arg(
@@ -74,12 +79,19 @@ pub struct Cli {
         help_heading = "Output"
     )]
     pub format: Format,
+    /// Print only this field of the JSON output, without quotes, such as SecretID or Leader.NodeName
+    #[arg(long, global = true, value_name = "NAME", help_heading = "Output")]
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    pub field: Option<String>,
     /// Print complete values in tables, which a terminal otherwise shows shortened to 120 columns
     #[arg(long, global = true, help_heading = "Output")]
     pub wide: bool,
     /// Flags for connecting to a server.
     #[command(flatten)]
     pub connection: ConnectionArgs,
+    /// Datacenter to which the server forwards the command's requests [default: the server's datacenter]
+    #[arg(long, global = true, value_name = "NAME", value_parser = datacenter::parse, help_heading = "Connection")]
+    pub dc: Option<Name>,
     /// The subcommand to run.
     #[command(subcommand)]
     pub command: Command,
@@ -101,7 +113,10 @@ pub enum Command {
         quiet: bool,
     },
     /// Print a one-time link that signs in to the web UI with your token
-    Ui,
+    Ui {
+        #[command(flatten)]
+        file: SecretFileArgs,
+    },
     /// List and remove servers
     #[command(subcommand)]
     Members(members::MembersCommand),
@@ -209,9 +224,10 @@ pub fn run(
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let given: Vec<String> = arguments.iter().skip(1).map(|it| it.to_string_lossy().into_owned()).collect();
     let redact = |text: &str| redact_secrets(text, &given, environment);
-    let mut cli = match Cli::try_parse_from(arguments) {
+    let mut cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
         Err(error) => {
+            let error = help::extend(error, &arguments);
             let is_help = !error.use_stderr();
             let text = error.render().to_string();
             // There is nowhere to report a failure of this write.
@@ -231,7 +247,8 @@ pub fn run(
         (false, true) => TableWidth::Shortened,
         (false, false) => TableWidth::Complete,
     };
-    let mut output = Output::new(cli.format, output).with_notes(errors).with_table_width(width);
+    let mut output =
+        Output::new(cli.format, output).with_notes(errors).with_table_width(width).with_field(cli.field.clone());
     let outcome = execute(&mut cli, environment, &mut output);
     logs::flush();
     match outcome {
@@ -268,6 +285,15 @@ fn sanitize_usage_error(error: &clap::Error, text: &str) -> String {
 fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut Output<'_>) -> Result<(), CliError> {
     let class = NamespaceClass::for_command(&cli.command);
     class.check(&cli.connection, environment, output)?;
+    if let Some(name) = &cli.dc {
+        datacenter::select(name, &mut cli.command, output)?;
+    }
+
+    if cli.field.is_some() {
+        field::check_supported(&cli.command)?;
+    }
+    output.set_secret_file(SecretFile::for_command(&cli.command, cli.field.as_deref())?);
+
     let is_login = match &cli.command {
         Command::Leaf(leaf::LeafCommand::Get(arguments)) => arguments.login.is_some(),
         command => matches!(command, Command::Login(_)),
@@ -278,7 +304,7 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
         if is_login {
             environment.remove("CONSUL_HTTP_TOKEN_FILE");
         }
-        let client = Client::new(cli.connection.resolve(&environment)?)?;
+        let client = Client::new(cli.connection.resolve(&environment)?)?.in_datacenter(cli.dc.clone());
         Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
     };
     match &mut cli.command {
@@ -291,11 +317,15 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             config::validate_agent(arguments.resolve(None)?.0, true, output)
         }
         Command::Agent(arguments) if arguments.command.is_none() => {
+            if arguments.login.is_some() {
+                cli.connection.print_warnings(environment, output);
+            }
+
             let token = arguments.log_in(connect)?;
             server::run::agent(arguments, token.as_ref(), &mut output.writer())
         }
         Command::Config(command) => command.run(output),
-        Command::Version if cli.format == Format::Json => output.json(&serde_json::json!({
+        Command::Version if output.format() == Format::Json => output.json(&serde_json::json!({
             "Version": env!("CARGO_PKG_VERSION"),
             "Commit": env!("CARRACK_VERSION_COMMIT"),
             "FeatureLevel": FeatureLevel::SUPPORTED.0,
@@ -305,7 +335,10 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
         Command::ManPages { out } => generated::man_pages(out),
         Command::Proxy(arguments) => arguments.run(&cli.connection.selection(environment)?, environment, output),
         Command::Gateway(arguments) => arguments.run(output),
-        Command::Envoy(command) => command.run(&cli.connection.selection(environment)?, environment, connect, output),
+        Command::Envoy(command) => {
+            cli.connection.print_warnings(environment, output);
+            command.run(&cli.connection.selection(environment)?, environment, connect, output)
+        }
         Command::Ca(command) if command.is_local() => command.run_local(output),
         Command::Audit(command) if command.is_local() => block_on(command.run(None, output)),
         Command::Snapshot(snapshot::SnapshotCommand::Inspect(arguments)) => arguments.run(output),
@@ -314,6 +347,8 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
             if let Command::Import(import) = command {
                 import.use_consul_variables(environment);
             }
+
+            cli.connection.print_warnings(environment, output);
             let client = connect()?;
             block_on(async {
                 id_prefixes::expand(command, &client, output).await?;
@@ -334,7 +369,7 @@ async fn run_remote_command(command: &Command, client: &Client, output: &mut Out
     match command {
         Command::Status { quiet: false } => status::run(client, output).await,
         Command::Status { quiet: true } => status::problems(client, output).await,
-        Command::Ui => ui::run(client, output).await,
+        Command::Ui { .. } => ui::run(client, output).await,
         Command::Members(command) => command.run(client, output).await,
         Command::Token(command) => command.run(client, output).await,
         Command::Upgrade(command) => command.run(client, output).await,

@@ -2,11 +2,12 @@
 //! the failed request in its errors.
 
 pub mod connection;
+mod credential_files;
 mod server_name;
 
 use std::{
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex},
     time::{Duration, SystemTime},
 };
 
@@ -16,14 +17,17 @@ use carrack_authority::{
 };
 use carrack_base::system::SystemEntropy;
 use carrack_client::{
-    ClientError, Endpoint, Refusal, Request, Response, endpoints::READ_NAMESPACE, header, value::Archive,
+    ClientError, Endpoint, Refusal, Request, Response,
+    endpoints::{DATACENTER, READ_NAMESPACE},
+    header,
+    value::Archive,
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject};
 use serde::de::DeserializeOwned;
 
 use self::connection::Connection;
 use super::{
-    error::{CliError, ResponseIds},
+    error::{CliError, ResponseIds, token_path},
     files,
     output::Output,
 };
@@ -48,6 +52,8 @@ pub struct Client {
     base_url: String,
 
     sends_namespace: bool,
+    /// The datacenter that `--dc` selects.
+    datacenter: Option<Name>,
 }
 
 impl Client {
@@ -55,25 +61,18 @@ impl Client {
     pub fn new(connection: Connection) -> Result<Self, CliError> {
         let modified = ca_modification_times(&connection);
         let (http, base_url) = http_client(&connection)?;
-        Ok(Self { http: Arc::new(Mutex::new((http, modified))), base_url, connection, sends_namespace: true })
-    }
-
-    /// Returns an HTTP client that trusts the current CA files. If they are unusable, the previous ones stay trusted.
-    fn http(&self) -> reqwest::Client {
-        let modified = ca_modification_times(&self.connection);
-        let mut current = self.http.lock().unwrap_or_else(PoisonError::into_inner);
-        if current.1 != modified {
-            match http_client(&self.connection) {
-                Ok((http, _)) => current.0 = http,
-                Err(error) => tracing::warn!(%error, "cannot reread the CA file; keeping the previous certificates"),
-            }
-            current.1 = modified;
-        }
-        current.0.clone()
+        Ok(Self {
+            http: Arc::new(Mutex::new((http, modified))),
+            base_url,
+            connection,
+            sends_namespace: true,
+            datacenter: None,
+        })
     }
 
     /// Returns a client for another address, with the same token and trusted CAs. The new client sends the user's
-    /// selected namespace even if this client omits it (see [`Self::unscoped`]).
+    /// selected namespace even if this client omits it (see [`Self::unscoped`]). Its requests go to the
+    /// datacenter of that address.
     pub fn with_address(&self, address: String) -> Result<Self, CliError> {
         Self::new(Connection { address, ..self.connection.clone() })
     }
@@ -96,6 +95,12 @@ impl Client {
     pub fn in_namespace(&self, namespace: &str) -> Self {
         let connection = Connection { namespace: Some(namespace.to_owned()), ..self.connection.clone() };
         Self { connection, sends_namespace: true, ..self.clone() }
+    }
+
+    /// Has the server forward every request to `datacenter`, except those that name a datacenter themselves.
+    #[must_use]
+    pub fn in_datacenter(self, datacenter: Option<Name>) -> Self {
+        Self { datacenter, ..self }
     }
 
     /// Returns whether requests carry a token.
@@ -151,10 +156,13 @@ impl Client {
 
     /// Sends a request, and does not decode its response.
     pub async fn send_raw<R>(&self, request: Request<R>) -> Result<Response<()>, CliError> {
+        let names_datacenter = request.query.iter().any(|(name, _)| *name == DATACENTER.name);
+        let request = request.optional(DATACENTER.name, self.datacenter.as_ref().filter(|_| !names_datacenter));
+
         let (described, namespace) =
             (request.describe(), self.connection.namespace.clone().filter(|_| self.sends_namespace));
         let client =
-            carrack_client::Client::from_http(self.http(), &self.base_url).with_token(self.connection.current_token());
+            carrack_client::Client::from_http(self.http().await, &self.base_url).with_token(self.token().await);
         client
             .send_raw(request.header(header::NAMESPACE, namespace))
             .await
@@ -175,6 +183,7 @@ impl Client {
                     reason,
                     text,
                     ids: Box::new(ResponseIds { code, request_id }),
+                    is_token_path: self.connection.token.as_deref().is_some_and(token_path::is_path),
                 }
             }
             ClientError::Pending(reason) => {
@@ -198,7 +207,12 @@ impl Client {
     ) -> Result<Vec<T>, CliError> {
         let (mut all, mut cursor) = (Vec::new(), None);
         loop {
-            let (entries, next) = split(self.send_as(request(cursor.as_ref())).await?.value);
+            let response: Response<Page> = self.send_as(request(cursor.as_ref())).await?;
+            if cursor.is_none() {
+                response.header_warnings().iter().for_each(|warning| output.note(&warning.message));
+            }
+
+            let (entries, next) = split(response.value);
             // An older server ignores the cursor, and returns the first page again.
             if (next.is_some() && next == cursor) || all.len() >= LIST_ENTRIES_MAX {
                 output.note(&format!(

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use super::{Cli, error::CliError, output::Output};
+use super::{Cli, error::CliError, help::examples::with_examples, output::Output};
 
 pub(super) fn completion(shell: Shell, output: &mut Output<'_>) -> Result<(), CliError> {
     // The generator panics if a write fails, as it does on a closed pipe.
@@ -16,7 +16,7 @@ pub(super) fn completion(shell: Shell, output: &mut Output<'_>) -> Result<(), Cl
 }
 
 pub(super) fn man_pages(directory: &Path) -> Result<(), CliError> {
-    let command = Cli::command().version(env!("CARGO_PKG_VERSION"));
+    let command = with_examples(Cli::command()).version(env!("CARGO_PKG_VERSION"));
     let written = fs::create_dir_all(directory).and_then(|()| clap_mangen::generate_to(command, directory));
     written.map_err(|source| CliError::File { action: "write man pages to", path: directory.into(), source })
 }

@@ -43,7 +43,7 @@ enum Kind {
 fn id_arguments(command: &mut Command) -> Vec<(Kind, Option<&mut String>)> {
     match command {
         Command::Acl(AclCommand::Token(
-            TokenCommand::Read { accessor }
+            TokenCommand::Read { accessor, .. }
             | TokenCommand::Update { accessor, .. }
             | TokenCommand::Clone { accessor, .. }
             | TokenCommand::Delete { accessor },

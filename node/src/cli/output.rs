@@ -1,6 +1,8 @@
 //! Command output, as human-readable tables or machine-readable JSON. Every method of [`Output`] sanitizes its text, so
 //! callers can pass untrusted values.
 
+pub(crate) mod field;
+pub mod secret_file;
 pub(crate) mod table;
 
 use std::io::{
@@ -11,7 +13,9 @@ use carrack_authority::spiffe::DEFAULT_NAMESPACE;
 use carrack_base::terminal_text::{escape_json, multi_line, with_continuation_marks};
 pub use carrack_base::terminal_text::{shell_quote, single_line as visible};
 use serde::Serialize;
+use serde_json::Value;
 
+use self::secret_file::SecretFile;
 use super::error::CliError;
 
 /// The output format.
@@ -79,11 +83,23 @@ pub struct Output<'a> {
     writer: &'a mut (dyn Write + Send),
     notes: Option<&'a mut (dyn Write + Send)>,
     width: TableWidth,
+    /// The path that `--field` selects.
+    field: Option<String>,
+    has_noted_missing_field: bool,
+    secret_file: Option<SecretFile>,
 }
 
 impl<'a> Output<'a> {
     pub fn new(format: Format, writer: &'a mut (dyn Write + Send)) -> Self {
-        Self { format, writer, notes: None, width: TableWidth::Complete }
+        Self {
+            format,
+            writer,
+            notes: None,
+            width: TableWidth::Complete,
+            field: None,
+            has_noted_missing_field: false,
+            secret_file: None,
+        }
     }
 
     /// Sends notes to this writer instead of the process's standard error.
@@ -97,13 +113,51 @@ impl<'a> Output<'a> {
         Self { width, ..self }
     }
 
+    /// Prints only this field of the JSON output, whichever format is selected.
+    #[must_use]
+    pub fn with_field(self, field: Option<String>) -> Self {
+        let format = if field.is_some() { Format::Json } else { self.format };
+        Self { format, field, ..self }
+    }
+
+    pub(crate) fn set_secret_file(&mut self, secret_file: Option<SecretFile>) {
+        self.secret_file = secret_file;
+    }
+
+    pub(crate) const fn has_secret_file(&self) -> bool {
+        self.secret_file.is_some()
+    }
+
+    /// Writes a secret to the file that `--out` names, and returns the path. [`Self::json`] then omits the secret.
+    /// Returns `None` without that flag, in which case the caller prints the secret.
+    ///
+    /// If the write fails, prints the secret, because the server will not return it again.
+    pub(crate) fn save_secret(&mut self, secret: &str) -> Result<Option<String>, CliError> {
+        let Some(file) = &self.secret_file else { return Ok(None) };
+        let Err(error) = file.write(secret) else { return Ok(Some(file.path.display().to_string())) };
+
+        if self.text(&format!("{secret}\n")).is_ok() {
+            self.note("the secret could not be saved, so it was printed on standard output");
+        }
+        Err(error)
+    }
+
     pub const fn table_width(&self) -> TableWidth {
         self.width
     }
 
     /// Prints a one-line note on standard error, where it does not mix with output that scripts parse.
     pub fn note(&mut self, text: &str) {
-        let line = format!("note: {}\n", visible(text));
+        self.write_diagnostic("note", text);
+    }
+
+    /// Like [`Self::note`], for input that probably does not have the intended effect.
+    pub fn warning(&mut self, text: &str) {
+        self.write_diagnostic("warning", text);
+    }
+
+    fn write_diagnostic(&mut self, label: &str, text: &str) {
+        let line = format!("{label}: {}\n", visible(text));
         // A closed standard error must not fail the command, and there is nowhere else to report it.
         let _ = match &mut self.notes {
             Some(notes) => notes.write_all(line.as_bytes()),
@@ -153,20 +207,46 @@ impl<'a> Output<'a> {
         self.writer.flush().map_err(CliError::Output)
     }
 
-    /// Prints a value as pretty-printed JSON.
+    /// Prints a value as pretty-printed JSON, or only the field that `--field` selects.
     pub fn json(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        let text = serde_json::to_string_pretty(value);
-        self.write_json(text)
+        // A conversion to `Value` would reorder the fields.
+        if self.field.is_none() && self.secret_file.is_none() {
+            return self.write_json(serde_json::to_string_pretty(value));
+        }
+
+        let mut document = serde_json::to_value(value).map_err(json_error)?;
+        if let Some(file) = &self.secret_file {
+            file.replace_secret(&mut document);
+        }
+
+        let Some(path) = &self.field else { return self.write_json(serde_json::to_string_pretty(&document)) };
+        let text = field::render(&document, path)?;
+        self.write_sanitized(&text)
     }
 
-    /// Prints a value as single-line JSON.
+    /// Prints one record of a stream as single-line JSON, or only the field that `--field` selects.
     pub fn json_line(&mut self, value: &impl Serialize) -> Result<(), CliError> {
-        let text = serde_json::to_string(value);
-        self.write_json(text)
+        let Some(path) = &self.field else { return self.write_json(serde_json::to_string(value)) };
+        let selected = field::select(&serde_json::to_value(value).map_err(json_error)?, path);
+
+        // A later record may have the field, so the stream continues.
+        if selected.is_none() && !self.has_noted_missing_field {
+            self.has_noted_missing_field = true;
+            self.note("records without the selected field are printed as empty lines; --format json shows all fields");
+        }
+        self.write_sanitized(&field::line(&selected.unwrap_or_default()))
+    }
+
+    /// Like [`Self::json_line`], for a record that is already encoded and must keep its exact text.
+    pub fn stored_json_line(&mut self, record: &str) -> Result<(), CliError> {
+        if self.field.is_none() {
+            return self.line(record);
+        }
+        self.json_line(&serde_json::from_str::<Value>(record).map_err(json_error)?)
     }
 
     fn write_json(&mut self, json: serde_json::Result<String>) -> Result<(), CliError> {
-        let json = json.map_err(|error| CliError::Output(io::Error::other(error)))?;
+        let json = json.map_err(json_error)?;
         self.write_sanitized(&format!("{}\n", escape_json(&json)))
     }
 
@@ -212,6 +292,10 @@ impl<'a> Output<'a> {
         }
         self.write_sanitized(&format!("{}\n", table::align(table)))
     }
+}
+
+fn json_error(error: serde_json::Error) -> CliError {
+    CliError::Output(io::Error::other(error))
 }
 
 struct SanitizingWriter<'a>(&'a mut (dyn Write + Send));

@@ -9,10 +9,15 @@ use serde_json::{Value, json};
 use super::*;
 
 mod acl;
+mod datacenter;
+mod grant_changes;
+mod help;
+mod input_warnings;
 mod mesh;
 mod namespace_classes;
 mod namespaces;
 mod refused_early;
+mod scripting;
 
 /// clap gives a global flag and a subcommand's flag with the same name one shared value.
 #[test]
@@ -513,7 +518,7 @@ fn intention(source: &str, destination: &str, action: &str, precedence: u8) -> V
 fn an_intention_is_made_by_its_names_and_shown() {
     let exact = "/v1/connect/intentions/exact?source=%2A&destination=db";
     let read = "GET /v1/connect/intentions/exact?source=%2A&destination=db";
-    let (put, delete) = (format!("PUT {exact}").leak(), format!("DELETE {exact}").leak());
+    let (put, delete) = (format!("PUT {exact}&keep-id=true").leak(), format!("DELETE {exact}").leak());
     let server = Canned::start(vec![
         (put, 200, "true".into()),
         (read, 200, intention("*", "db", "deny", 8).to_string()),

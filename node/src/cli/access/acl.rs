@@ -3,6 +3,7 @@
 
 pub(crate) mod auth_method;
 pub(crate) mod binding_rule;
+pub(crate) mod grant_changes;
 pub(crate) mod grants;
 pub(crate) mod role;
 pub(crate) mod token_secrets;
@@ -26,9 +27,10 @@ use serde_json::json;
 
 use self::{
     binding_rule::{MethodCommand, RuleCommand},
+    grant_changes::{GrantChanges, RoleChanges, note_removed, note_removed_identities},
     grants::{
         GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, replace_if_set,
-        replace_unless_empty, require_change,
+        require_change,
     },
     role::RoleCommand,
     token_secrets::TokenSecretsCommand,
@@ -41,7 +43,7 @@ use crate::cli::{
     files::{
         STANDARD_INPUT, {self},
     },
-    output::{Format, LabeledValue, Output, or_dash, visible},
+    output::{Format, LabeledValue, Output, or_dash, secret_file::SecretFileArgs, visible},
 };
 
 /// The subcommands of `carrack acl`.
@@ -53,6 +55,8 @@ pub enum AclCommand {
         /// the datacenter's first server; @FILE reads it from a file
         #[arg(long, value_name = "SECRET", env = "CARRACK_BOOTSTRAP_SECRET", hide_env_values = true)]
         secret: Option<String>,
+        #[command(flatten)]
+        file: SecretFileArgs,
     },
     /// Manage ACL tokens
     #[command(subcommand)]
@@ -84,6 +88,8 @@ pub enum TokenCommand {
         /// Accessor ID of the token, or `self` for the token in use
         #[arg(value_name = "ACCESSOR")]
         accessor: String,
+        #[command(flatten)]
+        file: SecretFileArgs,
     },
     /// Update a token. Fields that you do not specify keep their values
     Update {
@@ -95,10 +101,9 @@ pub enum TokenCommand {
         description: Option<String>,
         /// The policies and identities of the token.
         #[command(flatten)]
-        grants: GrantArgs,
-        /// Name of a role to attach; can be repeated
-        #[arg(long = "role", value_name = "NAME")]
-        roles: Vec<String>,
+        grants: Box<GrantChanges>,
+        #[command(flatten)]
+        roles: RoleChanges,
     },
     /// Create a token with the same permissions as an existing token
     Clone {
@@ -108,6 +113,8 @@ pub enum TokenCommand {
         /// Human-readable description; default: the description of the original token
         #[arg(long)]
         description: Option<String>,
+        #[command(flatten)]
+        file: SecretFileArgs,
     },
     /// List tokens
     List {
@@ -141,6 +148,8 @@ pub struct TokenCreateArgs {
     /// Create a local token, which is valid only in this datacenter
     #[arg(long)]
     pub local: bool,
+    #[command(flatten)]
+    pub file: SecretFileArgs,
 }
 
 /// The subcommands of `carrack acl policy`.
@@ -212,7 +221,7 @@ pub struct PolicyCreateArgs {
 impl AclCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Bootstrap { secret } => {
+            Self::Bootstrap { secret, .. } => {
                 let secret = secret.as_deref().map(files::secret).transpose()?;
                 let request = BOOTSTRAP_ACL.with_body(&BootstrapRequest::default()).header(BOOTSTRAP_SECRET, secret);
                 print_new_token(&client.send(request).await?, client, output)
@@ -233,20 +242,34 @@ impl TokenCommand {
             Self::Create(arguments) => {
                 print_new_token(&client.send(CREATE_TOKEN.with_body(&arguments.body())).await?, client, output)
             }
-            Self::Read { accessor } => show_token(&read_token(accessor, client).await?, client, output).await,
+            Self::Read { accessor, .. } => {
+                let token = read_token(accessor, client).await?;
+                if output.has_secret_file() {
+                    return deliver_token(&token, ServiceNameFormat::for_user(client).await, output);
+                }
+                show_token(&token, client, output).await
+            }
             Self::Update { accessor, description, grants, roles } => {
                 require_change(description.is_some() || !grants.is_empty() || !roles.is_empty())?;
-                let body = read_token(accessor, client).await?.edited(|token| {
-                    replace_if_set(&mut token.description, description.as_ref());
-                    grants.apply_to(&mut token.policies, &mut token.identities);
-                    replace_unless_empty(&mut token.roles, links_by_name(roles));
-                });
-                show_token(&client.send(UPDATE_TOKEN.with_json(&body).variable(accessor)).await?, client, output).await
+                let found = read_token(accessor, client).await?;
+
+                let mut changed = found.value.clone();
+                replace_if_set(&mut changed.description, description.as_ref());
+                grants.apply_to(&mut changed.policies, &mut changed.identities, &found.tenancy)?;
+                roles.apply_to(&mut changed.roles, &found.tenancy)?;
+
+                let body = found.edited(|token| *token = changed);
+                let updated = client.send(UPDATE_TOKEN.with_json(&body).variable(accessor)).await?;
+
+                note_removed("policy", &found.policies, &updated.policies, output);
+                note_removed("role", &found.roles, &updated.roles, output);
+                note_removed_identities(&found.identities, &updated.identities, output);
+                show_token(&updated, client, output).await
             }
-            Self::Clone { accessor, description } => {
+            Self::Clone { accessor, description, .. } => {
                 let body = CloneTokenRequest { description: description.clone(), ..CloneTokenRequest::default() };
                 let token = client.send(CLONE_TOKEN.with_body(&body).variable(accessor)).await?;
-                print_new_token_as(&token, ServiceNameFormat::for_user(client).await, output)
+                deliver_token(&token, ServiceNameFormat::for_user(client).await, output)
             }
             Self::List { stale } => list_tokens(*stale, client, output).await,
             Self::Delete { accessor } => delete_token(accessor, client, output).await,
@@ -323,17 +346,35 @@ pub(crate) fn print_new_token(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    print_new_token_as(token, ServiceNameFormat::for_selection(&client.selection()), output)
+    deliver_token(token, ServiceNameFormat::for_selection(&client.selection()), output)
 }
 
-fn print_new_token_as(
+/// Prints a token with its secret, or writes the secret to the file that `--out` names.
+fn deliver_token(
     token: &Response<TokenEntry>,
     spelling: ServiceNameFormat,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
+    let file = match &token.secret_id {
+        Some(secret) => output.save_secret(secret.expose())?,
+        None if output.has_secret_file() => {
+            return Err(CliError::usage(
+                "nothing was written, because the server did not return the token's secret",
+                "reading a secret requires acl:write, the token's accessor ID, and a token that was created after \
+                 `carrack acl token-secrets enable`",
+            ));
+        }
+        None => None,
+    };
+
     if output.format() == Format::Json {
         return output.json(token);
     }
+    if let Some(file) = file {
+        print_token(&TokenEntry { secret_id: None, ..token.value.clone() }, spelling, output)?;
+        return output.line(&format!("\nWrote the secret to {file}. Pass it as `--token @FILE`."));
+    }
+
     print_token(token, spelling, output)?;
     output.line("\nThe secret is shown only once. To use the token: export CARRACK_TOKEN=<SecretID>")
 }
@@ -445,6 +486,7 @@ impl PolicyCreateArgs {
 
 fn print_policy(policy: &Response<PolicyEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
+        policy.warnings.iter().for_each(|warning| output.note(warning));
         return output.json(policy);
     }
     output.labeled_values([

@@ -18,7 +18,7 @@ use crate::cli::{
     client::Client,
     error::CliError,
     files,
-    output::{Format, Output},
+    output::{Format, Output, secret_file::SecretFileArgs},
 };
 
 /// The arguments of `carrack login`.
@@ -28,8 +28,10 @@ pub struct LoginArgs {
     #[command(flatten)]
     credential: LoginCredentialArgs,
     /// File to write the token's secret to, for use with CONSUL_HTTP_TOKEN_FILE; default: print the secret
-    #[arg(long, value_name = "FILE")]
-    token_sink_file: Option<PathBuf>,
+    #[arg(long, value_name = "FILE", conflicts_with = "out")]
+    pub token_sink_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub file: SecretFileArgs,
     /// Metadata to add to the token's description, such as pod=web-1; can be repeated
     #[arg(long, value_name = "NAME=TEXT", value_parser = pair)]
     meta: Vec<(String, String)>,

@@ -17,7 +17,10 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use crate::cli::{
-    access::acl::grants::{link_names, links_by_name, replace_if_set, replace_unless_empty, require_change},
+    access::acl::{
+        grant_changes::note_removed,
+        grants::{link_names, links_by_name, replace_if_set, replace_unless_empty, require_change},
+    },
     client::Client,
     error::CliError,
     output::{Format, LabeledValue, Output, or_dash},
@@ -69,7 +72,8 @@ pub enum NamespaceCommand {
         /// Name of the namespace
         #[arg(value_name = "NAME")]
         name: String,
-        /// Delete the namespace even if it is not empty
+        /// Delete the namespace even if it has tokens, policies, roles or intentions. Its unexpired certificates are
+        /// revoked with or without this flag
         #[arg(long)]
         force: bool,
     },
@@ -82,11 +86,11 @@ pub struct SettingArgs {
     #[arg(long)]
     pub description: Option<String>,
     /// Policy from the `default` namespace to apply to all tokens in this namespace; a token's own rules take
-    /// precedence; can be repeated
+    /// precedence; can be repeated; replaces the current list
     #[arg(long = "default-policy", value_name = "NAME")]
     pub policies: Vec<String>,
     /// Role from the `default` namespace to apply to all tokens in this namespace; a token's own rules take precedence;
-    /// can be repeated
+    /// can be repeated; replaces the current list
     #[arg(long = "default-role", value_name = "NAME")]
     pub roles: Vec<String>,
 }
@@ -112,7 +116,11 @@ impl NamespaceCommand {
                     settings.description.is_some() || !settings.policies.is_empty() || !settings.roles.is_empty(),
                 )?;
                 let body = found.edited(|namespace| settings.apply_to(&mut namespace.description, &mut namespace.acls));
-                print(&client.send(UPDATE_NAMESPACE.with_json(&body).variable(name)).await?, output)
+                let updated = client.send(UPDATE_NAMESPACE.with_json(&body).variable(name)).await?;
+
+                note_removed("default policy", &found.acls.policy_defaults, &updated.acls.policy_defaults, output);
+                note_removed("default role", &found.acls.role_defaults, &updated.acls.role_defaults, output);
+                print(&updated, output)
             }
             Self::Delegate { name, add, remove } => {
                 delegate(name, &DnsDelegationRequest { add: add.clone(), remove: remove.clone() }, client, output).await
@@ -205,7 +213,10 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
             "the namespace `{name}` is not empty: deleting it would also delete {}",
             describe_contents(&content)
         );
-        return Err(CliError::usage(what, "add --force to delete the namespace and its contents"));
+        return Err(CliError::usage(
+            what,
+            "add --force to delete the namespace and its contents, and revoke its certificates",
+        ));
     }
     client.send(DELETE_NAMESPACE.request().variable(name)).await?;
     if !content.login_references.is_empty() {

@@ -29,9 +29,14 @@ impl SignInLink {
 
 pub(crate) async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let link = SignInLink::create(client).await?;
+    let file = output.save_secret(&link.url)?;
+
     if output.format() == Format::Json {
         return output.json(&link);
     }
     output.note(&format!("this link signs in with your token; it works once, until {}", link.expires_at));
-    output.line(&link.url)
+    match file {
+        Some(file) => output.line(&format!("Wrote the link to {file}.")),
+        None => output.line(&link.url),
+    }
 }

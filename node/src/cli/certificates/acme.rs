@@ -12,7 +12,7 @@ use crate::cli::{
     access::namespace::scope::{ServiceArg, ServiceNameFormat},
     client::Client,
     error::CliError,
-    output::{Format, Output, visible},
+    output::{Format, Output, secret_file::SecretFileArgs, visible},
 };
 
 /// The subcommands of `carrack acme`.
@@ -37,6 +37,8 @@ pub enum CredentialCommand {
         /// Add the service's common name to every certificate. A common name can grant a database login
         #[arg(long)]
         include_common_name: bool,
+        #[command(flatten)]
+        file: SecretFileArgs,
     },
     /// List the credentials of this datacenter
     List,
@@ -52,7 +54,7 @@ impl AcmeCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Credential(command) = self;
         match command {
-            CredentialCommand::Create { service, description, include_common_name } => {
+            CredentialCommand::Create { service, description, include_common_name, .. } => {
                 let body = AcmeCredentialRequest {
                     service: Some(service.to_string()),
                     description: description.clone(),
@@ -78,12 +80,22 @@ impl AcmeCommand {
 
 async fn create(body: &AcmeCredentialRequest, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let created: Preserved<NewAcmeCredential> = client.send_as(CREATE_ACME_CREDENTIAL.with_body(body)).await?.value;
+
+    let variables = format!(
+        "ACME_DIRECTORY={}\nACME_KEY_ID={}\nACME_MAC_KEY={}",
+        visible(created.directory_url.as_deref().unwrap_or_default()),
+        visible(&created.credential.key_id),
+        visible(created.mac_key.expose()),
+    );
+    let file = output.save_secret(&variables)?;
+
     if output.format() == Format::Json {
         return output.json(&created);
     }
-    output.line(&format!("ACME_DIRECTORY={}", visible(created.directory_url.as_deref().unwrap_or_default())))?;
-    output.line(&format!("ACME_KEY_ID={}", visible(&created.credential.key_id)))?;
-    output.line(&format!("ACME_MAC_KEY={}", visible(created.mac_key.expose())))?;
+    match file {
+        Some(file) => output.line(&format!("Wrote the credential {} to {file}.", created.credential.key_id))?,
+        None => output.text(&format!("{variables}\n"))?,
+    }
     output.note("The MAC key is shown only once. It grants the service's identity in the mesh, so keep it secret.");
     created.warnings.messages.iter().for_each(|warning| output.note(warning));
     Ok(())

@@ -14,7 +14,7 @@ use crate::cli::{
     access::namespace::scope::ServiceArg,
     client::Client,
     error::CliError,
-    output::{Format, Output, or_dash},
+    output::{Format, Output, or_dash, secret_file::SecretFileArgs},
 };
 
 /// The subcommands of `carrack jwt`.
@@ -44,25 +44,32 @@ pub struct GetArgs {
     /// Lifetime of the token; at most 1h
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub ttl: String,
+    #[command(flatten)]
+    pub file: SecretFileArgs,
 }
 
 impl JwtCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Get(GetArgs { service, audience, ttl }) => {
+            Self::Get(GetArgs { service, audience, ttl, .. }) => {
                 let body = JwtSvidRequest {
                     service: Some(service.to_string()),
                     audience: audience.clone(),
                     ttl: Some(ttl).into(),
                 };
                 let response = client.send(SIGN_JWT_SVID.with_body(&body)).await?;
+                let file = output.save_secret(&response.svid)?;
+
                 if duration::parse(ttl).is_ok_and(|ttl| ttl > JWT_SVID_TTL_MAX) {
                     output.note(&format!("a JWT-SVID is valid for at most {}", duration::format(JWT_SVID_TTL_MAX)));
                 }
                 if output.format() == Format::Json {
                     return output.json(&response);
                 }
-                output.line(&response.svid)
+                match file {
+                    Some(file) => output.line(&format!("Wrote the JWT-SVID to {file}.")),
+                    None => output.line(&response.svid),
+                }
             }
             Self::Keys => {
                 let response = client.send(LIST_JWT_KEYS.request()).await?;

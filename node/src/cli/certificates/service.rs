@@ -96,6 +96,11 @@ impl NamesArgs {
             self.check_removes_something(service, client).await?;
         }
 
+        for address in self.add.iter().filter_map(|name| LeafName::parse_ip(name.trim()).ok()) {
+            output
+                .note(&format!("--dns takes a DNS name; to add an IP address or range, use --ip {}", address.value()));
+        }
+
         let ttl = if self.no_ttl { Some("0s") } else { self.ttl.as_deref() };
         let body = ServiceNamesRequest {
             // The server would put a bare name into the token's namespace.

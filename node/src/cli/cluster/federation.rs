@@ -24,7 +24,6 @@ use crate::cli::{
     client::Client,
     cluster::token::duration_text,
     error::CliError,
-    files,
     output::{Format, Output, or_dash, visible, yes_or_no},
 };
 
@@ -145,6 +144,7 @@ fn note_warnings(policy: &PromotionPolicy, output: &mut Output<'_>) {
 
 async fn token(body: &FederationTokenRequest, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
+    token.header_warnings().iter().for_each(|warning| output.warning(&warning.message));
     note_policy(&token.datacenter, &token.promotion, output);
 
     if output.format() == Format::Json {
@@ -164,14 +164,13 @@ async fn save_token(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let is_new = !file.exists();
+    let is_new = output.has_secret_file();
     if is_new {
         let token = client.send(CREATE_FEDERATION_TOKEN.with_body(body)).await?;
+        token.header_warnings().iter().for_each(|warning| output.warning(&warning.message));
         note_policy(&token.datacenter, &token.promotion, output);
 
-        let directory = file.parent().filter(|parent| *parent != Path::new("")).unwrap_or(Path::new("."));
-        let name = file.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        files::write_all(directory, &[(name, format!("{}\n", token.token.expose()).as_bytes())])?;
+        output.save_secret(token.token.expose())?;
     }
     let file = file.display().to_string();
     match (output.format(), is_new) {

@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::cli::{
     client::Client,
     error::CliError,
-    output::{Format, Output, visible},
+    output::{Format, Output, secret_file::SecretFileArgs, visible},
 };
 
 /// The subcommands of `carrack token`.
@@ -26,6 +26,8 @@ pub enum TokenCommand {
         /// Lifetime of the token, such as 30m; default: chosen by the server
         #[arg(long, value_name = "DURATION", value_parser = duration_text)]
         ttl: Option<String>,
+        #[command(flatten)]
+        file: SecretFileArgs,
     },
     /// Create a one-time join token for an agent
     Agent {
@@ -35,6 +37,8 @@ pub enum TokenCommand {
         /// Lifetime of the token, such as 30m; default: chosen by the server
         #[arg(long, value_name = "DURATION", value_parser = duration_text)]
         ttl: Option<String>,
+        #[command(flatten)]
+        file: SecretFileArgs,
     },
     /// List unused join tokens for servers, agents and datacenters
     List,
@@ -54,8 +58,8 @@ pub fn duration_text(text: &str) -> Result<String, duration::ParseDurationError>
 impl TokenCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
-            Self::Join { node, ttl } => create_token(false, node, ttl.as_ref(), client, output).await,
-            Self::Agent { node, ttl } => create_token(true, node, ttl.as_ref(), client, output).await,
+            Self::Join { node, ttl, .. } => create_token(false, node, ttl.as_ref(), client, output).await,
+            Self::Agent { node, ttl, .. } => create_token(true, node, ttl.as_ref(), client, output).await,
             Self::List => list(client, output).await,
             Self::Delete { id } => delete(id, client, output).await,
         }
@@ -92,12 +96,18 @@ async fn create_token(
     };
     let token =
         client.send(endpoint.with_body(&JoinTokenRequest { node_name: Some(node.into()), ttl: ttl.into() })).await?;
+    let file = output.save_secret(token.token.expose())?;
+
     if output.format() == Format::Json {
         return output.json(&token);
     }
-    output.line(&format!("{what} for {}, valid for one use until {}:", token.node_name, token.expires_at))?;
-    output.line(&format!("\n{}\n", visible(token.token.expose())))?;
-    output.line(&format!("{instruction}, with its own data directory:"))?;
-    output.line(&format!("\n{}", visible(token.command.expose())))?;
+    if let Some(file) = file {
+        output.line(&format!("Wrote the token to {file}. Pass it as `--join @FILE` before {}.", token.expires_at))?;
+    } else {
+        output.line(&format!("{what} for {}, valid for one use until {}:", token.node_name, token.expires_at))?;
+        output.line(&format!("\n{}\n", visible(token.token.expose())))?;
+        output.line(&format!("{instruction}, with its own data directory:"))?;
+        output.line(&format!("\n{}", visible(token.command.expose())))?;
+    }
     token.warning.iter().try_for_each(|warning| output.line(&format!("\nWarning: {}.", visible(warning))))
 }

@@ -165,7 +165,12 @@ const SCOPED_LOCALLY: &[&str] = &[
 /// missing.
 const DAEMONS: [&str; 3] = ["dev", "server", "agent"];
 
-fn path(row: &str) -> &str {
+/// Returns at least one row for every command.
+pub(super) fn all_rows() -> impl Iterator<Item = &'static str> {
+    [DATACENTER_WIDE, SHARED, SCOPED, SCOPED_LOCALLY].into_iter().flatten().copied()
+}
+
+pub(super) fn path(row: &str) -> &str {
     row.split_once(':').map_or(row, |(path, _)| path)
 }
 
@@ -185,7 +190,12 @@ fn runnable_commands(command: &clap::Command, prefix: &str, found: &mut BTreeSet
 }
 
 /// Runs a row, and returns the exit code, the output and the standard error.
-fn run_row(server: &Canned, row: &str, flags: &[&str], variables: &[(&str, &str)]) -> (ExitCode, String, String) {
+pub(super) fn run_row(
+    server: &Canned,
+    row: &str,
+    flags: &[&str],
+    variables: &[(&str, &str)],
+) -> (ExitCode, String, String) {
     let directory = tempfile::tempdir().expect("a directory");
     let place = |name: &str| directory.path().join(name).display().to_string();
     let (file, csr, out) = (place("file"), place("csr"), place("out"));

@@ -9,7 +9,7 @@ use crate::cli::{
     error::CliError,
 };
 
-/// The flags that grant permissions to a token or role.
+/// The flags that grant permissions to a new token or role.
 #[derive(Clone, Debug, Args)]
 pub struct GrantArgs {
     /// Name of a policy to attach; can be repeated
@@ -23,7 +23,7 @@ pub struct GrantArgs {
     pub node_identities: Vec<NodeIdentityEntry>,
 }
 
-fn service_identity(text: &str) -> Result<ServiceIdentityEntry, SpiffeError> {
+pub(super) fn service_identity(text: &str) -> Result<ServiceIdentityEntry, SpiffeError> {
     let (service, datacenters) = text.split_once(':').unwrap_or((text, ""));
     let names = datacenters.split(',').filter(|name| !name.is_empty());
     let datacenters = names.map(|name| Name::parse("datacenter", name).map(|name| name.to_string()));
@@ -33,28 +33,10 @@ fn service_identity(text: &str) -> Result<ServiceIdentityEntry, SpiffeError> {
     })
 }
 
-fn node_identity(text: &str) -> Result<NodeIdentityEntry, String> {
+pub(super) fn node_identity(text: &str) -> Result<NodeIdentityEntry, String> {
     let (node, datacenter) = text.split_once(':').ok_or("expected NAME:DC, a node name and its datacenter")?;
     let name = |what, text| Name::parse(what, text).map(|name| name.to_string()).map_err(|error| error.to_string());
     Ok(NodeIdentityEntry { node_name: name("node", node)?, datacenter: name("datacenter", datacenter)? })
-}
-
-impl GrantArgs {
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.policies.is_empty() && self.service_identities.is_empty() && self.node_identities.is_empty()
-    }
-
-    /// Replaces those lists of a token or role for which the user has passed flags.
-    pub(crate) fn apply_to(&self, policies: &mut Vec<Link>, identities: &mut IdentityFields) {
-        replace_unless_empty(policies, links_by_name(&self.policies));
-        if !self.service_identities.is_empty() || !self.node_identities.is_empty() {
-            // New identities must also replace those that were written as templated policies.
-            (identities.service_identities, identities.node_identities) = identities.expanded();
-            identities.templated_policies.clear();
-            replace_unless_empty(&mut identities.service_identities, self.service_identities.clone());
-            replace_unless_empty(&mut identities.node_identities, self.node_identities.clone());
-        }
-    }
 }
 
 pub(crate) fn replace_unless_empty<T>(list: &mut Vec<T>, replacement: Vec<T>) {

@@ -8,6 +8,7 @@ use carrack_client::{
 use clap::Subcommand;
 
 use super::{
+    grant_changes::{GrantChanges, note_removed, note_removed_identities},
     grants::{
         GrantArgs, format_node_identities, format_service_identities, link_names, links_by_name, replace_if_set,
         require_change,
@@ -55,7 +56,7 @@ pub enum RoleCommand {
         description: Option<String>,
         /// The policies and identities of the role.
         #[command(flatten)]
-        grants: GrantArgs,
+        grants: Box<GrantChanges>,
     },
     /// List roles
     List,
@@ -85,12 +86,18 @@ impl RoleCommand {
             Self::Update { role, name, description, grants } => {
                 let found = read(role, client).await?;
                 require_change(name.is_some() || description.is_some() || !grants.is_empty())?;
-                let body = found.edited(|role| {
-                    replace_if_set(&mut role.name, name.as_ref());
-                    replace_if_set(&mut role.description, description.as_ref());
-                    grants.apply_to(&mut role.policies, &mut role.identities);
-                });
-                print(&client.send(UPDATE_ROLE.with_json(&body).variable(&found.id)).await?, client, output).await
+
+                let mut changed = found.value.clone();
+                replace_if_set(&mut changed.name, name.as_ref());
+                replace_if_set(&mut changed.description, description.as_ref());
+                grants.apply_to(&mut changed.policies, &mut changed.identities, &found.tenancy)?;
+
+                let body = found.edited(|role| *role = changed);
+                let updated = client.send(UPDATE_ROLE.with_json(&body).variable(&found.id)).await?;
+
+                note_removed("policy", &found.policies, &updated.policies, output);
+                note_removed_identities(&found.identities, &updated.identities, output);
+                print(&updated, client, output).await
             }
             Self::List => list(client, output).await,
             Self::Delete { role } => {

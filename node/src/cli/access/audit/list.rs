@@ -5,9 +5,12 @@ use std::{collections::BTreeSet, time::Duration};
 use carrack_authority::{id::RequestId, spiffe::DEFAULT_NAMESPACE, time::Timestamp};
 use carrack_base::{config::duration, system::SystemClock};
 use carrack_ports::WallClock;
-use carrack_server::audit::{
-    query::Filter,
-    record::{LogName, Record, parse_time},
+use carrack_server::{
+    audit::{
+        query::Filter,
+        record::{LogName, Record, parse_time},
+    },
+    service::pattern_warnings,
 };
 use clap::Args;
 
@@ -88,6 +91,15 @@ impl ListArgs {
         if filter.since.zip(filter.until).is_some_and(|(since, until)| since > until) {
             return Err(CliError::usage("--since is later than --until", "swap the two values"));
         }
+
+        // The logs may be local files, in which case no server checks the filters.
+        for (name, value) in [("actor", &self.actor), ("action", &self.action), ("target", &self.target)] {
+            if let Some(warning) = value.as_deref().and_then(|value| pattern_warnings::for_list_parameter(name, value))
+            {
+                output.note(&warning.message);
+            }
+        }
+
         let Sources { logs, unread, .. } = sources::open(&self.selection, &filter, client).await?;
         unread.iter().for_each(|note| output.note(note));
         let sources = logs.into_iter();
@@ -173,7 +185,7 @@ fn truncate(text: &str, width: usize) -> String {
 /// Prints JSON exactly as it is stored, so that the output of one complete log can be verified.
 fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
-        return output.line(line);
+        return output.stored_json_line(line);
     }
     // The columns have fixed widths, because the rows are printed as they arrive.
     let is_wide = output.table_width() == TableWidth::Wide;

@@ -99,7 +99,7 @@ impl NamespaceClass {
             )
             | Command::Audit(_)
             | Command::Logout
-            | Command::Ui
+            | Command::Ui { .. }
             | Command::Version | Command::Completion { .. }
             | Command::ManPages { .. }
             | Command::Config(ConfigCommand::Validate { .. } | ConfigCommand::Show(_)) => Shared,
