@@ -30,6 +30,8 @@ pub struct Parameters {
     pub envelope_payload_bytes: usize,
     /// The verifiers for the signatures of certificates and CSRs.
     pub signature_verifiers: Verifiers,
+    /// Whether an operator's files are accessed on worker threads, which the simulator cannot schedule.
+    pub uses_file_workers: bool,
 }
 
 /// The parameters of this process were already read or installed.
@@ -48,6 +50,7 @@ impl Parameters {
         disconnected_agent_grace: Duration::from_secs(60),
         envelope_payload_bytes: 16 << 20,
         signature_verifiers: signature::ALL,
+        uses_file_workers: true,
     };
 
     /// Returns the parameters of this process. They cannot change after the first call.

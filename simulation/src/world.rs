@@ -96,6 +96,7 @@ fn parameters(scenario: &Scenario) -> Parameters {
             default.envelope_payload_bytes
         },
         signature_verifiers: verifiers::for_certificates(),
+        uses_file_workers: false,
     }
 }
 

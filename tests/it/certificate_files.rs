@@ -2,6 +2,7 @@
 //! outage, and when the reload hook fails.
 
 mod failing_renewal;
+mod host_faults;
 mod one_shot;
 mod revocation_expiry;
 

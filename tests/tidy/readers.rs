@@ -1,4 +1,4 @@
-//! Production code reads files only through `carrack_base::written_text`, which bounds and decodes them.
+//! Production code reads files only through `carrack_base::input_file`, which bounds and decodes them.
 
 use super::scan::tokens;
 
@@ -18,13 +18,13 @@ const READS: [&[&str]; 9] = [
 /// Source files that may read files directly, each with its number of such calls and the reason.
 const ALLOWED: [(&str, usize, &str); 11] = [
     ("node/src/cli/dev/layout.rs", 2, "a directory lock and a directory sync"),
-    ("node/base/src/input_file.rs", 2, "the reader itself"),
+    ("node/base/src/input_file.rs", 1, "the reader itself"),
     ("node/base/src/keys/store/file.rs", 2, "carrack's own key files, and a directory sync"),
     ("node/base/src/data_directory/storage.rs", 2, "carrack's own lock file"),
     ("node/base/src/data_directory/audit_files.rs", 2, "a bounded part of carrack's own file, and a directory sync"),
     ("node/src/cli/access/audit/file_lines.rs", 1, "streams an audit log of any size in bounded lines"),
     ("node/src/cli/cluster/import.rs", 2, "streams a Consul snapshot, whose reader has its own limits"),
-    ("node/base/src/leaf_files/directory.rs", 3, "directory locks and syncs"),
+    ("node/base/src/leaf_files/directory.rs", 2, "directory locks"),
     ("node/server/src/enroll/formation_guards.rs", 1, "a directory sync"),
     ("node/ports/src/directory.rs", 3, "carrack's own files, such as Raft snapshots, and a directory sync"),
     ("node/src/cli/files.rs", 2, "passes standard input to the reader, and syncs a directory"),
@@ -50,9 +50,7 @@ pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
         Some((_, count, reason)) => {
             vec![format!("{path}: expected {count} direct reads ({reason}), found lines {lines:?}")]
         }
-        None => {
-            lines.iter().map(|line| format!("{path}:{line}: read files with `carrack_base::written_text`")).collect()
-        }
+        None => lines.iter().map(|line| format!("{path}:{line}: read files with `carrack_base::input_file`")).collect(),
     }
 }
 

@@ -10,6 +10,7 @@ use std::{
 
 use carrack_authority::{id::Serial, key::Der, spiffe::Name};
 use carrack_base::{
+    file_worker,
     input_file::read_text_blocking,
     leaf_files::{LeafFeed, LeafFileContents, WrittenRoots, clone_key},
 };
@@ -64,6 +65,11 @@ pub fn read_token_file(path: &Path) -> Result<Uuid, FileFeedError> {
 }
 
 impl FileFeed {
+    async fn token(&self) -> Result<Uuid, FileFeedError> {
+        let result = file_worker::run(&self.token_file, |path| Ok(read_token_file(path))).await;
+        result.map_err(|error| FileFeedError::TokenUnreadable(self.token_file.clone(), error))?
+    }
+
     /// Returns the roots, waiting until a server has sent them since this agent started.
     async fn roots(&self) -> Result<Vec<Der>, FileFeedError> {
         let mut bundles = self.state_cache.bundles();
@@ -85,7 +91,7 @@ impl LeafFeed for FileFeed {
         loop {
             let mut bundles = self.state_cache.bundles();
             let roots = self.roots().await?;
-            let secret = read_token_file(&self.token_file)?;
+            let secret = self.token().await?;
             let rights = self.state_cache.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
             let rights = rights.map_err(|error| FileFeedError::PermissionsUnknown(self.token_file.clone(), error))?;
             let service = self.service.within(&rights.namespace);

@@ -9,26 +9,20 @@ use std::{
     path::Path,
 };
 
-use tokio::io::AsyncReadExt;
 use zeroize::Zeroizing;
+
+use crate::file_worker;
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 /// Size of the read buffer. Most tokens, keys and certificates fit into a single read.
 const CHUNK_BYTES: usize = 8 << 10;
 
-/// Reads and decodes a text file of at most `bytes_max` bytes.
+/// Reads and decodes a text file of at most `bytes_max` bytes, on a [`file_worker`].
 pub async fn read_text(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<String>> {
-    let mut file = tokio::fs::File::open(path).await?;
-    let (mut bytes, mut chunk) = (Zeroizing::new(Vec::new()), Zeroizing::new(vec![0; CHUNK_BYTES]));
-    loop {
-        match file.read(&mut chunk).await? {
-            0 => return decode(&bytes),
-            count => append(&mut bytes, &chunk[..count], bytes_max)?,
-        }
-    }
+    file_worker::run(path, move |path| read_text_blocking(path, bytes_max)).await
 }
 
-/// The blocking form of [`read_text`].
+/// The blocking form of [`read_text`]. A long-running process must not call it with an operator's path on its runtime.
 pub fn read_text_blocking(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<String>> {
     decode(&read_bytes(path, bytes_max)?)
 }

@@ -6,6 +6,8 @@ mod contents;
 mod crl_file;
 mod directory;
 mod errors;
+mod existing;
+mod file_set;
 mod permissions;
 mod pkcs12;
 mod reload_hook;
@@ -21,6 +23,7 @@ pub use self::{
     contents::{CHAIN, CRLS, LeafFileContents, ROOTS, clone_key, key_file, leaf_file},
     directory::{FilesError, create_directory, lock_if_unmanaged},
     errors::LeafFileProblems,
+    existing::ExistingFiles,
     permissions::{FileAccess, FileAccessError, Mode, Owner, group_name, user_name},
     pkcs12::Pkcs12Error,
     reload_hook::{CommandLine, ParseReloadHookError, ReloadHook, ReloadHookError, ReloadSignal},
@@ -56,11 +59,6 @@ pub struct LeafFileSettings {
 }
 
 impl LeafFileSettings {
-    /// Returns the name under which the servers know the program. The directory must exist.
-    pub fn program_name(&self) -> String {
-        format!("files:{}", self.directory.canonicalize().as_ref().unwrap_or(&self.directory).display())
-    }
-
     /// Rejects CRLs for a service whose certificate file is itself named `crl.pem`.
     pub fn check_file_names(&self) -> Result<(), FilesError> {
         if self.writes_crls && leaf_file(&self.service) == CRLS { Err(FilesError::CrlFileTaken) } else { Ok(()) }

@@ -7,6 +7,7 @@ use std::{
     fmt, fs, io,
     os::unix::fs::{FileTypeExt, PermissionsExt},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use carrack_ports::BoxedStream;
@@ -14,14 +15,17 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::{
     net::{UnixListener, UnixStream, unix::UCred},
     task::coop::unconstrained,
+    time::sleep,
 };
 
 use self::inspector::Inspector;
 use crate::{
     cgroup::{Inspection, Workload},
-    log, os,
+    file_worker, log, os,
 };
 
+/// Interval at which an idle listener checks that its socket file still exists.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Socket file mode. Any user who can reach the file may connect, because authorization is based on the peer's
 /// credentials.
 const SOCKET_MODE: u32 = 0o666;
@@ -80,9 +84,27 @@ impl UnixSocketListener {
             tokio::task::coop::consume_budget().await;
             return Ok(queued?.0);
         }
-        let accepted = self.listener.accept().await;
+
+        let accepted = loop {
+            tokio::select! {
+                accepted = self.listener.accept() => break accepted,
+                () = wait_for_deletion(&self.path) => self.restore_socket_file(),
+            }
+        };
         self.woke_at = os::ticks_since_boot();
         Ok(accepted?.0)
+    }
+
+    fn restore_socket_file(&mut self) {
+        let path = self.path.display();
+
+        match bind(&self.path) {
+            Ok(listener) => {
+                self.listener = listener;
+                log::warn!(%path, "the Unix socket was deleted, and has been created again");
+            }
+            Err(error) => log::error!(%path, %error, "the Unix socket was deleted, and cannot be created again"),
+        }
     }
 
     /// Returns `None` if the peer's process ID may have been reused.
@@ -100,12 +122,7 @@ impl UnixSocketListener {
 impl LocalSockets for UnixSockets {
     fn listen(&self, path: &Path, inspection: Inspection) -> io::Result<Box<dyn LocalListener>> {
         let inspector = (inspection != Inspection::default()).then(|| Inspector::new(inspection)).transpose()?;
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        remove_stale_socket(path)?;
-        let listener = UnixListener::bind(path)?;
-        fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
+        let listener = bind(path)?;
         if cfg!(not(target_os = "linux")) {
             log::warn!(
                 "cannot identify the executable of a Unix socket client on this operating system; `unix.path` is \
@@ -143,6 +160,26 @@ impl Drop for UnixSocketListener {
     fn drop(&mut self) {
         // Ignore the error: the next start removes a stale socket file.
         drop(fs::remove_file(&self.path));
+    }
+}
+
+fn bind(path: &Path) -> io::Result<UnixListener> {
+    if let Some(parent) = path.parent() {
+        fs::create_dir_all(parent)?;
+    }
+    remove_stale_socket(path)?;
+
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(SOCKET_MODE))?;
+    Ok(listener)
+}
+
+async fn wait_for_deletion(path: &Path) {
+    loop {
+        sleep(FILE_CHECK_INTERVAL).await;
+        if matches!(file_worker::run(path, Path::try_exists).await, Ok(false)) {
+            return;
+        }
     }
 }
 

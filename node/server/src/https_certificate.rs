@@ -1,9 +1,6 @@
 //! Reloads the operator's HTTPS certificate when its files change.
 
-use std::{
-    sync::{Arc, Mutex},
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use carrack_base::{
     config::CertificateFiles,
@@ -11,9 +8,10 @@ use carrack_base::{
     tls::identity::{CertificateFileError, ServerIdentity},
 };
 use carrack_ports::{WallClock, error_chain::format_chain};
-use tokio::{sync::watch, task::spawn_blocking, time::timeout};
-
-use crate::monitoring::reports::lock;
+use tokio::{
+    sync::{Mutex, watch},
+    time::sleep,
+};
 
 /// The files are polled, because inotify misses changes on network file systems and behind Kubernetes' symlinks.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,16 +26,17 @@ pub struct HttpsCertificate {
 }
 
 impl HttpsCertificate {
-    pub fn load(files: CertificateFiles, clock: Arc<dyn WallClock>) -> Result<Arc<Self>, CertificateFileError> {
+    pub async fn load(files: CertificateFiles, clock: Arc<dyn WallClock>) -> Result<Arc<Self>, CertificateFileError> {
         let identity = Arc::<ServerIdentity>::default();
-        identity.load_files(&files, clock.now())?;
+        identity.load_files(&files, clock.now()).await?;
         Ok(Arc::new(Self { identity, files, clock, error: Mutex::default() }))
     }
 
     /// Rereads the files. Logs a new certificate, and an error that differs from the previous one.
-    pub fn reload(&self) {
-        let mut last_error = lock(&self.error);
-        let loaded = self.identity.load_files(&self.files, self.clock.now()).map_err(|error| format_chain(&error));
+    pub async fn reload(&self) {
+        let mut last_error = self.error.lock().await;
+        let loaded =
+            self.identity.load_files(&self.files, self.clock.now()).await.map_err(|error| format_chain(&error));
         match &loaded {
             Ok(true) => log::info!("reloaded the HTTPS certificate"),
             Err(error) if last_error.as_ref() != Some(error) => {
@@ -49,13 +48,17 @@ impl HttpsCertificate {
     }
 
     /// Reloads the files until `stopped` becomes `true`.
-    #[expect(clippy::disallowed_methods, reason = "simulated servers have no certificate files")]
     pub async fn reload_periodically(self: Arc<Self>, mut stopped: watch::Receiver<bool>) {
-        while timeout(RELOAD_INTERVAL, stopped.wait_for(|stopped| *stopped)).await.is_err() {
-            let certificate = self.clone();
-            if let Err(error) = spawn_blocking(move || certificate.reload()).await {
-                log::error!(%error, "cannot reload the HTTPS certificate");
+        let reloads = async {
+            loop {
+                sleep(RELOAD_INTERVAL).await;
+                self.reload().await;
             }
+        };
+
+        tokio::select! {
+            () = reloads => {}
+            _ = stopped.wait_for(|stopped| *stopped) => {}
         }
     }
 }

@@ -21,7 +21,7 @@ use crate::initial_setup::{read_auth, read_management_token};
 pub async fn unusable_server_files(config: &Config) -> Vec<String> {
     let mut problems = Vec::new();
     if let Some(files) = config.https.files.as_ref().filter(|_| config.listen.https.is_some()) {
-        let loaded = ServerIdentity::default().load_files(files, SystemClock.now());
+        let loaded = ServerIdentity::default().load_files(files, SystemClock.now()).await;
         problems.extend(loaded.err().map(|error| format_chain(&error)));
     }
     let encryption = &config.key_encryption;
@@ -38,7 +38,7 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
     }
     let formation = &config.formation;
     if let Some(file) = &formation.join_secret_file {
-        problems.extend(JoinSecret::read(file).err().map(|error| format_chain(&error)));
+        problems.extend(JoinSecret::read(file).await.err().map(|error| format_chain(&error)));
     }
     if let Some(file) = &formation.management_token_file {
         problems.extend(read_management_token(file).await.err().map(|error| error.to_string()));

@@ -16,6 +16,7 @@ use carrack_authority::{
 use carrack_base::{
     config::{Config, Recovery},
     data_directory::{DataDirectory, NodeIdentity},
+    file_worker,
     keys::{serial::random_serial, server_keys::ServerCredential},
     log,
     telemetry::labels::Port,
@@ -82,9 +83,9 @@ impl ServerBuilder {
         primary: Option<PrimaryToken>,
     ) -> Result<NodeIdentity, StartError> {
         // A wrong path must fail now. Later errors are retried, because the file may be in the middle of an update.
-        JoinSecret::read(secret_file)?;
+        JoinSecret::read(secret_file).await?;
         let (store, commitment) = (data.load_or_create_store_id(|| self.random_store())?, data.commitment()?);
-        let report = watch::Sender::new(self.report(store, commitment.as_ref(), primary.as_ref()));
+        let report = watch::Sender::new(self.report(store, commitment.as_ref(), primary.as_ref()).await);
         let mut responder = self.serve_probes(secret_file, report.subscribe()).await?;
         let candidate = Candidate { builder: self, data, primary: primary.as_ref(), commitment, report };
         let joined = candidate.run(secret_file).await;
@@ -98,27 +99,36 @@ impl ServerBuilder {
         }
     }
 
-    fn report(&self, store: StoreId, commitment: Option<&Commitment>, primary: Option<&PrimaryToken>) -> EmptyServer {
+    async fn report(
+        &self,
+        store: StoreId,
+        commitment: Option<&Commitment>,
+        primary: Option<&PrimaryToken>,
+    ) -> EmptyServer {
         let unusable_token = primary.and_then(|token| token.as_ref().err().cloned());
         let may_only_join = self.config.formation.expected_servers.is_none();
         let may_only_join = may_only_join.then(|| "bootstrap_expect is not set".to_owned());
+
+        let mut refusal = self.creation_refusal(primary.is_none()).await.or(unusable_token).or(may_only_join);
+        if refusal.is_none() {
+            refusal = self.backup_refusal().await;
+        }
+
         EmptyServer {
             name: self.config.node_name.clone(),
             store,
             settings: describe_datacenter(&self.config, primary.and_then(|token| token.as_ref().ok())),
             founder: commitment.map(|commitment| commitment.founder),
-            refusal: self
-                .creation_refusal(primary.is_none())
-                .or(unusable_token)
-                .or(may_only_join)
-                .or_else(|| self.backup_refusal()),
+            refusal,
         }
     }
 
     /// Returns the reason why the backup directory forbids a formation, if it does.
-    fn backup_refusal(&self) -> Option<String> {
+    async fn backup_refusal(&self) -> Option<String> {
         let directory = self.config.backup.directory.as_ref().filter(|_| !self.config.formation.ignores_backups)?;
-        let evidence = match backup_of(&self.config.datacenter, directory) {
+        let datacenter = self.config.datacenter.clone();
+
+        let evidence = match file_worker::run(directory, move |directory| backup_of(&datacenter, directory)).await {
             Ok(name) => {
                 format!("the backup {} shows that this datacenter has existed", directory.join(name?).display())
             }
@@ -133,7 +143,7 @@ impl ServerBuilder {
     }
 
     /// Returns the reason why the settings or the marker file forbid a new datacenter, if they do.
-    pub(super) fn creation_refusal(&self, is_primary: bool) -> Option<String> {
+    pub(super) async fn creation_refusal(&self, is_primary: bool) -> Option<String> {
         if is_primary && self.config.formation.is_secondary {
             let reason = "`secondary` is set, but the server has no federation token; start it with --join-primary";
             return Some(reason.into());
@@ -142,7 +152,7 @@ impl ServerBuilder {
             return Some(problem);
         }
         let marker = self.config.formation.marker_file.as_ref()?;
-        match marker.try_exists() {
+        match file_worker::run(marker, Path::try_exists).await {
             Ok(false) => None,
             Ok(true) => Some(format!(
                 "the marker file {} shows that this datacenter has existed before. If all its disks are lost, recover \
@@ -193,7 +203,7 @@ impl Candidate<'_> {
     async fn run(mut self, secret_file: &Path) -> Result<Option<NodeIdentity>, StartError> {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
-            let round = match JoinSecret::read(secret_file) {
+            let round = match JoinSecret::read(secret_file).await {
                 Ok(secret) => self.round(&secret).await?,
                 Err(error) => Round::Waiting(describe(&error)),
             };
@@ -213,7 +223,7 @@ impl Candidate<'_> {
 
     async fn round(&mut self, secret: &JoinSecret) -> Result<Round, StartError> {
         let (config, store) = (&self.builder.config, self.report.borrow().store);
-        let own = self.builder.report(store, self.commitment.as_ref(), self.primary);
+        let own = self.builder.report(store, self.commitment.as_ref(), self.primary).await;
         self.report.send_replace(own.clone());
         let client =
             PeerClient { secret, config, network: &*self.builder.ports.network, clock: &self.builder.tls_clock() };

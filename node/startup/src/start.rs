@@ -99,7 +99,11 @@ pub(super) async fn start(
     progress: watch::Sender<String>,
 ) -> Result<Server, StartError> {
     let https_files = config.https.files.clone().filter(|_| config.listen.https.is_some());
-    let https = https_files.map(|files| HttpsCertificate::load(files, ports.wall_clock.clone())).transpose()?;
+    let https = match https_files {
+        Some(files) => Some(HttpsCertificate::load(files, ports.wall_clock.clone()).await?),
+        None => None,
+    };
+
     let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
     let key_files = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let is_restored = matches!(start, StartMode::Restored);

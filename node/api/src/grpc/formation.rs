@@ -64,8 +64,9 @@ impl FormationService {
         Self { secret_file, datacenter, server: Responder::Member(context) }
     }
 
-    fn authenticate<T>(&self, request: &Request<T>, proof: &SecretProof) -> Result<SecretHolder, Status> {
-        let holder = authenticate(self.secret_file.as_deref(), &self.datacenter, request.extensions().get(), proof);
+    async fn authenticate<T: Sync>(&self, request: &Request<T>, proof: &SecretProof) -> Result<SecretHolder, Status> {
+        let holder =
+            authenticate(self.secret_file.as_deref(), &self.datacenter, request.extensions().get(), proof).await;
         match &self.server {
             Responder::Member(context) => {
                 audited_rpc::finish(context, &audited_rpc::trail(context, request, SERVER_JOIN), holder)
@@ -75,7 +76,7 @@ impl FormationService {
     }
 
     async fn probe(&self, request: Request<SecretProof>) -> Result<Response<ProbeResponse>, Status> {
-        let caller = self.authenticate(&request, request.get_ref())?;
+        let caller = self.authenticate(&request, request.get_ref()).await?;
         let empty = match &self.server {
             Responder::Member(_) => None,
             // A connection can outlive the formation, and must not report a member as empty.
@@ -89,7 +90,7 @@ impl FormationService {
 
     async fn join(&self, request: Request<SecretJoinRequest>) -> Result<Response<SecretJoinResponse>, Status> {
         let SecretJoinRequest { proof, server } = request.get_ref().clone();
-        let caller = self.authenticate(&request, &proof.unwrap_or_default())?;
+        let caller = self.authenticate(&request, &proof.unwrap_or_default()).await?;
         let Responder::Member(context) = &self.server else {
             return Err(Status::unavailable("the server belongs to no datacenter"));
         };

@@ -17,7 +17,7 @@ use carrack_agent::{
 use carrack_base::{
     cgroup::{AllowedCgroup, Inspection, Workload},
     grpc_client::{call_with_timeout, failure_reason},
-    input_file::read_text_blocking,
+    input_file::read_text,
     leaf_files::{group_name, user_name},
     local_sockets::Caller,
     log,
@@ -212,7 +212,7 @@ impl Callers {
             }
             CallerAuthentication::Platform { method, token_file } => {
                 // Read the file for each login, because the platform rotates the token.
-                let token = read_text_blocking(token_file, TOKEN_BYTES_MAX).map_err(|error| {
+                let token = read_text(token_file, TOKEN_BYTES_MAX).await.map_err(|error| {
                     let file = token_file.display();
                     IdentityError::Unavailable(format!("cannot read the platform token from {file}: {error}"))
                 })?;

@@ -3,11 +3,13 @@
 //! file names that programs open are symlinks through `..data`.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions, Permissions},
+    fs::{self, DirBuilder, File, Permissions},
     io::{self, ErrorKind, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, symlink},
+    os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
 };
+
+use rustix::fs::{AtFlags, CWD, Mode, OFlags, linkat, open, openat};
 
 use super::{contents::NamedFile, permissions::FileAccess};
 
@@ -34,6 +36,8 @@ pub enum FilesError {
     },
     #[error("the certificate of a service named `crl` is written to crl.pem; rename the service or turn off its CRLs")]
     CrlFileTaken,
+    #[error("{0} has no certificate; all files are written together with the next one")]
+    NoCertificate(PathBuf),
     /// Another process manages certificate files in the directory.
     #[error(
         "another process manages the certificate files in {0}; use a separate directory for each service and each \
@@ -65,6 +69,19 @@ pub(super) struct ManagedDirectory {
     held: File,
 }
 
+/// A new generation directory. Its files are created through the handle, because the owner of the output directory
+/// could replace the path with a symlink.
+struct Generation {
+    path: PathBuf,
+    handle: File,
+}
+
+impl Generation {
+    fn add_hard_link(&self, source: &Path, name: &str) -> io::Result<()> {
+        Ok(linkat(CWD, source, &self.handle, name, AtFlags::empty())?)
+    }
+}
+
 /// Takes a shared lock on a directory for a one-time write. Fails if another process manages the files there. Returns
 /// `None` if the directory does not exist yet or cannot be opened.
 pub fn lock_if_unmanaged(path: &Path) -> Result<Option<File>, FilesError> {
@@ -94,6 +111,22 @@ impl ManagedDirectory {
         }
     }
 
+    /// Opens and locks the directory again if it has been deleted or replaced.
+    pub(super) fn reopen_if_replaced(&mut self) -> Result<(), FilesError> {
+        let inode = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
+        let locked = self.held.metadata().map(inode).ok();
+        let current = fs::metadata(&self.path).map(inode).ok();
+        if current.is_some() && current == locked {
+            return Ok(());
+        }
+
+        // Inode numbers can change on some file systems, where the old lock would conflict with the new one. An error
+        // means that the old directory is gone.
+        let _ = self.held.unlock();
+        *self = Self::open(&self.path, &self.access)?;
+        Ok(())
+    }
+
     /// Atomically replaces all files. The previous generation remains until [`Self::remove_old_generations`] is called.
     pub(super) fn replace_files(&self, files: &[NamedFile]) -> Result<(), FilesError> {
         self.update_files(files, &[])
@@ -120,12 +153,11 @@ impl ManagedDirectory {
         }
         let generation = self.create_generation()?;
         for (name, contents) in files {
-            let path = generation.join(name);
-            self.write(&path, contents).map_err(failed("write", &path))?;
+            self.write(&generation, name, contents).map_err(failed("write", &generation.path.join(name)))?;
         }
         for name in unchanged {
             let current = self.path.join(CURRENT_LINK).join(name);
-            fs::hard_link(&current, generation.join(name)).map_err(failed("create a hard link to", &current))?;
+            generation.add_hard_link(&current, name).map_err(failed("create a hard link to", &current))?;
         }
         self.activate_generation(&generation)
     }
@@ -166,8 +198,8 @@ impl ManagedDirectory {
         }
         let generation = self.create_generation()?;
         for name in names {
-            let (from, to) = (self.path.join(name), generation.join(name));
-            match fs::canonicalize(&from).and_then(|from| fs::hard_link(from, &to)) {
+            let from = self.path.join(name);
+            match fs::canonicalize(&from).and_then(|from| generation.add_hard_link(&from, name)) {
                 Err(error) if error.kind() != ErrorKind::NotFound => {
                     return Err(failed("create a hard link to", &from)(error));
                 }
@@ -179,24 +211,25 @@ impl ManagedDirectory {
 
     /// Creates the next generation directory. It skips existing numbers, which a process that was killed during a write
     /// may have left.
-    fn create_generation(&self) -> Result<PathBuf, FilesError> {
+    fn create_generation(&self) -> Result<Generation, FilesError> {
         let last = self.names()?.iter().filter_map(|name| generation_number(name)).max().unwrap_or_default();
         let path = self.path.join(format!("{GENERATION_PREFIX}{}", last.saturating_add(1)));
-        create_directory(&path, &self.access)?;
-        Ok(path)
+        let handle = create_directory(&path, &self.access)?;
+        Ok(Generation { path, handle })
     }
 
-    fn write(&self, path: &Path, contents: &[u8]) -> io::Result<()> {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    fn write(&self, generation: &Generation, name: &str, contents: &[u8]) -> io::Result<()> {
+        let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+        let mut file = File::from(openat(&generation.handle, name, flags, Mode::RUSR | Mode::WUSR)?);
+
         file.write_all(contents)?;
         self.access.apply_to(&file)?;
         file.sync_all()
     }
 
-    fn activate_generation(&self, generation: &Path) -> Result<(), FilesError> {
-        let synced = File::open(generation).and_then(|directory| directory.sync_all());
-        synced.map_err(failed("sync", generation))?;
-        self.link(CURRENT_LINK, Path::new(generation.file_name().unwrap_or_default()))?;
+    fn activate_generation(&self, generation: &Generation) -> Result<(), FilesError> {
+        generation.handle.sync_all().map_err(failed("sync", &generation.path))?;
+        self.link(CURRENT_LINK, Path::new(generation.path.file_name().unwrap_or_default()))?;
         self.held.sync_all().map_err(failed("sync", &self.path))
     }
 
@@ -214,13 +247,22 @@ impl ManagedDirectory {
     }
 }
 
-pub fn create_directory(path: &Path, access: &FileAccess) -> Result<(), FilesError> {
+/// Creates and opens a directory for files with this owner and mode.
+pub fn create_directory(path: &Path, access: &FileAccess) -> Result<File, FilesError> {
     DirBuilder::new().mode(0o700).create(path).map_err(failed("create the directory", path))?;
-    let opened = access.set_owner(path).and_then(|()| {
-        // Set the mode explicitly, because the umask restricts the mode that is passed at creation.
-        fs::set_permissions(path, Permissions::from_mode(access.directory_mode()))
-    });
-    opened.map_err(failed("set the owner and mode of", path))
+    assign_directory(path, access).map_err(failed("set the owner and mode of", path))
+}
+
+/// Refuses a symlink, with which the owner of the parent directory could take over any file.
+fn assign_directory(path: &Path, access: &FileAccess) -> io::Result<File> {
+    // The components omit a trailing slash, which would override `NOFOLLOW`.
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    let directory = File::from(open(path.components().as_path(), flags, Mode::empty())?);
+
+    // Set the mode explicitly, because the umask restricts the mode that is passed at creation.
+    access.set_owner(&directory)?;
+    directory.set_permissions(Permissions::from_mode(access.directory_mode()))?;
+    Ok(directory)
 }
 
 /// Parses the generation number from a directory name.

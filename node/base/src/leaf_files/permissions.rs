@@ -5,7 +5,7 @@ use std::{
     fmt,
     fs::{File, Permissions},
     io,
-    os::unix::fs::{PermissionsExt, chown, fchown},
+    os::unix::fs::{PermissionsExt, fchown},
     path::Path,
     str::FromStr,
 };
@@ -146,9 +146,7 @@ impl FileAccess {
 
     /// Sets the owner and the mode of an open file. The owner may control its directory, so a path would not be safe.
     pub fn apply_to(&self, file: &File) -> io::Result<()> {
-        if let Some(owner) = &self.owner {
-            fchown(file, Some(owner.user), owner.group)?;
-        }
+        self.set_owner(file)?;
         file.set_permissions(Permissions::from_mode(self.mode.0))
     }
 
@@ -159,8 +157,8 @@ impl FileAccess {
     }
 
     /// Changes the owner of a file or directory to the configured owner, if there is one.
-    pub(super) fn set_owner(&self, path: &Path) -> io::Result<()> {
-        self.owner.as_ref().map_or(Ok(()), |owner| chown(path, Some(owner.user), owner.group))
+    pub(super) fn set_owner(&self, file: &File) -> io::Result<()> {
+        self.owner.as_ref().map_or(Ok(()), |owner| fchown(file, Some(owner.user), owner.group))
     }
 }
 

@@ -14,9 +14,9 @@ use rustix::{
     io::Errno,
     process::{Pid, Signal, kill_process, kill_process_group},
 };
-use tokio::{process::Command, time::timeout};
+use tokio::{process::Command, runtime::Handle, time::timeout};
 
-use crate::input_file::read_text_blocking;
+use crate::{file_worker, input_file::read_text};
 
 /// Timeout for a reload command. When it expires, the command's whole process group is killed.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
@@ -137,7 +137,15 @@ impl CommandLine {
         for (name, _) in std::env::vars_os().filter(|(name, _)| may_hold_token(name)) {
             command.env_remove(name);
         }
-        let mut child = command.spawn().map_err(|source| ReloadHookError::NotStarted(self.text.clone(), source))?;
+
+        // Spawning waits until the program has been loaded from its file.
+        let runtime = Handle::current();
+        let spawn = file_worker::run(program.as_ref(), move |_| {
+            let _context = runtime.enter();
+            command.spawn()
+        });
+        let mut child = spawn.await.map_err(|source| ReloadHookError::NotStarted(self.text.clone(), source))?;
+
         let group = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         match timeout(COMMAND_TIMEOUT, child.wait()).await {
             Ok(Ok(status)) if status.success() => Ok(()),
@@ -180,8 +188,8 @@ impl FromStr for ReloadSignal {
 }
 
 impl ReloadSignal {
-    fn send(&self) -> Result<(), ReloadHookError> {
-        let read = first_line(&self.pid_file);
+    async fn send(&self) -> Result<(), ReloadHookError> {
+        let read = first_line(&self.pid_file).await;
         let text = read.map_err(|source| ReloadHookError::NoProcess(self.pid_file.clone(), Some(source)))?;
         // Require a positive PID, because `kill` treats zero and negative numbers as process groups.
         let id = text.trim().parse::<i32>().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
@@ -190,8 +198,8 @@ impl ReloadSignal {
     }
 }
 
-fn first_line(path: &Path) -> io::Result<String> {
-    let text = read_text_blocking(path, PID_FILE_BYTES_MAX)?;
+async fn first_line(path: &Path) -> io::Result<String> {
+    let text = read_text(path, PID_FILE_BYTES_MAX).await?;
     Ok(text.lines().next().unwrap_or_default().to_owned())
 }
 
@@ -209,7 +217,7 @@ impl ReloadHook {
     pub async fn run(&self) -> Result<(), ReloadHookError> {
         match self {
             Self::Run(command) => command.run().await,
-            Self::Signal(signal) => signal.send(),
+            Self::Signal(signal) => signal.send().await,
         }
     }
 }

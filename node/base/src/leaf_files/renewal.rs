@@ -1,16 +1,19 @@
 //! Keeps one service's certificate files up to date. Separate loops write the next certificate, write the next CRLs,
-//! and run the reload hook. While renewals fail, the previous certificate stays in place and its roots are updated.
+//! restore deleted files, and run the reload hook. While renewals fail, the previous certificate stays in place and its
+//! roots are updated.
 
 mod roots;
 
-use std::{convert::Infallible, error::Error, future::pending, path::Path, sync::Arc, time::Duration};
-
-use carrack_authority::{
-    backoff::Backoff,
-    key::Der,
-    time::Timestamp,
-    x509::{CertificateFacts, pem},
+use std::{
+    convert::Infallible,
+    error::Error,
+    future::pending,
+    path::Path,
+    sync::{Arc, PoisonError},
+    time::Duration,
 };
+
+use carrack_authority::{backoff::Backoff, key::Der};
 use carrack_ports::{Entropy, WallClock, error_chain::format_chain};
 use tokio::{
     sync::{Mutex, watch},
@@ -21,16 +24,17 @@ use zeroize::Zeroizing;
 pub use self::roots::WrittenRoots;
 use super::{
     LeafFileSettings,
-    contents::{CHAIN, CRLS, LeafFileContents, ROOTS, leaf_file},
-    crl_file::crl_file,
-    directory::{FilesError, ManagedDirectory},
+    contents::{CRLS, LeafFileContents, leaf_file},
+    directory::FilesError,
     errors::{LeafFileProblemKind, LeafFileProblems},
+    existing::ExistingFiles,
+    file_set::FileSet,
     pkcs12::Pkcs12Error,
     read_password,
 };
 use crate::{
     crl_subscriptions::{CrlSet, CrlSubscription, CrlSubscriptions},
-    input_file::read_text_blocking,
+    file_worker,
     jitter::up_to_half,
     loaded_trust::{Program, ProgramTrust, Programs},
     log,
@@ -51,6 +55,8 @@ pub const RELOAD_INTERVAL_MIN: Duration = Duration::from_secs(10);
 pub const RELOAD_DURATION: Duration = Duration::from_secs(2);
 /// How long new CRLs wait at startup, so that they are written together with the first certificate.
 const FIRST_LEAF_WAIT: Duration = Duration::from_secs(5);
+/// Interval between checks for deleted files.
+const RESTORE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The source of the certificates that are written to files.
 pub trait LeafFeed: Send {
@@ -97,8 +103,10 @@ pub struct LeafFileWriter {
 
 /// The state that the loops of one writer share.
 struct Output {
-    /// The directory, and the CRLs that were last written to it. The lock is held while the reload hook runs.
-    files: Mutex<(ManagedDirectory, Option<Arc<CrlSet>>)>,
+    /// Only the directory's worker thread takes this lock.
+    files: Arc<std::sync::Mutex<FileSet>>,
+    /// The CRLs that were last written. The lock is held during each update, and while the reload hook runs.
+    written_crls: Mutex<Option<Arc<CrlSet>>>,
     /// Signals each update of the files.
     updates: watch::Sender<()>,
     subscription: Option<CrlSubscription>,
@@ -117,7 +125,7 @@ impl LeafFileWriter {
     pub async fn run_forever<F: LeafFeed>(&self, feed: &mut F) {
         loop {
             let error = self.renewal_loop(feed, true).await;
-            self.report_update_failure(&error, self.existing_leaf_expiry(), RETRY_DELAY_MAX);
+            self.report_update_failure(&format_chain(&error), RETRY_DELAY_MAX).await;
             sleep(RETRY_DELAY_MAX).await;
         }
     }
@@ -125,13 +133,14 @@ impl LeafFileWriter {
     /// Runs the renewal loop. If `is_patient` is set, a failure to obtain or write the first certificate is retried
     /// instead of returned.
     async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, is_patient: bool) -> LeafFileUpdateError<F::Error> {
-        let output = match self.open() {
-            Ok(output) => output,
+        let (output, existing) = match self.open().await {
+            Ok(opened) => opened,
             Err(error) => return error.into(),
         };
 
         let error = tokio::select! {
-            error = self.renew_leaf(&output, feed, is_patient) => error,
+            error = self.renew_leaf(&output, feed, existing.written_roots(), is_patient) => error,
+            never = self.restore_periodically(&output) => match never {},
             never = self.update_crls(&output, output.updates.subscribe()) => match never {},
             never = self.reload(&output, output.updates.subscribe()) => match never {},
         };
@@ -140,30 +149,33 @@ impl LeafFileWriter {
         error
     }
 
-    fn open(&self) -> Result<Output, FilesError> {
-        self.settings.check_file_names()?;
-        let path = &self.settings.directory;
-        let directory = ManagedDirectory::open(path, &self.settings.access)?;
+    async fn open(&self) -> Result<(Output, ExistingFiles), FilesError> {
+        let settings = self.settings.clone();
+        let files = on_worker(&self.settings.directory, |_| FileSet::open(settings)).await?;
+        let existing = self.existing_files().await?;
 
-        let subscribe = || self.crls.subscribe(&self.settings.program_name(), path.join(CRLS).exists());
-        let subscription = self.settings.writes_crls.then(subscribe);
+        let subscribe = || self.crls.subscribe(&existing.program_name, existing.has_crls);
+        let trust_on_disk = existing.roots.as_ref().map(|roots| ProgramTrust::read(roots, &existing.chain));
 
-        let chain = self.existing_certificates(CHAIN).unwrap_or_default();
-        let on_disk = self.existing_certificates(ROOTS).map(|roots| ProgramTrust::read(&roots, &chain));
-        let program = self.programs.register(on_disk);
-
-        Ok(Output { files: Mutex::new((directory, None)), updates: watch::Sender::new(()), subscription, program })
+        let output = Output {
+            files: Arc::new(files.into()),
+            written_crls: Mutex::default(),
+            updates: watch::Sender::new(()),
+            subscription: self.settings.writes_crls.then(subscribe),
+            program: self.programs.register(trust_on_disk),
+        };
+        Ok((output, existing))
     }
 
     async fn renew_leaf<F: LeafFeed>(
         &self,
         output: &Output,
         feed: &mut F,
+        mut written_roots: Option<WrittenRoots>,
         mut is_patient: bool,
     ) -> LeafFileUpdateError<F::Error> {
-        let (mut until, mut unwritten) = (self.existing_leaf_expiry(), None);
+        let mut unwritten = None;
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-        let mut written_roots = self.existing_roots();
 
         loop {
             let next = match unwritten.take() {
@@ -172,7 +184,7 @@ impl LeafFileWriter {
             };
             let written = match next {
                 Ok(contents) => match self.write(output, &contents).await {
-                    Ok(()) => Ok(contents.not_after),
+                    Ok(()) => Ok(contents),
                     Err(error) => {
                         unwritten = Some(contents);
                         Err(error)
@@ -182,20 +194,20 @@ impl LeafFileWriter {
                 Err(error) => return LeafFileUpdateError::Feed(error),
             };
             match written {
-                Ok(not_after) => {
+                Ok(LeafFileContents { leaf, roots, not_after, .. }) => {
                     let (service, place) = (&self.settings.service, self.settings.directory.display());
                     log::info!(
                         "updated the certificate files of {service} in {place}; the certificate is valid until \
                          {not_after}"
                     );
                     self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, None);
-                    (until, is_patient) = (Some(not_after), true);
-                    written_roots = self.existing_roots();
+                    is_patient = true;
+                    written_roots = WrittenRoots::new(&leaf, roots);
                     backoff.reset();
                 }
                 Err(error) if is_patient || matches!(error, LeafFileUpdateError::Feed(_)) => {
                     let pause = backoff.next_delay();
-                    self.report_update_failure(&error, until, pause);
+                    self.report_update_failure(&format_chain(&error), pause).await;
 
                     let retry_at = Instant::now() + pause / 2 + up_to_half(pause, &*self.entropy);
                     if self.update_roots_until(retry_at, output, feed, written_roots.as_mut()).await {
@@ -214,21 +226,19 @@ impl LeafFileWriter {
         output: &Output,
         contents: &LeafFileContents,
     ) -> Result<(), LeafFileUpdateError<E>> {
-        let password = self.password()?;
-        let mut files = contents.files(&self.settings.service, password.as_ref().map(|password| password.as_str()))?;
+        let password = self.password().await?;
+        let files = contents.files(&self.settings.service, password.as_ref().map(|password| password.as_str()))?;
         if let Some(subscription) = &output.subscription {
             subscription.set_expiry(contents.not_after);
             // The first files should include the CRLs, but the certificate is also written after a timeout.
             subscription.wait_for_decision().await;
         }
-        let (directory, written_crls) = &mut *output.files.lock().await;
+
+        let mut written_crls = output.written_crls.lock().await;
         let crls = output.subscription.as_ref().and_then(CrlSubscription::current);
-        files.extend(crls.as_deref().map(|crls| crl_file(&self.settings.directory, crls)));
-        if crls.is_none() && self.settings.writes_crls && self.settings.directory.join(CRLS).exists() {
-            directory.update_files(&files, &[CRLS.into()])?;
-        } else {
-            directory.replace_files(&files)?;
-        }
+        let crls_to_write = crls.clone();
+        self.change_files(output, move |set| set.replace_all(files, crls_to_write.as_deref())).await?;
+
         *written_crls = crls;
         output.program.record_written(ProgramTrust::read(&contents.roots, &contents.chain));
         output.updates.send_replace(());
@@ -240,7 +250,8 @@ impl LeafFileWriter {
         let Some(subscription) = &output.subscription else { return pending().await };
         // A reload for the CRLs alone would delay the reload for the first certificate.
         while timeout(FIRST_LEAF_WAIT, updates.changed()).await.is_err() {
-            if let Some(not_after) = self.existing_leaf_expiry().filter(|_| self.settings.directory.join(CRLS).exists())
+            if let Ok(existing) = self.existing_files().await
+                && let Some(not_after) = existing.needs_crls_until()
             {
                 subscription.set_expiry(not_after);
                 break;
@@ -248,9 +259,10 @@ impl LeafFileWriter {
         }
         let (path, mut backoff) = (self.settings.directory.join(CRLS), Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
         loop {
-            let written = output.files.lock().await.1.clone();
+            let written = output.written_crls.lock().await.clone();
             subscription.next(written.as_ref()).await;
-            let problem = write_crls(&self.settings.directory, output, subscription)
+            let problem = self
+                .write_crls(output, subscription)
                 .await
                 .err()
                 .map(|error| format!("cannot update the CRLs in {}: {}", path.display(), format_chain(&error)));
@@ -267,8 +279,45 @@ impl LeafFileWriter {
         }
     }
 
-    fn password(&self) -> Result<Option<Zeroizing<String>>, FilesError> {
-        self.settings.pkcs12_password_file.as_deref().map(read_password).transpose()
+    /// Replaces the CRLs and keeps the other files, unless the current CRLs have already been written.
+    async fn write_crls(&self, output: &Output, subscription: &CrlSubscription) -> Result<(), FilesError> {
+        let mut written = output.written_crls.lock().await;
+        let Some(crls) = subscription.current().filter(|crls| written.as_ref() != Some(crls)) else { return Ok(()) };
+
+        let crls_to_write = crls.clone();
+        self.change_files(output, move |set| set.replace_crls(&crls_to_write)).await?;
+
+        *written = Some(crls);
+        output.updates.send_replace(());
+        Ok(())
+    }
+
+    /// Restored files do not trigger the reload hook. Their contents are unchanged, and the hook may be the cause of
+    /// the deletion.
+    async fn restore_periodically(&self, output: &Output) -> Infallible {
+        let LeafFileSettings { service, directory, .. } = &self.settings;
+        let problem_path = directory.join(leaf_file(service));
+        let mut last_problem = None;
+
+        loop {
+            sleep(RESTORE_INTERVAL).await;
+
+            let error = self.change_files(output, FileSet::restore).await.err();
+            let problem = error.map(|error| {
+                format!("the certificate files of {service} are missing or inaccessible: {}", format_chain(&error))
+            });
+
+            if let Some(message) = problem.as_ref().filter(|_| problem != last_problem) {
+                log::error!("{message}; retrying");
+            }
+            self.troubles.set(&problem_path, LeafFileProblemKind::Files, problem.clone());
+            last_problem = problem;
+        }
+    }
+
+    async fn password(&self) -> Result<Option<Zeroizing<String>>, FilesError> {
+        let Some(path) = &self.settings.pkcs12_password_file else { return Ok(None) };
+        on_worker(path, read_password).await.map(Some)
     }
 
     /// After each update, runs the reload hook, removes the previous files, and acknowledges the new ones.
@@ -281,11 +330,18 @@ impl LeafFileWriter {
             }
 
             let (crls, trust) = {
-                let (directory, crls) = &*output.files.lock().await;
+                let crls = output.written_crls.lock().await;
                 updates.mark_unchanged();
+
+                // The program cannot load missing files. `restore_periodically` reports the error.
+                if self.change_files(output, FileSet::restore).await.is_err() {
+                    retry_at = Some(Instant::now() + RESTORE_INTERVAL);
+                    continue;
+                }
                 retry_at = self.run_reload_hook(&mut backoff).await;
+
                 // Readers of the previous files have had the duration of the reload hook to finish.
-                if let Err(error) = directory.remove_old_generations() {
+                if let Err(error) = self.change_files(output, |set| set.remove_old_generations()).await {
                     let place = self.settings.directory.display();
                     log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {place}");
                 }
@@ -326,39 +382,46 @@ impl LeafFileWriter {
         Some(Instant::now() + pause)
     }
 
-    fn report_update_failure(&self, error: &(dyn Error + 'static), until: Option<Timestamp>, pause: Duration) {
-        let (service, place) = (&self.settings.service, self.settings.directory.display());
-        let standing = match until {
-            Some(until) if until > self.clock.now() => format!("the existing files in {place} are valid until {until}"),
-            Some(until) => format!("the existing files in {place} expired at {until}"),
-            None => format!("no files have been written to {place} yet"),
+    async fn report_update_failure(&self, error: &str, pause: Duration) {
+        let service = &self.settings.service;
+        let directory = self.settings.directory.display();
+
+        let expiry = self.existing_files().await.map(|files| files.leaf_expiry.filter(|_| files.has_key));
+        let files_status = match expiry {
+            Ok(Some(until)) if until > self.clock.now() => {
+                format!("the existing files in {directory} are valid until {until}")
+            }
+            Ok(Some(until)) => format!("the existing files in {directory} expired at {until}"),
+            Ok(None) => format!("{directory} has no usable certificate"),
+            Err(_) => format!("the files in {directory} cannot be read"),
         };
-        let trouble = format!("cannot update the certificate files of {service}: {}; {standing}", format_chain(error));
-        log::warn!("{trouble}; retrying within {} s", pause.as_secs());
-        self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, Some(trouble));
+
+        let problem = format!("cannot update the certificate files of {service}: {error}; {files_status}");
+        log::warn!("{problem}; retrying within {} s", pause.as_secs());
+        self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, Some(problem));
     }
 
-    /// Returns the expiry time of the certificate that is already on disk, for example from an earlier run.
-    pub fn existing_leaf_expiry(&self) -> Option<Timestamp> {
-        let certificates = self.existing_certificates(&leaf_file(&self.settings.service))?;
-        CertificateFacts::read(certificates.first()?.as_bytes()).ok().map(|facts| facts.not_after)
+    /// Reads the files that are on disk now.
+    pub async fn existing_files(&self) -> Result<ExistingFiles, FilesError> {
+        let settings = self.settings.clone();
+        on_worker(&self.settings.directory, move |_| Ok(ExistingFiles::read(&settings))).await
     }
 
-    /// Returns `None` if the file is missing or damaged.
-    fn existing_certificates(&self, file: &str) -> Option<Vec<Der>> {
-        let text = read_text_blocking(&self.settings.directory.join(file), pem::PEM_BYTES_MAX).ok()?;
-        pem::decode_certificates(&text).ok()
+    async fn change_files(
+        &self,
+        output: &Output,
+        change: impl FnOnce(&mut FileSet) -> Result<(), FilesError> + Send + 'static,
+    ) -> Result<(), FilesError> {
+        let files = output.files.clone();
+        on_worker(&self.settings.directory, move |_| change(&mut files.lock().unwrap_or_else(PoisonError::into_inner)))
+            .await
     }
 }
 
-/// Replaces the CRLs and keeps the other files, unless the current CRLs have already been written.
-async fn write_crls(path: &Path, output: &Output, subscription: &CrlSubscription) -> Result<(), FilesError> {
-    let (directory, written) = &mut *output.files.lock().await;
-    if let Some(crls) = subscription.current().filter(|crls| written.as_ref() != Some(crls)) {
-        let others = Vec::from_iter(directory.current_files()?.into_iter().filter(|name| name != CRLS));
-        directory.update_files(&[crl_file(path, &crls)], &others)?;
-        *written = Some(crls);
-        output.updates.send_replace(());
-    }
-    Ok(())
+async fn on_worker<T: Send + 'static>(
+    path: &Path,
+    work: impl FnOnce(&Path) -> Result<T, FilesError> + Send + 'static,
+) -> Result<T, FilesError> {
+    let result = file_worker::run(path, |path| Ok(work(path))).await;
+    result.map_err(|source| FilesError::Io { action: "access", path: path.into(), source })?
 }

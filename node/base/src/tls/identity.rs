@@ -25,7 +25,7 @@ use webpki::EndEntityCert;
 use zeroize::Zeroizing;
 
 use crate::{
-    config::CertificateFiles, input_file::read_text_blocking, keys::server_keys::ServerCredential, log,
+    config::CertificateFiles, input_file::read_text, keys::server_keys::ServerCredential, log,
     telemetry::expiry::validity,
 };
 
@@ -83,13 +83,12 @@ pub enum CertificateFileError {
 impl ServerIdentity {
     /// Sets an operator's certificate for all later handshakes. After an error, the previous certificate stays in use.
     /// Returns whether the chain has changed.
-    pub fn load_files(&self, files: &CertificateFiles, now: Timestamp) -> Result<bool, CertificateFileError> {
-        let read = |path: &Path| {
-            read_text_blocking(path, FILE_BYTES_MAX)
-                .map_err(|source| CertificateFileError::Unreadable { path: path.into(), source })
-        };
+    pub async fn load_files(&self, files: &CertificateFiles, now: Timestamp) -> Result<bool, CertificateFileError> {
+        let chain_pem = read_file(&files.chain).await?;
+        let key_pem = read_file(&files.key).await?;
+
         let no_certificate = || CertificateFileError::NoCertificate(files.chain.clone());
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(read(&files.chain)?.as_bytes()).collect();
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(no_certificate)?;
         let Validity { not_before: from, not_after: until } = validity(&chain[0]).ok_or_else(no_certificate)?;
         let file_validity = chain.iter().filter_map(|it| validity(it)).min_by_key(|it| it.not_after);
@@ -101,7 +100,7 @@ impl ServerIdentity {
             // Raft and the agents do not use this certificate, so it must not prevent a restart.
             log::warn!(%error, "HTTPS clients will reject this server; replace the certificate");
         }
-        let key = PrivateKeyDer::from_pem_slice(read(&files.key)?.as_bytes()).ok().map(Zeroizing::new);
+        let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).ok().map(Zeroizing::new);
         let signing = key.and_then(|key| any_supported_type(&key).ok());
         let key = CertifiedKey::new(chain, signing.ok_or_else(|| CertificateFileError::NoKey(files.key.clone()))?);
         key.keys_match().map_err(|error| match error {
@@ -182,6 +181,11 @@ impl ResolvesClientCert for ServerIdentity {
     fn has_certs(&self) -> bool {
         self.shown.load().is_some()
     }
+}
+
+async fn read_file(path: &Path) -> Result<Zeroizing<String>, CertificateFileError> {
+    let text = read_text(path, FILE_BYTES_MAX).await;
+    text.map_err(|source| CertificateFileError::Unreadable { path: path.into(), source })
 }
 
 /// Converts a DER certificate to the rustls type.

@@ -6,7 +6,7 @@ use aws_lc_rs::{
     hmac,
     key_wrap::{AES_256, AesKek, KeyWrap},
 };
-use carrack_base::input_file::read_text_blocking;
+use carrack_base::input_file::read_text;
 use futures::future::{BoxFuture, FutureExt};
 use zeroize::Zeroizing;
 
@@ -23,8 +23,7 @@ const OVERHEAD_BYTES: usize = 8;
 pub(super) struct FileWrapper(pub(super) PathBuf);
 
 impl FileWrapper {
-    /// Reads the small file on the calling thread, so that the simulator stays deterministic.
-    fn key(&self) -> Result<AesKek, WrapError> {
+    async fn key(&self) -> Result<AesKek, WrapError> {
         let path = self.0.display();
         let invalid = || {
             WrapError::Refused(format!(
@@ -32,8 +31,9 @@ impl FileWrapper {
                  without spaces, such as the output of `openssl rand -base64 32`"
             ))
         };
-        let text = read_text_blocking(&self.0, FILE_BYTES_MAX).map_err(|error| match error.kind() {
+        let text = read_text(&self.0, FILE_BYTES_MAX).await.map_err(|error| match error.kind() {
             ErrorKind::InvalidData => invalid(),
+            ErrorKind::TimedOut => WrapError::Unavailable(format!("cannot read the wrapping key from {path}: {error}")),
             _ => WrapError::Refused(format!("cannot read the wrapping key from {path}: {error}")),
         })?;
         let secret = text.trim().as_bytes();
@@ -49,7 +49,7 @@ impl KeyWrapper for FileWrapper {
     fn wrap<'a>(&'a self, data_key: &'a [u8]) -> BoxFuture<'a, Result<Wrapped, WrapError>> {
         async move {
             let mut ciphertext = vec![0; data_key.len() + OVERHEAD_BYTES];
-            let wrapped = self.key()?.wrap(data_key, &mut ciphertext);
+            let wrapped = self.key().await?.wrap(data_key, &mut ciphertext);
             wrapped.map_err(|_| WrapError::Refused("the data key has an invalid length".into()))?;
             Ok(Wrapped { wrapping_key: format!("the file {}", self.0.display()), ciphertext })
         }
@@ -59,7 +59,7 @@ impl KeyWrapper for FileWrapper {
     fn unwrap<'a>(&'a self, ciphertext: &'a [u8]) -> BoxFuture<'a, Result<Zeroizing<Vec<u8>>, WrapError>> {
         async move {
             let mut data_key = Zeroizing::new(vec![0; ciphertext.len().saturating_sub(OVERHEAD_BYTES)]);
-            let unwrapped = self.key()?.unwrap(ciphertext, &mut data_key);
+            let unwrapped = self.key().await?.unwrap(ciphertext, &mut data_key);
             unwrapped.map_err(|_| WrapError::Refused(format!("{} contains a different key", self.0.display())))?;
             Ok(data_key)
         }

@@ -15,7 +15,7 @@ use std::{
 };
 
 use carrack_authority::{State, WatchKey, plan::renew::RECHECK_INTERVAL, root::Ca, spiffe::Name};
-use carrack_base::{log, network::Network};
+use carrack_base::{file_worker, log, network::Network};
 use carrack_raft::AppliedState;
 use futures::future::{BoxFuture, FutureExt};
 
@@ -54,7 +54,7 @@ impl Task for MarkerTask {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let path = self.path.display();
-            match create_marker(&self.path) {
+            match file_worker::run(&self.path, create_marker).await {
                 Ok(()) => {}
                 // Another program may provide the file, as Kubernetes does for the Helm chart.
                 Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) => {

@@ -14,7 +14,7 @@ use carrack_authority::{
     spiffe::Name,
 };
 use carrack_base::{
-    input_file::read_text_blocking,
+    input_file::read_text,
     log,
     tls::{channel_binding::ChannelBinding, peer::PeerIdentity},
 };
@@ -56,9 +56,8 @@ pub enum JoinSecretError {
 pub struct JoinSecret(hmac::Key);
 
 impl JoinSecret {
-    /// Reads the small file on the calling thread, so that the simulator stays deterministic.
-    pub fn read(path: &Path) -> Result<Self, JoinSecretError> {
-        let text = read_text_blocking(path, FILE_BYTES_MAX);
+    pub async fn read(path: &Path) -> Result<Self, JoinSecretError> {
+        let text = read_text(path, FILE_BYTES_MAX).await;
         let text = text.map_err(|source| JoinSecretError::Unreadable { path: path.into(), source })?;
         let secret = text.trim();
         if secret.len() < SECRET_BYTES_MIN || secret.contains('\n') {
@@ -99,7 +98,7 @@ pub struct SecretHolder {
 }
 
 /// Verifies a caller's proof with the secret in `file`.
-pub fn authenticate(
+pub async fn authenticate(
     file: Option<&Path>,
     datacenter: &Name,
     peer: Option<&PeerIdentity>,
@@ -107,7 +106,7 @@ pub fn authenticate(
 ) -> Result<SecretHolder, Status> {
     let file = file.ok_or_else(|| Status::permission_denied("the server has no join_secret_file"))?;
     // The caller is not authenticated yet, so it must not learn the path.
-    let secret = JoinSecret::read(file);
+    let secret = JoinSecret::read(file).await;
     let secret =
         secret.map_err(|_| Status::permission_denied("the server cannot read its join secret; see its log"))?;
     let binding = peer.and_then(|peer| peer.binding).filter(|binding| secret.is_valid(REQUEST, *binding, &proof.mac));
@@ -133,7 +132,9 @@ impl JoinSecretTask {
     }
 
     async fn reconcile(&self, state: &State) -> Result<(), StepError> {
-        let (fingerprint, secrets) = (JoinSecret::read(&self.file)?.fingerprint(), state.cluster().join_secrets());
+        let fingerprint = JoinSecret::read(&self.file).await?.fingerprint();
+        let secrets = state.cluster().join_secrets();
+
         match secrets.retirement(&fingerprint) {
             Some(Retirement::Disabled) => Ok(()),
             Some(reason) => Err(reason.into()),
@@ -185,35 +186,35 @@ mod tests {
 
     const SECRET: &str = "0123456789abcdef0123456789abcdef";
 
-    fn read(text: &str) -> Result<JoinSecret, JoinSecretError> {
+    async fn read(text: &str) -> Result<JoinSecret, JoinSecretError> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, text).unwrap();
-        JoinSecret::read(file.path())
+        JoinSecret::read(file.path()).await
     }
 
-    #[test]
-    fn the_encoding_of_the_file_does_not_change_the_secret() {
-        let plain = read(SECRET).unwrap().fingerprint();
-        assert_eq!(read(&format!("\u{feff}{SECRET}\r\n\r\n")).unwrap().fingerprint(), plain);
+    #[tokio::test]
+    async fn the_encoding_of_the_file_does_not_change_the_secret() {
+        let plain = read(SECRET).await.unwrap().fingerprint();
+        assert_eq!(read(&format!("\u{feff}{SECRET}\r\n\r\n")).await.unwrap().fingerprint(), plain);
         for invalid in ["", &SECRET[1..], &format!("{SECRET}\n{SECRET}")] {
-            assert!(matches!(read(invalid), Err(JoinSecretError::Invalid(_))), "{invalid}");
+            assert!(matches!(read(invalid).await, Err(JoinSecretError::Invalid(_))), "{invalid}");
         }
     }
 
-    #[test]
-    fn a_proof_is_valid_for_one_connection_and_one_direction() {
+    #[tokio::test]
+    async fn a_proof_is_valid_for_one_connection_and_one_direction() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, SECRET).unwrap();
-        let (secret, dc1) = (read(SECRET).unwrap(), Name::parse("datacenter", "dc1").unwrap());
+        let (secret, dc1) = (read(SECRET).await.unwrap(), Name::parse("datacenter", "dc1").unwrap());
         let (own, other) = (ChannelBinding([1; 32]), ChannelBinding([2; 32]));
         let proof = secret.request_proof(own, &dc1);
-        let verify = |binding| {
+        let verify = async |binding| {
             let peer = PeerIdentity { binding, ..PeerIdentity::unauthenticated(([127, 0, 0, 1], 1).into()) };
-            authenticate(Some(file.path()), &dc1, Some(&peer), &proof)
+            authenticate(Some(file.path()), &dc1, Some(&peer), &proof).await
         };
-        let response = verify(Some(own)).unwrap().response_mac;
+        let response = verify(Some(own)).await.unwrap().response_mac;
         assert!(secret.is_valid_response(own, &response));
-        assert!(verify(Some(other)).is_err() && verify(None).is_err());
+        assert!(verify(Some(other)).await.is_err() && verify(None).await.is_err());
         assert!(!secret.is_valid_response(other, &response) && !secret.is_valid_response(own, &proof.mac));
     }
 }

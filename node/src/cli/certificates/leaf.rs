@@ -27,6 +27,7 @@ use carrack_authority::{
 };
 use carrack_base::{
     config::duration,
+    file_worker,
     keys::{
         aws_lc::AwsLcKeyFactory,
         secret::{KeyFactory, SecretKey},
@@ -217,7 +218,10 @@ impl LeafGetArgs {
     ) -> Result<(SecretKey, SignedCertificate, String), CliError> {
         let key = AwsLcKeyFactory.generate(self.key)?;
         let csr = Csr::new(&key, identity)?;
-        let slot = self.request.slot.clone().or_else(|| default_slot(&self.out));
+        let slot = match self.request.slot.clone() {
+            Some(slot) => Some(slot),
+            None => file_worker::run(&self.out, |directory| Ok(default_slot(directory))).await.map_err(files_error)?,
+        };
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
         // The identity is already resolved, and a qualified name may be outside the selected namespace.
         let signed = request.sign(&csr.pem, &client.unscoped()).await?.value;

@@ -5,6 +5,7 @@ mod ignored_settings;
 use std::{
     io::{IsTerminal, Write},
     net::SocketAddr,
+    sync::Arc,
     time::Duration,
 };
 
@@ -42,7 +43,9 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 /// Runs a server until SIGINT or SIGTERM.
 pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
     let (loaded, start) = arguments.resolve()?;
-    let reloaded = ConfigReloader { started: loaded.clone(), read: &|| arguments.reload(), log: |config| &config.log };
+    let arguments = arguments.clone();
+    let read = Arc::new(move || arguments.reload());
+    let reloaded = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -74,7 +77,11 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
             wait_for_bootstrap(&server).await;
         }
         announce(&server, is_first, output)?;
-        let reload_https = || server.context().https_certificate.iter().for_each(|https| https.reload());
+        let reload_https = async || {
+            if let Some(https) = &server.context().https_certificate {
+                https.reload().await;
+            }
+        };
         hang_ups.reload_until_shutdown(ends, &reloaded, reload_https).await;
         tracing::info!("stopping");
         warnings.abort();
@@ -114,8 +121,9 @@ pub(in crate::cli) fn agent(
     output: &mut (dyn Write + Send),
 ) -> Result<(), CliError> {
     let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
-    let reloaded =
-        ConfigReloader { started: loaded.clone(), read: &|| arguments.config.load(), log: |config| &config.log };
+    let config_arguments = arguments.config.clone();
+    let read = Arc::new(move || config_arguments.load());
+    let reloaded = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -157,7 +165,7 @@ pub(in crate::cli) fn agent(
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| setup("standard output", source))?;
         systemd::ready(text.lines().next().unwrap_or_default());
-        hang_ups.reload_until_shutdown(ends, &reloaded, || ()).await;
+        hang_ups.reload_until_shutdown(ends, &reloaded, async || ()).await;
         tracing::info!("stopping");
         agent.stop().await;
         if arguments.leave_on_stop {
@@ -218,13 +226,16 @@ pub(crate) fn gateway(
     OpenFileLimit::raise();
     runtime()?.block_on(async {
         let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
-        let shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+        let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         systemd::start_watchdog();
-        let gateway = RunningGateway::start(options).await?;
+        let gateway = tokio::select! {
+            started = RunningGateway::start(options) => started?,
+            () = shutdown.recv() => return Ok(()),
+        };
         let text = format!("gateway on {}", options.listen);
         writeln!(output, "{text}").and_then(|()| output.flush()).map_err(|source| setup("standard output", source))?;
         systemd::ready(&text);
-        reloads.call_until_shutdown(shutdown, || gateway.reload()).await;
+        reloads.call_until_shutdown(shutdown, async || gateway.reload()).await;
         tracing::info!("stopping");
         gateway.stop(drain_timeout).await;
         Ok(())

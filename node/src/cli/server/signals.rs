@@ -1,7 +1,10 @@
 //! Signal handling: SIGTERM and SIGINT shut the process down, and SIGHUP reloads its configuration.
 
+use std::{path::Path, sync::Arc};
+
 use carrack_base::{
     config::{ConfigError, LoadedConfig, LogSettings},
+    file_worker,
     telemetry::logs,
 };
 use carrack_ports::error_chain::format_chain;
@@ -13,28 +16,40 @@ use super::systemd;
 const RELOADABLE_SETTING: &str = "log.level";
 
 /// The configuration that the process started with, and the function that reloads it.
-pub(crate) struct ConfigReloader<'a, C> {
+pub(crate) struct ConfigReloader<C> {
     pub(crate) started: LoadedConfig<C>,
-    pub(crate) read: &'a (dyn Fn() -> Result<LoadedConfig<C>, ConfigError> + Send + Sync),
+    pub(crate) read: Arc<dyn Fn() -> Result<LoadedConfig<C>, ConfigError> + Send + Sync>,
     pub(crate) log: fn(&C) -> &LogSettings,
 }
 
-impl<C> ConfigReloader<'_, C> {
+impl<C: Send + 'static> ConfigReloader<C> {
+    async fn read_on_worker(&self) -> std::io::Result<LoadedConfig<C>> {
+        let read = self.read.clone();
+
+        // The validation also inspects the paths in the settings, so the call belongs to no single path.
+        file_worker::run(Path::new("the configuration"), move |_| read().map_err(std::io::Error::other)).await
+    }
+
     /// Reloads the configuration and applies the log level. Logs the changed settings that require a restart.
-    fn reload(&self) {
-        let loaded = match (self.read)() {
+    async fn reload(&self) {
+        let loaded = match self.read_on_worker().await {
             Ok(loaded) => loaded,
             Err(error) => {
                 tracing::error!(error = %format_chain(&error), "SIGHUP: the configuration cannot be read; keeping the current settings");
                 return;
             }
         };
+
+        for warning in loaded.warnings.iter().filter(|warning| !self.started.warnings.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+
         let level = &(self.log)(&loaded.config).level;
         match std::env::var(logs::FILTER_VARIABLE) {
-            Ok(level) => {
+            Ok(level) if !level.trim().is_empty() => {
                 tracing::info!(%level, "SIGHUP: reloaded the configuration; {} overrides the log level", logs::FILTER_VARIABLE)
             }
-            Err(_) => match logs::set_level(level) {
+            _ => match logs::set_level(level) {
                 Ok(()) => tracing::info!(%level, "SIGHUP: reloaded the configuration"),
                 Err(error) => {
                     tracing::error!(error = %format_chain(&error), "SIGHUP: failed to change the log level; keeping the current one")
@@ -87,25 +102,30 @@ impl ReloadSignal {
     }
 
     /// Reloads the configuration and calls `reload_files` on each SIGHUP, until SIGINT or SIGTERM arrives.
-    pub(crate) async fn reload_until_shutdown<C>(
+    pub(crate) async fn reload_until_shutdown<C: Send + 'static>(
         self,
         ends: ShutdownSignals,
-        reloaded: &ConfigReloader<'_, C>,
-        reload_files: impl Fn(),
+        reloaded: &ConfigReloader<C>,
+        reload_files: impl AsyncFn(),
     ) {
-        let reload = || {
-            reloaded.reload();
-            reload_files();
+        let reload = async || {
+            reloaded.reload().await;
+            reload_files().await;
         };
         self.call_until_shutdown(ends, reload).await;
     }
 
     /// Calls `reload` on each SIGHUP, until SIGINT or SIGTERM arrives.
-    pub(crate) async fn call_until_shutdown(mut self, mut shutdown: ShutdownSignals, reload: impl Fn()) {
+    pub(crate) async fn call_until_shutdown(mut self, mut shutdown: ShutdownSignals, reload: impl AsyncFn()) {
         loop {
+            let next_reload = async {
+                self.0.recv().await;
+                systemd::reloading(reload()).await;
+            };
+
             tokio::select! {
                 () = shutdown.recv() => return systemd::stopping(),
-                Some(()) = self.0.recv() => systemd::reloading(&reload),
+                () = next_reload => {}
             }
         }
     }

@@ -17,9 +17,9 @@ pub(crate) fn ready(status: &str) {
 }
 
 /// Runs `reload`, and reports its start and end.
-pub(crate) fn reloading(reload: impl FnOnce()) {
+pub(crate) async fn reloading(reload: impl Future<Output = ()>) {
     notify("RELOADING=1");
-    reload();
+    reload.await;
     notify("READY=1");
 }
 

@@ -72,6 +72,22 @@ fn a_process_that_was_ended_in_between_leaves_a_key_with_its_leaf() {
 }
 
 #[test]
+fn a_symlink_in_place_of_a_new_generation_is_not_followed() {
+    let scratch = Place::new();
+    let victim = tempfile::tempdir().unwrap();
+    let directory = scratch.open().unwrap();
+    let generation = directory.create_generation().unwrap();
+
+    fs::rename(&generation.path, scratch.path().join("moved")).unwrap();
+    symlink(victim.path(), &generation.path).unwrap();
+
+    assert!(assign_directory(&generation.path, &FileAccess::default()).is_err());
+    assert!(assign_directory(&generation.path.join(""), &FileAccess::default()).is_err());
+    directory.write(&generation, "web.key", b"key").unwrap();
+    assert_eq!(fs::read_dir(victim.path()).unwrap().count(), 0);
+}
+
+#[test]
 fn plain_files_are_taken_over() {
     let place = Place::new();
     fs::create_dir(place.path()).expect("a directory can be made");

@@ -1,7 +1,7 @@
 //! Updates the roots in a service's files while its certificate cannot be renewed. Otherwise, the program would keep
 //! trusting a revoked root. A successful renewal writes the roots itself, so that the program reloads only once.
 
-use std::{convert::Infallible, io, os::unix::fs::MetadataExt, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use carrack_authority::{
     key::Der,
@@ -13,14 +13,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{LeafFeed, LeafFileUpdateError, LeafFileWriter, Output};
 use crate::{
-    input_file,
-    keys::{
-        aws_lc::{AwsLcKeyFactory, KEY_PEM_BYTES_MAX},
-        secret::{KeyFactory, SecretKey},
-    },
+    file_worker,
     leaf_files::{
-        contents::{CHAIN, CRLS, LeafFileContents, NamedFile, ROOTS, key_file, leaf_file},
+        contents::{NamedFile, ROOTS},
         directory::FilesError,
+        existing::read_contents,
+        file_set::FileSet,
     },
     loaded_trust::ProgramTrust,
     log,
@@ -56,12 +54,6 @@ impl WrittenRoots {
 }
 
 impl LeafFileWriter {
-    /// Returns `None` if the directory has no certificate yet.
-    pub(super) fn existing_roots(&self) -> Option<WrittenRoots> {
-        let certificates = self.existing_certificates(&leaf_file(&self.settings.service))?;
-        WrittenRoots::new(certificates.first()?, self.existing_certificates(ROOTS).unwrap_or_default())
-    }
-
     /// Writes each change of the roots, until the deadline or the first error. Returns whether the roots have changed.
     pub(super) async fn update_roots_until(
         &self,
@@ -98,8 +90,9 @@ impl LeafFileWriter {
 
     /// Updates the files of an earlier run, so that a supervisor's restarts keep their roots current.
     pub(super) async fn update_roots_before_exit(&self, output: &Output, feed: &mut impl LeafFeed) {
+        let mut written = self.existing_files().await.ok().and_then(|files| files.written_roots());
         let deadline = Instant::now() + EXIT_WAIT;
-        let has_changed = self.update_roots_until(deadline, output, feed, self.existing_roots().as_mut()).await;
+        let has_changed = self.update_roots_until(deadline, output, feed, written.as_mut()).await;
 
         // The reload for an update during an earlier retry may still be pending.
         if let Some(hook) = self.settings.telling.as_ref().filter(|_| has_changed || output.program.written().is_some())
@@ -111,28 +104,25 @@ impl LeafFileWriter {
 
     /// Replaces the files that contain roots. `roots.pem` is also replaced if the PKCS#12 file cannot be created.
     async fn write_roots(&self, output: &Output, roots: &[Der]) -> Result<(), WriteError> {
-        let (directory, _) = &*output.files.lock().await;
-        let chain = self.existing_certificates(CHAIN).unwrap_or_default();
+        let _update = output.written_crls.lock().await;
+        self.change_files(output, FileSet::restore).await?;
+        let existing = self.existing_files().await?;
 
         let mut files = vec![(ROOTS.to_owned(), encode_certificates(roots).into_bytes().into())];
-        let pkcs12_result = self.rebuild_pkcs12(roots).map(|file| files.extend(file));
-        if pkcs12_result.is_err() && self.existing_certificates(ROOTS).as_deref() == Some(roots) {
+        let pkcs12_result = self.rebuild_pkcs12(roots).await.map(|file| files.extend(file));
+        if pkcs12_result.is_err() && existing.roots.as_deref() == Some(roots) {
             return pkcs12_result;
         }
 
-        let mut unchanged = directory.current_files()?;
-        unchanged.retain(|name| files.iter().all(|(replaced, _)| replaced != name));
-        directory.update_files(&files, &unchanged)?;
+        self.change_files(output, |set| set.replace_some(files)).await?;
 
         // A program that enforces CRLs needs those of the new roots.
-        if let Some((subscription, not_after)) = output.subscription.as_ref().zip(self.existing_leaf_expiry())
-            && self.settings.directory.join(CRLS).exists()
-        {
+        if let Some((subscription, not_after)) = output.subscription.as_ref().zip(existing.needs_crls_until()) {
             subscription.set_expiry(not_after);
         }
 
         if pkcs12_result.is_ok() {
-            output.program.record_written(ProgramTrust::read(roots, &chain));
+            output.program.record_written(ProgramTrust::read(roots, &existing.chain));
         }
         output.updates.send_replace(());
         pkcs12_result
@@ -140,37 +130,17 @@ impl LeafFileWriter {
 
     /// Creates the PKCS#12 file from `roots` and the existing certificate. Returns `None` if the service has no such
     /// file.
-    fn rebuild_pkcs12(&self, roots: &[Der]) -> Result<Option<NamedFile>, WriteError> {
-        let Some(password) = self.password()? else { return Ok(None) };
+    async fn rebuild_pkcs12(&self, roots: &[Der]) -> Result<Option<NamedFile>, WriteError> {
+        let Some(password) = self.password().await? else { return Ok(None) };
 
-        let contents = self.existing_contents(roots).map_err(|source| FilesError::Io {
+        let settings = self.settings.clone();
+        let roots = roots.to_vec();
+        let contents = file_worker::run(&self.settings.directory, move |_| read_contents(&settings, roots)).await;
+        let contents = contents.map_err(|source| FilesError::Io {
             action: "read the certificate and its key in",
             path: self.settings.directory.clone(),
             source,
         })?;
         Ok(Some(contents.pkcs12_file(&self.settings.service, &password)?))
-    }
-
-    fn existing_contents(&self, roots: &[Der]) -> io::Result<LeafFileContents> {
-        let certificates = self.existing_certificates(&leaf_file(&self.settings.service)).unwrap_or_default();
-        let (leaf, chain) =
-            certificates.split_first().ok_or_else(|| io::Error::other("the certificate is missing or damaged"))?;
-        let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(io::Error::other)?.not_after;
-
-        let key = self.existing_key()?;
-        Ok(LeafFileContents { key, leaf: leaf.clone(), chain: chain.to_vec(), roots: roots.to_vec(), not_after })
-    }
-
-    fn existing_key(&self) -> io::Result<SecretKey> {
-        let path = self.settings.directory.join(key_file(&self.settings.service));
-        let file = input_file::open(&path, KEY_PEM_BYTES_MAX)?;
-
-        // The owner of the directory could link to another user's key, and would receive it in the PKCS#12 file.
-        if file.metadata()?.uid() != self.settings.access.owner_uid() {
-            return Err(io::Error::other("the key belongs to another user than the owner of the certificate files"));
-        }
-
-        let text = input_file::decode(&input_file::read_bytes_from(file, KEY_PEM_BYTES_MAX)?)?;
-        AwsLcKeyFactory.import(&text).map_err(io::Error::other)
     }
 }

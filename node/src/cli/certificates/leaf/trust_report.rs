@@ -8,7 +8,7 @@ use carrack_client::{ca::ProgramReportRequest, endpoints::REPORT_PROGRAM};
 use carrack_ports::error_chain::format_chain;
 use tokio::time::timeout;
 
-use super::LeafGetArgs;
+use super::{LeafGetArgs, files_error};
 use crate::cli::{client::Client, error::CliError};
 
 /// Interval between reports while the servers refuse them, for example below feature level 5.
@@ -41,13 +41,14 @@ async fn send_report(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &
         return Ok(());
     }
 
-    let Some((trust, expires_at)) = writer.programs.combined_with(None).zip(writer.existing_leaf_expiry()) else {
+    let files = writer.existing_files().await.map_err(files_error)?;
+    let Some((trust, expires_at)) = writer.programs.combined_with(None).zip(files.leaf_expiry) else {
         return Ok(());
     };
 
     let format_ids = |roots: &BTreeSet<KeyId>| roots.iter().map(KeyId::to_string).collect();
     let body = ProgramReportRequest {
-        name: name_with_host(&escape_name(&writer.settings.program_name())),
+        name: name_with_host(&escape_name(&files.program_name)),
         loaded_roots: format_ids(&trust.trusted_by_all),
         trusted_roots: format_ids(&trust.trusted_by_any),
         presented_roots: format_ids(&trust.presented),
