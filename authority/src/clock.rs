@@ -58,6 +58,12 @@ impl ClusterClock {
         now.minus(self.ahead)
     }
 
+    /// Returns whether a certificate is not valid yet by the servers' clocks, at cluster time `now`. Such a certificate
+    /// was issued while the clocks were ahead.
+    pub fn is_postdated(&self, not_before: Timestamp, now: Timestamp) -> bool {
+        not_before > self.to_wall_time(now)
+    }
+
     /// Returns the start time and TTL with which to sign a CA certificate that must be valid for `ttl` after cluster
     /// time `now`.
     ///

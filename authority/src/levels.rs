@@ -177,6 +177,8 @@ pub const FORMER_PRIMARY_LOGINS: FeatureLevel = FIFTH;
 pub const RESUMED_RESPONSES: FeatureLevel = FIFTH;
 /// The state records which roots each agent and program has loaded, and whether it is connected.
 pub const LOADED_TRUST: FeatureLevel = FIFTH;
+/// Each heartbeat to an agent has the servers' time.
+pub const HEARTBEAT_TIME: FeatureLevel = FIFTH;
 /// An issuer that is not compromised can be withdrawn, and a root's CRL lists its revoked and withdrawn issuers.
 pub const WITHDRAWN_ISSUERS: FeatureLevel = FIFTH;
 /// No datacenter, token or login identity can fill the tables of revocations, CRL subscribers, logins or JWT-SVID keys.

@@ -6,7 +6,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use carrack_tests::{binary, cluster::Cluster, openssl::expect_openssl, script, server::Start, wait};
+use carrack_tests::{
+    agent::Agent, binary, cluster::Cluster, key_encryption::wait_for_problem, openssl::expect_openssl,
+    renewal::Renewal, script, server::Start, wait,
+};
 use tempfile::TempDir;
 
 /// The path of libfaketime on Debian. On other systems, set the environment variable [`LIBRARY_VARIABLE`].
@@ -95,6 +98,33 @@ fn leaves_are_valid_immediately_after_every_clock_was_two_hours_ahead() {
     let status = cluster.carrack(&["status"]).expect_output();
     assert!(status.contains("ahead of the servers' clocks, which were wrong for a while"), "{status}");
     assert_eq!(cluster.any().client().send("GET", "/readyz", None).expect("the HTTP request failed").status, 200);
+}
+
+#[test]
+fn postdated_certificates_are_reported_and_replaced_after_the_clocks_are_corrected() {
+    let clock = Clock::wrong_by("+2h");
+    let cluster = Cluster::form_with_binary(&clock.program(), 1);
+    let scratch = tempfile::tempdir().unwrap();
+    let path = |name: &str| scratch.path().join(name).display().to_string();
+
+    let mut agent = Agent::new("agent", scratch.path());
+    agent.program = Some(clock.program());
+    agent.start(Some(&cluster.agent_token("host")));
+    agent.wait_until_ready();
+    agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/cached").unwrap();
+
+    let _renewal = Renewal::start(&cluster, "web", path("web").as_ref(), &[]);
+    wait::until("the first certificate", || fs::read(path("web/web.pem")).map_err(|error| error.to_string()));
+    let get_once = || cluster.carrack(&["leaf", "get", "once", "--out", &path("once")]).expect_output();
+    get_once();
+
+    clock.set_right();
+    wait_for_problem(cluster.any(), &cluster.token, "certificates_postdated", Some("svc/once"));
+    get_once();
+
+    // The problem also covers the agent's own certificate, and the one in its cache.
+    wait_for_problem(cluster.any(), &cluster.token, "certificates_postdated", None);
+    agent.wait_until_ready();
 }
 
 #[test]

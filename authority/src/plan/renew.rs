@@ -171,11 +171,18 @@ pub fn own_record(
     if member.request.is_some() {
         return OwnRecordStep::WaitForCertificate;
     }
-    let active = state.roots().server().active().map(|root| root.made.id);
-    match &member.certificate {
-        Some(certificate) if Some(certificate.root) == active => {
+
+    match (&member.certificate, state.roots().server().active()) {
+        (Some(certificate), Some(root)) if certificate.root == root.made.id => {
+            // Cluster time was set back. A new certificate does not help while its root is not valid yet either.
+            let is_postdated = certificate.not_before > now && root.made.not_before <= now;
+
             let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);
-            if renew_at <= now { OwnRecordStep::RequestCertificate } else { OwnRecordStep::UpToDate { renew_at } }
+            if renew_at <= now || is_postdated {
+                OwnRecordStep::RequestCertificate
+            } else {
+                OwnRecordStep::UpToDate { renew_at }
+            }
         }
         _ => OwnRecordStep::RequestCertificate,
     }

@@ -128,6 +128,10 @@ impl CertificateRenewalTask {
     ) -> Option<Timestamp> {
         let active = bundle.roots().iter().find(|root| root.phase == RootPhase::Active)?;
         let facts = self.shown.facts()?;
+        if self.state_cache.is_postdated(facts.not_before) {
+            return Some(self.state_cache.now());
+        }
+
         let in_time = regular_renewal_time(&facts, spread);
         // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
         let in_time = if in_time <= self.state_cache.now() { in_time.max(rests_until) } else { in_time };

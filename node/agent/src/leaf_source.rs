@@ -14,8 +14,8 @@ use futures::future::BoxFuture;
 
 use crate::issue_error::IssueError;
 
-/// The window for renewing a leaf that was revoked or whose service's DNS names have changed. Each leaf is renewed at a
-/// random time within it.
+/// The window for renewing a leaf that verifiers reject, or whose service's DNS names have changed. Each leaf is renewed
+/// at a random time within it.
 const REPLACEMENT_WINDOW: Duration = Duration::from_secs(10);
 
 /// A cached leaf certificate with its private key.
@@ -49,16 +49,17 @@ impl CachedLeaf {
         }
     }
 
-    /// Returns the window within which this leaf must be renewed early, if any. That applies if the leaf is revoked, if
-    /// its service's DNS names have changed since issuance, or if its issuer is being retired. `renamed` is the
-    /// revision of the last DNS name change, and `leaving` is the renewal window of a retiring issuer.
+    /// Returns the window within which this leaf must be renewed early, if any. That applies if verifiers reject the
+    /// leaf as revoked or postdated, if its service's DNS names have changed since issuance, or if its issuer is being
+    /// retired. `renamed` is the revision of the last DNS name change, and `leaving` is the renewal window of a retiring
+    /// issuer.
     pub fn renew_within(
         &self,
-        is_revoked: bool,
+        is_rejected: bool,
         renamed: Option<Revision>,
         leaving: Option<Duration>,
     ) -> Option<Duration> {
-        let is_other = is_revoked || renamed.is_some_and(|at| at > self.named_at);
+        let is_other = is_rejected || renamed.is_some_and(|at| at > self.named_at);
         is_other.then_some(REPLACEMENT_WINDOW).into_iter().chain(leaving).min()
     }
 }

@@ -235,7 +235,9 @@ impl LeafSource for RemoteLeafSource {
         let bundle = self.state_cache.bundle()?;
         let renamed = leaf.service().and_then(|service| bundle.told.renamed.get(service));
         let is_revoked = self.state_cache.is_revoked(&leaf.serial);
-        leaf.renew_within(is_revoked, renamed.copied(), bundle.told.leaving.get(&leaf.issuer).copied())
+        let is_postdated = self.state_cache.is_postdated(leaf.not_before);
+
+        leaf.renew_within(is_revoked || is_postdated, renamed.copied(), bundle.told.leaving.get(&leaf.issuer).copied())
     }
 
     fn now(&self) -> Timestamp {

@@ -304,7 +304,16 @@ impl StateCache {
 
     /// Records the time that a server has just reported.
     pub(super) fn record_server_time(&self, time: Timestamp) {
-        self.servers_time.record(time);
+        let has_moved_back = self.servers_time.record(time);
+        if has_moved_back {
+            // Every task that renews certificates watches the trust bundle.
+            self.bundle.send_modify(|_| {});
+        }
+    }
+
+    /// Returns whether a certificate is not valid yet by the servers' time. This host's clock has no effect.
+    pub(super) fn is_postdated(&self, not_before: Timestamp) -> bool {
+        self.servers_time.is_postdated(not_before)
     }
 
     /// Returns an error message if this host's clock is behind, based on the latest leaf or on the time that a server

@@ -6,6 +6,7 @@ pub mod denial_history;
 pub mod lingering_leaves;
 pub mod meshes;
 pub mod metrics_task;
+mod postdated_leaves;
 pub mod reports;
 pub mod supplied_certificates;
 pub(crate) mod waits;

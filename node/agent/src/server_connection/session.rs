@@ -2,7 +2,7 @@
 
 use std::sync::PoisonError;
 
-use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision};
+use carrack_authority::{acl::token::secret_digest, crl::CRLS_MAX, id::Revision, time::Timestamp};
 use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
@@ -133,7 +133,11 @@ impl Session<'_> {
         let Some(told) = response.told else { return Ok(()) };
         let topic = self.numbers.get(&response.number).cloned();
         match (told, topic) {
-            (Told::Alive(_), _) => {
+            (Told::Alive(heartbeat), _) => {
+                if let Some(time) = heartbeat.server_time {
+                    state_cache.record_server_time(Timestamp(time));
+                }
+
                 let has_problems = state_cache.file_errors().counts() != [0; 2];
                 if self.reported_file_problems.replace(has_problems) != Some(has_problems) {
                     self.outgoing.push_back(follow_request::Ask::HasFileProblems(has_problems));

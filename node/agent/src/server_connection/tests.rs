@@ -15,7 +15,7 @@ fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Statu
         if place > 0 {
             sleep(Duration::from_secs(3)).await;
         }
-        Ok(FollowResponse { number: 0, revision, told: Some(Told::Alive(carrack_proto::agent::Nothing {})) })
+        Ok(FollowResponse { number: 0, revision, told: Some(Told::Alive(carrack_proto::agent::Heartbeat::default())) })
     }))
 }
 

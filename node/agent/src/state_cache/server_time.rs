@@ -1,20 +1,36 @@
-//! The time that a server reports when the agent connects. It reveals a slow host clock before any leaf has been
-//! issued.
+//! The time that a server reports when the agent connects, and in each heartbeat. It distinguishes a slow host clock from
+//! a certificate that was issued while the servers' clocks were ahead.
 
-use std::sync::{Mutex, PoisonError};
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use carrack_authority::{issuance::BACKDATING, time::Timestamp};
 use tokio::time::Instant;
 
 use super::not_yet_valid::slow_clock_message;
 
+/// How long a report can make certificates due. An older server reports its time only once per connection, so a later
+/// jump of its clock would otherwise make every new certificate due.
+const REPORT_TTL: Duration = Duration::from_secs(10);
+
 /// The time that a server last reported, and when the agent received it.
 #[derive(Debug, Default)]
 pub(super) struct ServersTime(Mutex<Option<(Timestamp, Instant)>>);
 
 impl ServersTime {
-    pub(super) fn record(&self, time: Timestamp) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((time, Instant::now()));
+    /// Returns whether the time has moved back so far that certificates may be postdated.
+    pub(super) fn record(&self, time: Timestamp) -> bool {
+        let previous = self.0.lock().unwrap_or_else(PoisonError::into_inner).replace((time, Instant::now()));
+        previous.is_some_and(|(previous_time, _)| previous_time.since(time) > BACKDATING)
+    }
+
+    /// Returns whether a certificate is known not to be valid yet by the servers' time.
+    pub(super) fn is_postdated(&self, not_before: Timestamp) -> bool {
+        let report = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        report
+            .is_some_and(|(time, received_at)| received_at.elapsed() < REPORT_TTL && not_before > time.plus(REPORT_TTL))
     }
 
     /// Returns an error message if this host's clock (`now`) is so far behind that new leaves are not valid here.
@@ -27,9 +43,24 @@ impl ServersTime {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_certificate_is_postdated_only_by_a_recent_report() {
+        let servers = ServersTime::default();
+        let correct_time = Timestamp(1_800_000_000_000);
+        let wrong_time = correct_time.plus(Duration::from_secs(7200));
+
+        assert!(!servers.record(wrong_time));
+        assert!(!servers.is_postdated(wrong_time));
+
+        assert!(servers.record(correct_time));
+        assert!(servers.is_postdated(wrong_time));
+        assert!(!servers.is_postdated(correct_time));
+
+        tokio::time::advance(REPORT_TTL).await;
+        assert!(!servers.is_postdated(wrong_time));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_clock_that_is_behind_is_known_before_any_leaf_and_until_it_is_set() {

@@ -157,6 +157,9 @@ problems! {
         "Cluster time is ahead of the servers' clocks.",
         "Run `carrack clock status`. If the clocks are correct, [set cluster time \
          back](clocks.md#set-cluster-time-back).";
+    CertificatesPostdated = "certificates_postdated", Critical, Datacenter, "5m":
+        "Certificates in use are not valid yet, because they were issued while the clocks were ahead.",
+        "[Replace them](clocks.md#postdated-certificates).";
     SettingsMismatch = "settings_mismatch", Warning, Datacenter, "15m":
         "Servers have different values for a setting that must be the same everywhere.",
         "Give [the setting](../guides/datacenters.md#settings-that-must-match) the same value on every server, and \

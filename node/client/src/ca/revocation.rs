@@ -38,7 +38,8 @@ pub struct BulkRevocationRequest {
 pub struct RevocationStatus {
     pub serial_number: String,
     pub revoked: bool,
-    /// Whether the holder should renew the certificate now, because its issuer is being withdrawn.
+    /// Whether the holder should renew the certificate now, because its issuer is being withdrawn or because it is not
+    /// valid yet by the servers' clocks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub renewal_due: bool,
 }

@@ -11,6 +11,7 @@ use carrack_authority::{
     issuance::Issuance,
     key::Der,
     plan::reissue::needs_early_renewal,
+    time::Timestamp,
     x509::{CertificateFacts, pem, served_chain::ParentCertificates},
 };
 use carrack_base::jwt::{flattened::account_key, token::BASE64_URL};
@@ -129,10 +130,11 @@ pub(super) fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> 
 }
 
 /// Returns whether agents would replace this leaf early too.
-fn needs_replacement(state: &State, leaf: &Issuance) -> bool {
+fn needs_replacement(state: &State, leaf: &Issuance, now: Timestamp) -> bool {
     let issuer =
         state.issuance().issuer(&leaf.issuer).filter(|issuer| state.roots().mesh().find(&issuer.root).is_some());
     issuer.is_none_or(|issuer| needs_early_renewal(state, issuer))
+        || state.cluster().clock().is_postdated(leaf.not_before, now)
         || state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_some()
         || state.revocation().revoked_issuers().find(&leaf.issuer).is_some()
 }
@@ -147,10 +149,10 @@ pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> 
     let leaf = serial.and_then(|serial| state.issuance().log().find(&serial)).map(|record| &record.issuance);
     let leaf = leaf.filter(|leaf| leaf.issuer == issuer);
     let lifetime = leaf.map_or(state.roots().default_leaf_ttl(), |leaf| leaf.not_after.since(leaf.not_before));
-    let window = match leaf.filter(|leaf| !needs_replacement(state, leaf)) {
+    let window = match leaf.filter(|leaf| !needs_replacement(state, leaf, now)) {
         Some(leaf) => [45, 55].map(|percent| leaf.not_before.plus(lifetime * percent / 100)),
         // An unknown serial may have been lost in a recovery, together with its revocation.
-        None => [now.minus(2 * HOUR), now.minus(HOUR)],
+        None => [2 * HOUR, HOUR].map(|age| state.cluster().clock().to_wall_time(now).minus(age)),
     };
     let [start, end] = window.map(|at| at.floor_to_second().to_string());
     let retry_after = Some((lifetime / POLLS_PER_LIFETIME).min(HOUR));

@@ -19,7 +19,7 @@ use carrack_authority::{
     stable_text::PERMISSION_DENIED,
 };
 use carrack_proto::{
-    agent::{Nothing, follow_response::Told},
+    agent::{Heartbeat, Nothing, follow_response::Told},
     convert::agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
 };
 use carrack_raft::{Replica, StateChange};
@@ -188,7 +188,7 @@ impl Topics {
     /// Computes the message for a topic from the given state.
     fn evaluate(&self, state: &State, topic: &Topic) -> Told {
         match topic {
-            Topic::Agent(key) if state.cluster().agent_by_key(key).is_some() => Told::Alive(Nothing {}),
+            Topic::Agent(key) if state.cluster().agent_by_key(key).is_some() => Told::Alive(Heartbeat::default()),
             Topic::Agent(_) => Told::NoToken(Nothing {}),
             Topic::Token(secret) => self.evaluate_token(state, secret),
             Topic::Destination(name) => {

@@ -48,6 +48,7 @@ pub struct ListenerLeaf {
 #[derive(Clone, Copy)]
 struct LeafRenewalSchedule {
     issuer: KeyId,
+    not_before: Timestamp,
     at: Timestamp,
 }
 
@@ -107,6 +108,8 @@ impl ListenerLeafTask {
         }
         let now = self.context.replica.cluster_time();
         let kept = *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner);
+        let kept = kept.filter(|leaf| !state.cluster().clock().is_postdated(leaf.not_before, now));
+
         match kept.filter(|kept| kept.at > now && is_issuer_trusted(state, &kept.issuer)) {
             Some(kept) => Ok(Step::Idle(kept.at.since(now).min(RECHECK_INTERVAL))),
             None => self.renew().await,
@@ -129,7 +132,7 @@ impl ListenerLeafTask {
         self.leaf.shown.set_credential(&ServerCredential { key, chain_pem })?;
         let issuance = &issued.issuance;
         let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
-        let kept = LeafRenewalSchedule { issuer: issuance.issuer, at };
+        let kept = LeafRenewalSchedule { issuer: issuance.issuer, not_before: issuance.not_before, at };
         *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
         log::info!(name = %identity, until = %issuance.not_after, "installed a new mesh certificate on a listener");
         Ok(Step::Acted)

@@ -107,8 +107,10 @@ impl LeafSource for LocalLeafSource {
         let state = &self.0.replica.state().state;
         let renamed = leaf.service().and_then(|service| state.issuance().named_services().for_service(service));
         let is_revoked = state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_some();
+        let is_postdated = state.cluster().clock().is_postdated(leaf.not_before, self.now());
+
         let window = early_renewal_window(state, &leaf.issuer, self.0.renewals_per_second);
-        leaf.renew_within(is_revoked, renamed.map(|record| record.modified), window)
+        leaf.renew_within(is_revoked || is_postdated, renamed.map(|record| record.modified), window)
     }
 
     fn now(&self) -> Timestamp {

@@ -63,6 +63,7 @@ pub struct Reports {
     pub(crate) rotation_held_at: Mutex<Timestamp>,
     pub pod_signers: WorkerProblems,
     pub refused_claims: RefusedClaims,
+    pub(crate) postdated_leaves: super::postdated_leaves::PostdatedLeaves,
     /// The secondaries that acted as a primary when this server, as the leader of a primary, last queried them.
     pub(crate) other_primaries: Mutex<Vec<Name>>,
     /// The members that this server's formation addresses omitted when it last resolved them.

@@ -8,12 +8,12 @@ use carrack_authority::{
     acl::token::secret_digest,
     agent::Agent,
     id::{Digest, FeatureLevel, Revision},
-    levels::LOADED_TRUST,
+    levels::{HEARTBEAT_TIME, LOADED_TRUST},
     spiffe::Name,
 };
 use carrack_base::log;
 use carrack_proto::{
-    agent::{FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response, subscribe},
+    agent::{FollowRequest, FollowResponse, Heartbeat, Nothing, Subscribe, follow_request, follow_response, subscribe},
     convert::party::loaded_trust_from_wire,
 };
 use carrack_server::{
@@ -69,6 +69,13 @@ impl AgentStream {
         reads: FeatureLevel,
     ) -> Self {
         Self { context, look_ups, large_updates, agent, presence, reads }
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        let applied = self.context.replica.state();
+        let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
+
+        Heartbeat { server_time: (self.reads >= HEARTBEAT_TIME).then_some(time.0) }
     }
 
     /// Handles the agent's requests, and returns the stream of responses and updates.
@@ -199,7 +206,7 @@ impl AgentStream {
                             return;
                         }
                         alive_at = Instant::now() + HEARTBEAT_INTERVAL;
-                        yield Ok(self.current_response(0, UpdatePayload::Alive(Nothing {})));
+                        yield Ok(self.current_response(0, UpdatePayload::Alive(self.heartbeat())));
                     }
                     () = wait_for_stop(&mut stopped) => {
                         yield Err(Status::unavailable("this server is shutting down"));

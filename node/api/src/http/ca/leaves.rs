@@ -87,10 +87,12 @@ pub(crate) async fn revocation_status(request: RequestContext) -> Reply<Revocati
     let (view, index) = request.watched_any(&[WatchKey::Revocations, WatchKey::RevokedIssuers]).await?;
     let state = view.state();
 
-    let issuer = state.issuance().log().find(&serial).map(|record| record.issuance.issuer);
+    let leaf = state.issuance().log().find(&serial).map(|record| &record.issuance);
+    let issuer = leaf.map(|leaf| leaf.issuer);
     let revoked = state.revocation().revoked_leaves().find_by_serial(&serial).is_some()
         || issuer.is_some_and(|issuer| state.revocation().rejects_issuer(&issuer));
-    let renewal_due = issuer.is_some_and(|issuer| is_drained_and_retired(state, &issuer));
+    let renewal_due = issuer.is_some_and(|issuer| is_drained_and_retired(state, &issuer))
+        || leaf.is_some_and(|leaf| state.cluster().clock().is_postdated(leaf.not_before, request.now()));
 
     let response = request.json(&RevocationStatus { serial_number: serial.to_string(), revoked, renewal_due })?;
     Ok(response.with_index(index).with_freshness(view.freshness))

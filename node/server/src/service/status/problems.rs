@@ -64,6 +64,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
         state.roots().tainted_roots().filter_map(|tainted| lingering_leaves::long_lived_under(state, tainted.root));
     problems.extend(Code::RootCompromised.each(delays));
     problems.extend(Code::NamespaceCertificatesUnrevoked.each(lingering_leaves::of_deleted_namespaces(state)));
+    problems.extend(Code::CertificatesPostdated.each(context.reports().postdated_leaves.problem(state, context.now())));
     problems.extend(Code::RenewalLoop.each(renewal_loops::problems(state, context.now())));
     problems.extend(exposure::problems(state));
     problems.extend(crate::service::crl::problems(state, context.now()));

@@ -187,8 +187,8 @@ impl ServerFeed<'_> {
         })
     }
 
-    /// Returns whether the current certificate is revoked, or its issuer is being withdrawn. An error counts as
-    /// `false`: older servers lack the route, and an unreachable server is queried again later.
+    /// Returns whether the server reports the current certificate as revoked or due. An error counts as `false`: older
+    /// servers lack the route, and an unreachable server is queried again later.
     async fn must_be_replaced(&self) -> bool {
         let Some(held) = &self.held else { return false };
         let response = self.client.send(READ_REVOCATION.request().query("serial", held.serial)).await;
