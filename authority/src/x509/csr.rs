@@ -1,15 +1,22 @@
 //! Verifies untrusted certificate signing requests (PKCS#10, RFC 2986). The result is a `Verified...` value or a
 //! specific error.
 //!
-//! Only the public key and the SANs are used. A request for anything that the CA does not grant is rejected, not
-//! silently dropped. The subject is never copied, because X509-SVID gives it no meaning and most tools cannot omit it.
+//! Only the public key and the SANs are used. Metadata in a leaf's CSR is ignored, but a request for a power or a
+//! restriction that the CA does not grant is rejected. The subject is never copied, because X509-SVID gives it no meaning
+//! and most tools cannot omit it.
+
+mod attributes;
+mod oid_names;
 
 use std::collections::BTreeSet;
 
+use self::{attributes::CsrAttributes, oid_names::describe_oid};
 use super::{
-    der::{DerError, Element, Reader, check_nesting, oid_text, tag},
+    der::{DerError, Element, Reader, check_nesting, tag},
     dns_name::{DnsName, DnsNameError},
-    extension::{AlternativeName, Extensions, KeyUsages, Purpose},
+    extension::{
+        AlternativeName, Extensions, KeyUsages, NAME_CONSTRAINTS_TEXT, NETSCAPE_CERTIFICATE_TYPE_TEXT, Purpose,
+    },
     leaf_name::LeafName,
     pem::{self, PemError},
     public_key::PublicKeyError,
@@ -29,7 +36,12 @@ pub const CSR_DEPTH_MAX: usize = 16;
 /// Maximum size of a PEM-encoded CSR. Base64 needs four characters for three bytes, plus line breaks and labels.
 const CSR_PEM_BYTES_MAX: usize = CSR_BYTES_MAX * 3 / 2;
 
-const EXTENSION_REQUEST: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
+/// The extensions that a leaf's CSR may not request even if they are not critical. The first four apply only to a CA:
+/// name constraints, policy mappings, policy constraints and inhibit anyPolicy. The last is OCSP Must-Staple (RFC 7633),
+/// a protection that the requester would wrongly rely on.
+const NEVER_IGNORED: [&str; 5] = [NAME_CONSTRAINTS_TEXT, "2.5.29.33", "2.5.29.36", "2.5.29.54", "1.3.6.1.5.5.7.1.24"];
+/// The common prefix of the encoded OIDs for ECDSA with SHA-2 (1.2.840.10045.4.3).
+const ECDSA_WITH_SHA2: &[u8] = &[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3];
 
 /// The limits that are enforced before a CSR is parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,14 +78,18 @@ pub enum CsrError {
     /// The CSR's version is not 1.
     #[error("the CSR's version is not 1 (PKCS#10, RFC 2986)")]
     Version,
-    /// The CSR has an attribute other than a single extension request.
-    #[error("the CSR has the unsupported attribute {identifier}; only a single extension request is accepted")]
+    /// The CSR of an issuer or a server has an attribute other than the extension request.
+    #[error("the CSR has the unsupported attribute {}; create the CSR without it", describe_oid(identifier))]
     UnexpectedAttribute {
         /// The attribute's OID.
         identifier: String,
     },
     /// The CSR requests an extension that the CA never grants.
-    #[error("the CSR requests the {} extension {identifier}, which is not allowed", criticality(*is_critical))]
+    #[error(
+        "the CSR requests the {} extension {}, which is not allowed; create the CSR without it",
+        criticality(*is_critical),
+        describe_oid(identifier)
+    )]
     UnknownExtension {
         /// The extension's OID.
         identifier: String,
@@ -104,7 +120,9 @@ pub enum CsrError {
     #[error("the server CA does not certify ML-DSA keys")]
     PostQuantumServerKey,
     /// The CSR requests a CA certificate.
-    #[error("the CSR requests a CA certificate, which is not allowed")]
+    #[error(
+        "the CSR requests a CA certificate, which is not allowed; create the CSR without CA:TRUE in basicConstraints"
+    )]
     CaRequested,
     /// The CSR requests a path length other than 0 for an issuer.
     #[error("the CSR requests a path length of {asked}, but issuers must have path length 0")]
@@ -113,7 +131,10 @@ pub enum CsrError {
         asked: u8,
     },
     /// The CSR requests key usages that are not allowed.
-    #[error("the CSR requests the key usages `{asked}`, but only `{given}` can be granted")]
+    #[error(
+        "the CSR requests the key usages `{asked}`, but only `{given}` can be granted; create the CSR without the \
+         others in keyUsage"
+    )]
     KeyUsages {
         /// The requested key usages.
         asked: KeyUsages,
@@ -121,7 +142,10 @@ pub enum CsrError {
         given: KeyUsages,
     },
     /// The CSR requests an extended key usage that is not allowed.
-    #[error("the CSR requests the extended key usage {asked}, which is not allowed (allowed: {given})")]
+    #[error(
+        "the CSR requests the extended key usage {}, which is not allowed (allowed: {given}); create the CSR without it",
+        describe_oid(&asked.to_string())
+    )]
     Purpose {
         /// The requested extended key usage.
         asked: Purpose,
@@ -226,6 +250,7 @@ impl VerifiedIssuerCsr {
     /// path length 0.
     pub fn verify(der: &[u8], limits: &CsrLimits) -> Result<Self, CsrError> {
         let request = ParsedCsr::read(der, limits)?;
+        request.expect_no_metadata()?;
         request.check_requested_extensions(CA_KEY_USAGES, false)?;
         if let Some(asked) = request.extensions.basic_constraints.and_then(|asked| asked.path_length)
             && asked != 0
@@ -273,6 +298,7 @@ impl VerifiedServerCsr {
 
     fn read(der: &[u8], limits: &CsrLimits, may_have_names: bool) -> Result<Self, CsrError> {
         let request = ParsedCsr::read(der, limits)?;
+        request.expect_no_metadata()?;
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
         if request.public_key.kind.is_post_quantum() {
@@ -399,6 +425,7 @@ struct ParsedCsr<'a> {
     subject: &'a [u8],
     public_key: PublicKey,
     extensions: Extensions,
+    other_attribute: Option<String>,
     algorithm: &'a [u8],
     signature: &'a [u8],
 }
@@ -411,11 +438,29 @@ impl<'a> ParsedCsr<'a> {
         check_nesting(der, limits.depth_max, "CSR")?;
         let mut fields = Reader::single(der, tag::SEQUENCE, "CSR")?.inside();
         let info = fields.expect(tag::SEQUENCE, "request information")?;
-        let algorithm = fields.expect(tag::SEQUENCE, "signature algorithm")?.content;
+        let algorithm = strip_ecdsa_parameters(fields.expect(tag::SEQUENCE, "signature algorithm")?.content);
         let signature = fields.expect(tag::BIT_STRING, "signature")?.bit_octets("signature")?;
         fields.finish("CSR")?;
-        let (subject, public_key, extensions) = read_info(info)?;
-        Ok(Self { info: info.whole, subject, public_key, extensions, algorithm, signature })
+        let (subject, public_key, CsrAttributes { extensions, other_attribute }) = read_info(info)?;
+        Ok(Self { info: info.whole, subject, public_key, extensions, other_attribute, algorithm, signature })
+    }
+
+    /// Rejects the metadata that a leaf's CSR may have. Servers never add any to their own CSRs, and an external CA could
+    /// copy it from an issuer's CSR.
+    fn expect_no_metadata(&self) -> Result<(), CsrError> {
+        if let Some(identifier) = self.other_attribute.clone() {
+            return Err(CsrError::UnexpectedAttribute { identifier });
+        }
+        if let Some((identifier, is_critical)) = self.extensions.others.first().cloned() {
+            return Err(CsrError::UnknownExtension { identifier, is_critical });
+        }
+        Ok(())
+    }
+
+    /// Returns whether a non-critical extension can be omitted from the certificate without misleading the requester.
+    fn is_metadata(&self, identifier: &str) -> bool {
+        let requests_ca = identifier == NETSCAPE_CERTIFICATE_TYPE_TEXT && self.extensions.has_netscape_ca_type;
+        !requests_ca && !NEVER_IGNORED.contains(&identifier)
     }
 
     fn expect_no_ca(&self) -> Result<(), CsrError> {
@@ -425,9 +470,12 @@ impl<'a> ParsedCsr<'a> {
 
     fn check_requested_extensions(&self, given: KeyUsages, has_purposes: bool) -> Result<(), CsrError> {
         let extensions = &self.extensions;
-        if let Some((identifier, is_critical)) = extensions.others.first().cloned() {
+        let refused =
+            extensions.others.iter().find(|(identifier, is_critical)| *is_critical || !self.is_metadata(identifier));
+        if let Some((identifier, is_critical)) = refused.cloned() {
             return Err(CsrError::UnknownExtension { identifier, is_critical });
         }
+
         // Ignore key usages that tools request by default for any leaf, such as keyEncipherment. CA key usages are
         // never such a default, so reject them.
         let is_habit = |asked: KeyUsages| {
@@ -466,7 +514,7 @@ impl<'a> ParsedCsr<'a> {
     }
 }
 
-fn read_info(info: Element<'_>) -> Result<(&[u8], PublicKey, Extensions), CsrError> {
+fn read_info(info: Element<'_>) -> Result<(&[u8], PublicKey, CsrAttributes), CsrError> {
     let mut fields = info.inside();
     if !fields.expect(tag::INTEGER, "version")?.unsigned("version")?.is_empty() {
         return Err(CsrError::Version);
@@ -475,24 +523,16 @@ fn read_info(info: Element<'_>) -> Result<(&[u8], PublicKey, Extensions), CsrErr
     let public_key = PublicKey::from_spki(fields.expect(tag::SEQUENCE, "public key")?.whole)?;
     let attributes = fields.expect(tag::context_constructed(0), "attributes")?;
     fields.finish("request information")?;
-    Ok((subject, public_key, read_attributes(attributes)?))
+    Ok((subject, public_key, CsrAttributes::read(attributes)?))
 }
 
-fn read_attributes(attributes: Element<'_>) -> Result<Extensions, CsrError> {
-    let mut reader = attributes.inside();
-    let mut extensions = None;
-    while !reader.is_empty() {
-        let mut attribute = reader.expect(tag::SEQUENCE, "attribute")?.inside();
-        let identifier = attribute.expect(tag::OBJECT_IDENTIFIER, "attribute")?.content;
-        if identifier != EXTENSION_REQUEST || extensions.is_some() {
-            return Err(CsrError::UnexpectedAttribute { identifier: oid_text(identifier) });
-        }
-        let mut values = attribute.expect(tag::SET, "attribute")?.inside();
-        attribute.finish("attribute")?;
-        extensions = Some(Extensions::read(values.expect(tag::SEQUENCE, "requested extensions")?)?);
-        values.finish("requested extensions")?;
+/// Removes the NULL parameters that older versions of keytool add to an ECDSA signature algorithm, although RFC 5758
+/// section 3.2 forbids them.
+fn strip_ecdsa_parameters(algorithm: &[u8]) -> &[u8] {
+    match algorithm {
+        [identifier @ .., 5, 0] if identifier.starts_with(ECDSA_WITH_SHA2) => identifier,
+        _ => algorithm,
     }
-    Ok(extensions.unwrap_or_default())
 }
 
 #[cfg(test)]

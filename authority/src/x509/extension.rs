@@ -18,11 +18,16 @@ const SUBJECT_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 14];
 const AUTHORITY_KEY_IDENTIFIER: &[u8] = &[0x55, 0x1d, 35];
 const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
 const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+const NETSCAPE_CERTIFICATE_TYPE: &[u8] = &[0x60, 0x86, 0x48, 1, 0x86, 0xf8, 0x42, 1, 1];
 const SERVER_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 1];
 const CLIENT_AUTH: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 3, 2];
 
 /// The OID of the name constraints extension, in dotted notation.
 pub(crate) const NAME_CONSTRAINTS_TEXT: &str = "2.5.29.30";
+/// The OID of the `nsCertType` extension, in dotted notation.
+pub(crate) const NETSCAPE_CERTIFICATE_TYPE_TEXT: &str = "2.16.840.1.113730.1.1";
+/// The bits `sslCA`, `emailCA` and `objCA` of `nsCertType`.
+const NETSCAPE_CA_TYPES: u8 = 0b0000_0111;
 
 /// A set of key usages (RFC 5280 section 4.2.1.3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -176,8 +181,10 @@ pub(crate) struct Extensions {
     pub(crate) authority_key_id: Option<Vec<u8>>,
     /// The encoded name constraints. Only a CA may have them, and a CSR that has them is rejected without parsing them.
     pub(crate) name_constraints: Option<Vec<u8>>,
-    /// The OID and criticality of each extension that is not parsed into a field of its own. Name constraints are
-    /// listed here too.
+    /// Whether `nsCertType` includes a CA type.
+    pub(crate) has_netscape_ca_type: bool,
+    /// The OID and criticality of each extension that is not parsed into a field of its own. Name constraints and
+    /// `nsCertType` are listed here too.
     pub(crate) others: Vec<(String, bool)>,
     /// The OIDs of the critical extensions.
     pub(crate) critical: Vec<String>,
@@ -226,6 +233,11 @@ impl Extensions {
             NAME_CONSTRAINTS => {
                 self.name_constraints = Some(value.to_vec());
                 self.others.push((NAME_CONSTRAINTS_TEXT.into(), is_critical));
+            }
+            NETSCAPE_CERTIFICATE_TYPE => {
+                self.has_netscape_ca_type =
+                    matches!(value, [tag::BIT_STRING, _length, _unused, types, ..] if types & NETSCAPE_CA_TYPES != 0);
+                self.others.push((NETSCAPE_CERTIFICATE_TYPE_TEXT.into(), is_critical));
             }
             _ => self.others.push((oid_text(identifier), is_critical)),
         }

@@ -10,6 +10,8 @@ use crate::{id::KeyId, key::Der};
 const ATTRIBUTE_CHARACTERS_MAX: usize = 64;
 /// The number of key ID bytes in a common name. 64 bits are enough to be unique among the CAs of one trust domain.
 const SHORT_KEY_ID_BYTES: usize = 8;
+/// The OID of the common name attribute (2.5.4.3).
+const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
 /// Returns a CA's common name: the label `what`, the location `place` and a short key ID, separated by spaces. If the
 /// name is too long, `place` is truncated and the key ID is kept.
@@ -47,16 +49,23 @@ pub fn common_name(name: &Der) -> Option<String> {
     attributes.iter().find_map(|attribute| attribute.strip_prefix("CN=").map(str::to_owned))
 }
 
+/// Formats the first [`ATTRIBUTES_SHOWN_MAX`] attributes, and the first common name wherever it is.
 fn read_attributes(name: &Der) -> Result<Vec<String>, DerError> {
     let mut attributes = Vec::new();
+    let mut has_common_name = false;
+
     let mut sets = Reader::single(name.as_bytes(), tag::SEQUENCE, "name")?.inside();
     while !sets.is_empty() {
         let mut set = sets.expect(tag::SET, "name")?.inside();
-        while !set.is_empty() && attributes.len() < ATTRIBUTES_SHOWN_MAX {
+        while !set.is_empty() && (attributes.len() < ATTRIBUTES_SHOWN_MAX || !has_common_name) {
             let mut attribute = set.expect(tag::SEQUENCE, "name")?.inside();
             let kind = attribute.expect(tag::OBJECT_IDENTIFIER, "name")?.content;
-            let value: String = decode_string(attribute.any()?).chars().take(VALUE_SHOWN_MAX).collect();
-            attributes.push(format!("{}={}", attribute_name(kind), value.escape_debug()));
+            has_common_name |= kind == COMMON_NAME;
+
+            if attributes.len() < ATTRIBUTES_SHOWN_MAX || kind == COMMON_NAME {
+                let value: String = decode_string(attribute.any()?).chars().take(VALUE_SHOWN_MAX).collect();
+                attributes.push(format!("{}={}", attribute_name(kind), value.escape_debug()));
+            }
         }
     }
     Ok(attributes)
@@ -86,7 +95,7 @@ const VALUE_SHOWN_MAX: usize = 64;
 fn attribute_name(identifier: &[u8]) -> String {
     const DOMAIN_COMPONENT: &[u8] = &[0x09, 0x92, 0x26, 0x89, 0x93, 0xf2, 0x2c, 0x64, 1, 25];
     match identifier {
-        [0x55, 4, 3] => "CN".into(),
+        COMMON_NAME => "CN".into(),
         [0x55, 4, 6] => "C".into(),
         [0x55, 4, 7] => "L".into(),
         [0x55, 4, 8] => "ST".into(),

@@ -46,7 +46,7 @@ fn bad_names(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
     let with = |other| key.request(&[San::Uri(&web), other]);
     let only = "only a single URI SAN and the names of its service";
     vec![
-        ("no extensions", key.request_with(&key.spki(), &[]), "an empty list of extensions"),
+        ("no extensions", key.request_with(&key.spki(), &[]), "invalid number of URIs: 0"),
         ("an empty list of names", key.request(&[]), "invalid number of URIs: 0"),
         ("two URIs", with(San::Uri(&db)), "invalid number of URIs: 2"),
         ("the same URI twice", with(San::Uri(&web)), "invalid number of URIs: 2"),

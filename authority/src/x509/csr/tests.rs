@@ -1,5 +1,7 @@
 //! Requests that others got wrong, each refused with its reason, and the ones that are accepted.
 
+mod metadata;
+
 use proptest::prelude::*;
 
 use super::*;
@@ -214,7 +216,7 @@ fn usages_are_tolerated_as_far_as_a_leaf_has_them() {
     let refusal = asking_beside_web(&extension(15, true, &[3, 2, 2, 0b1000_0100])).unwrap_err();
     let text =
         "the CSR requests the key usages `digitalSignature, keyCertSign`, but only `digitalSignature` can be granted";
-    assert_eq!(refusal.to_string(), text);
+    assert!(refusal.to_string().starts_with(text), "{refusal}");
     let purpose = |last: u8| extension(37, false, &sequence(&[&[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, last]]));
     assert!(asking_beside_web(&purpose(1)).is_ok());
     assert!(asking_beside_web(&purpose(2)).is_ok());
@@ -224,8 +226,8 @@ fn usages_are_tolerated_as_far_as_a_leaf_has_them() {
 }
 
 #[test]
-fn unknown_extensions_are_refused_whether_critical_or_not() {
-    for (number, is_critical) in [(30, true), (31, false), (32, true), (18, false)] {
+fn unknown_critical_extensions_and_name_constraints_are_refused() {
+    for (number, is_critical) in [(30, true), (30, false), (32, true), (18, true)] {
         let refusal = asking_beside_web(&extension(number, is_critical, &[5, 0])).unwrap_err();
         assert_eq!(refusal, CsrError::UnknownExtension { identifier: format!("2.5.29.{number}"), is_critical });
     }
@@ -242,19 +244,10 @@ fn an_extension_or_a_list_of_them_that_is_there_twice_is_refused() {
     assert!(matches!(verify(&asking(&[&names, &names])), Err(CsrError::Malformed(DerError::Duplicate { .. }))));
     let list = extension_request(&[&names]);
     let twice = request_with(&*key(KeyKind::EcP256), &[list.clone(), list.clone()].concat());
-    assert!(matches!(verify(&twice), Err(CsrError::UnexpectedAttribute { .. })));
+    assert!(matches!(verify(&twice), Err(CsrError::Malformed(DerError::Duplicate { .. }))));
     let identifier = [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
     let two_lists = sequence(&[&identifier, &tlv(0x31, &[sequence(&[&names]), sequence(&[&names])].concat())]);
     assert!(matches!(verify(&request_with(&*key(KeyKind::EcP256), &two_lists)), Err(CsrError::Malformed(_))));
-}
-
-#[test]
-fn unexpected_attributes_are_refused() {
-    let challenge =
-        sequence(&[&[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 7], &tlv(0x31, &tlv(0x0c, b"secret"))]);
-    let list = extension_request(&[&alternative_names(&[(URI, WEB.as_bytes())])]);
-    let refusal = verify(&request_with(&*key(KeyKind::EcP256), &[list, challenge].concat())).unwrap_err();
-    assert_eq!(refusal, CsrError::UnexpectedAttribute { identifier: "1.2.840.113549.1.9.7".into() });
 }
 
 #[test]

@@ -47,8 +47,7 @@ pub(crate) fn lacks_uri(request: &str) -> bool {
     })
 }
 
-/// Returns the key usages that the CSR requests but the certificate lacks. Everything else in a CSR is either granted
-/// as requested or causes a rejection.
+/// Returns the key usages that the CSR requests but the certificate lacks.
 pub(crate) fn omitted_key_usages(request: &str, leaf: &str) -> Vec<String> {
     let names = |usage: &KeyUsage| usage.to_string().split(", ").map(str::to_owned).collect::<Vec<_>>();
     let asked = || {
