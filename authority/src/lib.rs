@@ -34,6 +34,7 @@ pub mod outcome;
 pub mod parameters;
 pub mod partners;
 pub mod party;
+pub mod pattern_hints;
 pub mod plan;
 pub mod promotion;
 pub mod redacted;

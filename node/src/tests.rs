@@ -3,6 +3,7 @@
 mod acl;
 mod acl_annotations;
 mod acl_roles;
+mod address_warnings;
 mod agent;
 mod ca;
 mod ca_rotation;
@@ -18,6 +19,7 @@ mod namespace_routes;
 mod namespaces;
 mod nesting;
 mod openapi;
+mod pattern_warnings;
 mod permissions;
 mod revocation_reserve;
 mod security;

@@ -1,6 +1,8 @@
 //! Parses the HCL or JSON text of a Consul ACL policy into rules. The proposing server does the parsing, never the
 //! state machine.
 
+mod pattern_warnings;
+
 use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
@@ -9,7 +11,7 @@ use super::{
     hcl::{Item, SpannedText, SyntaxError, Value, parse},
     policy::RULES_BYTES_MAX,
 };
-use crate::{redacted::Redacted, spiffe::Name};
+use crate::{pattern_hints::limit_warnings, redacted::Redacted, spiffe::Name};
 
 /// Maximum number of rules in one policy. Every authorization check scans all of them.
 pub const RULES_MAX: usize = 1024;
@@ -282,6 +284,8 @@ pub struct ParsedRules {
     pub rules: Vec<Rule>,
     /// One warning for each setting that was ignored. Consul ignores the same settings.
     pub ignored: Vec<String>,
+    /// Warnings about rules that no valid name can match. `rules` still contains those rules.
+    pub unmatchable: Vec<String>,
 }
 
 /// Parses the HCL or JSON text of a policy as Consul does: setting names are case-insensitive, and unknown settings are
@@ -303,7 +307,11 @@ fn read_rules(source: &str, within: Option<NamePattern>) -> Result<ParsedRules, 
     for item in parse(source)? {
         rules.parse_item(&item)?;
     }
-    Ok(ParsedRules { rules: rules.found.into_iter().collect(), ignored: rules.ignored })
+    Ok(ParsedRules {
+        rules: rules.found.into_iter().collect(),
+        ignored: rules.ignored,
+        unmatchable: limit_warnings(rules.unmatchable),
+    })
 }
 
 /// Maximum number of warnings about ignored settings.
@@ -313,6 +321,7 @@ const IGNORED_MAX: usize = 8;
 struct RulesParser {
     found: BTreeSet<Rule>,
     ignored: Vec<String>,
+    unmatchable: Vec<String>,
     /// The namespaces that the rules being parsed apply to. `None` means `default`.
     within: Option<NamePattern>,
 }
@@ -366,7 +375,7 @@ impl RulesParser {
         let kind = BlockKind { resource: named, key: resource, scope };
         match names {
             [] => self.parse_map(&kind, &item.value),
-            [name] => self.parse_block(&kind, &name.text, &item.value),
+            [name] => self.parse_named_block(&kind, name, &item.value),
             _ => Err(wrong_form(resource, NAMED_FORM)),
         }
     }
@@ -386,6 +395,8 @@ impl RulesParser {
         }
         match (names, value) {
             ([name], Value::Object(items)) => {
+                self.unmatchable.extend(pattern_warnings::for_rule(&key.text, name));
+
                 let name = name.text.to_ascii_lowercase();
                 self.within = Some(of(name));
                 let taken = items.iter().try_for_each(|item| self.parse_namespace_item(item));
@@ -443,10 +454,15 @@ impl RulesParser {
                 _ => Err(wrong_form(kind.key, NAMED_FORM)),
             }),
             Value::Object(items) => items.iter().try_for_each(|item| match item.keys.as_slice() {
-                [name] => self.parse_block(kind, &name.text, &item.value),
+                [name] => self.parse_named_block(kind, name, &item.value),
                 _ => Err(wrong_form(kind.key, NAMED_FORM)),
             }),
         }
+    }
+
+    fn parse_named_block(&mut self, kind: &BlockKind<'_>, name: &SpannedText, value: &Value) -> Result<(), RulesError> {
+        self.unmatchable.extend(pattern_warnings::for_rule(&kind.key.text, name));
+        self.parse_block(kind, &name.text, value)
     }
 
     fn parse_block(&mut self, kind: &BlockKind<'_>, name: &str, value: &Value) -> Result<(), RulesError> {

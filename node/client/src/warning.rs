@@ -24,6 +24,8 @@ pub enum WarningCode {
     UnfencedPromotion,
     RootWithoutCrlSign,
     RetiredRootKey,
+    LiteralPattern,
+    SuspiciousAddress,
     #[serde(other)]
     Other,
 }

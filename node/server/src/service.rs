@@ -3,6 +3,7 @@
 
 pub mod acl;
 pub mod acme;
+pub mod address_warnings;
 pub mod ca_config;
 pub mod ca_status;
 pub mod compromise;
@@ -14,6 +15,7 @@ pub mod issuer_withdrawal;
 pub mod leaf_revocation;
 pub mod login;
 pub mod parties;
+pub mod pattern_warnings;
 pub mod promotion;
 pub mod restore;
 pub mod rotation;

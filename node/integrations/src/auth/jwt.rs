@@ -110,6 +110,19 @@ impl JwtMethod {
         self.audiences.is_empty() && matches!(self.keys, KeySource::Remote(KeyEndpoint::Discovery(_)))
     }
 
+    pub fn bound_issuer(&self) -> Option<&str> {
+        self.issuer.as_deref()
+    }
+
+    pub fn bound_audiences(&self) -> &[String] {
+        &self.audiences
+    }
+
+    /// Returns the keys of `ClaimMappings` and `ListClaimMappings`.
+    pub fn mapped_claims(&self) -> impl Iterator<Item = &str> {
+        self.mappings.claims()
+    }
+
     fn check_audiences(&self, audiences: &[String]) -> Result<(), String> {
         if self.audiences.is_empty() {
             if audiences.is_empty() || self.accepts_any_audience() {

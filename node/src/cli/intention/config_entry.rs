@@ -29,7 +29,11 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
     let entries: Vec<Value> = read.into_iter().flatten().collect();
     let mut written = Vec::new();
     for entry in entries {
-        client.send(WRITE_CONFIG_ENTRY.with_json(&entry)).await?;
+        let response = client.send(WRITE_CONFIG_ENTRY.with_json(&entry)).await?;
+        for warning in response.header_warnings() {
+            output.note(&warning.message);
+        }
+
         let name = field(&entry, "name").and_then(Value::as_str).unwrap_or_default().to_owned();
         if output.format() == Format::Table {
             let namespace = field(&entry, "namespace").and_then(Value::as_str).filter(|text| !text.is_empty());

@@ -33,6 +33,28 @@ async fn an_unknown_field_stops_the_import_until_it_is_ignored() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_plan_has_pattern_warnings_and_skips_nothing_because_of_them() {
+    let datacenter = Datacenter::begin().await;
+
+    // The word `partition` in the warning must not be mistaken for a `partition` block.
+    let denial = policy(1, "denial", r#"service "partition-*" { policy = "deny" }"#);
+    let mut method = jwt_method();
+    method["Config"]["BoundAudiences"] = json!(["*"]);
+    let jwt = json!({ "Providers": [{ "Name": "sso", "VerifyClaims": [{ "Path": ["sub"], "Value": "ci-*" }] }] });
+    let objects = json!({
+        "Policies": [merged(denial, json!({ "Namespace": "default" }))],
+        "AuthMethods": [method],
+        "BindingRules": [{ "ID": id(2), "AuthMethod": "ci", "BindType": "service", "BindName": "web-*" }],
+        "ServiceIntentions": [{ "Name": "db", "JWT": jwt, "Sources": [{ "Name": "web", "Action": "allow" }] }],
+    });
+
+    let report = plan(&datacenter, objects).await;
+    for expected in ["matches no service", "BoundAudiences", "BindName", "JWT claim value"] {
+        assert_has(&report, "Warnings", expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn intentions_are_translated_skipped_or_imported_as_a_deny() {
     let datacenter = Datacenter::begin().await;
     let allow = |name: &str, http: Value| json!({ "Name": name, "Permissions": [{ "Action": "allow", "HTTP": http }] });

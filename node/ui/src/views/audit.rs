@@ -8,7 +8,10 @@ use carrack_client::{
     audit::{AuditPage, AuditServers},
     endpoints::{LIST_AUDIT_SERVERS, READ_AUDIT_LOG},
 };
-use carrack_server::audit::record::{ChangeEntry, Record};
+use carrack_server::{
+    audit::record::{ChangeEntry, Record},
+    service::pattern_warnings,
+};
 use futures::future::join_all;
 use serde_json::{Value, json};
 
@@ -70,6 +73,10 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let search = |server| newest(visit, server, visit.field("log"), &filters, PAGE_ROWS + 1, PAGES_MAX);
     let results = join_all(servers.iter().map(String::as_str).map(search)).await;
     let (mut records, mut warnings, mut is_partial) = (Vec::new(), Vec::new(), false);
+
+    let patterns = fields.iter().filter_map(|(name, value)| pattern_warnings::for_list_parameter(name, value));
+    warnings.extend(patterns.map(|warning| warning.message));
+
     for (server, result) in servers.iter().zip(results) {
         let found = match result {
             Ok(found) => found,

@@ -5,6 +5,7 @@ use carrack_client::{
     ca::CrlEnforcement,
     endpoints::{LIST_LEAVES, READ_CA_STATUS, READ_CRL_ENFORCEMENT, READ_ISSUANCE_LOG},
 };
+use carrack_server::service::pattern_warnings;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
@@ -22,7 +23,12 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
         Ok(found) => (Some(found), None),
         Err(failure) => (None, Some(failure.message)),
     };
-    let values = json!({ "found": found, "error": error, "datacenters": datacenters, "roots": ca.roots });
+
+    let patterns = query.iter().filter_map(|(name, value)| pattern_warnings::for_list_parameter(name, value));
+    let warnings: Vec<String> = patterns.map(|warning| warning.message).collect();
+
+    let values =
+        json!({ "found": found, "error": error, "warnings": warnings, "datacenters": datacenters, "roots": ca.roots });
     visit.render("certificates.html", values)
 }
 

@@ -11,6 +11,7 @@ use carrack_client::intention::{EntryDeletion, SERVICE_INTENTIONS};
 use carrack_server::service::{
     ServiceError,
     intention::{entries::config_entry, parse_entry},
+    pattern_warnings,
 };
 use serde_json::Value;
 
@@ -70,9 +71,10 @@ pub(crate) async fn apply(request: RequestContext) -> Reply<bool> {
         return request.json(&false);
     }
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
+    let warnings = pattern_warnings::for_intentions(&rows);
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
     let is_written = propose_cas(&request, command, expected).await?;
-    request.json(&is_written)
+    request.json(&is_written)?.with_warnings(&warnings)
 }
 
 /// `DELETE /v1/config/service-intentions/<name>`

@@ -13,11 +13,11 @@ use carrack_authority::{
     Command, Outcome, State, WatchKey, acl::Token, federation::Table, id::Revision, intention::Party, spiffe::Name,
     time::Timestamp,
 };
-use carrack_client::Operation;
+use carrack_client::{Operation, warning::Warning};
 use carrack_raft::{AppliedState, ProposalResult, ProposeError, ReadError, TooManyWatchers};
 use carrack_server::{
     audit::trail::{AuditAction, RequestTrail},
-    service::status::readiness::superseded_problem,
+    service::{pattern_warnings, status::readiness::superseded_problem},
 };
 use futures::future::{BoxFuture, select_all};
 use serde::Serialize;
@@ -453,11 +453,27 @@ impl RequestContext {
     /// Builds a JSON response, applying the request's `?pretty` and `?filter=` options.
     pub fn json<T: Serialize>(&self, value: &T) -> Reply<T> {
         if !self.parameters.has_filter() {
-            return ResponseBuilder::json(value, self.parameters.is_pretty);
+            return ResponseBuilder::json(value, self.parameters.is_pretty)?.with_warnings(&self.query_warnings());
         }
         let value = serde_json::to_value(value).map_err(|error| HttpError::Internal(error.to_string()))?;
         let rows = self.parameters.filtered(value, self.route.rows);
-        Ok(ResponseBuilder::json(&rows, self.parameters.is_pretty)?.into_response().into())
+        Ok(ResponseBuilder::json(&rows, self.parameters.is_pretty)?
+            .with_warnings(&self.query_warnings())?
+            .into_response()
+            .into())
+    }
+
+    /// Returns the warnings about patterns in the route's query parameters.
+    fn query_warnings(&self) -> Vec<Warning> {
+        let mut warnings = self.parameters.filter().map(pattern_warnings::for_filter).unwrap_or_default();
+
+        for parameter in self.route.operation.parameters {
+            if let Some(value) = self.parameters.text(parameter.name) {
+                warnings.extend(pattern_warnings::for_list_parameter(parameter.name, value));
+            }
+        }
+
+        warnings
     }
 
     /// Returns a response whose JSON body is `true`.

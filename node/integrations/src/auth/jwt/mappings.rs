@@ -24,6 +24,10 @@ impl ClaimMappings {
         Ok(Self { values: parse_map(values, "ClaimMappings")?, lists: parse_map(lists, "ListClaimMappings")? })
     }
 
+    pub(crate) fn claims(&self) -> impl Iterator<Item = &str> {
+        self.values.keys().chain(self.lists.keys()).map(String::as_str)
+    }
+
     pub(crate) fn variables(&self) -> Vec<String> {
         let values = self.values.values().map(|name| format!("value.{name}"));
         values.chain(self.lists.values().map(|name| format!("list.{name}"))).collect()

@@ -22,6 +22,8 @@ pub struct PolicyDraft {
     pub form: WrittenForm,
     /// Warnings about rules that have no effect.
     pub warnings: Vec<String>,
+    /// Whether the rules have a `partition` block, which carrack ignores.
+    pub ignores_partition: bool,
 }
 
 impl PolicyDraft {
@@ -38,11 +40,15 @@ impl PolicyDraft {
         check_name("Policy", &name)?;
         let read = parse_namespaced_rules(&namespace, &source);
         let read = read.map_err(|error| ServiceError::Invalid(format!("Invalid Policy: {error}")))?;
-        let (rules, warnings) = (read.rules, read.ignored);
+
+        let ignores_partition = read.ignored.iter().any(|warning| warning.contains("partition"));
+        let warnings = [read.ignored, read.unmatchable].concat();
+        let rules = read.rules;
+
         let (created, modified) = (Revision::default(), Revision::default());
         let (new, name) = (PolicyId(uuid::Uuid::nil()), join(&namespace, &name));
         let policy = Policy { id: new, name, description, source, rules: rules.into(), datacenters, created, modified };
-        Ok(Self { id, namespace, policy, form, warnings })
+        Ok(Self { id, namespace, policy, form, warnings, ignores_partition })
     }
 }
 

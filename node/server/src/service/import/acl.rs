@@ -79,9 +79,9 @@ impl Planner<'_> {
                  from inside a `partition` block";
             self.lose(POLICY, &label(&object), reason);
         }
-        let PolicyDraft { policy, form, warnings, .. } =
+        let PolicyDraft { policy, form, warnings, ignores_partition, .. } =
             PolicyDraft::new(request(&object)?, || Ok(Name::default_namespace()))?;
-        if is_enterprise && warnings.iter().any(|warning| warning.contains("partition")) {
+        if is_enterprise && ignores_partition {
             return Err(Refusal::Skip("it has a `partition` block inside another block".into()));
         }
         let is_ignored_by_consul = policy.rules.iter().any(|rule| {

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     consul::{list, text},
-    service::{ServiceError, intention::parse_entry},
+    service::{ServiceError, intention::parse_entry, pattern_warnings},
 };
 
 impl Planner<'_> {
@@ -55,6 +55,10 @@ impl Planner<'_> {
         let mut wanted = Vec::from_iter(wanted.into_values());
         wanted.sort_by_key(|intention| Reverse(intention.precedence()));
         for intention in wanted {
+            for warning in pattern_warnings::for_intentions([&intention]) {
+                self.warn(warning.message);
+            }
+
             let name = format!("{} => {}", intention.source, intention.destination);
             let can_restrict = intention.effect != Effect::Action(Action::Allow) || intention.jwt.is_some();
             if intention.jwt.is_some() || intention.permissions().iter().any(|permission| permission.jwt.is_some()) {

@@ -16,9 +16,13 @@ use super::{
 };
 use crate::{
     consul::text,
-    service::login::{
-        auth_methods::{MethodDraft, read_config},
-        binding_rules::RuleDraft,
+    service::{
+        address_warnings,
+        login::{
+            auth_methods::{MethodDraft, read_config},
+            binding_rules::RuleDraft,
+        },
+        pattern_warnings,
     },
 };
 
@@ -75,6 +79,12 @@ impl Planner<'_> {
             }
             method.max_token_ttl = method.max_token_ttl.or(stored.max_token_ttl);
         }
+
+        let address_warning = address_warnings::for_auth_method(&method).map(|warning| warning.message);
+        for warning in pattern_warnings::for_auth_method(&method).into_iter().chain(address_warning) {
+            self.warn(format!("auth method {}: {warning}", method.name));
+        }
+
         self.put_acl(AclObject::AuthMethod(method).annotated(form))
     }
 
@@ -133,7 +143,13 @@ impl Planner<'_> {
         }
         let draft = RuleDraft::new(request(object)?)?;
         let form = draft.form.clone();
-        self.put_acl(AclObject::BindingRule(draft.into_rule(&self.state, id(object, "ID")?)?).annotated(form))
+        let rule = draft.into_rule(&self.state, id(object, "ID")?)?;
+
+        for warning in pattern_warnings::for_binding_rule(&rule) {
+            self.warn(format!("binding rule {}: {warning}", rule.id));
+        }
+
+        self.put_acl(AclObject::BindingRule(rule).annotated(form))
     }
 
     /// Returns the `AuthMethod` of a token or binding rule, if that method is imported.

@@ -33,6 +33,7 @@ use crate::{
             links::non_empty,
             written_form::{self, tenancy_fields},
         },
+        pattern_warnings,
     },
 };
 
@@ -135,7 +136,12 @@ impl MethodDraft {
             KUBERNETES => kubernetes::check_reviewer(context, &method).await?,
             _ => jwt_warnings::on_write(&method),
         };
-        Ok((method, warning))
+
+        // The platform's warning goes last, because it may end with a Kubernetes manifest to apply.
+        let mut warnings = pattern_warnings::for_auth_method(&method);
+        warnings.extend(warning);
+
+        Ok((method, (!warnings.is_empty()).then(|| warnings.join("\n"))))
     }
 
     /// Builds the auth method without contacting its platform.

@@ -20,7 +20,7 @@ use crate::service::{
         links::non_empty,
         written_form::{self, tenancy_fields},
     },
-    parse_id,
+    parse_id, pattern_warnings,
 };
 
 /// Returns a warning about effects of a rule that its author may not intend.
@@ -34,8 +34,13 @@ pub fn rule_warning(rule: &BindingRule, state: &State) -> Option<String> {
              new namespace with the same name"
         )
     });
-    let warnings =
-        Vec::from_iter(any_namespace.into_iter().chain(deleted).chain(namespace_conflict_warning(rule, state)));
+
+    let is_unix = state.access().logins().method(&rule.method).is_some_and(|method| method.kind == UNIX);
+    let any_program = (is_unix && rule.selector.is_empty()).then(|| ANY_PROGRAM_WARNING.to_owned());
+
+    let mut warnings = pattern_warnings::for_binding_rule(rule);
+    warnings
+        .extend([any_namespace, any_program, deleted, namespace_conflict_warning(rule, state)].into_iter().flatten());
     (!warnings.is_empty()).then(|| warnings.join("; and "))
 }
 
@@ -50,6 +55,10 @@ const NAMESPACE: &str = "serviceaccount.namespace";
 const ANY_NAMESPACE_WARNING: &str = "the binding rule matches service accounts in every Kubernetes namespace: anyone \
     who can create a service account in any namespace can obtain the rule's permissions, unless the rule's Selector \
     checks serviceaccount.namespace";
+
+const ANY_PROGRAM_WARNING: &str = "the binding rule has no Selector, so it matches every program that can connect to \
+    the socket of any agent that uses this auth method; restrict it with a Selector such as \
+    `unix.user == www-data and node.name == web-1`";
 
 pub fn rule_entry(rule: &BindingRule, state: &State) -> RuleEntry {
     let form = written_form::stored(state, &AclObjectId::BindingRule(rule.id));

@@ -1,13 +1,19 @@
 //! Parses the file in `acl.initial_auth_file`, which holds auth methods and binding rules in the format of the HTTP API.
 
 use carrack_authority::{Command, State, id::Revision};
-use carrack_base::json_body;
+use carrack_base::{json_body, log};
 use carrack_client::acl::{AuthMethodRequest, BindingRuleRequest};
 use serde::Deserialize;
 use uuid::Builder;
 
-use super::{auth_methods::MethodDraft, binding_rules::RuleDraft};
-use crate::{context::ServerContext, service::ServiceError};
+use super::{
+    auth_methods::MethodDraft,
+    binding_rules::{RuleDraft, rule_warning},
+};
+use crate::{
+    context::ServerContext,
+    service::{ServiceError, address_warnings, pattern_warnings},
+};
 
 /// The auth methods and binding rules of a new datacenter.
 pub struct InitialAuth {
@@ -46,6 +52,11 @@ impl InitialAuth {
             self.methods.into_iter().find(|draft| state.access().logins().method(draft.name()).is_none())
         {
             let (method, _) = draft.into_method(context, state).await?;
+            let address_warning = address_warnings::for_auth_method(&method).map(|warning| warning.message);
+            for warning in pattern_warnings::for_auth_method(&method).into_iter().chain(address_warning) {
+                log::warn!("acl.initial_auth_file: auth method {}: {warning}", method.name);
+            }
+
             return Ok(Some(Command::PutAuthMethod { expected, method: Box::new(method) }));
         }
         for (position, draft) in (1..).zip(self.rules) {
@@ -53,7 +64,12 @@ impl InitialAuth {
             let id =
                 Builder::from_random_bytes((context.identity.cluster.as_u128() ^ position).to_be_bytes()).into_uuid();
             if state.access().logins().rule(&id).is_none() {
-                return Ok(Some(Command::PutBindingRule { expected, rule: Box::new(draft.into_rule(state, id)?) }));
+                let rule = draft.into_rule(state, id)?;
+                if let Some(warning) = rule_warning(&rule, state) {
+                    log::warn!("acl.initial_auth_file: binding rule {position}: {warning}");
+                }
+
+                return Ok(Some(Command::PutBindingRule { expected, rule: Box::new(rule) }));
             }
         }
         Ok(None)

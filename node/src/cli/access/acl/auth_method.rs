@@ -324,6 +324,7 @@ fn dropped_settings<'a>(former: &'a MethodEntry, flags: &MethodArgs, config: &Va
 
 fn print_method(method: &Response<MethodEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
+        method.warning.iter().flat_map(|text| text.lines()).for_each(|warning| output.note(warning));
         return output.json(method);
     }
     let settings = method.config.iter().flat_map(entries);

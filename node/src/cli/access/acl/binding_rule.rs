@@ -235,7 +235,12 @@ impl RuleCommand {
             Self::Test(arguments) => test(arguments, client, output).await,
             Self::List { method } => {
                 let request = LIST_BINDING_RULES.request().optional("authmethod", method.as_ref());
-                let mut rules: Vec<Preserved<RuleEntry>> = client.send_as(request).await?.value;
+                let response: Response<Vec<Preserved<RuleEntry>>> = client.send_as(request).await?;
+                for warning in response.header_warnings() {
+                    output.note(&warning.message);
+                }
+
+                let mut rules = response.value;
                 rules.retain(|rule| is_rule_listed(rule, client));
                 if output.format() == Format::Json {
                     return output.json(&rules);
@@ -263,6 +268,7 @@ fn describe_binding(rule: &RuleEntry) -> String {
 
 fn print_rule(rule: &Response<RuleEntry>, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
+        rule.warning.iter().for_each(|warning| output.note(warning));
         return output.json(rule);
     }
     output.labeled_values([
