@@ -103,7 +103,7 @@ impl AsRef<[u8]> for SharedTokenList {
 /// `GET /v1/acl/token/<accessor>`
 pub(crate) async fn read(request: RequestContext) -> Reply<TokenDetails> {
     let accessor = accessor(&request)?;
-    let is_expanded = request.parameters.has("expanded") && request.parameters.text("expanded") != Some("false");
+    let is_expanded = request.parameters.flag("expanded")?;
     let keys = [WatchKey::Token(accessor), WatchKey::Policies];
     let (view, index) = request.watched_any(if is_expanded { &keys } else { &keys[..1] }).await?;
     let token = find_token(&view, accessor, request.now(), false)?;

@@ -24,7 +24,7 @@ use crate::http::{
     error::{HttpError, RETRY_AFTER},
     request::{
         context::Route,
-        parameters::{NAMESPACE, Parameters, PresentedSecret},
+        parameters::{NAMESPACE, Parameters, PresentedSecret, booleans},
     },
     response::{REQUEST_ID, request_id_header},
     state::ApiState,
@@ -189,8 +189,9 @@ impl ForwardableRequest {
     fn path_and_query(&self, datacenter: Option<&str>) -> Result<String, HttpError> {
         let uri = &self.parts.uri;
         let is_kept = |pair: &&str| {
-            let name = pair_name(pair);
-            !name.is_some_and(|name| name == "token" || (name == "dc" && datacenter.is_some()))
+            let Some((name, value)) = decode_pair(pair) else { return true };
+            let is_replaced = name == "token" || (name == "dc" && datacenter.is_some());
+            !is_replaced && !booleans::is_omitted_when_forwarding(&name, &value)
         };
         let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).filter(is_kept);
         let own = datacenter.map(|datacenter| format!("dc={datacenter}"));
@@ -235,11 +236,11 @@ pub(super) fn forwards_digest(state: &State, datacenter: &str) -> bool {
         .any(|other| other.name.as_str() == datacenter && state.cluster().forwards_digests_to(other))
 }
 
-/// Returns the percent-decoded name of a `name=value` query pair.
-fn pair_name(pair: &str) -> Option<String> {
+/// Returns the percent-decoded name and value of a query pair.
+fn decode_pair(pair: &str) -> Option<(String, String)> {
     let uri: Uri = format!("/?{pair}").parse().ok()?;
     let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(&uri).ok()?;
-    pairs.into_iter().next().map(|(name, _)| name)
+    pairs.into_iter().next()
 }
 
 fn map_call_error(error: WanForwardError, is_write: bool) -> HttpError {
@@ -317,6 +318,17 @@ mod tests {
     }
 
     const SECRET: &str = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
+
+    #[test]
+    fn booleans_are_forwarded_in_the_form_that_older_releases_read_correctly() {
+        for (query, forwarded) in [
+            ("stale=false&consistent&expanded=0&%70retty=%46alse", "consistent"),
+            ("stale=&plan=no&cas=0&allow-post-quantum", "stale=&plan=no&cas=0&allow-post-quantum"),
+        ] {
+            let (request, _) = passage(query, "");
+            assert_eq!(request.path_and_query(None), Ok(format!("/v1/acl/tokens?{forwarded}")));
+        }
+    }
 
     #[test]
     fn a_token_leaves_the_url_and_nothing_else_of_the_headers_goes_along() {

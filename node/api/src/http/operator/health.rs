@@ -59,7 +59,7 @@ pub(crate) async fn live(_call: RequestContext) -> Reply<Text> {
 pub(crate) async fn ready(request: RequestContext) -> Reply<Text> {
     let (context, applied) = (&request.api_state.context, request.api_state.context.replica.state());
     let mut reasons = not_ready_reasons(context, &applied.state);
-    if request.parameters.has("api") {
+    if request.parameters.flag("api")? {
         reasons.retain(|reason| !is_shared(reason.code, &applied.state));
     }
     if reasons.is_empty() {

@@ -1,6 +1,8 @@
 //! Parses the query parameters and headers that all Consul routes share: consistency mode, blocking queries, token and
 //! datacenter.
 
+pub(crate) mod booleans;
+
 use std::{fmt, sync::Arc, time::Duration};
 
 use axum::{
@@ -186,7 +188,7 @@ impl Parameters {
         read.consistency = read.read_consistency()?;
         read.hash = read.text("hash").map(str::to_owned);
         read.stale_if_error = stale_if_error(headers)?;
-        read.is_pretty = read.has("pretty");
+        read.is_pretty = read.flag("pretty")?;
         read.metrics_form = MetricsFormat::negotiate(headers);
         read.secret = read.take_secret(headers);
         read.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret::Text(secret_text(value)));
@@ -294,6 +296,11 @@ impl Parameters {
         parsed.map_err(|expected| HttpError::BadRequest(format!("the parameter `{name}` is invalid: {expected}")))
     }
 
+    /// Returns the compiled `?filter=` expression.
+    pub fn filter(&self) -> Option<&Expression> {
+        self.filter.as_deref()
+    }
+
     /// Returns whether the request has a filter expression.
     pub const fn has_filter(&self) -> bool {
         self.filter.is_some()
@@ -313,13 +320,13 @@ impl Parameters {
     }
 
     fn read_consistency(&self) -> Result<Consistency, HttpError> {
-        let is_stale = self.has("stale") || self.max_stale.is_some();
-        match (is_stale, self.has("consistent")) {
+        let is_stale = self.flag("stale")? || self.max_stale.is_some();
+        match (is_stale, self.flag("consistent")?) {
             (true, true) => {
                 let text = "Cannot specify ?stale with ?consistent, conflicting semantics.";
                 Err(HttpError::BadRequest(text.into()))
             }
-            (true, false) if self.has("leader") => {
+            (true, false) if self.flag("leader")? => {
                 Err(HttpError::BadRequest("Cannot specify ?stale with ?leader, conflicting semantics.".into()))
             }
             (true, false) => Ok(Consistency::Stale),
@@ -386,24 +393,6 @@ impl Parameters {
     /// Returns all values of a query parameter, in request order.
     pub fn texts<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.others.iter().filter(move |(other, _)| other == name).map(|(_, value)| value.as_str())
-    }
-
-    /// Returns whether a query parameter is present, with or without a value.
-    pub fn has(&self, name: &str) -> bool {
-        self.others.iter().any(|(other, _)| other == name)
-    }
-
-    /// Parses a boolean query parameter, accepting the same spellings as Go.
-    pub fn flag(&self, name: &str) -> Result<bool, HttpError> {
-        match self.text(name) {
-            None => Ok(false),
-            Some("1" | "t" | "T" | "TRUE" | "true" | "True") => Ok(true),
-            Some("0" | "f" | "F" | "FALSE" | "false" | "False") => Ok(false),
-            Some(_) => {
-                let text = format!("The {name} query parameter must be a boolean value");
-                Err(HttpError::BadRequest(text))
-            }
-        }
     }
 
     /// Parses an unsigned integer query parameter.

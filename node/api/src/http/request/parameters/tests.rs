@@ -116,6 +116,37 @@ fn what_is_no_uuid_is_nobody_s_secret() {
 }
 
 #[test]
+fn a_false_value_selects_no_consistency_mode() {
+    for (query, expected) in [
+        ("stale=false", Consistency::Default),
+        ("stale=0&consistent=False", Consistency::Default),
+        ("stale=false&consistent=true", Consistency::Consistent),
+        ("stale=true&consistent=false&leader=false", Consistency::Stale),
+        ("stale=", Consistency::Stale),
+        ("stale=yes", Consistency::Stale),
+    ] {
+        assert_eq!(read(query).unwrap().consistency, expected, "{query}");
+    }
+}
+
+#[test]
+fn presence_flags_accept_any_value_and_honor_false() {
+    for name in ["api", "expanded", "pretty"] {
+        for (value, expected) in [("", true), ("=", true), ("=yes", true), ("=0", false), ("=False", false)] {
+            assert_eq!(read(&format!("{name}{value}")).unwrap().flag(name), Ok(expected), "{name}{value}");
+        }
+    }
+}
+
+#[test]
+fn other_flags_are_false_without_a_value_and_refuse_an_invalid_one() {
+    for name in ["plan", "allow-post-quantum"] {
+        assert_eq!(read(name).unwrap().flag(name), Ok(false));
+        assert!(read(&format!("{name}=yes")).unwrap().flag(name).is_err());
+    }
+}
+
+#[test]
 fn flags_are_read_as_go_does() {
     assert_eq!(read("pem=1").unwrap().flag("pem"), Ok(true));
     assert_eq!(read("pem=0").unwrap().flag("pem"), Ok(false));
