@@ -213,6 +213,15 @@ fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() 
         Vec::from_iter(page.split("data-copy=\"").skip(1).map(|it| it.split('"').next().unwrap().to_owned()))
     };
     assert!(!copied(&review.body).concat().contains(char::is_control), "{}", review.body);
+
+    let rules = r#"effect=permissions&permissions=[{"Action":"deny","HTTP":{"PathPrefix":"/admin/*"}}]"#;
+    let pattern_review = client.post_form("/ui/actions/save-intention", &form.replace("effect=allow", rules)).unwrap();
+    for page in
+        [pattern_review, get(&client, "/ui/certificates?service=web-*"), get(&client, "/ui/audit?action=token.*")]
+    {
+        assert!(page.body.contains("is compared literally"), "{}", page.body);
+    }
+
     let crafted = get(&client, "/ui/certificates?dc=%60carrack+injected%60").body;
     assert!(!copied(&crafted).concat().contains("injected"), "{crafted}");
 
@@ -239,4 +248,29 @@ fn the_cookie_is_secure_over_tls_and_a_setting_turns_the_ui_off() {
     let disabled = Cluster::form_with(1, &["--ui-disabled"]);
     assert_eq!(["/ui", "/ui/sign-in"].map(|path| get(&disabled.any().client(), path).status), [501; 2]);
     assert!(disabled.carrack(&["ui"]).errors.contains("ui.disabled"));
+}
+
+#[test]
+fn editing_an_intention_keeps_its_id_and_meta() {
+    let cluster = Cluster::form(1);
+    let server = cluster.any();
+    let api = server.client().with_token(&cluster.token);
+    let browser = from_own_page(server).with_header("cookie", &sign_in(server, &cluster.token));
+
+    let intention =
+        json!({ "SourceName": "web", "DestinationName": "db", "Action": "allow", "Meta": { "owner": "a" } });
+    let created = api.send("POST", "/v1/connect/intentions", Some(&intention)).expect("the server did not respond");
+    let path = format!("/v1/connect/intentions/{}", created.json()["ID"].as_str().expect("the intention has no ID"));
+
+    let form = format!("csrf={}&source=web&destination=db&effect=deny&description=one%0D%0Atwo", csrf_token(&browser));
+    browser.post_form("/ui/actions/save-intention", &form).expect("the server did not respond");
+    let edited = get(&api, &path).json();
+    assert_eq!((&edited["Action"], &edited["Meta"]), (&json!("deny"), &intention["Meta"]));
+
+    let page = get(&browser, "/ui/intentions/edit?source=web&destination=db").body;
+    assert!(page.contains(">one\ntwo</textarea>"), "{page}");
+
+    cluster.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
+    let edited = get(&api, &path).json();
+    assert_eq!((&edited["Action"], &edited["Meta"]), (&json!("allow"), &intention["Meta"]));
 }

@@ -184,7 +184,12 @@ const fn decision_label(is_allowed: bool) -> &'static str {
 
 impl CreateArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-        client.send(self.pair.select(WRITE_INTENTION.with_body(&self.body()?))).await?;
+        let request = self.pair.select(WRITE_INTENTION.with_body(&self.body()?));
+        let written = client.send(request.flag("keep-id", true)).await?;
+        for warning in written.header_warnings() {
+            output.note(&warning.message);
+        }
+
         let response = client.send(self.pair.select(READ_INTENTION.request())).await?;
         match output.format() {
             Format::Json => output.json(&response),

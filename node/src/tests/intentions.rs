@@ -222,6 +222,41 @@ async fn the_deprecated_api_names_intentions_by_ids() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_edit_with_keep_id_preserves_the_id_meta_and_jwt_requirement() {
+    let datacenter = Datacenter::begin().await;
+    let rules = json!([{ "Action": "allow", "HTTP": { "PathPrefix": "/v1" } }]);
+    let id = "11111111-2222-3333-4444-555555555555";
+    let entry = json!({
+        "Kind": "service-intentions", "Name": "db", "Meta": { "owner": "data" },
+        "JWT": { "Providers": [{ "Name": "okta" }] },
+        "Sources": [
+            { "Name": "api", "Action": "deny" },
+            { "Name": "web", "Action": "deny", "LegacyID": id, "LegacyMeta": { "owner": "payments" } },
+        ],
+    });
+    datacenter.put("/v1/config").managed().json(&entry).ok().await;
+
+    for source in ["api", "web"] {
+        let path = format!("{}&keep-id=true", exact(source, "db"));
+        let before = datacenter.get(&path).managed().ok().await;
+
+        for edit in [json!({ "Permissions": rules }), json!({ "Action": "allow", "Meta": before["Meta"] })] {
+            datacenter.put(&path).managed().json(&edit).ok().await;
+
+            let after = datacenter.get(&path).managed().ok().await;
+            assert_eq!(after["Action"], edit["Action"]);
+            for field in ["ID", "Meta", "JWT", "CreatedAt"] {
+                assert_eq!(after[field], before[field], "{field} of {source}");
+            }
+        }
+
+        let other_meta = json!({ "Action": "allow", "Meta": { "owner": "other" } });
+        datacenter.put(&path).managed().json(&other_meta).expect(400).await;
+    }
+    datacenter.get(&format!("/v1/connect/intentions/{id}")).managed().expect(200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn what_is_no_intention_is_refused_in_consuls_words() {
     let datacenter = Datacenter::begin().await;
     let entry = |sources: Value| json!({ "Kind": "service-intentions", "Name": "db", "Sources": sources });

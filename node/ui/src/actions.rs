@@ -16,6 +16,7 @@ use carrack_client::{
     intention::IntentionRequest,
     warning::Warning,
 };
+use carrack_server::service::pattern_warnings;
 use serde_json::json;
 
 use crate::{
@@ -103,8 +104,10 @@ impl Action {
         if !is_saved {
             return Ok(Self { request: encode(DELETE_INTENTION.request(), &query)?, command, page });
         }
-        let mut body =
-            IntentionRequest { description: visit.field("description").into(), ..IntentionRequest::default() };
+
+        // Browsers submit line breaks as CRLF.
+        let description = visit.field("description").replace("\r\n", "\n");
+        let mut body = IntentionRequest { description, ..IntentionRequest::default() };
         let command = match visit.field("effect") {
             action @ ("allow" | "deny") => {
                 body.action = action.into();
@@ -122,7 +125,9 @@ impl Action {
             _ => return Err(invalid("choose whether the intention allows or denies connections")),
         };
         let command = command.option("description", &body.description);
-        Ok(Self { request: encode(WRITE_INTENTION.with_body(&body), &query)?, command, page })
+
+        let request = WRITE_INTENTION.with_body(&body).flag("keep-id", true);
+        Ok(Self { request: encode(request, &query)?, command, page })
     }
 }
 
@@ -151,6 +156,10 @@ async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
         }
         "halt" | "unhalt" => values["ca"] = json!(api.get(&READ_CA_STATUS, &[]).await?),
         _ => values["ca"] = json!(rotation::primary_status(visit).await?.0),
+    }
+    if name == "save-intention" && field("effect") == "permissions" {
+        let warnings = pattern_warnings::for_unsaved_permissions(field("permissions"));
+        values["warnings"] = warnings.into_iter().map(|warning| warning.message).collect();
     }
     if name == "rotate" {
         let mut plan = api.get(&PLAN_ROTATION, &[("key-type", field("key-type"))]).await?;

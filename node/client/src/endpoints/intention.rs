@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{BLOCKING, INDEX, WAIT, number, text};
+use super::{BLOCKING, INDEX, WAIT, flag, number, text};
 use crate::{Parameter, endpoint::endpoints, intention::*};
 
 const SOURCE: Parameter = text("source", "Required. The client's service name or SPIFFE ID.");
@@ -40,7 +40,11 @@ endpoints! {
     /// Returns the intention between a source and a destination.
     READ_INTENTION: GET "/v1/connect/intentions/exact" () -> IntentionEntry, [SOURCE, DESTINATION, INDEX, WAIT];
     /// Creates or replaces the intention between a source and a destination.
-    WRITE_INTENTION: PUT "/v1/connect/intentions/exact" (IntentionRequest) -> bool, [SOURCE, DESTINATION];
+    WRITE_INTENTION: PUT "/v1/connect/intentions/exact" (IntentionRequest) -> bool, [
+        SOURCE,
+        DESTINATION,
+        flag("keep-id", "An intention from the ID-based API keeps its `ID` and its `Meta`."),
+    ];
     /// Deletes the intention between a source and a destination.
     DELETE_INTENTION: DELETE "/v1/connect/intentions/exact" () -> bool, [SOURCE, DESTINATION];
     /// Returns an intention by its ID.

@@ -9,7 +9,7 @@ use carrack_authority::{
 use carrack_client::intention::{IntentionIdResponse, IntentionRequest};
 use carrack_server::service::{
     intention::{IntentionDraft, entries::entry_meta},
-    random_uuid,
+    pattern_warnings, random_uuid,
 };
 
 use super::reads::{id, source_and_destination};
@@ -28,23 +28,31 @@ const AN_INTENTION: &str = "an intention";
 /// `PUT /v1/connect/intentions/exact`
 pub(crate) async fn put_exact(request: RequestContext, body: IntentionRequest) -> Reply<bool> {
     let (source, destination) = source_and_destination(&request)?;
+    let keeps_id = request.parameters.flag("keep-id")?;
+
     // As in Consul, the query selects the source and destination. Names in the body are ignored.
     let mut draft = IntentionDraft::new(body)?;
-    if !draft.meta.is_empty() {
+    draft.row.set_source(&source);
+    let verified = draft.verify(destination.as_str(), &draft.meta)?;
+
+    let (view, destination) = check_writable(&request, &destination).await?;
+    let former = view.state().access().intentions().exact(&destination, &source);
+
+    // As in Consul, an intention from the deprecated API by default loses its ID and takes the config entry's `Meta`.
+    let kept = former.filter(|former| keeps_id || former.legacy_id.is_none());
+    let legacy_id = kept.and_then(|former| former.legacy_id);
+    let meta = kept.map_or_else(|| entry_meta(view.state(), &destination), |former| former.meta.clone());
+
+    // As in Consul, a client may send back the `Meta` that it has read.
+    if !draft.meta.is_empty() && draft.meta != meta {
         let text = "Meta must not be specified: set it on the destination's config entry (PUT /v1/config)";
         return Err(HttpError::BadRequest(text.into()));
     }
-    draft.row.set_source(&source);
-    let verified = draft.verify(destination.as_str(), &draft.meta)?;
-    let (view, destination) = check_writable(&request, &destination).await?;
-    let former = view.state().access().intentions().exact(&destination, &source);
-    // If Consul's deprecated API created the existing intention, it becomes a regular one and takes the config entry's
-    // `Meta`.
-    let meta = former.filter(|former| former.legacy_id.is_none()).map(|former| former.meta.clone());
-    let meta = meta.unwrap_or_else(|| entry_meta(view.state(), &destination));
+
+    let warnings = pattern_warnings::for_intentions([&verified]);
     let expected = former.map_or_else(Revision::default, |former| former.modified);
-    put(&request, expected, Intention { meta, destination, ..verified }).await?;
-    request.respond_true()
+    put(&request, expected, Intention { meta, legacy_id, destination, ..verified }).await?;
+    request.respond_true()?.with_warnings(&warnings)
 }
 
 /// `DELETE /v1/connect/intentions/exact`
@@ -69,11 +77,12 @@ pub(crate) async fn create(request: RequestContext, body: IntentionRequest) -> R
     verified.destination = destination;
     refuse_duplicate(view.state(), &verified)?;
     let (source, destination) = (verified.source.clone(), verified.destination.clone());
+    let warnings = pattern_warnings::for_intentions([&verified]);
     put(&request, Revision::default(), verified).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
         error => error,
     })?;
-    request.json(&IntentionIdResponse { id: id.to_string() })
+    request.json(&IntentionIdResponse { id: id.to_string() })?.with_warnings(&warnings)
 }
 
 /// `PUT /v1/connect/intentions/<uuid>`
@@ -89,8 +98,9 @@ pub(crate) async fn update(request: RequestContext, body: IntentionRequest) -> R
     draft.check_same(&former.source, &former.destination)?;
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
+    let warnings = pattern_warnings::for_intentions([&verified]);
     put(&request, former.modified, verified).await?;
-    request.json(&IntentionIdResponse { id: id.to_string() })
+    request.json(&IntentionIdResponse { id: id.to_string() })?.with_warnings(&warnings)
 }
 
 /// `DELETE /v1/connect/intentions/<uuid>`
