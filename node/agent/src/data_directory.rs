@@ -137,6 +137,7 @@ impl AgentDirectory {
         let Some(bytes) = bytes else { return Ok(None) };
         let damaged = |reason: String| AgentDirectoryError::Damaged { path: path.clone(), reason };
         let text = String::from_utf8(bytes).map_err(|error| damaged(error.to_string()))?;
+        carrack_base::toml_limits::check(&text).map_err(|error| damaged(error.to_string()))?;
         let file: AgentFile = toml::from_str(&text).map_err(|error| damaged(error.message().to_owned()))?;
         if file.format != FORMAT {
             return Err(damaged(format!(

@@ -1,11 +1,13 @@
 //! Host-level building blocks for every carrack process: configuration, the data directory, keys, TLS, sockets, logging
 //! and metrics.
 
+pub mod address;
 pub mod cgroup;
 pub mod config;
 pub mod crl_subscriptions;
 pub mod data_directory;
 pub mod expression;
+pub mod file_worker;
 pub mod grpc_client;
 pub mod http_date;
 pub mod http_proxy;
@@ -29,4 +31,4 @@ pub mod terminal_text;
 #[cfg(test)]
 mod tests;
 pub mod tls;
-pub mod toml_nesting;
+pub mod toml_limits;

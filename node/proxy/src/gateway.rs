@@ -4,6 +4,7 @@
 mod loops;
 mod metrics;
 mod pending_hellos;
+mod route_file;
 mod route_table;
 
 use std::{collections::BTreeMap, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};

@@ -37,6 +37,9 @@ pub enum IdentityError {
     /// The file is not valid TOML, or does not have the expected fields.
     #[error("the file is damaged or was edited by hand")]
     Syntax(#[source] Box<toml::de::Error>),
+    /// The file is too complex to be parsed safely.
+    #[error("the file is damaged or was edited by hand")]
+    TooComplex(#[source] crate::toml_limits::TomlLimitError),
     /// The file has a format version that this build does not support.
     #[error("the file has format version {found}, but this version of carrack reads only 1 to {ENCRYPTED_FORMAT}")]
     Format { found: u32 },
@@ -107,6 +110,7 @@ impl NodeIdentity {
 
     /// Parses and verifies the content that `to_text` produced. Also returns whether the keys are encrypted.
     pub(super) fn from_text(text: &str) -> Result<(Self, bool), IdentityError> {
+        crate::toml_limits::check(text).map_err(IdentityError::TooComplex)?;
         let file: File = toml::from_str(text).map_err(|error| IdentityError::Syntax(Box::new(error)))?;
         if ![PLAINTEXT_FORMAT, ENCRYPTED_FORMAT].contains(&file.format) {
             return Err(IdentityError::Format { found: file.format });

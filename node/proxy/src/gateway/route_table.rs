@@ -3,14 +3,17 @@
 use std::{collections::BTreeMap, io, path::Path, str::FromStr};
 
 use carrack_authority::redacted::Redacted;
-use carrack_base::{input_file::read_text, tls::server_name::SniName, toml_nesting};
-use toml::{Table, Value};
+use carrack_base::{address::Address, input_file::read_text, tls::server_name::SniName};
 
-use crate::{REMOTES_MAX, has_port};
+use super::route_file;
 
 const FILE_BYTES_MAX: usize = 4 << 20;
 const ROUTES_MAX: usize = 10_000;
-const EXAMPLE: &str = r#""*.dc2.internal.example.org" = ["10.0.0.7:8443"]"#;
+/// Maximum length of a route's name in an error. Every valid name is shorter.
+const QUOTED_CHARACTERS_MAX: usize = 300;
+/// Maximum number of address warnings that are listed for one file.
+const WARNINGS_MAX: usize = 20;
+pub(super) const EXAMPLE: &str = r#""*.dc2.internal.example.org" = ["10.0.0.7:8443"]"#;
 
 /// The addresses of each route. A route's name is in lowercase, and is either a server name or `*.` with a suffix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,8 +29,14 @@ pub enum RouteTableError {
     Layout,
     #[error("the file has more than {ROUTES_MAX} routes; use a wildcard for each other datacenter")]
     TooManyRoutes,
-    #[error("the route `{name:.300}` is invalid: {reason}")]
+    #[error("the route `{name}` is invalid: {reason}")]
     Route { name: String, reason: String },
+}
+
+impl RouteTableError {
+    pub(super) fn for_route(name: &str, reason: String) -> Self {
+        Self::Route { name: name.escape_debug().take(QUOTED_CHARACTERS_MAX).collect(), reason }
+    }
 }
 
 impl RouteTable {
@@ -39,57 +48,51 @@ impl RouteTable {
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&String, &Vec<String>)> {
         self.0.iter()
     }
+
+    /// Returns warnings about addresses that are accepted, but are probably mistakes.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut suspicious = self.0.iter().flat_map(|(name, addresses)| {
+            addresses.iter().filter_map(move |address| Some((name, Address::split(address).warning()?)))
+        });
+
+        let listed = suspicious.by_ref().take(WARNINGS_MAX);
+        let mut warnings: Vec<_> = listed.map(|(name, warning)| format!("the route `{name}`: {warning}")).collect();
+        if suspicious.next().is_some() {
+            warnings.push(format!("only the first {WARNINGS_MAX} suspicious addresses are listed"));
+        }
+        warnings
+    }
+
+    fn insert(&mut self, name: &str, addresses: Vec<String>) -> Result<(), RouteTableError> {
+        if self.0.len() == ROUTES_MAX {
+            return Err(RouteTableError::TooManyRoutes);
+        }
+
+        let invalid = |reason| RouteTableError::for_route(name, reason);
+        for address in &addresses {
+            if !Address::split(address).is_host_with_port() || !address.bytes().all(|byte| byte.is_ascii_graphic()) {
+                return Err(invalid(format!("expected \"HOST:PORT\", but found `{}`", Redacted::new(address))));
+            }
+        }
+
+        let suffix = name.strip_prefix("*.").unwrap_or(name);
+        suffix.parse::<SniName>().map_err(|error| invalid(format!("{error}; a wildcard is a leading `*.`")))?;
+
+        if self.0.insert(name.to_ascii_lowercase(), addresses).is_some() {
+            return Err(invalid("another route has the same name (case is ignored)".into()));
+        }
+        Ok(())
+    }
 }
 
 impl FromStr for RouteTable {
     type Err = RouteTableError;
 
     fn from_str(text: &str) -> Result<Self, RouteTableError> {
-        let syntax = |offset: usize, reason: String| {
-            let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
-            RouteTableError::Syntax { line, reason }
-        };
-        toml_nesting::check(text).map_err(|error| syntax(error.offset, error.to_string()))?;
-        let parsed = text.parse::<Table>();
-        let mut file =
-            parsed.map_err(|error| syntax(error.span().unwrap_or_default().start, error.message().into()))?;
-        let (Some(Value::Table(routes)), true) = (file.remove("routes"), file.is_empty()) else {
-            return Err(RouteTableError::Layout);
-        };
-        if routes.len() > ROUTES_MAX {
-            return Err(RouteTableError::TooManyRoutes);
-        }
-        let mut table = BTreeMap::new();
-        for (name, value) in &routes {
-            let invalid = |reason| RouteTableError::Route { name: name.escape_debug().to_string(), reason };
-            let addresses = parse_addresses(value).map_err(invalid)?;
-            let suffix = name.strip_prefix("*.").unwrap_or(name);
-            suffix.parse::<SniName>().map_err(|error| invalid(format!("{error}; a wildcard is a leading `*.`")))?;
-            if table.insert(name.to_ascii_lowercase(), addresses).is_some() {
-                return Err(invalid("another route has the same name, because case is ignored".into()));
-            }
-        }
-        Ok(Self(table))
+        let mut table = Self::default();
+        route_file::parse(text, &mut |name, addresses| table.insert(&name, addresses))?;
+        Ok(table)
     }
-}
-
-fn parse_addresses(value: &Value) -> Result<Vec<String>, String> {
-    let values = match value {
-        Value::Table(_) => return Err(format!("put the whole name in quotes, as in {EXAMPLE}")),
-        Value::Array(values) => &values[..],
-        value => std::slice::from_ref(value),
-    };
-    if values.len() > REMOTES_MAX {
-        return Err(format!("a route can have at most {REMOTES_MAX} addresses"));
-    }
-    let parse = |value: &Value| {
-        let address = value.as_str().filter(|text| has_port(text) && text.bytes().all(|byte| byte.is_ascii_graphic()));
-        let invalid = || {
-            format!("expected \"HOST:PORT\", but found `{}`", Redacted::new(value.as_str().unwrap_or(value.type_str())))
-        };
-        address.map(str::to_owned).ok_or_else(invalid)
-    };
-    values.iter().map(parse).collect()
 }
 
 /// Returns the route with this lowercase name, or else the wildcard with the longest matching suffix.
@@ -100,6 +103,20 @@ pub(super) fn find<'a, T>(routes: &'a BTreeMap<String, T>, name: &str) -> Option
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::REMOTES_MAX;
+
+    #[test]
+    fn the_numbers_of_routes_and_of_warnings_are_limited() {
+        let lines: Vec<_> = (0..ROUTES_MAX).map(|number| format!("s{number} = '127.0.0.010:1'")).collect();
+        let text = format!("[routes]\n{}", lines.join("\n"));
+
+        let warnings = text.parse::<RouteTable>().unwrap().warnings();
+        assert_eq!(warnings.len(), WARNINGS_MAX + 1);
+        assert!(warnings[0].starts_with("the route `s0`") && warnings[0].contains("127.0.0.8"), "{warnings:?}");
+
+        let too_many = format!("{text}\nextra = []").parse::<RouteTable>();
+        assert!(matches!(too_many, Err(RouteTableError::TooManyRoutes)));
+    }
 
     #[test]
     fn an_exact_name_wins_over_the_longest_wildcard() {
@@ -126,7 +143,7 @@ mod tests {
             ("[routes]\na = ['a']", "HOST:PORT"),
             ("[routes]\na = ['a:1,b:1']", "HOST:PORT"),
             ("[routes]\na = [' a:1']", "HOST:PORT"),
-            (&format!("a = {}", "[".repeat(999)), "nested"),
+            (&format!("a = {}", "[".repeat(999)), "exactly one table"),
         ] {
             let error = text.parse::<RouteTable>().unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

@@ -1,23 +1,54 @@
-//! Limits the nesting depth of a TOML document before it is parsed.
+//! Limits the nesting depth and the number of keys of a TOML document before it is parsed.
 //!
 //! The `toml` crate limits brackets and dotted keys to 80 levels each, but not their product. A 12 KB file with a
-//! dotted key in each of 78 nested inline tables overflows an 8 MiB stack.
+//! dotted key in each of 78 nested inline tables overflows an 8 MiB stack. The crate also allocates over 1 KB for each
+//! table, which a dotted key can create with two bytes.
 
 use toml_parser::{Source, lexer::TokenKind};
 
 /// Maximum combined depth of brackets and dotted keys in one statement. No setting needs more than four.
 const DEPTH_MAX: usize = 16;
+/// Maximum number of unquoted words, dots, equals signs and opening brackets. Every setting together with 64 full
+/// `[[files]]` tables takes fewer than 2,000. Strings are not counted, because a valid list can have any number of them.
+const ELEMENTS_MAX: usize = 10_000;
 
-/// A TOML text is nested too deeply to be parsed safely.
+/// A TOML text cannot be parsed safely. `offset` is the byte offset of the token that exceeds the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("tables, arrays and dotted keys are nested more than {DEPTH_MAX} levels deep")]
-pub struct TooDeep {
-    /// The byte offset of the token that exceeds the limit.
-    pub offset: usize,
+pub enum TomlLimitError {
+    #[error("tables, arrays and dotted keys are nested more than {DEPTH_MAX} levels deep")]
+    TooDeep { offset: usize },
+    #[error("the file has far more keys, tables and values than there are settings")]
+    TooManyElements { offset: usize },
 }
 
-/// Checks the nesting without recursion. Syntax errors are left to the parser.
-pub fn check(text: &str) -> Result<(), TooDeep> {
+impl TomlLimitError {
+    pub const fn offset(self) -> usize {
+        match self {
+            Self::TooDeep { offset } | Self::TooManyElements { offset } => offset,
+        }
+    }
+}
+
+/// Checks the limits without recursion. Syntax errors are left to the parser.
+pub fn check(text: &str) -> Result<(), TomlLimitError> {
+    check_depth(text)?;
+    check_elements(text)
+}
+
+fn check_elements(text: &str) -> Result<(), TomlLimitError> {
+    use TokenKind::{Atom, Dot, Equals, LeftCurlyBracket, LeftSquareBracket};
+
+    let tokens = Source::new(text).lex();
+    let mut elements =
+        tokens.filter(|token| matches!(token.kind(), Atom | Dot | Equals | LeftCurlyBracket | LeftSquareBracket));
+
+    match elements.nth(ELEMENTS_MAX) {
+        Some(token) => Err(TomlLimitError::TooManyElements { offset: token.span().start() }),
+        None => Ok(()),
+    }
+}
+
+fn check_depth(text: &str) -> Result<(), TomlLimitError> {
     // For each open bracket: the token that closes it, and the depth of its contents.
     let mut open: Vec<(TokenKind, usize)> = Vec::new();
     let mut depth = 0;
@@ -42,7 +73,7 @@ pub fn check(text: &str) -> Result<(), TooDeep> {
             _ => {}
         }
         if depth + dots > DEPTH_MAX {
-            return Err(TooDeep { offset: token.span().start() });
+            return Err(TomlLimitError::TooDeep { offset: token.span().start() });
         }
     }
     Ok(())
@@ -74,6 +105,17 @@ mod tests {
         let section = format!("[[files]] # {noise}\nname = \"{noise}\"\npath = '''\n{noise}'''\nlist = [{siblings}]\n");
         let text = section.repeat(100);
         assert!(text.parse::<toml::Table>().is_ok());
-        assert_eq!(check(&text), Ok(()));
+        assert_eq!(check_depth(&text), Ok(()));
+    }
+
+    #[test]
+    fn keys_and_tables_are_counted_but_strings_and_comments_are_not() {
+        for repeated in ["a.b.c = 1\n", "'a'.'b'\n", "'a' = ''\n", "[['a']]\n", "{},", "[],", "1,"] {
+            let result = check(&repeated.repeat(ELEMENTS_MAX + 1));
+            assert!(matches!(result, Err(TomlLimitError::TooManyElements { .. })), "{repeated}");
+        }
+
+        let long_list = format!("server_address = [{}]", "'', # a.b = 1\n".repeat(ELEMENTS_MAX));
+        assert_eq!(check(&long_list), Ok(()));
     }
 }
