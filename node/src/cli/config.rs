@@ -96,6 +96,8 @@ impl ConfigPurposeArgs {
 }
 
 fn show<C>(loaded: &LoadedConfig<C>, output: &mut Output<'_>) -> Result<(), CliError> {
+    loaded.warnings.iter().for_each(|warning| output.warning(warning));
+
     match output.format() {
         Format::Json => output.json(&loaded.to_table()),
         Format::Table => output.text(&loaded.to_toml()),

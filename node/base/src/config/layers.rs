@@ -10,6 +10,7 @@ use carrack_authority::redacted::Redacted;
 
 use super::{
     key::{Key, LOG_VARIABLE, SEPARATOR, Schema, VARIABLE_PREFIX, is_known_variable},
+    key_encryption::WRAPPING_KEY,
     problem::{ConfigError, Problem, Source},
     validate::level,
 };
@@ -60,13 +61,16 @@ pub(super) struct MergedSettings {
     pub(super) tables: Vec<toml::Table>,
     pub(super) problems: Vec<Problem>,
     pub(super) warnings: Vec<String>,
+    /// For each setting, the source with the highest precedence whose value is not empty.
+    non_empty_sources: BTreeMap<&'static str, Source>,
 }
 
 impl MergedSettings {
     /// Reads and merges the file, the environment and the flags.
     pub(super) fn read(layers: &Layers, schema: &'static Schema) -> Result<Self, ConfigError> {
         let (settings, problems, warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
-        let mut overlay = Self { schema, settings, tables: Vec::new(), problems, warnings };
+        let mut overlay =
+            Self { schema, settings, tables: Vec::new(), problems, warnings, non_empty_sources: BTreeMap::new() };
         for key in schema.keys {
             if let Some(value) = layers.found.get(key.name) {
                 overlay.set(key, value.clone(), Source::JoinToken);
@@ -86,11 +90,37 @@ impl MergedSettings {
         }
         overlay.add_log_variable(&layers.environment);
         overlay.warn_of_unknown_variables(&layers.environment);
+        overlay.warn_of_hidden_values();
         Ok(overlay)
     }
 
     fn set(&mut self, key: &Key, value: String, source: Source) {
+        // A list such as "$A,$B" is only a separator if both variables are unset.
+        let is_empty = if key.is_list() {
+            value.split(SEPARATOR).all(|item| item.trim().is_empty())
+        } else {
+            value.trim().is_empty()
+        };
+        if !is_empty {
+            self.non_empty_sources.insert(key.name, source.clone());
+        }
+
         self.settings.insert(key.name, Setting { value, source });
+    }
+
+    /// Warns about each empty value that overrides a configured one. The hidden value is not printed, because it was
+    /// never validated and may be a secret.
+    fn warn_of_hidden_values(&mut self) {
+        for (name, Setting { source, .. }) in &self.settings {
+            let Some(hidden) = self.non_empty_sources.get(name).filter(|hidden| *hidden != source) else { continue };
+
+            let consequence =
+                if *name == WRAPPING_KEY { ", so a new server stores its private keys in plaintext" } else { "" };
+            self.warnings.push(format!(
+                "{name} ({source}) is empty and overrides the configured value ({hidden}){consequence}; remove the \
+                 empty value to use the configured one"
+            ));
+        }
     }
 
     /// Applies `CARRACK_LOG`, which overrides `log.level` from both the file and the flags.
@@ -208,7 +238,7 @@ fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
         ConfigError::Syntax { path: path.into(), line, column, reason }
     };
-    crate::toml_nesting::check(&text).map_err(|error| syntax_error(error.offset, error.to_string()))?;
+    crate::toml_limits::check(&text).map_err(|error| syntax_error(error.offset(), error.to_string()))?;
     text.parse().map_err(|error: toml::de::Error| {
         let span = error.span().unwrap_or_default();
         let is_web_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));

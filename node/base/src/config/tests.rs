@@ -49,6 +49,70 @@ fn a_directory_and_an_address_are_enough() {
 }
 
 #[test]
+fn an_empty_value_that_hides_another_is_reported_for_every_setting_and_layer() {
+    const SECRET: &str = "hunter2";
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("carrack.toml");
+
+    for schema in [&key::SERVER, &key::AGENT] {
+        for key in schema.keys {
+            let variable = schema.variable(key);
+            let flag = format!("--{}", key.flag);
+            let blank = if key.is_list() { " , " } else { " " };
+
+            // The values are in the order of precedence: join token, file, variable and flag.
+            for (values, expected) in [
+                ([Some(SECRET), Some(""), None, None], Some(("file", "from the join token"))),
+                ([None, Some(SECRET), Some(""), None], Some((variable.as_str(), "file"))),
+                ([None, Some(SECRET), Some(""), Some("")], Some((flag.as_str(), "file"))),
+                ([None, Some(SECRET), Some(SECRET), Some(blank)], Some((flag.as_str(), variable.as_str()))),
+                ([None, Some(SECRET), Some(""), Some(SECRET)], None),
+                ([None, Some(""), Some(""), None], None),
+            ] {
+                let [in_token, in_file, in_variable, in_flag] = values.map(|value| value.map(str::to_owned));
+                fs::write(&file, format!("{} = '{}'", key.name, in_file.unwrap())).unwrap();
+                let sources = Layers {
+                    found: BTreeMap::from_iter(in_token.map(|value| (key.name, value))),
+                    file: Some(file.clone()),
+                    environment: BTreeMap::from_iter(in_variable.map(|value| (variable.clone(), value))),
+                    flags: BTreeMap::from_iter(in_flag.map(|value| (key.name, value))),
+                };
+
+                let warnings = layers::MergedSettings::read(&sources, schema).unwrap().warnings;
+
+                assert_eq!(warnings.len(), usize::from(expected.is_some()), "{values:?}: {warnings:?}");
+                if let Some((empty, hidden)) = expected {
+                    let start =
+                        format!("{} ({empty}) is empty and overrides the configured value ({hidden})", key.name);
+                    assert!(warnings[0].starts_with(&start) && !warnings[0].contains(SECRET), "{warnings:?}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_suspicious_address_is_accepted_with_a_warning() {
+    for (name, value, expected) in [
+        ("server_address", "a, 0x7f.1", "127.0.0.1"),
+        ("server_address", "fd00::10:8503", "[fd00::10]:8503"),
+        ("advertise.address", "a..example", "not a valid host name"),
+        ("advertise.raft", "fd00::10:7", "[fd00::10]:7"),
+        ("advertise.grpc", "[fe80::1%2]:8503", "zone"),
+        ("advertise.wan", "10.0.0.1:0", "port 0"),
+        ("listen.http_names", ".example", "not a valid host name"),
+        ("jwt.issuer", "https://10.1", "10.0.0.1"),
+        ("key_encryption.wrapping_key", "vault:Address=https://10.0.0.010,KeyName=k", "10.0.0.8"),
+    ] {
+        let warnings = with_flags(&[(name, value)]).unwrap().warnings;
+        assert!(warnings.len() == 1 && warnings[0].starts_with(name) && warnings[0].contains(expected), "{warnings:?}");
+    }
+
+    let ordinary = with_flags(&[("server_address", "a,b:1,fd00::10:7,[::1],"), ("advertise.address", "fd00::1:8503")]);
+    assert_eq!(ordinary.unwrap().warnings, [""; 0]);
+}
+
+#[test]
 fn a_flag_beats_a_variable_and_a_variable_beats_the_file() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("carrack.toml");

@@ -63,6 +63,9 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Initializes logging for the process. Call it only once. `variable` is the value of [`FILTER_VARIABLE`].
 pub fn init(settings: &LogSettings, variable: Option<&str>) -> Result<(), LogsError> {
+    // An empty variable counts as unset, as in `config show`. As a filter, it would hide every warning.
+    let variable = variable.filter(|text| !text.trim().is_empty());
+
     let form = resolve(settings.format, io::stderr().is_terminal());
     let (filter, handle) = reload::Layer::new(filter(variable.unwrap_or(&settings.level))?);
     let queue = LogQueue::start(io::stderr(), DROPPED_LINES.clone()).map_err(LogsError::Thread)?;

@@ -82,6 +82,7 @@ impl InitArgs {
         // Each server detects its own address, and this host may not be one of them.
         let found = [("advertise.address", "localhost".to_owned())].into();
         let loaded = load(&Layers { flags: settings.clone(), found, ..Layers::default() }, Purpose::Bootstrap)?;
+        loaded.warnings.iter().for_each(|warning| output.warning(warning));
         let (file, text) = (out.join("server.toml"), to_toml(&settings));
         if let Some(problem) = trust_domain_problem(&loaded.config).filter(|_| !self.is_secondary() && !file.exists()) {
             return Err(CliError::usage(problem, "correct --trust-domain"));
