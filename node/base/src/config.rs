@@ -4,6 +4,7 @@
 //! Settings that are stored in the replicated state (the CA configuration and the trust domain) are read from here only
 //! at bootstrap.
 
+mod address_warnings;
 pub mod agent;
 mod audit;
 mod backup;
@@ -28,7 +29,6 @@ use std::{
     fmt,
     net::SocketAddr,
     path::PathBuf,
-    str::FromStr,
     time::Duration,
 };
 
@@ -37,7 +37,6 @@ use carrack_authority::{
     ca_config::CaConfig,
     intention::Action,
     key::KeyKind,
-    redacted::Redacted,
     spiffe::{Name, TrustDomain},
 };
 pub use formation::{FormationSettings, local_address_for, trust_domain_problem};
@@ -47,6 +46,7 @@ pub use problem::{ConfigError, Problem, Source};
 pub use validate::{AUTO, UNLIMITED, level as log_level};
 
 pub use self::audit::AuditSettings;
+pub use crate::address::HostPort;
 
 /// A server's validated configuration.
 #[derive(Clone, Debug, PartialEq)]
@@ -251,74 +251,12 @@ impl fmt::Display for LogFormat {
     }
 }
 
-/// A host name or IP address, and a port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HostPort {
-    /// The host name or IP address. IPv6 addresses have no brackets.
-    pub host: String,
-    pub port: u16,
-}
-
-/// Maximum length of a host name (RFC 1035 section 2.3.4).
-const HOST_BYTES_MAX: usize = 253;
-
-impl HostPort {
-    /// Returns `true` if the host is `0.0.0.0` or `::`.
-    pub fn is_unspecified(&self) -> bool {
-        self.host.parse::<std::net::IpAddr>().is_ok_and(|address| address.is_unspecified())
-    }
-}
-
 /// Returns the server addresses to try when joining with a token: first those from `server_address`, then those in the
 /// token, without duplicates.
 pub fn join_addresses(configured: &[HostPort], of_token: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     let all = configured.iter().map(ToString::to_string).chain(of_token.iter().cloned());
     all.filter(|address| seen.insert(address.clone())).collect()
-}
-
-impl FromStr for HostPort {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if let Ok(address) = text.parse::<SocketAddr>() {
-            return Ok(Self { host: address.ip().to_string(), port: address.port() });
-        }
-        let (host, port) = text.rsplit_once(':').ok_or("the port is missing")?;
-        let port = port.parse::<u16>().ok().filter(|port| *port > 0);
-        let port = port.ok_or_else(|| {
-            format!("`{}` is not a valid port", Redacted::new(text.rsplit(':').next().unwrap_or_default()))
-        })?;
-        parse_host_name(host).map(|host| Self { host, port })
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
-        }
-    }
-}
-
-/// Validates the characters and length of a host name. IP addresses are also accepted.
-fn parse_host_name(text: &str) -> Result<String, String> {
-    let text = without_brackets(text);
-    let is_address = text.parse::<std::net::IpAddr>().is_ok();
-    // A name that has only digits and dots is most likely a mistyped IP address.
-    let is_name = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
-        && !text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
-    match !text.is_empty() && text.len() <= HOST_BYTES_MAX && (is_address || is_name) {
-        true => Ok(text.into()),
-        false => Err(format!("`{}` is not a valid host name or IP address", Redacted::new(text))),
-    }
-}
-
-/// Removes the brackets around an IPv6 address.
-fn without_brackets(text: &str) -> &str {
-    let inner = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
-    inner.filter(|inner| inner.parse::<std::net::Ipv6Addr>().is_ok()).unwrap_or(text)
 }
 
 /// The kind of startup that a configuration is validated for.
@@ -373,6 +311,7 @@ pub fn load(layers: &Layers, purpose: Purpose) -> Result<LoadedConfig, ConfigErr
     loaded.warnings.extend(unused::server_warnings(&loaded, layers));
     loaded.warnings.extend(backup::warning(&loaded.config));
     loaded.warnings.extend(key_encryption::warnings(&loaded.config));
+    loaded.warnings.extend(crate::http_proxy::warnings(&layers.environment));
     Ok(loaded)
 }
 
@@ -388,7 +327,7 @@ fn load_as<C>(
     let tables = schema.tables.filter(|_| !overlay.tables.is_empty()).map(|name| (name, Source::File));
     let sources =
         overlay.settings.iter().map(|(name, setting)| (*name, setting.source.clone())).chain(tables).collect();
-    let warnings = overlay.warnings;
+    let warnings = [address_warnings::collect(&overlay), overlay.warnings].concat();
     let mut reader = read::Reader::new(schema, overlay.settings, overlay.tables, overlay.problems);
     match read(&mut reader) {
         Some(config) if reader.problems.is_empty() => {

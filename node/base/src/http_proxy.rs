@@ -2,9 +2,16 @@
 //! destinations are never proxied: they may use plain HTTP, and on the proxy a loopback address refers to a different
 //! machine.
 
-use std::net::IpAddr;
+use std::{collections::BTreeMap, net::IpAddr};
 
+use carrack_authority::redacted::Redacted;
 use reqwest::{ClientBuilder, Proxy, Url};
+
+use crate::address::{Address, url_warning};
+
+const PROXY_VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
+/// Maximum number of `NO_PROXY` entries that are reported.
+const EXCEPTION_WARNINGS_MAX: usize = 16;
 
 /// Configures an HTTP client from the proxy environment variables. The proxy is selected again for each redirect.
 pub fn with_environment_proxy(builder: ClientBuilder) -> ClientBuilder {
@@ -37,7 +44,57 @@ fn select_proxy(url: &Url, read_variable: impl Fn(&str) -> Option<String>) -> Op
     }
     let proxy =
         read(if url.scheme() == "https" { "HTTPS_PROXY" } else { "HTTP_PROXY" }).or_else(|| read("ALL_PROXY"))?;
-    Some(if proxy.contains("://") { proxy } else { format!("http://{proxy}") })
+    Some(with_scheme(&proxy))
+}
+
+fn with_scheme(proxy: &str) -> String {
+    if proxy.contains("://") { proxy.into() } else { format!("http://{proxy}") }
+}
+
+/// Returns warnings about the proxy variables. A proxy's URL is never quoted, because it may contain a password.
+pub(crate) fn warnings(environment: &BTreeMap<String, String>) -> Vec<String> {
+    let read = |name: &str| environment.get(name).map(|value| value.trim());
+    let effective = |name: &str| read(name).or_else(|| read(&name.to_lowercase())).filter(|value| !value.is_empty());
+    let mut warnings = Vec::new();
+
+    for name in PROXY_VARIABLES.into_iter().chain(["NO_PROXY"]) {
+        let lowercase = name.to_lowercase();
+        if effective(name).is_none() && effective(&lowercase).is_some() {
+            warnings.push(format!("{name} is empty and overrides {lowercase}; unset {name} to use that value"));
+        }
+    }
+
+    for name in PROXY_VARIABLES {
+        let warning = effective(name).and_then(|proxy| url_warning(&with_scheme(proxy)));
+        warnings.extend(warning.map(|warning| format!("{name}: {warning}")));
+    }
+
+    if PROXY_VARIABLES.into_iter().any(|name| effective(name).is_some()) {
+        let entries = effective("NO_PROXY").unwrap_or_default().split(',').map(str::trim);
+        for entry in entries.filter(|entry| is_malformed_exception(entry)).take(EXCEPTION_WARNINGS_MAX) {
+            warnings.push(format!(
+                "NO_PROXY: `{}` matches no valid host; use a domain, an IP address or a CIDR range, without a port",
+                Redacted::new(entry)
+            ));
+        }
+    }
+
+    warnings
+}
+
+fn is_malformed_exception(entry: &str) -> bool {
+    // A valid range contains its own network address.
+    if let Some((network, _)) = entry.split_once('/') {
+        return !matches_exception(network, entry);
+    }
+
+    let domain = entry.trim_start_matches(['*', '.']);
+    if domain.is_empty() || parse_address(entry).is_some() {
+        return false;
+    }
+
+    // A wildcard covers whole labels only, so `*-vault.internal` does not match `a-vault.internal`.
+    domain.starts_with('-') || Address::from_host(domain).warning().is_some()
 }
 
 /// Returns whether `host` matches a `NO_PROXY` entry, which is `*`, a domain, an IP address or a CIDR range.
@@ -57,7 +114,7 @@ fn matches_exception(host: &str, entry: &str) -> bool {
 }
 
 fn parse_address(host: &str) -> Option<IpAddr> {
-    host.trim_matches(['[', ']']).parse().ok().map(|address: IpAddr| address.to_canonical())
+    Address::from_host(host).ip().map(|address| address.to_canonical())
 }
 
 fn is_in_domain(host: &str, domain: &str) -> bool {
@@ -72,6 +129,31 @@ mod tests {
     fn select(url: &str, variables: &[(&str, &str)]) -> Option<String> {
         let read = |name: &str| variables.iter().find(|(key, _)| *key == name).map(|(_, value)| (*value).to_owned());
         select_proxy(&url.parse().unwrap(), read)
+    }
+
+    #[test]
+    fn hidden_and_malformed_variables_are_reported_without_credentials() {
+        let variables = [
+            ("HTTPS_PROXY", ""),
+            ("https_proxy", "http://user:secret@proxy"),
+            ("http_proxy", "user:secret@10.0.0.010:3128"),
+            ("NO_PROXY", "*, *.example,::1,10.0.0.0/8,,vault:8200,10.0.0.010,10.0.0.0/33,10.*,*-a.b"),
+        ];
+        let warnings = warnings(&variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+
+        let expected = [
+            "overrides https_proxy",
+            "read as 10.0.0.8",
+            "`vault:8200`",
+            "`10.0.0.010`",
+            "`10.0.0.0/33`",
+            "`10.*`",
+            "`*-a.b`",
+        ];
+        assert_eq!(warnings.len(), expected.len(), "{warnings:?}");
+        for (warning, expected) in warnings.iter().zip(expected) {
+            assert!(warning.contains(expected) && !warning.contains("secret"), "{warning}");
+        }
     }
 
     #[test]

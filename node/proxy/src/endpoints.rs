@@ -12,6 +12,7 @@ use std::{
 
 use carrack_authority::backoff::Backoff;
 use carrack_base::{
+    address::Address,
     log,
     network::relay::{BoxedRelayStream, RelayNetwork},
     tls::mesh::CertificateRejected,
@@ -87,9 +88,10 @@ enum Lookup {
 
 impl Host {
     fn new(group: usize, name: &str) -> Self {
-        let addresses = match name.rsplit_once(':').map(|(host, port)| (host, port.parse::<u16>())) {
+        let address = Address::split(name);
+        let addresses = match address.port() {
             // A hosts file may list only one of the two loopback addresses (RFC 6761 section 6.3).
-            Some((host, Ok(port))) if host.trim_end_matches('.').eq_ignore_ascii_case("localhost") => {
+            Some(port) if address.host().trim_end_matches('.').eq_ignore_ascii_case("localhost") => {
                 vec![(Ipv4Addr::LOCALHOST, port).into(), (Ipv6Addr::LOCALHOST, port).into()]
             }
             _ => name.parse().into_iter().collect(),

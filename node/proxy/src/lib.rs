@@ -39,7 +39,7 @@ use self::{
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
     endpoints::GATEWAY_HANDSHAKES_MAX,
-    options::{REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamTarget, has_port},
+    options::{REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamTarget},
 };
 
 /// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.

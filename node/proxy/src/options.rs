@@ -1,13 +1,12 @@
 //! The `--upstream` argument, which `carrack proxy` and `carrack envoy bootstrap` share.
 
-use std::{
-    fmt,
-    net::{Ipv6Addr, SocketAddr},
-    str::FromStr,
-};
+use std::{fmt, net::SocketAddr, str::FromStr};
 
 use carrack_authority::spiffe::{Name, SpiffeUri, TrustDomain};
-use carrack_base::tls::server_name::{InvalidSniName, SniName};
+use carrack_base::{
+    address::Address,
+    tls::server_name::{InvalidSniName, SniName},
+};
 
 /// Maximum number of addresses in one list, from one DNS lookup, and tried for one connection and datacenter.
 pub const REMOTES_MAX: usize = 64;
@@ -139,6 +138,7 @@ impl RemoteGroup {
             Some((datacenters, list)) if !datacenters.contains(':') => (Some(datacenters), list),
             _ => (None, text),
         };
+        let has_port = |address: &str| Address::split(address).is_host_with_port();
         let mut group = Self { datacenter: None, addresses: Vec::new(), sni: None };
         for item in list.split(',').map(str::trim) {
             if let Some(name) = item.strip_prefix("sni=") {
@@ -190,17 +190,6 @@ impl fmt::Display for Upstream {
         }
         Ok(())
     }
-}
-
-/// Returns whether `address` is a single host name or IP address with a port.
-pub fn has_port(address: &str) -> bool {
-    let is_ipv6 =
-        |host: &str| host.trim_matches(['[', ']']).split('%').next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
-    // Reject a colon outside an IPv6 address, a slash (a URL) and a comma (a list).
-    let is_host =
-        |host: &str| !host.is_empty() && !host.contains(['/', ',', '@']) && (!host.contains(':') || is_ipv6(host));
-    let parts = address.rsplit_once(':').filter(|(host, _)| is_host(host));
-    parts.is_some_and(|(_, port)| port.parse::<u16>().is_ok_and(|port| port > 0))
 }
 
 #[cfg(test)]
@@ -276,23 +265,6 @@ mod tests {
             let error = names(&format!("{service}=127.0.0.1:1@dc2/a:1"), trust_domain).unwrap_err();
             assert!(error.to_string().contains("sni=NAME"), "{error}");
             assert_eq!(names(&format!("{service}=127.0.0.1:1@dc2/a:1,sni=b.test"), trust_domain).unwrap(), ["b.test"]);
-        }
-    }
-
-    #[test]
-    fn an_address_is_one_host_with_a_port() {
-        for (address, expected) in [
-            ("localhost:8080", true),
-            ("[::1]:8080", true),
-            ("::1:8080", true),
-            ("[fe80::1%2]:8080", true),
-            ("localhost", false),
-            ("localhost:0", false),
-            ("fe80::1", false),
-            ("http://localhost:8080", false),
-            ("a:1,b:1", false),
-        ] {
-            assert_eq!(has_port(address), expected, "{address}");
         }
     }
 }

@@ -39,6 +39,7 @@ impl ProxyArgs {
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
         let options = self.options(selection, environment)?;
+        self.place.print_warnings(environment, output);
         if let Some(service) = &options.service {
             self.place.hint_at_bare_upstreams(service, selection, output);
         }

@@ -52,6 +52,8 @@ pub struct RunningGateway {
 impl RunningGateway {
     pub async fn start(options: &GatewayOptions) -> Result<Self, GatewayStartError> {
         let (table, text) = options.read_routes().await?;
+        log_warnings(&table);
+
         let connections_max = OpenFileLimit::for_process().divide_by(DESCRIPTORS_PER_CONNECTION).cap(CONNECTIONS_MAX);
         let gateway = Gateway::new(Arc::new(RelayTcp), &table, connections_max);
 
@@ -79,6 +81,12 @@ impl RunningGateway {
     }
 }
 
+fn log_warnings(table: &RouteTable) {
+    for warning in table.warnings() {
+        log::warn!("{warning}");
+    }
+}
+
 async fn watch_routes(gateway: Arc<Gateway>, path: PathBuf, text: String, reload: Arc<Notify>) {
     let (mut applied, mut previous) = (Ok(text.clone()), Ok(text));
     loop {
@@ -88,6 +96,7 @@ async fn watch_routes(gateway: Arc<Gateway>, path: PathBuf, text: String, reload
         if is_requested || (current == previous && current != applied) {
             match current.clone().and_then(|text| text.parse::<RouteTable>().map_err(|error| error.to_string())) {
                 Ok(table) => {
+                    log_warnings(&table);
                     gateway.set_routes(&table);
                     log::info!(routes = table.iter().len(), "reloaded the route file");
                 }

@@ -1,10 +1,11 @@
 //! The TLS settings of a server's HTTPS port.
 
-use std::{net::IpAddr, path::PathBuf};
+use std::path::PathBuf;
 
 use carrack_authority::x509::HostNames;
 
 use super::{key::SEPARATOR, read::Reader};
+use crate::address::Address;
 
 /// Maximum number of configured names. A server certificate also has up to ten names of its own.
 const NAMES_MAX: usize = 20;
@@ -51,7 +52,7 @@ impl HttpsSettings {
 fn parse_names(text: &str) -> Result<HostNames, String> {
     let mut names = HostNames::default();
     for name in text.split(SEPARATOR).map(str::trim).filter(|name| !name.is_empty()) {
-        if let Ok(address) = name.trim_matches(['[', ']']).parse::<IpAddr>() {
+        if let Some(address) = Address::from_host(name).ip() {
             names.ips.insert(address);
         } else {
             let name = name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();

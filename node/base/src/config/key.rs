@@ -93,9 +93,9 @@ pub const VARIABLE_PREFIX: &str = "CARRACK_";
 /// The value placeholder of a boolean setting, whose flag takes no value.
 const SWITCH: &str = "true|false";
 /// The value placeholder of a list of server addresses.
-const ADDRESSES: &str = "HOST[:PORT]";
+pub(super) const ADDRESSES: &str = "HOST[:PORT]";
 /// The value placeholder of a list of host names.
-const NAMES: &str = "NAME_OR_IP";
+pub(super) const NAMES: &str = "NAME_OR_IP";
 /// The form of a list of cgroup paths.
 const CGROUPS: &str = "CGROUP";
 /// The value placeholder of a list of age recipients.

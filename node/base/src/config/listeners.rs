@@ -3,11 +3,11 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use super::{
-    Advertise, HostPort, Listen, parse_host_name,
+    Advertise, HostPort, Listen,
     read::Reader,
     validate::{http_connections, http_names},
-    without_brackets,
 };
+use crate::address::{parse_host_name, without_brackets};
 
 /// The default ports of the listeners.
 const RAFT_PORT: u16 = 8300;

@@ -1,7 +1,7 @@
 //! Validates settings, individually and against each other. All rules are checked, so that every problem is reported at
 //! once.
 
-use std::{collections::BTreeSet, net::IpAddr, path::PathBuf, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use carrack_authority::{
     ca_config::{BadCaConfig, CSR_LIMIT_MAX, CaConfig, INTERMEDIATE_TTL_MIN, LEAF_TTL_MIN, ROOT_TTL_MAX},
@@ -21,11 +21,14 @@ use super::{
     key::SEPARATOR,
     key_encryption::KeyEncryptionSettings,
     listeners::{GRPC_PORT, Listeners},
-    local_address_for, parse_host_name,
+    local_address_for,
     read::Reader,
     size,
 };
-use crate::data_directory::{has_detected_address, listens_on_ipv6, read_node_identity, remembered_address};
+use crate::{
+    address::parse_host_name,
+    data_directory::{has_detected_address, listens_on_ipv6, read_node_identity, remembered_address},
+};
 
 /// The highest value of `ca.client_renewals_per_hour`: one per second.
 const CLIENT_RENEWALS_MAX: u64 = 3600;
@@ -184,7 +187,7 @@ pub(super) fn http_names(reader: &mut Reader) -> Option<Vec<String>> {
     }
     reader.read(NAME, "use a host name without a port, such as consul.example.org", |text| {
         let names = text.split(SEPARATOR).map(str::trim).filter(|text| !text.is_empty());
-        let names: Vec<String> = names.map(parse_host_name).collect::<Result<_, _>>()?;
+        let names = names.map(parse_host_name).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
         match names.len() {
             0..=SERVER_ADDRESSES_MAX => Ok(names),
             count => Err(format!("{count} names are listed, but the limit is {SERVER_ADDRESSES_MAX}")),
@@ -369,14 +372,7 @@ pub(super) fn server_addresses(reader: &mut Reader) -> Option<Vec<HostPort>> {
 }
 
 fn server_address(text: &str) -> Result<HostPort, String> {
-    let bare = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')).unwrap_or(text);
-    let address = match bare.parse::<IpAddr>() {
-        Ok(address) => Ok(HostPort { host: address.to_string(), port: GRPC_PORT }),
-        Err(_) if text.contains(':') => text.parse::<HostPort>(),
-        Err(_) => parse_host_name(text).map(|host| HostPort { host, port: GRPC_PORT }),
-    };
-    let address = address.map_err(|reason| format!("`{}`: {reason}", Redacted::new(text)))?;
-    if address.port == 0 { Err(format!("`{}`: port 0 is not a valid port", Redacted::new(text))) } else { Ok(address) }
+    HostPort::parse_with_default_port(text, GRPC_PORT).map_err(|reason| format!("`{}`: {reason}", Redacted::new(text)))
 }
 
 /// Reads how long a secondary may rely on data from its last contact with the primary. Returns `Some(None)` for no

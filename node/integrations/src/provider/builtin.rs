@@ -31,11 +31,14 @@ use carrack_authority::{
         },
     },
 };
-use carrack_base::keys::{
-    sealing::{Recipient, Sealer},
-    secret::{KeyFactory, SecretKey},
-    serial::random_serial,
-    server_keys::ServerKeys,
+use carrack_base::{
+    address::Address,
+    keys::{
+        sealing::{Recipient, Sealer},
+        secret::{KeyFactory, SecretKey},
+        serial::random_serial,
+        server_keys::ServerKeys,
+    },
 };
 use carrack_ports::Entropy;
 use futures::future::{BoxFuture, FutureExt};
@@ -335,10 +338,10 @@ pub fn server_alt_names(cluster: &Cluster, member: &Member, added: &HostNames) -
     let mut addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])];
     let Addresses { raft, grpc, wan } = &member.addresses;
     for address in [raft, grpc].into_iter().chain(wan) {
-        let host = address.rsplit_once(':').map_or(address.as_str(), |(host, _)| host);
-        match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-            Ok(address) => addresses.push(address),
-            Err(_) => dns.push(host.to_owned()),
+        let address = Address::split(address);
+        match address.ip() {
+            Some(ip) => addresses.push(ip),
+            None => dns.push(address.host().to_owned()),
         }
     }
     // Skip node names that are not valid DNS names. Clients reach such a server by its address.

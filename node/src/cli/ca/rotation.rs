@@ -108,7 +108,8 @@ pub(crate) async fn rotate(
     options.skip_partner_wait = arguments.skip_partner_wait;
     // Start the probes before the rotation, so that their setup errors are reported first and they hold certificates
     // under the old root.
-    let watch = if arguments.watch { Some(RotationWatch::start(&arguments.probes, client).await?) } else { None };
+    let watch =
+        if arguments.watch { Some(RotationWatch::start(&arguments.probes, client, output).await?) } else { None };
     // If the user passed options for a new rotation, do not silently drop them. Send the request, and let the server
     // reject a second concurrent rotation.
     if arguments.skip_partner_wait && !is_customized {

@@ -214,7 +214,7 @@ pub(crate) async fn status(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     if watch {
-        return RotationWatch::start(probes, client).await?.run(None, output).await;
+        return RotationWatch::start(probes, client, output).await?.run(None, output).await;
     }
     let status = fetch(client).await?;
     if output.format() == Format::Json {

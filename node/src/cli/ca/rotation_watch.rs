@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 use super::rotation_status::{action_lines, awaited_line, fetch_draining, name_format, unattended_lines, wait_lines};
 use crate::cli::{
     access::namespace::scope::ServiceNameFormat,
-    client::Client,
+    client::{Client, connection::warn_of_address},
     error::CliError,
     output::{Format, Merged, Output, visible},
     probe::{ProbeReporter, Prober, Target},
@@ -56,11 +56,15 @@ impl ProbeArguments {
         self.probe.iter().all(|text| text.trim().is_empty())
     }
 
-    fn start(&self, client: &Client) -> Result<Option<Prober>, CliError> {
+    fn start(&self, client: &Client, output: &mut Output<'_>) -> Result<Option<Prober>, CliError> {
         let targets = Target::parse_all(self.probe.iter().map(String::as_str))?;
         if targets.is_empty() {
             return Ok(None);
         }
+        for target in &targets {
+            warn_of_address("--probe", target.agent(), output);
+        }
+
         let with_client = |target: Target| Ok((target.clone(), client.with_address(target.agent().to_owned())?));
         let workloads = targets.into_iter().map(with_client).collect::<Result<_, CliError>>()?;
         Ok(Some(Prober::start(workloads, Arc::new(SystemClock))))
@@ -75,8 +79,12 @@ pub(crate) struct RotationWatch<'a> {
 
 impl<'a> RotationWatch<'a> {
     /// Starts the handshake probes, if any, and waits for their first round.
-    pub(crate) async fn start(probes: &ProbeArguments, client: &'a Client) -> Result<Self, CliError> {
-        let prober = probes.start(client)?;
+    pub(crate) async fn start(
+        probes: &ProbeArguments,
+        client: &'a Client,
+        output: &mut Output<'_>,
+    ) -> Result<Self, CliError> {
+        let prober = probes.start(client, output)?;
         if let Some(prober) = &prober {
             prober.wait_for_round(FIRST_ROUND_TIMEOUT).await;
         }

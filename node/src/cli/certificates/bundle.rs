@@ -157,6 +157,8 @@ async fn put(
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let entry = client.send(WRITE_BUNDLE.with_body(body).variable(trust_domain)).await?;
+    entry.header_warnings().iter().for_each(|warning| output.warning(&warning.message));
+
     if output.format() == Format::Json {
         return output.json(&entry);
     }

@@ -1,12 +1,15 @@
 //! Resolves the server address, token, trusted CAs and namespace of a command. Flags take precedence over `CARRACK_*`
 //! variables, which take precedence over Consul's variables.
 
-use std::{collections::BTreeMap, fmt, net::IpAddr, path::PathBuf};
+use std::{collections::BTreeMap, fmt, path::PathBuf};
 
 use carrack_authority::{redacted::Redacted, spiffe::Name};
-use carrack_base::config::CertificateFiles;
+use carrack_base::{
+    address::{Address, AddressWarning, url_warning},
+    config::CertificateFiles,
+};
 
-use crate::cli::{access::namespace::scope::NamespaceSelection, error::CliError, files};
+use crate::cli::{access::namespace::scope::NamespaceSelection, error::CliError, files, output::Output};
 
 /// The server address if no flag or variable sets one.
 const DEFAULT_ADDRESS: &str = "http://127.0.0.1:8500";
@@ -101,6 +104,26 @@ impl ConnectionArgs {
         Ok(Connection { address, token, token_file, cacert, client_certificate: None, server_name, namespace })
     }
 
+    /// Warns about a suspicious address, and about empty flags that hide a variable.
+    pub(crate) fn print_warnings(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) {
+        let flag = self.http_addr.as_deref().map(|address| ("--http-addr", address));
+        let variable = first_variable(environment, &["CARRACK_HTTP_ADDR", "CONSUL_HTTP_ADDR"]);
+        if let Some((source, address)) = flag.or(variable) {
+            warn_of_address(source, address, output);
+        }
+
+        let token_variables = ["CARRACK_TOKEN", "CONSUL_HTTP_TOKEN", "CONSUL_HTTP_TOKEN_FILE"].as_slice();
+        let name_variables = ["CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"].as_slice();
+        for (flag, value, variables) in
+            [("--token", &self.token, token_variables), ("--tls-server-name", &self.tls_server_name, name_variables)]
+        {
+            let is_empty = value.as_ref().is_some_and(|value| value.trim().is_empty());
+            if is_empty && let Some((variable, _)) = first_variable(environment, variables) {
+                output.warning(&format!("{flag} is empty and overrides {variable}; omit the flag to use the variable"));
+            }
+        }
+    }
+
     /// Returns the namespace that the flags and environment select, for commands that do not connect to a server.
     pub(crate) fn selection(&self, environment: &BTreeMap<String, String>) -> Result<NamespaceSelection, CliError> {
         Ok(NamespaceSelection::from_validated(self.validated_namespace(environment)?.as_deref()))
@@ -114,7 +137,15 @@ impl ConnectionArgs {
 
 /// Returns the name and value of the environment variable that selects the namespace, if one is set.
 pub(crate) fn namespace_variable(environment: &BTreeMap<String, String>) -> Option<(&'static str, &str)> {
-    let variables = ["CARRACK_NAMESPACE", "CONSUL_NAMESPACE"].into_iter();
+    first_variable(environment, &["CARRACK_NAMESPACE", "CONSUL_NAMESPACE"])
+}
+
+/// Returns the name and value of the first of these variables that is not empty.
+fn first_variable<'a>(
+    environment: &'a BTreeMap<String, String>,
+    names: &[&'static str],
+) -> Option<(&'static str, &'a str)> {
+    let variables = names.iter().copied();
     variables.filter_map(|name| Some((name, environment.get(name)?.trim()))).find(|(_, value)| !value.is_empty())
 }
 
@@ -170,20 +201,21 @@ pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliE
         let what = format!("the address `{text}` is not a valid host and port");
         return Err(CliError::usage(what, "use http://127.0.0.1:8500 or https://host:8501"));
     }
-    if scheme == "http" && !is_loopback(rest) {
+    if scheme == "http" && !Address::split(rest).is_loopback() {
         let what = format!("plain HTTP to `{rest}` would send the token in cleartext");
         return Err(CliError::usage(what, format!("use https://{rest} with --cacert; the default HTTPS port is 8501")));
     }
     Ok(format!("{scheme}://{rest}"))
 }
 
-fn is_loopback(host_and_port: &str) -> bool {
-    let host = match host_and_port.rsplit_once(':') {
-        Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
-        _ => host_and_port,
-    };
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+/// Warns if the address of an HTTP API is probably a mistake. `source` is the flag or variable that supplied it.
+pub(crate) fn warn_of_address(source: &str, text: &str, output: &mut Output<'_>) {
+    let warning = normalize_address(text, true).ok().and_then(|url| url_warning(&url));
+
+    // An invalid URL fails the command with its own error.
+    if let Some(warning) = warning.filter(|warning| *warning != AddressWarning::InvalidUrl) {
+        output.warning(&format!("{source}: {warning}"));
+    }
 }
 
 #[cfg(test)]

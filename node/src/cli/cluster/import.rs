@@ -22,7 +22,10 @@ use carrack_server::consul::{ConsulExport, EXPORT_BYTES_MAX, ImportOptions, snap
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::cli::{
-    client::{BACKUP_TIMEOUT, Client, connection::ConnectionArgs},
+    client::{
+        BACKUP_TIMEOUT, Client,
+        connection::{ConnectionArgs, warn_of_address},
+    },
     error::CliError,
     files::STANDARD_INPUT,
     output::{Format, Output},
@@ -137,6 +140,10 @@ impl ImportCommand {
 
 impl ConsulArgs {
     async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+        if let Some(address) = &self.from {
+            warn_of_address("--from", address, output);
+        }
+
         let options = ImportOptions {
             allow_mass_deletion: self.allow_mass_deletion,
             deny_unsupported_intentions: self.deny_unsupported_intentions,

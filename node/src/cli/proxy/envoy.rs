@@ -104,6 +104,7 @@ impl EnvoyCommand {
     ) -> Result<(), CliError> {
         let Self::Bootstrap(arguments) = self;
         let configuration = arguments.configuration(selection, environment, || read_trust_domain(connect))?;
+        arguments.place.print_warnings(environment, output);
         arguments.place.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
         if arguments.protocol == Protocol::Tcp && arguments.has_inbound_listener() {
             output.note(if arguments.insecure_server_first { SERVER_FIRST_RISK } else { CLIENT_FIRST_NOTE });

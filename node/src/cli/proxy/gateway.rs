@@ -43,6 +43,8 @@ impl GatewayArgs {
         }
 
         let (table, _) = block_on(async { Ok(options.read_routes().await?) })?;
+        table.warnings().iter().for_each(|warning| output.warning(warning));
+
         if output.format() == Format::Json {
             let routes = table.iter().map(|(name, addresses)| json!({ "Name": name, "Addresses": addresses }));
             return output.json(&routes.collect::<Vec<_>>());

@@ -1,11 +1,16 @@
 //! The flags that `carrack proxy` and `carrack envoy bootstrap` share: the inbound listener, the upstreams and the
 //! agent's socket.
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, str::FromStr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::PathBuf,
+    str::FromStr,
+};
 
 use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
-use carrack_base::config::agent::socket_path;
-use carrack_proxy::{SniRequired, Upstream, UpstreamTarget, has_port};
+use carrack_base::{address::Address, config::agent::socket_path};
+use carrack_proxy::{SniRequired, Upstream, UpstreamTarget};
 use clap::Args;
 
 use crate::cli::{
@@ -65,7 +70,8 @@ pub(super) fn sni_error(error: SniRequired) -> CliError {
 }
 
 fn host_with_port(text: &str) -> Result<String, &'static str> {
-    has_port(text).then(|| text.to_owned()).ok_or("expected HOST:PORT, such as 127.0.0.1:8080 or localhost:8080")
+    let is_valid = Address::split(text).is_host_with_port();
+    is_valid.then(|| text.to_owned()).ok_or("expected HOST:PORT, such as 127.0.0.1:8080 or localhost:8080")
 }
 
 impl MeshArgs {
@@ -80,6 +86,25 @@ impl MeshArgs {
             Ok(upstream)
         };
         self.upstreams.iter().map(resolve).collect()
+    }
+
+    /// Warns about suspicious addresses, and about an empty `--socket` that hides the variable.
+    pub(crate) fn print_warnings(&self, environment: &BTreeMap<String, String>, output: &mut Output<'_>) {
+        if let Some(warning) = self.to.as_deref().and_then(|address| Address::split(address).warning()) {
+            output.warning(&format!("--to: {warning}"));
+        }
+
+        for UpstreamArg { upstream, .. } in &self.upstreams {
+            // Several datacenters can share one list of addresses.
+            let addresses: BTreeSet<_> = upstream.groups.iter().flat_map(|group| &group.addresses).collect();
+            for warning in addresses.into_iter().filter_map(|address| Address::split(address).warning()) {
+                output.warning(&format!("--upstream {}: {warning}", upstream.target));
+            }
+        }
+
+        if self.socket.as_deref() == Some("") && environment.get(SOCKET_VARIABLE).is_some_and(|path| !path.is_empty()) {
+            output.warning(&format!("--socket is empty and overrides {SOCKET_VARIABLE}, so {SOCKET} is used"));
+        }
     }
 
     /// Prints a hint for each bare upstream name that resolves to the `default` namespace although `service` is in

@@ -12,7 +12,7 @@ use carrack_authority::{
 use carrack_base::{jwt::document, log};
 use carrack_client::ca::{BundleRequest, FederatedBundleEntry};
 use carrack_integrations::auth::endpoint::check_bundle_url;
-use carrack_server::service::Session;
+use carrack_server::service::{Session, address_warnings};
 use serde_json::Value;
 
 use crate::http::{
@@ -153,6 +153,7 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
 pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<FederatedBundleEntry> {
     let trust_domain = trust_domain(&request)?;
     let wanted = BundleUpdate::new(body)?;
+    let warning = wanted.endpoint.as_ref().and_then(|endpoint| address_warnings::for_url("URL", &endpoint.url));
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a bundle of another trust domain")?;
     let former = view.state().federation().federated_bundle(&trust_domain);
@@ -176,7 +177,9 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "stored the trust bundle of a federated trust domain");
     let applied = request.latest_state_after(proposed.index).await;
     let stored = applied.state.federation().federated_bundle(&trust_domain).map_or(&bundle, |stored| stored);
-    request.json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })
+    request
+        .json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })?
+        .with_warnings(warning.as_slice())
 }
 
 /// `DELETE /v1/carrack/bundles/<trust domain>`

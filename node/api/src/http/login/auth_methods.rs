@@ -82,6 +82,7 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
     })?;
     let mut warnings =
         if written.kind == KUBERNETES { kubernetes::warnings(request, &applied.state, written)? } else { Vec::new() };
+    warnings.extend(carrack_server::service::address_warnings::for_auth_method(written).map(|warning| warning.message));
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use carrack_authority::{id::NodeId, spiffe::Name};
+use carrack_base::address::Address;
 use carrack_client::node::{AgentSelf, AgentSelfConfig, GossipMember};
 
 /// The version of this binary.
@@ -24,12 +25,13 @@ pub(crate) fn gossip_member(
     datacenter: &str,
     status: MemberStatus,
 ) -> GossipMember {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let tags = [("role", role), ("dc", datacenter), ("port", port)];
+    let address = Address::split(address);
+    let port_tag = address.port().map(|port| port.to_string()).unwrap_or_default();
+    let tags = [("role", role), ("dc", datacenter), ("port", port_tag.as_str())];
     GossipMember {
         name: name.to_string(),
-        addr: host.trim_matches(['[', ']']).to_owned(),
-        port: port.parse().unwrap_or_default(),
+        addr: address.host().to_owned(),
+        port: address.port().unwrap_or_default(),
         tags: tags.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         status: status as u8,
         protocol_min: 1,

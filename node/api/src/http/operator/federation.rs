@@ -12,7 +12,7 @@ use carrack_server::{
         one_time_token::TOKEN_TTL_DEFAULT,
     },
     service::{
-        Session, promotion,
+        Session, address_warnings, promotion,
         status::federation::{datacenter, secondary},
         switchover,
     },
@@ -82,7 +82,7 @@ pub(crate) async fn create_token(request: RequestContext, body: FederationTokenR
         command: command.into(),
         promotion,
     };
-    Ok(request.json(&entry)?.with_no_store())
+    request.json(&entry)?.with_no_store().with_warnings(&address_warnings::for_external_addresses(&external))
 }
 
 /// `DELETE /v1/carrack/federation/{datacenter}`

@@ -18,7 +18,7 @@ use super::{
     PROVIDER,
     external_provider::{read_settings, without_secrets},
 };
-use crate::service::ServiceError;
+use crate::service::{ServiceError, address_warnings};
 
 /// A requested change of the CA configuration.
 pub struct CaConfigUpdate {
@@ -133,6 +133,7 @@ impl CaConfigUpdate {
                 format!("LeafCertTTL is 0, which selects the default of {}.", format_go_duration(default.leaf_ttl));
             Warning::new(WarningCode::ZeroLeafTtl, message)
         });
+        let suspicious_address = outside.as_ref().and_then(address_warnings::for_provider);
         Ok(Self {
             config: CaConfig {
                 leaf_ttl: settings.leaf_ttl.non_zero().unwrap_or(default.leaf_ttl),
@@ -153,7 +154,7 @@ impl CaConfigUpdate {
             without_cross_signing: request.force_without_cross_signing || settings.force_without_cross_signing,
             modify_index: Some(request.modify_index).filter(|index| *index > 0),
             keys,
-            warnings: Vec::from_iter(zero_ttl),
+            warnings: zero_ttl.into_iter().chain(suspicious_address).collect(),
         })
     }
 

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use carrack_base::address::Address;
 use serde_json::{Value, json};
 
 use super::extension;
@@ -35,8 +36,8 @@ pub(super) enum Endpoints<'a> {
 
 /// Splits a `host:port` that the command line has validated.
 fn split(address: &str) -> (&str, u16) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or_default())
+    let address = Address::split(address);
+    (address.host(), address.port().unwrap_or_default())
 }
 
 fn is_ip_address(host: &str) -> bool {
