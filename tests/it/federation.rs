@@ -256,7 +256,17 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
     for taken in ["dc1", "dc2"] {
         let refused = primary.carrack(&["federation", "token", "--datacenter", taken]);
         assert_refused(&refused, &format!("a datacenter named `{taken}` already exists"));
+        assert_refused(&refused, "next: choose another name");
     }
+
+    let promoted = primary.carrack(&["federation", "promote"]);
+    assert_refused(&promoted, "already the primary; run the command against");
+    assert!(!promoted.errors.contains("invalid input"), "{}", promoted.errors);
+
+    let with_path = second.carrack("/missing/secret-file", &["federation", "list"]);
+    assert_refused(&with_path, "put `@` before the path");
+    assert!(!with_path.errors.contains("secret-file"), "{}", with_path.errors);
+
     let fresh = primary.federation_token("dc3");
     let cases = [
         (&used, "dc2", "", "it was already used by another cluster"),

@@ -61,6 +61,12 @@ pub enum PromotionError {
 
 /// Checks with every reachable datacenter that this one may become the primary.
 pub async fn review(port: &dyn RolePort, state: &State, options: ReviewOptions) -> Result<Promotion, PromotionError> {
+    if state.cluster().primary().is_none() {
+        let reason = "this datacenter is already the primary; run the command against a server of the secondary that \
+                      should replace it";
+        return Err(Rejection::Invalid { what: "the promotion".into(), reason: reason.into() }.into());
+    }
+
     let root = state.root_after_promotion()?;
     state.cluster().require(TAKEOVER)?;
     let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name));

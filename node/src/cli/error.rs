@@ -1,6 +1,7 @@
 //! CLI errors. Each is printed with what failed, its chain of causes, and advice on what to do next.
 
 pub(crate) mod redaction;
+pub(crate) mod token_path;
 
 use std::{error::Error, io, path::PathBuf};
 
@@ -11,7 +12,9 @@ use carrack_base::{
     terminal_text::{escape_json, multi_line, single_line, with_indentation},
 };
 use carrack_client::{
-    endpoints::{LOG_IN, READ_AGENT_CACHE, READ_STATUS},
+    endpoints::{
+        CREATE_FEDERATION_TOKEN, CREATE_JOIN_TOKEN, CREATE_POLICY, CREATE_ROLE, LOG_IN, READ_AGENT_CACHE, READ_STATUS,
+    },
     error_reason::ErrorReason,
 };
 use carrack_ports::error_chain::{find_cause, format_chain, readable_message};
@@ -36,6 +39,14 @@ pub enum CliError {
     /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
+    /// The configuration of a new server is invalid, possibly because its token has not supplied any defaults.
+    #[error("{config}")]
+    ConfigWithoutToken {
+        config: Box<ConfigError>,
+        /// The reason why the token is unusable.
+        #[source]
+        token: Box<CliError>,
+    },
     /// The proxy failed to start.
     #[error(transparent)]
     Proxy(ProxyError),
@@ -62,6 +73,8 @@ pub enum CliError {
         /// The error message from the response body.
         text: String,
         ids: Box<ResponseIds>,
+        /// Whether the request's token looks like a file path.
+        is_token_path: bool,
     },
     /// The server accepted the request (HTTP 202), but has not carried it out yet.
     #[error("{text}")]
@@ -229,6 +242,10 @@ impl CliError {
                 "correct the settings above; `carrack config validate` checks them without starting a server or agent"
                     .into()
             }
+            Self::ConfigWithoutToken { token, .. } => {
+                let fix = token.advice().unwrap_or_else(|| "correct the token first".into());
+                format!("{fix}; a valid token supplies the default of advertise.address")
+            }
             Self::Server(error) => match &**error {
                 StartError::Data(DataDirectoryError::Io { source, .. }) => storage_advice(source)?.into(),
                 StartError::Keys { .. } | StartError::Open(_) | StartError::OwnKeys(_) => {
@@ -256,10 +273,13 @@ impl CliError {
                      CARRACK_HTTP_ADDR"
                     .into(),
             },
-            Self::Refused { ids, .. } if ids.code.as_deref() == Some("in_secondary") => {
-                "pass the address of a server in the primary datacenter with --http-addr or CARRACK_HTTP_ADDR".into()
+            Self::Refused { reason: Some(ErrorReason::TokenNotFound), is_token_path: true, .. } => {
+                format!("the token looks like a file path; {}", token_path::ADVICE)
             }
-            Self::Refused { request, status, reason, .. } => refusal_advice(request, *status, *reason)?.into(),
+            Self::Refused { request, status, reason, ids, .. } => {
+                let specific = ids.code.as_deref().and_then(|code| code_advice(request, code));
+                specific.or_else(|| refusal_advice(request, *status, *reason))?.into()
+            }
             Self::InvalidResponse { .. } => {
                 "check that the address belongs to a carrack server of the same version as this CLI".into()
             }
@@ -283,7 +303,7 @@ impl CliError {
         let kind = if matches!(self, Self::NothingToDelete { .. }) { "note" } else { "error" };
         let sanitize = match self {
             // The message has one problem per line, and each line is already sanitized.
-            Self::Config(ConfigError::Problems(_)) => multi_line,
+            Self::Config(ConfigError::Problems(_)) | Self::ConfigWithoutToken { .. } => multi_line,
             // A server's response may include a policy or a manifest to apply, so its lines must stay usable.
             Self::Refused { .. } => with_indentation,
             _ => single_line,
@@ -380,7 +400,35 @@ pub(super) fn is_scheme_mismatch(error: &(dyn Error + 'static)) -> bool {
         || format_chain(error).to_ascii_lowercase().contains("invalid http ")
 }
 
-/// Returns advice for an error response. Most 5xx responses already include their own.
+/// Returns advice for the error codes that identify a cause more precisely than their status does.
+fn code_advice(request: &str, code: &str) -> Option<&'static str> {
+    Some(match code {
+        "in_secondary" => {
+            "pass the address of a server in the primary datacenter with --http-addr or CARRACK_HTTP_ADDR"
+        }
+        "no_path_to_datacenter" => "check the name of the datacenter; `carrack federation list` shows the known ones",
+        "bad_body" | "unknown_field" => "correct the invalid input that the server's error message describes",
+        "share_used" => "the quota is used up, so a retry fails until some of its certificates expire",
+        "already_exists" if request.ends_with(CREATE_FEDERATION_TOKEN.operation.path) => {
+            "choose another name for a new datacenter. To add a server to the existing one, run `carrack token join` \
+             there. To replace a lost secondary, first run `carrack federation remove <name>`"
+        }
+        "already_exists" if request.ends_with(CREATE_JOIN_TOKEN.operation.path) => {
+            "choose another name for a new server. To replace a server that is lost or has not finished joining, \
+             first run `carrack members remove <name>`"
+        }
+        "already_exists" if request.ends_with(CREATE_POLICY.operation.path) => {
+            "choose another name, or change the existing policy with `carrack acl policy update`"
+        }
+        "already_exists" if request.ends_with(CREATE_ROLE.operation.path) => {
+            "choose another name, or change the existing role with `carrack acl role update`"
+        }
+        _ => return None,
+    })
+}
+
+/// Returns advice for an error response. Most 5xx responses already include their own. Status 400 gets none, because
+/// it also covers valid requests that fail due to the datacenter's state or its CA provider.
 fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Option<&'static str> {
     Some(match (reason, status) {
         (Some(ErrorReason::UnknownRoute), _) if request.ends_with(READ_AGENT_CACHE.operation.path) => {
@@ -398,8 +446,8 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
             "check the agent's log for the cause, or contact a server directly with --http-addr or CARRACK_HTTP_ADDR"
         }
         (Some(ErrorReason::BootstrapNotLocal), _) => {
-            "run this command on a server's host, or pass the contents of `acl-bootstrap-secret` from the server's \
-             data directory with --secret"
+            "run this command on a server's host, or pass the file `acl-bootstrap-secret` from the server's data \
+             directory with --secret @FILE"
         }
         (Some(ErrorReason::PlatformUnavailable), _) => {
             "check that the servers can reach the identity provider of this auth method and have valid credentials \
@@ -426,11 +474,12 @@ fn refusal_advice(request: &str, status: u16, reason: Option<ErrorReason>) -> Op
             "electing a leader requires a majority of the servers to be running and connected to each other; \
              `carrack status` shows which are not"
         }
-        (_, 400) => "correct the invalid input that the server's error message describes",
+        (Some(ErrorReason::NamespaceNotFound), _) => {
+            "check the namespace; `carrack namespace list` shows the existing ones"
+        }
         (_, 401 | 403) => "pass a token that has the required permission with --token or CARRACK_TOKEN",
         (_, 404) => "check the name; the `list` subcommands show the existing objects",
         (_, 429) => "the server is rate limiting requests: try again later",
-        (_, 501) => "this server does not support this operation yet",
         _ => return None,
     })
 }
@@ -451,6 +500,7 @@ mod tests {
             reason: None,
             text: "Permission denied".into(),
             ids: Box::default(),
+            is_token_path: false,
         };
         let report = refused.report();
         let (error, next) = report.split_once("\n  next: ").unwrap();
@@ -464,6 +514,7 @@ mod tests {
         let (tokens, login, health) = ("GET /v1/acl/tokens", "POST /v1/acl/login", "GET /v1/carrack/status");
         for (request, status, reason, advice) in [
             (tokens, 403, Some(ErrorReason::TokenNotFound), "mistyped"),
+            (tokens, 403, Some(ErrorReason::NamespaceNotFound), "`carrack namespace list`"),
             (tokens, 404, None, "`list`"),
             (login, 403, Some(ErrorReason::AuthMethodNotFound), "`carrack acl auth-method list`"),
             (login, 403, Some(ErrorReason::NoBindingRule), "`acl:read`"),
@@ -477,6 +528,41 @@ mod tests {
             let next = refusal_advice(request, status, reason).unwrap();
             assert!(next.contains(advice), "{reason:?}: {next}");
         }
+    }
+
+    fn advice_for(path: &str, status: u16, code: &str) -> Option<String> {
+        let refused = CliError::Refused {
+            address: String::new(),
+            request: format!("PUT {path}"),
+            status,
+            reason: None,
+            text: String::new(),
+            ids: Box::new(ResponseIds { code: Some(code.into()), request_id: None }),
+            is_token_path: false,
+        };
+        refused.advice()
+    }
+
+    #[test]
+    fn an_error_code_selects_the_advice_for_its_cause() {
+        for (path, status, code, expected) in [
+            ("/v1/carrack/federation/token", 409, "already_exists", "carrack federation remove"),
+            ("/v1/carrack/join-token", 409, "already_exists", "carrack members remove"),
+            ("/v1/acl/policy", 409, "already_exists", "policy update"),
+            ("/v1/acl/role", 409, "already_exists", "role update"),
+            ("/v1/acl/role", 400, "unknown_field", "invalid input"),
+            ("/v1/acl/token", 429, "share_used", "quota"),
+            ("/v1/acl/token", 429, "rate_limited", "rate limiting"),
+        ] {
+            let advice = advice_for(path, status, code).unwrap();
+            assert!(advice.contains(expected), "{path}, {code}: {advice}");
+        }
+    }
+
+    #[test]
+    fn a_code_with_many_causes_does_not_blame_the_input() {
+        assert_eq!(advice_for("/v1/carrack/promotion", 400, "invalid"), None);
+        assert_eq!(advice_for("/v1/connect/ca/configuration", 400, "bad_request"), None);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use clap::Args;
 use self::settings::{ConfigArgs, ServerFlags};
 use super::{
     dev::{DATACENTERS_MAX, SERVERS_MAX},
-    error::CliError,
+    error::{CliError, token_path},
     files,
 };
 
@@ -91,7 +91,10 @@ impl ServerArgs {
         let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
         let token = self.token();
         let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::derived_settings).unwrap_or_default();
-        let mut loaded = self.config.load(purpose, found)?;
+        let mut loaded = match self.config.load(purpose, found) {
+            Ok(loaded) => loaded,
+            Err(error) => return Err(explain_config_error(error, token.err())),
+        };
         let formation = loaded.config.formation.clone();
         let may_create = self.bootstrap || formation.expected_servers.is_some();
         // Ignore token errors on a restart. A supervisor passes the same arguments every time, and the token file may
@@ -101,6 +104,14 @@ impl ServerArgs {
                 Ok(Some(Token::Federation(token))) => return Ok((loaded, StartMode::Reattach(token))),
                 // The token can only be meant for a reattachment.
                 Err(error) if self.join_primary.is_some() && !may_create => return Err(error),
+                Err(error) if self.join_primary.is_some() => {
+                    loaded.warnings.push(format!(
+                        "the federation token (--join-primary) has no effect: {}. A restart needs a token only to \
+                         complete an unfinished join, or to reattach",
+                        describe(&error)
+                    ));
+                    return Ok((loaded, StartMode::Restart));
+                }
                 _ => {}
             }
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
@@ -153,11 +164,7 @@ impl ServerArgs {
 
     /// Returns the name of the flag that the user passed and that applies only to an empty data directory, if any.
     fn first_start_flag(&self) -> Option<&'static str> {
-        match (&self.join, &self.join_primary) {
-            (Some(_), _) => Some("the join token (--join)"),
-            (None, Some(_)) => Some("the federation token (--bootstrap --join-primary)"),
-            (None, None) => self.bootstrap.then_some("--bootstrap"),
-        }
+        if self.join.is_some() { Some("the join token (--join)") } else { self.bootstrap.then_some("--bootstrap") }
     }
 
     fn token(&self) -> Result<Option<Token>, CliError> {
@@ -190,7 +197,22 @@ impl Token {
     }
 }
 
+/// Reports an unusable token as the cause of a missing `advertise.address`, because a valid token supplies that.
+fn explain_config_error(error: ConfigError, token_error: Option<CliError>) -> CliError {
+    let ConfigError::Problems(problems) = &error else { return error.into() };
+    let lacks_address = problems.iter().any(|problem| problem.key == "advertise.address" && problem.value.is_none());
+
+    match token_error.filter(|_| lacks_address) {
+        Some(token_error) => CliError::ConfigWithoutToken { config: Box::new(error), token: Box::new(token_error) },
+        None => error.into(),
+    }
+}
+
 pub(super) fn token_text(text: &str) -> Result<String, CliError> {
+    if token_path::is_path(text) {
+        return Err(CliError::usage("the token looks like a file path without a leading `@`", token_path::ADVICE));
+    }
+
     let Some(path) = text.strip_prefix('@') else { return Ok(text.trim().into()) };
     let token = files::secret_text(path.as_ref())?;
     match token.trim() {

@@ -12,9 +12,9 @@ use super::peer::PeerRefusal;
 pub enum TlsFailure {
     /// The other datacenter does not list this datacenter as a member of its federation.
     #[error(
-        "this datacenter was removed from the federation, or has not finished joining; check `carrack federation \
-         list` in the primary. To rejoin, a removed datacenter needs a new federation token and empty data \
-         directories"
+        "this datacenter has not finished joining, or was removed from the federation. If it stays missing from \
+         `carrack federation list` in the primary, restart one of its servers with `--join-primary` and a new \
+         federation token"
     )]
     NotFederated,
     /// This process rejected the peer's certificate.

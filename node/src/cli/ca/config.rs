@@ -376,6 +376,7 @@ mod tests {
                 reason,
                 text: String::new(),
                 ids: Box::default(),
+                is_token_path: false,
             })
         };
         assert!(is_retried(Some(ErrorReason::RevisionMismatch)));

@@ -15,6 +15,7 @@ use carrack_base::telemetry::{
     labels::CertificateKind,
 };
 use carrack_base::{
+    file_worker,
     http_proxy::{is_loopback_host, proxy_for},
     input_file::read_text,
 };
@@ -74,8 +75,9 @@ pub(super) enum VaultError {
     LoginRejected { what: String, why: String },
     /// Vault denied a login with a secret ID or a password, possibly because of a lockout.
     #[error(
-        "Vault denied the login ({what}: {why}); check the auth method's mount path and its allowed addresses, and \
-         whether `vault read sys/locked-users` lists the role or user"
+        "Vault denied the login ({what}: {why}), which it also does for valid credentials during a lockout. If `vault \
+         read sys/locked-users` lists the role or user, unlock it or wait (15 minutes by default). Otherwise, check \
+         the auth method's mount path and its allowed addresses"
     )]
     LoginDenied { what: String, why: String },
     /// Vault denied the request, but did not report the token as invalid.
@@ -300,9 +302,10 @@ async fn send(client: &reqwest::Client, url: Url, asked: &VaultRequest<'_>) -> R
         request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
     }
     request.send().await.map_err(|error| {
-        VaultError::Unavailable(
-            tls::explain(&error).unwrap_or_else(|| format!("cannot reach Vault: {}", describe_request_error(error))),
-        )
+        VaultError::Unavailable(tls::explain(&error).unwrap_or_else(|| {
+            let cause = describe_request_error(error);
+            format!("cannot reach Vault: {cause}; check that it is running and reachable from this server")
+        }))
     })
 }
 
@@ -311,18 +314,31 @@ async fn ca_files(directory: Option<&str>) -> Result<Vec<PathBuf>, VaultError> {
     let failed = |error: std::io::Error| {
         VaultError::Unavailable(format!("CAPath {directory} cannot be read on this server: {error}"))
     };
-    let mut entries = tokio::fs::read_dir(directory).await.map_err(failed)?;
+
+    let paths = file_worker::run(directory.as_ref(), list_ca_files).await.map_err(failed)?;
+    if paths.len() > CA_FILES_MAX {
+        return Err(VaultError::Unavailable(format!("CAPath {directory} has more than {CA_FILES_MAX} files")));
+    }
+    Ok(paths)
+}
+
+/// Stops after one file more than [`CA_FILES_MAX`].
+fn list_ca_files(directory: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut paths = Vec::new();
-    while let Some(entry) = entries.next_entry().await.map_err(failed)? {
+
+    for entry in std::fs::read_dir(directory)? {
+        let entry = entry?;
+
         // Skip dotfiles, which mounted volumes use for their own bookkeeping.
         let is_hidden = entry.file_name().to_string_lossy().starts_with('.');
-        if !is_hidden && tokio::fs::metadata(entry.path()).await.is_ok_and(|found| found.is_file()) {
+        if !is_hidden && entry.path().is_file() {
             paths.push(entry.path());
         }
         if paths.len() > CA_FILES_MAX {
-            return Err(VaultError::Unavailable(format!("CAPath {directory} has more than {CA_FILES_MAX} files")));
+            break;
         }
     }
+
     paths.sort();
     Ok(paths)
 }

@@ -112,6 +112,15 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_lockout_does_not_blame_the_credentials() {
+        let denial = VaultError::Unauthenticated { what: "POST login".into(), why: "permission denied".into() };
+        let error = LockoutGuard::default().log_in("approle", &json!("valid"), ready(Err(denial))).await.unwrap_err();
+
+        let message = error.to_string();
+        assert!(message.contains("unlock it or wait") && !message.contains("rejected the credentials"), "{message}");
+    }
+
+    #[tokio::test]
     async fn failures_that_cannot_cause_a_lockout_are_retried_immediately() {
         for (method, error) in [
             ("approle", VaultError::Unavailable("Vault is sealed".into())),
