@@ -1,5 +1,7 @@
 //! Servers that share one command line form a datacenter, and replace themselves after losing a disk.
 
+mod unfinished_join;
+
 use std::fs;
 
 use carrack_tests::{

@@ -1,5 +1,8 @@
 //! Reattaches an existing datacenter to a primary, when a server restarts with a new federation token. A supervisor may
 //! also pass the used token of the original join at every start, so a token that the primary rejects is only logged.
+//!
+//! A new token also completes an unfinished first join in this way, on any server of the datacenter. The reattachment
+//! updates the record of the primary, whose server CA or addresses may have changed since the first attempt.
 
 use std::time::Duration;
 
@@ -77,6 +80,10 @@ impl Reattachment<'_> {
 
     /// Switches to the token's primary if the token is unused.
     async fn switch(&self, state: &State) -> Result<Phase, ReattachError> {
+        if state.cluster().identity().is_none() {
+            return Ok(Phase::Unconfirmed);
+        }
+
         let Welcome { primary, replaced, superseded } = match self.port.welcome().await {
             Ok(welcome) => welcome,
             Err(error) => {
@@ -84,12 +91,17 @@ impl Reattachment<'_> {
                 let is_connected =
                     state.federation().replication_progress(Table::Datacenters).heard_at > self.started_at;
                 if is_connected || matches!(error, ReattachError::Refused(_)) {
-                    return Ok(ignore_token(&error.to_string()));
+                    return Ok(ignore_unusable_token(state, &error));
                 }
                 tracing::warn!(%error, "cannot reattach with the federation token (--join-primary) yet; retrying");
                 return Ok(Phase::Unconfirmed);
             }
         };
+
+        if state.is_joining_primary() {
+            return self.resume_first_join(state, primary).await;
+        }
+
         let is_superseded = state.cluster().identity().is_some_and(|own| superseded.contains(&own.id));
         match state.cluster().require(TAKEOVER).map(|()| state.check_may_reattach()) {
             Ok(Ok(())) => {}
@@ -119,6 +131,24 @@ impl Reattachment<'_> {
         Ok(Phase::Switched)
     }
 
+    /// Continues an unfinished first join, if the token's `primary` is the one that this datacenter was created for.
+    async fn resume_first_join(&self, state: &State, primary: Datacenter) -> Result<Phase, ReattachError> {
+        let original = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
+        if let Some(original) = original.filter(|original| original.cluster != primary.cluster) {
+            return Ok(ignore_token(&format!(
+                "the token is from another primary, `{}` (cluster {}), but this datacenter is still joining `{}` \
+                 (cluster {}); create the token there, or form a new datacenter to join the other primary",
+                primary.name, primary.cluster, original.name, original.cluster
+            )));
+        }
+
+        state.cluster().require(TAKEOVER)?;
+        self.commit(Command::Reattach { primary: Box::new(primary), is_successor: true }).await?;
+
+        tracing::info!("resuming the unfinished join with the federation token (--join-primary)");
+        Ok(Phase::Switched)
+    }
+
     async fn commit(&self, command: Command) -> Result<(), ReattachError> {
         self.log.propose(command, PROPOSE_TIMEOUT).await?.into_result()?;
         Ok(())
@@ -137,6 +167,16 @@ impl Reattachment<'_> {
         );
         Ok(Phase::Finished)
     }
+}
+
+/// Logs a token that its primary has not accepted. The primary advises creating another one, which a datacenter that
+/// has already joined may not need.
+fn ignore_unusable_token(state: &State, error: &ReattachError) -> Phase {
+    if state.cluster().primary().is_none() || state.is_joining_primary() || state.recovery().is_reattaching() {
+        return ignore_token(&error.to_string());
+    }
+
+    ignore_token(&format!("this datacenter has already joined, and needs a token only to reattach ({error})"))
 }
 
 fn ignore_token(reason: &str) -> Phase {

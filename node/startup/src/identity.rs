@@ -74,7 +74,7 @@ impl ServerBuilder {
     }
 
     async fn check_may_create(&self, is_primary: bool) -> Result<(), StartError> {
-        if let Some(reason) = self.creation_refusal(is_primary) {
+        if let Some(reason) = self.creation_refusal(is_primary).await {
             return Err(StartError::Forbidden(reason));
         }
         let checked = initial_setup::check_files(&self.config.formation, is_primary).await;
@@ -127,20 +127,40 @@ impl ServerBuilder {
     }
 
     /// Returns the client for reattaching with the token on the command line, unless that token cannot apply.
+    ///
+    /// The stored token of an unfinished join stays in use as well, because either of the two may be the valid one.
     pub(super) fn reattachment_contact(&self, identity: &NodeIdentity) -> Result<Option<PrimaryContact>, StartError> {
-        // A stored token belongs to the first join, which has not finished yet.
-        let (Some(token), None) = (self.reattach_with.clone(), self.stored_federation_token()?) else {
+        let Some(token) = self.reattach_with.clone() else { return Ok(None) };
+        if self.stored_federation_token()?.is_some_and(|stored| stored.digest() == token.digest()) {
             return Ok(None);
-        };
-        let reason = match self.check_federation_token(&token) {
-            Err(error) => error.to_string(),
-            Ok(()) if token.trust_domain == identity.trust_domain => {
-                return Ok(Some(self.primary_contact(self.with_configured_addresses(token))));
-            }
-            Ok(()) => format!("the token is for the trust domain `{}`, which cannot be changed", token.trust_domain),
-        };
-        log::warn!(reason, "the federation token (--join-primary) has no effect");
-        Ok(None)
+        }
+
+        if let Some(reason) = self.token_mismatch(&token, &identity.trust_domain) {
+            log_ignored_token(&reason);
+            return Ok(None);
+        }
+        Ok(Some(self.primary_contact(self.with_configured_addresses(token))))
+    }
+
+    /// Returns the reason why this initialized server, which belongs to `trust_domain`, cannot use `token`.
+    fn token_mismatch(&self, token: &FederationTokenText, trust_domain: &TrustDomain) -> Option<String> {
+        let datacenter = &self.config.datacenter;
+        if token.datacenter != *datacenter {
+            return Some(format!(
+                "the token is for datacenter `{}`, but this datacenter is `{datacenter}`; create one with `carrack \
+                 federation token --datacenter {datacenter}` in the primary",
+                token.datacenter
+            ));
+        }
+
+        if token.trust_domain != *trust_domain {
+            return Some(format!(
+                "the token is for the trust domain `{}`, but this datacenter has `{trust_domain}`, which cannot be \
+                 changed",
+                token.trust_domain
+            ));
+        }
+        self.check_federation_token(token).err().map(|error| error.to_string())
     }
 
     fn primary_contact(&self, token: FederationTokenText) -> PrimaryContact {
@@ -153,8 +173,41 @@ impl ServerBuilder {
         if state.cluster().identity().is_some() {
             return Ok(None);
         }
-        let Some(token) = self.stored_federation_token()? else { return Ok(None) };
-        Ok(Some(self.primary_contact(token).fetch_primary().await?))
+        let Some(stored) = self.stored_federation_token()? else { return Ok(None) };
+
+        let error = match self.primary_contact(stored.clone()).fetch_primary().await {
+            Ok(primary) => return Ok(Some(primary)),
+            Err(error) => error,
+        };
+        let Some(replacement) = self.replacement_for(&stored) else { return Err(error.into()) };
+        log::warn!(%error, "cannot join with the stored federation token; trying the one in --join-primary");
+
+        // A supervisor may resend an old token, so store the replacement only after the primary has accepted it.
+        let primary = self.primary_contact(replacement.clone()).fetch_primary().await?;
+        let written = self.keys.store_federation_token(&replacement.expose_text());
+        written.map_err(|error| StartError::OwnKeys(error.into()))?;
+        Ok(Some(primary))
+    }
+
+    /// Returns the token on the command line, if it is another token for the same join as `stored`. The pins may
+    /// differ, because the primary may have rotated its server CA.
+    fn replacement_for(&self, stored: &FederationTokenText) -> Option<FederationTokenText> {
+        let token = self.reattach_with.clone().filter(|token| token.digest() != stored.digest())?;
+
+        if let Some(reason) = self.token_mismatch(&token, &stored.trust_domain) {
+            log_ignored_token(&reason);
+            return None;
+        }
+
+        if token.primary != stored.primary {
+            log_ignored_token(&format!(
+                "the token is from another primary, `{}`, but this datacenter is still joining `{}`; create the token \
+                 there, or form a new datacenter to join the other primary",
+                token.primary, stored.primary
+            ));
+            return None;
+        }
+        Some(self.with_configured_addresses(token))
     }
 
     fn new_datacenter(&self, data: &DataDirectory, primary: Option<&TrustDomain>) -> Result<NodeIdentity, StartError> {
@@ -226,4 +279,8 @@ impl ServerBuilder {
         self.ports.entropy.fill(&mut bytes);
         StoreId(bytes)
     }
+}
+
+fn log_ignored_token(reason: &str) {
+    log::warn!(reason, "the federation token (--join-primary) has no effect");
 }

@@ -34,6 +34,14 @@ impl State {
         Some(own)
     }
 
+    /// Returns whether this datacenter is a new secondary that has never replicated from a primary.
+    pub fn is_joining_primary(&self) -> bool {
+        let has_synced = |table: &Table| self.federation.replication_progress(*table).heard_at != Timestamp::EPOCH;
+
+        // A recovered or demoted datacenter may have no replication progress, but it has roots.
+        self.cluster.primary().is_some() && self.roots.mesh().bundle().is_empty() && !Table::ALL.iter().any(has_synced)
+    }
+
     /// Returns whether a secondary must reject a global token because its token table was last in sync with the primary
     /// more than `staleness_max` ago. With `None`, tokens never become stale.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {

@@ -87,11 +87,18 @@ impl FederationService {
         check_enforces_lifetimes(&state, request.feature_level)?;
         let token = state.federation().federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
-            // A datacenter that has joined does not send this request. The caller is therefore a different cluster, and
-            // must learn nothing about the first one.
+            // The caller may be a different cluster, which must learn nothing about the first one.
             let reason = "it was already used by another cluster".into();
             return Err(rejection_status(&Rejection::FederationTokenRefused { reason }));
         }
+
+        // An expired token stays in the table for a while. The caller must not initialize its data directory or leave
+        // its current primary for a join that will be rejected.
+        if let Some(expired) = token.filter(|token| token.expires_at < self.context.replica.cluster_time()) {
+            let reason = format!("it expired at {}", expired.expires_at);
+            return Err(rejection_status(&Rejection::FederationTokenRefused { reason }));
+        }
+
         let own =
             state.own_datacenter().ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         let former_primary_cluster_id = match state.recovery().takeover().map(|takeover| &takeover.lost) {

@@ -6,13 +6,12 @@ use std::{sync::Arc, time::Duration};
 use carrack_agent::enroll::first_contact::{FirstContact, FirstContactError};
 use carrack_authority::{
     WatchKey,
-    federation::{Datacenter, DatacenterInfo, Table},
+    federation::{Datacenter, DatacenterInfo},
     id::{FeatureLevel, Revision},
     key::Der,
     plan::renew::RECHECK_INTERVAL,
     root::Ca,
     spiffe::{Name, TrustDomain},
-    time::Timestamp,
 };
 use carrack_base::{
     grpc_client::call_with_timeout, keys::server_keys::ServerKeys, log, network::Network, tls::clock::TlsClock,
@@ -215,9 +214,8 @@ impl Task for JoinPrimaryTask {
         async move {
             let Some(text) = self.keys.federation_token()? else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
             let Some(own) = observed.state.own_datacenter() else { return Ok(Step::Idle(RECHECK_INTERVAL)) };
-            if observed.state.federation().replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH {
-                // The primary accepts this datacenter's connections, so the join succeeded and only its response was
-                // lost.
+            if !observed.state.is_joining_primary() {
+                // Either the response to the join was lost, or the datacenter has joined with another token.
                 self.keys.delete_federation_token()?;
                 return Ok(Step::Acted);
             }
