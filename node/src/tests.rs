@@ -10,6 +10,7 @@ mod ca_rotation;
 mod carrack_api;
 mod consul_api;
 mod datacenter;
+mod expected_hash;
 mod import;
 mod intentions;
 mod logins;

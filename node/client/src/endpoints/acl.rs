@@ -4,12 +4,15 @@ use std::collections::BTreeMap;
 
 use super::{BLOCKING, INDEX, WAIT, flag, number, text};
 use crate::{
+    Parameter,
     acl::*,
     cluster::{EmptyRequest, JoinToken},
     endpoint::endpoints,
     value::Text,
     vault::*,
 };
+
+pub const EXPECTED_HASH: Parameter = text("expected-hash", "Fail with 409 unless the object still has this `Hash`.");
 
 endpoints! {
     tag: "access";
@@ -33,7 +36,7 @@ endpoints! {
     READ_TOKEN: GET "/v1/acl/token/{accessor}" () -> TokenDetails,
         [flag("expanded", "Includes the token's policies and roles."), INDEX, WAIT];
     /// Replaces a token's description, links and identities.
-    UPDATE_TOKEN: PUT "/v1/acl/token/{accessor}" (TokenRequest) -> TokenEntry;
+    UPDATE_TOKEN: PUT "/v1/acl/token/{accessor}" (TokenRequest) -> TokenEntry, [EXPECTED_HASH];
     /// Deletes a token.
     DELETE_TOKEN: DELETE "/v1/acl/token/{accessor}" () -> bool;
     /// Creates a token with the permissions of another.
@@ -81,7 +84,7 @@ endpoints! {
     /// Returns a role.
     READ_ROLE: GET "/v1/acl/role/{id}" () -> RoleEntry, BLOCKING;
     /// Replaces a role.
-    UPDATE_ROLE: PUT "/v1/acl/role/{id}" (RoleRequest) -> RoleEntry;
+    UPDATE_ROLE: PUT "/v1/acl/role/{id}" (RoleRequest) -> RoleEntry, [EXPECTED_HASH];
     /// Deletes a role.
     DELETE_ROLE: DELETE "/v1/acl/role/{id}" () -> bool;
     /// Returns a role by its name.

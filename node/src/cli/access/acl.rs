@@ -15,8 +15,9 @@ use carrack_client::{
     Response,
     acl::{BootstrapRequest, CloneTokenRequest, PolicyEntry, PolicyRequest, TokenEntry, TokenRequest},
     endpoints::{
-        BOOTSTRAP_ACL, CLONE_TOKEN, CREATE_POLICY, CREATE_TOKEN, DELETE_POLICY, DELETE_TOKEN, LIST_POLICIES,
-        LIST_TOKENS, READ_OWN_TOKEN, READ_POLICY, READ_POLICY_BY_NAME, READ_TOKEN, UPDATE_POLICY, UPDATE_TOKEN,
+        BOOTSTRAP_ACL, CLONE_TOKEN, CREATE_POLICY, CREATE_TOKEN, DELETE_POLICY, DELETE_TOKEN, EXPECTED_HASH,
+        LIST_POLICIES, LIST_TOKENS, READ_OWN_TOKEN, READ_POLICY, READ_POLICY_BY_NAME, READ_TOKEN, UPDATE_POLICY,
+        UPDATE_TOKEN,
     },
     error_reason::ErrorReason,
     header::BOOTSTRAP_SECRET,
@@ -259,7 +260,10 @@ impl TokenCommand {
                 roles.apply_to(&mut changed.roles, &found.tenancy)?;
 
                 let body = found.edited(|token| *token = changed);
-                let updated = client.send(UPDATE_TOKEN.with_json(&body).variable(accessor)).await?;
+                let expected_hash = (grants.is_incremental() || roles.is_incremental()).then_some(&found.hash);
+                let request =
+                    UPDATE_TOKEN.with_json(&body).variable(accessor).optional(EXPECTED_HASH.name, expected_hash);
+                let updated = client.send(request).await?;
 
                 note_removed("policy", &found.policies, &updated.policies, output);
                 note_removed("role", &found.roles, &updated.roles, output);

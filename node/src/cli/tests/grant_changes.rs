@@ -6,7 +6,7 @@ use super::*;
 /// and the standard error.
 fn update(kind: &str, flags: &str) -> (ExitCode, Option<Value>, String) {
     let before = json!({
-        "ID": "1", "Namespace": "shop",
+        "ID": "1", "Namespace": "shop", "Hash": "h",
         "Policies": [{ "ID": "1", "Name": "a" }, { "ID": "2", "Name": "b" }],
         "Roles": [{ "ID": "3", "Name": "r" }],
         "ServiceIdentities": [{ "ServiceName": "web", "Datacenters": ["dc1", "dc2"] }],
@@ -14,11 +14,16 @@ fn update(kind: &str, flags: &str) -> (ExitCode, Option<Value>, String) {
         "TemplatedPolicies": [{ "TemplateName": "builtin/service", "TemplateVariables": { "Name": "db" } }],
     });
     let after = json!({ "Policies": [{ "ID": "1", "Name": "a" }] });
+    let [write_token, write_role] = if flags.starts_with("--policy") {
+        ["PUT /v1/acl/token/1", "PUT /v1/acl/role/1"]
+    } else {
+        ["PUT /v1/acl/token/1?expected-hash=h", "PUT /v1/acl/role/1?expected-hash=h"]
+    };
     let server = Canned::start(vec![
         ("GET /v1/acl/token/1", 200, before.to_string()),
-        ("PUT /v1/acl/token/1", 200, after.to_string()),
+        (write_token, 200, after.to_string()),
         ("GET /v1/acl/role/name/1", 200, before.to_string()),
-        ("PUT /v1/acl/role/1", 200, after.to_string()),
+        (write_role, 200, after.to_string()),
     ]);
 
     let arguments: Vec<_> = ["acl", kind, "update", "1"].into_iter().chain(flags.split(' ')).collect();

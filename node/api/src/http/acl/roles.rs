@@ -96,6 +96,8 @@ pub(crate) async fn update(request: RequestContext, body: RoleRequest) -> Reply<
     let view = request.committed_view().await?;
     let former = find_role(&view, id, true)?;
     view.state().cluster().require_primary("a role")?;
+    super::expected_hash::check(&request, &role_entry(former, view.state()).hash)?;
+
     let namespace = parse_namespace(former.namespace())?;
     if draft.namespace.as_ref().is_some_and(|named| *named != namespace) {
         return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));

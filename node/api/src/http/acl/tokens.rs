@@ -192,6 +192,8 @@ pub(crate) async fn update(request: RequestContext, body: TokenRequest) -> Reply
     if former.is_anonymous() {
         view.state().cluster().require(PERMISSIONS)?;
     }
+    super::expected_hash::check(&request, &token_entry(former, view.state()).hash)?;
+
     let (expected, form) = (former.modified, draft.form.clone());
     let token = draft.into_updated(view.state(), former)?;
     check_description(former, &token.description)?;

@@ -58,6 +58,13 @@ pub struct RoleChanges {
 }
 
 impl GrantChanges {
+    /// Returns whether the result depends on the current lists, so that a concurrent update must be detected.
+    pub(super) fn is_incremental(&self) -> bool {
+        let incremental =
+            Self { policy: Vec::new(), service_identity: Vec::new(), node_identity: Vec::new(), ..self.clone() };
+        !incremental.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -92,6 +99,10 @@ impl GrantChanges {
 }
 
 impl RoleChanges {
+    pub(super) const fn is_incremental(&self) -> bool {
+        !self.add_role.is_empty() || !self.remove_role.is_empty()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         *self == Self::default()
     }

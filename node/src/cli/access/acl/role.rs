@@ -3,7 +3,7 @@
 use carrack_client::{
     Response,
     acl::{RoleEntry, RoleRequest},
-    endpoints::{CREATE_ROLE, DELETE_ROLE, LIST_ROLES, READ_ROLE, READ_ROLE_BY_NAME, UPDATE_ROLE},
+    endpoints::{CREATE_ROLE, DELETE_ROLE, EXPECTED_HASH, LIST_ROLES, READ_ROLE, READ_ROLE_BY_NAME, UPDATE_ROLE},
 };
 use clap::Subcommand;
 
@@ -93,7 +93,10 @@ impl RoleCommand {
                 grants.apply_to(&mut changed.policies, &mut changed.identities, &found.tenancy)?;
 
                 let body = found.edited(|role| *role = changed);
-                let updated = client.send(UPDATE_ROLE.with_json(&body).variable(&found.id)).await?;
+                let expected_hash = grants.is_incremental().then_some(&found.hash);
+                let request =
+                    UPDATE_ROLE.with_json(&body).variable(&found.id).optional(EXPECTED_HASH.name, expected_hash);
+                let updated = client.send(request).await?;
 
                 note_removed("policy", &found.policies, &updated.policies, output);
                 note_removed_identities(&found.identities, &updated.identities, output);
