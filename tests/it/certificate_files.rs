@@ -83,7 +83,7 @@ fn files_are_renewed_after_a_rotation_and_kept_while_the_servers_are_down() {
     cluster.server("a").kill();
     wait::until("the log to report the outage and the files' expiry", || {
         let log = renewal.log();
-        wait::holds(log.contains("no response from the server") && log.contains("are valid until 20"), || log)
+        wait::holds(log.contains("no response from the server") && log.contains("expire at 20"), || log)
     });
     assert_eq!(fs::read_to_string(renewal.leaf()).expect("failed to read the leaf file"), last);
     assert_eq!(renewal.stop(), Some(1), "expected exit code 1 when renewal is stopped during an outage");

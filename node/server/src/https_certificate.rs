@@ -1,6 +1,9 @@
 //! Reloads the operator's HTTPS certificate when its files change.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Mutex},
+    time::Duration,
+};
 
 use carrack_base::{
     config::CertificateFiles,
@@ -8,10 +11,9 @@ use carrack_base::{
     tls::identity::{CertificateFileError, ServerIdentity},
 };
 use carrack_ports::{WallClock, error_chain::format_chain};
-use tokio::{
-    sync::{Mutex, watch},
-    time::sleep,
-};
+use tokio::{sync::watch, time::sleep};
+
+use crate::monitoring::reports::lock;
 
 /// The files are polled, because inotify misses changes on network file systems and behind Kubernetes' symlinks.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,9 +36,10 @@ impl HttpsCertificate {
 
     /// Rereads the files. Logs a new certificate, and an error that differs from the previous one.
     pub async fn reload(&self) {
-        let mut last_error = self.error.lock().await;
         let loaded =
             self.identity.load_files(&self.files, self.clock.now()).await.map_err(|error| format_chain(&error));
+
+        let mut last_error = lock(&self.error);
         match &loaded {
             Ok(true) => log::info!("reloaded the HTTPS certificate"),
             Err(error) if last_error.as_ref() != Some(error) => {
@@ -45,6 +48,11 @@ impl HttpsCertificate {
             _ => {}
         }
         *last_error = loaded.err();
+    }
+
+    /// Returns the error of the last reload.
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        lock(&self.error).clone()
     }
 
     /// Reloads the files until `stopped` becomes `true`.

@@ -389,7 +389,7 @@ impl LeafFileWriter {
         let expiry = self.existing_files().await.map(|files| files.leaf_expiry.filter(|_| files.has_key));
         let files_status = match expiry {
             Ok(Some(until)) if until > self.clock.now() => {
-                format!("the existing files in {directory} are valid until {until}")
+                format!("the existing files in {directory} expire at {until}")
             }
             Ok(Some(until)) => format!("the existing files in {directory} expired at {until}"),
             Ok(None) => format!("{directory} has no usable certificate"),

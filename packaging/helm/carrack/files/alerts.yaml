@@ -162,6 +162,14 @@ groups:
         annotations:
           summary: "Cluster time is ahead of the servers' clocks."
           runbook_url: docs/operations/troubleshooting.md#cluster_time_ahead
+      - alert: CarrackCertificatesPostdated
+        expr: max without (instance, pod) (carrack_problems{code="certificates_postdated"}) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Certificates in use are not valid yet, because they were issued while the clocks were ahead."
+          runbook_url: docs/operations/troubleshooting.md#certificates_postdated
       - alert: CarrackSettingsMismatch
         expr: max without (instance, pod) (carrack_problems{code="settings_mismatch"}) > 0
         for: 15m

@@ -1,3 +1,5 @@
+//! Tests of the warnings about patterns that are compared literally.
+
 use carrack_authority::{id::Revision, login::AuthMethod, spiffe::Name};
 use serde_json::json;
 

@@ -47,6 +47,9 @@ pub fn task_errors(context: &ServerContext, summary: &ReplicaSummary) -> Vec<(&'
     let mut errors = context.troubles.list();
     // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
     errors.retain(|(task, _)| *task != leaderless::NAME || summary.leader.is_none());
+
+    let https_error = context.https_certificate.as_ref().and_then(|https| https.reload_error());
+    errors.extend(https_error.map(|error| ("reload the HTTPS certificate", error)));
     errors
 }
 
