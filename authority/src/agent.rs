@@ -80,6 +80,6 @@ pub struct Acknowledgement {
     /// The server's agents that did not have the latest trust bundle at the time of the report.
     pub lagging: LaggingAgents,
     /// The time of the report.
-    pub told_at: Timestamp,
+    pub reported_at: Timestamp,
     pub modified: Revision,
 }

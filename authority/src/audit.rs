@@ -214,7 +214,7 @@ impl Command {
             | Self::AnnounceServersOf { .. }
             | Self::AcknowledgeBundle { .. }
             | Self::RecordPodBundle(_)
-            | Self::AnnounceStanding { .. }
+            | Self::AnnounceProgress { .. }
             | Self::AnnounceProxies(_)
             | Self::LimitPromotion(PromotionLimit::ConfirmServerCa { .. })
             | Self::Party(PartyCommand::Report(_) | PartyCommand::Disconnect(_))

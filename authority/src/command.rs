@@ -38,7 +38,7 @@ use crate::{
     restore::RestoreChunk,
     revocation::Revocation,
     root::{Ca, CrossCert, NewRoot, SealedKey},
-    rotation::{RotationControl, RotationRequest, Standing},
+    rotation::{RotationControl, RotationProgress, RotationRequest},
     service_names::NameAssignment,
     spiffe::{Name, TrustDomain, service_name},
     switchover::SwitchoverCommand,
@@ -276,7 +276,7 @@ pub enum Command {
         root: KeyId,
         /// The revision of the prepared root's record, for compare-and-set.
         expected: Revision,
-        bridge: Box<CrossCert>,
+        cross_cert: Box<CrossCert>,
     },
     /// Pauses, resumes or forces a rotation at an operator's request.
     ControlRotation {
@@ -326,10 +326,11 @@ pub enum Command {
     },
     /// Records another datacenter's report of its progress with each root. The proposing server has authenticated that
     /// datacenter.
-    AnnounceStanding {
+    #[serde(rename = "AnnounceStanding")]
+    AnnounceProgress {
         datacenter: Name,
         cluster: Uuid,
-        standing: Box<Standing>,
+        progress: Box<RotationProgress>,
     },
     /// Records the feature level that another datacenter or an agent supports. The proposing server has authenticated
     /// that peer.
@@ -380,7 +381,7 @@ pub enum Command {
     /// Creates a join token and records its creator.
     CreateJoinTokenBy {
         token: JoinToken,
-        maker: AccessorId,
+        creator: AccessorId,
     },
     /// Creates or updates a role.
     PutRole {

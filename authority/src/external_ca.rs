@@ -27,7 +27,7 @@ pub struct ExternalProvider {
     /// The provider type, such as `vault`.
     pub kind: String,
     /// The provider's location, for display. It contains no secrets.
-    pub place: String,
+    pub location: String,
     /// The provider's settings as JSON. They contain credentials, so they are sealed to the servers.
     pub settings: SealedKey,
     /// The time at which an operator configured the provider.

@@ -410,5 +410,5 @@ pub struct ReplicationUpdate {
 pub struct ReplicationProgress {
     pub cursor: Cursor,
     /// The cluster time of the last commit that confirmed that the table was up to date.
-    pub heard_at: Timestamp,
+    pub last_contact: Timestamp,
 }

@@ -9,6 +9,6 @@ mod record;
 pub use chain::{EMPTY_HEAD, link};
 pub use log::{BadIssuance, IssuanceLog, IssuerCounts};
 pub use record::{
-    BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance, IssuanceRecord, Keeper,
-    RELEASE_BATCH_MAX, Review, SLOT_BYTES_MAX, ServedPod, ServiceAccount,
+    BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,
+    IssuanceRecord, RELEASE_BATCH_MAX, Review, SLOT_BYTES_MAX, ServedPod, ServiceAccount,
 };

@@ -336,7 +336,7 @@ impl Command {
             | Self::RevokeRoot { .. }
             | Self::FollowActivation { .. }
             | Self::SetRotationPeriod { .. }
-            | Self::AnnounceStanding { .. } => FIRST,
+            | Self::AnnounceProgress { .. } => FIRST,
             Self::AnnounceReader { .. } => READERS,
             Self::RecordClocks { .. } | Self::SetTimeBack { .. } => CLOCKS,
             Self::DeleteUnusedToken { .. } => QUOTAS,
@@ -438,7 +438,7 @@ impl StateRecord {
             | Self::LastRotation(_)
             | Self::Fence(_)
             | Self::TaintedRoot(_)
-            | Self::Standing(..)
+            | Self::RotationProgress(..)
             | Self::PendingActivation(_)
             | Self::PrimaryHalted(_)
             | Self::RotationPeriod(_) => FIRST,

@@ -202,12 +202,12 @@ pub enum Rejection {
     Removed { node: NodeId, removed_at: Timestamp },
     /// A server does not support the cluster's feature level.
     #[error(
-        "{who} supports only feature level {supports}, but the cluster uses level {level}: install a newer carrack \
+        "{server} supports only feature level {supports}, but the cluster uses level {level}: install a newer carrack \
          there first"
     )]
     TooOld {
         /// A description of the server.
-        who: String,
+        server: String,
         /// The highest level that the server supports.
         supports: FeatureLevel,
         /// The level that the cluster uses.

@@ -139,12 +139,12 @@ impl NewRoot {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Root {
     /// The certificate and key, as the provider generated them.
-    pub made: NewRoot,
+    pub material: NewRoot,
     pub phase: RootPhase,
     /// The number of the root's most recent activation, or zero if it was never active.
     pub activation: u64,
     /// The certificate with which the previous root cross-signed this one.
-    pub bridge: Option<CrossCert>,
+    pub cross_cert: Option<CrossCert>,
     /// The time at which the root entered its current phase.
     pub phase_since: Timestamp,
     /// The revision at which the root was published.
@@ -174,7 +174,7 @@ impl RootSet {
     /// the others in order of publication.
     pub fn bundle(&self) -> Vec<Arc<Root>> {
         let mut roots: Vec<_> = self.roots.values().cloned().collect();
-        roots.sort_by_key(|root| (root.phase != RootPhase::Active, root.created, root.made.id));
+        roots.sort_by_key(|root| (root.phase != RootPhase::Active, root.created, root.material.id));
         roots
     }
 

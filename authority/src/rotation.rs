@@ -21,11 +21,11 @@ pub const ACK_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Maximum acknowledgement timeout. By then, most issuers of a partitioned datacenter have expired anyway.
 pub const ACK_TIMEOUT_MAX: Duration = Duration::from_secs(365 * 86_400);
 /// A datacenter that has not reported for this long counts as unreachable, and is skipped in steps that wait only for
-/// reachable datacenters. A reachable datacenter reports every [`STANDING_REPORT_INTERVAL`].
+/// reachable datacenters. A reachable datacenter reports every [`PROGRESS_REPORT_INTERVAL`].
 pub const UNREACHABLE_AFTER: Duration = Duration::from_secs(60);
 /// The interval at which a datacenter reports its progress even if nothing has changed. The primary uses these reports
 /// as heartbeats.
-pub const STANDING_REPORT_INTERVAL: Duration = Duration::from_secs(20);
+pub const PROGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(20);
 /// The tolerated clock skew between datacenters and verifiers. A root stays in the trust bundle for this long after its
 /// last leaf expires.
 pub const CLOCK_SKEW: Duration = Duration::from_secs(300);
@@ -113,7 +113,7 @@ pub struct RotationRequest {
     /// The root that the proposer saw as active. The request is rejected if the active root has changed since.
     pub expected_active: KeyId,
     /// The new root.
-    pub wanted: RootSource,
+    pub source: RootSource,
     /// Whether the old root cross-signs the new root.
     pub is_cross_signed: bool,
     /// Whether the rotation pauses before activation until an operator resumes it.
@@ -131,7 +131,7 @@ pub struct Rotation {
     /// The root that was active when the rotation started.
     pub former: KeyId,
     /// The provider and key type of the root to generate, or `None` once the root exists.
-    pub to_make: Option<(String, KeyKind)>,
+    pub root_to_generate: Option<(String, KeyKind)>,
     /// The new root, once it is in the trust bundle.
     pub root: Option<KeyId>,
     /// Whether the new root must be cross-signed.
@@ -142,7 +142,7 @@ pub struct Rotation {
     pub is_forced: bool,
     /// How long the rotation waits for acknowledgements before it reports that an operator must decide.
     pub ack_timeout: Duration,
-    pub began_at: Timestamp,
+    pub started_at: Timestamp,
     /// The time at which the new root became active in the primary.
     pub activated_at: Option<Timestamp>,
     pub modified: Revision,
@@ -216,7 +216,8 @@ pub struct TaintedRoot {
 
 /// A datacenter's progress with one root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RootStanding {
+#[serde(rename = "RootStanding")]
+pub struct RootProgress {
     pub root: KeyId,
     /// Whether the datacenter's verifiers are ready for the root's next step: its activation, or its early removal.
     pub is_acknowledged: bool,
@@ -232,21 +233,22 @@ pub struct RootStanding {
 
 /// A datacenter's report of its rotation progress, derived from its committed state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Standing {
+#[serde(rename = "Standing")]
+pub struct RotationProgress {
     /// The latest activation that the datacenter has applied. The datacenter issues under that activation's root.
     pub activation: u64,
     /// Whether issuance is halted in the datacenter.
     pub is_halted: bool,
-    pub roots: Vec<RootStanding>,
+    pub roots: Vec<RootProgress>,
     /// The number of servers that have not responded to their leader for a while. A rotation does not wait for them.
     pub absent: u64,
     /// The number of lagging agents, as reported by their servers.
     pub lagging: u64,
 }
 
-impl Standing {
+impl RotationProgress {
     /// Returns the datacenter's progress with `root`, or `None` if it does not have that root.
-    pub fn for_root(&self, root: &KeyId) -> Option<&RootStanding> {
+    pub fn for_root(&self, root: &KeyId) -> Option<&RootProgress> {
         self.roots.iter().find(|standing| standing.root == *root)
     }
 
@@ -265,10 +267,10 @@ impl Standing {
 /// The latest progress report from another datacenter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename = "HeardStanding")]
-pub struct ReportedStanding {
-    pub standing: Standing,
+pub struct ReportedProgress {
+    pub progress: RotationProgress,
     /// The time at which the report was received.
-    pub heard_at: Timestamp,
+    pub received_at: Timestamp,
 }
 
 /// A root that the primary has activated, but that this secondary does not issue under yet.

@@ -33,7 +33,7 @@ pub enum Withdrawn {
     /// A revoked JWT-SVID signing key.
     JwtKey(KeyId),
     /// The deleted bundle of a federated trust domain.
-    Partner { trust_domain: TrustDomain, came_at: Timestamp },
+    Partner { trust_domain: TrustDomain, received_at: Timestamp },
     /// A banned root key, by the ID that is computed from the public key.
     RootKey(KeyId),
     /// A root with a banned key that has left the trust bundle.
@@ -62,7 +62,7 @@ impl Withdrawn {
                 (0, [&accessor.0.as_bytes()[..], &secret.0, &number(created_at.0)].concat())
             }
             Self::JwtKey(id) => (1, id.0.into()),
-            Self::Partner { trust_domain, came_at } => {
+            Self::Partner { trust_domain, received_at: came_at } => {
                 (2, [&number(came_at.0)[..], trust_domain.as_str().as_bytes()].concat())
             }
             Self::RootKey(id) => (3, id.0.into()),

@@ -56,7 +56,7 @@ impl TrafficObservation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Flow {
     /// The total counts and the latest decision.
-    pub seen: TrafficObservation,
+    pub observation: TrafficObservation,
     /// When the pair was first reported.
     pub first_at: Timestamp,
     /// When the pair was last reported.
@@ -94,7 +94,7 @@ impl Flows {
 
     /// Inserts a flow and returns the one that it replaced.
     pub(crate) fn put(&mut self, flow: Flow) -> Option<Arc<Flow>> {
-        let pair = pair(&flow.seen);
+        let pair = pair(&flow.observation);
         let former = self.by_pair.get(&pair).cloned();
         if let Some(former) = &former {
             self.by_time.remove(&(former.last_at, pair.clone()));
@@ -108,14 +108,16 @@ impl Flows {
     pub(crate) fn add(&mut self, seen: &TrafficObservation, now: Timestamp) {
         let mut flow = match self.by_pair.get(&pair(seen)) {
             Some(former) => Flow { last_at: now.max(former.last_at), ..Flow::clone(former) },
-            None => {
-                Flow { seen: TrafficObservation { allowed: 0, denied: 0, ..seen.clone() }, first_at: now, last_at: now }
-            }
+            None => Flow {
+                observation: TrafficObservation { allowed: 0, denied: 0, ..seen.clone() },
+                first_at: now,
+                last_at: now,
+            },
         };
-        let (allowed, denied) = (flow.seen.allowed, flow.seen.denied);
-        flow.seen = seen.clone();
-        flow.seen.allowed = allowed.saturating_add(seen.allowed);
-        flow.seen.denied = denied.saturating_add(seen.denied);
+        let (allowed, denied) = (flow.observation.allowed, flow.observation.denied);
+        flow.observation = seen.clone();
+        flow.observation.allowed = allowed.saturating_add(seen.allowed);
+        flow.observation.denied = denied.saturating_add(seen.denied);
         self.put(flow);
     }
 
@@ -159,8 +161,8 @@ impl Flows {
 
     /// Removes the flows whose source or destination is in this namespace. Returns whether there were any.
     pub(crate) fn remove_namespace(&mut self, namespace: &str, ours: &TrustDomain) -> bool {
-        let found = self.all().filter(|flow| flow.seen.namespaces(ours).any(|name| name == namespace));
-        let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.seen))).collect();
+        let found = self.all().filter(|flow| flow.observation.namespaces(ours).any(|name| name == namespace));
+        let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.observation))).collect();
         self.remove_all(&found);
         !found.is_empty()
     }

@@ -118,7 +118,7 @@ pub struct FederatedBundle {
     /// The endpoint that is polled for the bundle, or `None` if operators supply the bundle manually.
     pub endpoint: Option<BundleEndpoint>,
     /// When the current bundle document was received. Set by `State::apply`.
-    pub came_at: Timestamp,
+    pub received_at: Timestamp,
     /// The revision that created the record.
     pub created: Revision,
     /// The revision of the last change.

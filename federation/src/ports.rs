@@ -10,7 +10,7 @@ use carrack_authority::{
     key::{Der, PublicKey},
     mesh::ProxyReport,
     root::Root,
-    rotation::Standing,
+    rotation::RotationProgress,
     spiffe::Name,
     time::Timestamp,
     x509::{authority::SignedCertificate, csr::VerifiedIssuerCsr},
@@ -80,10 +80,10 @@ pub struct ReplicationMessage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableDigests {
     /// The digest of the records that never expire.
-    pub lasting: Option<Digest>,
+    pub permanent: Option<Digest>,
     /// A cutoff time and the digest of the records that expire after it. Each datacenter drops earlier records
     /// according to its own clock.
-    pub ending: Option<(Timestamp, Digest)>,
+    pub expiring: Option<(Timestamp, Digest)>,
 }
 
 /// A secondary's request for the primary to sign an issuer.
@@ -125,7 +125,7 @@ pub struct ReplicationStream {
     /// The address of the server in the primary that sends the stream.
     pub server: String,
     /// The replication messages received from the primary.
-    pub heard: BoxStream<'static, Result<ReplicationMessage, WanError>>,
+    pub messages: BoxStream<'static, Result<ReplicationMessage, WanError>>,
 }
 
 /// A secondary's client for the primary datacenter.
@@ -158,7 +158,7 @@ pub trait PrimaryPort: Send + Sync {
     fn report_rotation_status<'a>(
         &'a self,
         primary: &'a Datacenter,
-        standing: Standing,
+        standing: RotationProgress,
         proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>>;
 

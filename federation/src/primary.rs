@@ -138,7 +138,7 @@ async fn compute_digests(log: &dyn Log, state: &State, table: Table, reads: Feat
     let after = log.cluster_time().max(state.now()).plus(DIGEST_EXPIRY_MARGIN);
     let lasting = log.digest(state.clone(), table, reads, None).await;
     let ending = log.digest(state.clone(), table, reads, Some(after)).await;
-    TableDigests { lasting, ending: ending.map(|digest| (after, digest)) }
+    TableDigests { permanent: lasting, expiring: ending.map(|digest| (after, digest)) }
 }
 
 async fn confirmed_primary_state(log: &dyn Log) -> Result<State, PrimaryError> {

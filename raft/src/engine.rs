@@ -87,10 +87,10 @@ pub enum EngineError {
     #[error("cannot sync the database file to disk")]
     Sync(#[source] std::io::Error),
     /// A stored value is corrupt.
-    #[error("the stored data of {place} is damaged: {reason}")]
+    #[error("the stored data of {location} is damaged: {reason}")]
     Damaged {
         /// Description of the corrupt value, such as `entry 7`.
-        place: String,
+        location: String,
         reason: String,
     },
     /// The log has a gap.

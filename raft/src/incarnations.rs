@@ -66,7 +66,7 @@ pub(crate) struct IncarnationTracker {
     log: LogStore,
     published: Arc<StatePublisher>,
     digests: Arc<StateDigests>,
-    pub(crate) room: DiskShortages,
+    pub(crate) disk_shortages: DiskShortages,
     files: Arc<dyn Files>,
     workers: Arc<dyn Workers>,
     seen: Mutex<TrackerState>,
@@ -127,7 +127,7 @@ impl IncarnationTracker {
             log,
             published,
             digests,
-            room: DiskShortages::default(),
+            disk_shortages: DiskShortages::default(),
             files,
             workers,
             seen,
@@ -139,7 +139,7 @@ impl IncarnationTracker {
     /// Returns the incarnation and log position that this server presents to its peers.
     pub(crate) fn local_claim(&self) -> IncarnationClaim {
         let has = self.log.durable_index().min(self.published.current().index);
-        IncarnationClaim { start: self.start, began_at: self.began_at, has }
+        IncarnationClaim { start: self.start, start_index: self.began_at, durable_index: has }
     }
 
     /// Returns the recorded incarnation of another server.
@@ -203,7 +203,7 @@ impl IncarnationTracker {
         // Update only the same incarnation. An earlier one had fewer entries, and a later one reports its own log
         // position.
         if let Some(known) = self.lock_state().content.others.get_mut(&node).filter(|known| known.start == start) {
-            known.has = known.has.max(has);
+            known.durable_index = known.durable_index.max(has);
         }
     }
 
@@ -250,7 +250,7 @@ impl IncarnationTracker {
              reject it: {}. If every server of the datacenter was restored from a copy, see \
              docs/operations/data-directories.md for how to restart them",
             known.start.number,
-            known.has,
+            known.durable_index,
             format_incarnation(self.start, known.start),
             self.began_at,
             rejoin_instructions(self.me)
@@ -347,7 +347,9 @@ impl IncarnationTracker {
             for (node, known) in others.iter().filter(|(node, _)| **node != me) {
                 let is_newer = |found: &KnownIncarnation| known.start.number > found.start.number;
                 match content.others.get_mut(node) {
-                    Some(found) if found.start == known.start => found.has = found.has.max(known.has),
+                    Some(found) if found.start == known.start => {
+                        found.durable_index = found.durable_index.max(known.durable_index)
+                    }
                     Some(found) if is_newer(found) => *found = *known,
                     Some(_) => {}
                     None => drop(content.others.insert(*node, *known)),
@@ -359,10 +361,10 @@ impl IncarnationTracker {
 
     /// Persists that another server has recorded this server's current incarnation.
     async fn mark_announced(&self) -> Result<(), IncarnationsFileError> {
-        if self.exclusion_reason().is_some() || self.lock_state().content.is_told {
+        if self.exclusion_reason().is_some() || self.lock_state().content.is_announced {
             return Ok(());
         }
-        self.update_and_persist(|content| content.is_told = true).await
+        self.update_and_persist(|content| content.is_announced = true).await
     }
 
     /// Drops the records of servers that are no longer members, and persists pending changes.
@@ -372,7 +374,7 @@ impl IncarnationTracker {
             seen.refused.retain(|node, _| is_member(node.0));
             seen.withdrawn.retain(|node, _| is_member(node.0));
         }
-        self.room.retain_members(|node| is_member(node.0));
+        self.disk_shortages.retain_members(|node| is_member(node.0));
         self.update_and_persist(|content| content.others.retain(|node, _| is_member(*node))).await
     }
 
@@ -393,9 +395,9 @@ impl IncarnationTracker {
                  incarnation {} with a log up to entry {}, but this server has recorded {} with a log up \
                  to entry {}. Server {peer} has lost data that it acknowledged, so this server rejects it: {}",
                 shown.start.number,
-                shown.began_at,
+                shown.start_index,
                 format_incarnation(known.start, shown.start),
-                known.has,
+                known.durable_index,
                 rejoin_instructions(peer)
             );
             if seen.refused.insert(peer, text.clone()).is_none() {
@@ -405,7 +407,7 @@ impl IncarnationTracker {
         }
         let is_same = known.start == shown.start;
         if is_same {
-            known.has = known.has.max(shown.has);
+            known.durable_index = known.durable_index.max(shown.durable_index);
             seen.refused.remove(&peer);
         }
         Ok(is_same)
@@ -429,7 +431,7 @@ impl IncarnationTracker {
         // Peers may have acknowledged more entries while the file was being written.
         for (node, known) in &mut content.others {
             if let Some(meanwhile) = seen.content.others.get(node).filter(|meanwhile| meanwhile.start == known.start) {
-                known.has = known.has.max(meanwhile.has);
+                known.durable_index = known.durable_index.max(meanwhile.durable_index);
             }
         }
         seen.content = content;
@@ -463,8 +465,8 @@ fn format_incarnation(start: Incarnation, other: Incarnation) -> String {
 fn record_incarnation(content: &mut v1::StoredIncarnations, node: u64, shown: &IncarnationClaim) {
     let known = content.others.get(&node);
     if known.is_none_or(|known| !shown.is_stale(known)) {
-        let has = known.map_or(0, |known| known.has).max(shown.has);
-        content.others.insert(node, KnownIncarnation { start: shown.start, has });
+        let has = known.map_or(0, |known| known.durable_index).max(shown.durable_index);
+        content.others.insert(node, KnownIncarnation { start: shown.start, durable_index: has });
     }
 }
 

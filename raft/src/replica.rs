@@ -294,7 +294,7 @@ impl Replica {
     /// Reports this server's disk space shortage to all servers, which show it in their status. `lack` describes the
     /// shortage, or is empty if there is enough space for new records.
     pub fn report_disk_shortage(&self, lack: String) {
-        if self.core.starts.room.record(self.node(), lack) {
+        if self.core.starts.disk_shortages.record(self.node(), lack) {
             self.core.starts.request_announcement();
         }
     }
@@ -305,7 +305,7 @@ impl Replica {
         let name = |node| {
             applied.state.cluster().member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
         };
-        self.core.starts.room.rejection_reason(&self.core.leadership.borrow().membership.voters, name)
+        self.core.starts.disk_shortages.rejection_reason(&self.core.leadership.borrow().membership.voters, name)
     }
 
     /// Returns the size of the newest snapshot in bytes. Writing the next snapshot needs about that much additional
@@ -316,7 +316,7 @@ impl Replica {
 
     /// Returns the servers that have too little disk space for new records, each with a description of the shortage.
     pub fn disk_shortages(&self) -> BTreeMap<NodeId, String> {
-        self.core.starts.room.all()
+        self.core.starts.disk_shortages.all()
     }
 
     /// Returns the gRPC service for the Raft port. Each request's extensions must hold the connection's
@@ -505,7 +505,7 @@ impl Core {
             snapshot: index(&metrics.snapshot),
             purged: index(&metrics.purged),
             replication: replication_from_metrics(&metrics),
-            heard_leader: self.reachable_leader(&metrics),
+            reachable_leader: self.reachable_leader(&metrics),
             log_bytes_on_disk: self.log.size_on_disk(),
             log_bytes_in_memory: self.log.window_bytes(),
             watchers: self.published.watchers(),

@@ -115,7 +115,7 @@ pub struct Replication {
     /// Number of entries that the follower lacks.
     pub behind: u64,
     /// Time since the leader sent the last message that the follower acknowledged.
-    pub answered: Option<Duration>,
+    pub since_last_ack: Option<Duration>,
 }
 
 impl Replication {
@@ -143,7 +143,7 @@ pub struct Status {
     pub replication: BTreeMap<NodeId, Replication>,
     /// The leader, if it has contacted this server recently. On the leader, its own ID if a quorum has responded
     /// recently.
-    pub heard_leader: Option<NodeId>,
+    pub reachable_leader: Option<NodeId>,
     /// Size of the log on disk, as last measured.
     pub log_bytes_on_disk: u64,
     /// Total size of the commands held in memory.
@@ -190,7 +190,7 @@ pub(crate) fn replication_from_metrics(metrics: &Metrics) -> BTreeMap<NodeId, Re
         let behind = last.saturating_sub(matched.map_or(0, |index| index + 1));
         let answered =
             metrics.heartbeat.as_ref().and_then(|answers| answers.get(node)?.as_ref().map(|at| at.elapsed()));
-        (NodeId(*node), Replication { matched, behind, answered })
+        (NodeId(*node), Replication { matched, behind, since_last_ack: answered })
     });
     replication.collect()
 }

@@ -42,12 +42,12 @@ pub struct Tuning {
     /// Timeout for the leader's response to a forwarded batch.
     pub forward_timeout: Duration,
     /// Interval at which the leader polls the voters' clocks.
-    pub clock_asked_every: Duration,
+    pub clock_poll_interval: Duration,
     /// Interval at which servers exchange incarnations and compare state digests. It must be the same on every server.
-    pub told_every: Duration,
+    pub announcement_interval: Duration,
     /// Minimum time that a server stays leader before it transfers leadership because of clock skew. It must be longer
     /// than an election.
-    pub clock_handed_over_after: Duration,
+    pub clock_transfer_delay: Duration,
 }
 
 impl Default for Tuning {
@@ -67,9 +67,9 @@ impl Default for Tuning {
             entries_in_flight: 1,
             forwards_in_flight: 2,
             forward_timeout: Duration::from_secs(5),
-            clock_asked_every: Duration::from_secs(5),
-            told_every: Duration::from_secs(60),
-            clock_handed_over_after: Duration::from_secs(15),
+            clock_poll_interval: Duration::from_secs(5),
+            announcement_interval: Duration::from_secs(60),
+            clock_transfer_delay: Duration::from_secs(15),
         }
     }
 }

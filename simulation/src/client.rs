@@ -247,7 +247,7 @@ fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     let applied = shared.servers.get(host)?.context()?.replica.state();
     let roots = applied.state.roots().server();
     let is_outdated = roots.activation() > 1 + REPLACEMENTS_MAX;
-    is_outdated.then(|| pem::encode_certificates(roots.bundle().iter().map(|root| &root.made.certificate)))
+    is_outdated.then(|| pem::encode_certificates(roots.bundle().iter().map(|root| &root.material.certificate)))
 }
 
 fn dialer(shared: &RunContext, server_ca: &str) -> ClientDialer {

@@ -69,7 +69,7 @@ coverage_points! {
     /// An operator halted issuance.
     Halted = "issuance was halted",
     /// A secondary learned only after a network partition that the primary had halted or resumed issuance.
-    HaltHeardLate = "a secondary received a halt or resume after a partition",
+    HaltReceivedLate = "a secondary received a halt or resume after a partition",
     /// A secondary lost contact with the primary for longer than `ca.halt_staleness_max`, refused to issue
     /// certificates, and reported the reason.
     HaltUnknown = "a secondary with a stale halt status refused to issue",
@@ -126,7 +126,7 @@ coverage_points! {
     /// A rotation activated an ML-DSA root.
     RotatedToMlDsa = "a root was rotated to ML-DSA",
     /// A root was activated without a cross-signed certificate from the previous root.
-    RotatedWithoutBridge = "a root was rotated without cross-signing",
+    RotatedWithoutCrossCert = "a root was rotated without cross-signing",
     /// The leader finished revoking a server that the operator had reported as compromised.
     ServerRevoked = "a compromised server was revoked",
     /// A verifier rejected a leaf that the attacker forged with a revoked key.
@@ -170,9 +170,9 @@ coverage_points! {
     FellWhileSigning = "the primary's leader crashed between recording and returning an issuer",
     /// A token was deleted in the primary while a secondary was partitioned, and the secondary replicated the deletion
     /// later.
-    DeletionHeardLate = "a secondary replicated a token deletion after a partition",
+    DeletionReceivedLate = "a secondary replicated a token deletion after a partition",
     /// A secondary read a whole table from the primary again, after its initial sync.
-    ReadAnew = "a secondary resynchronized a whole table",
+    TableReread = "a secondary resynchronized a whole table",
     /// An agent switched to another server.
     AgentChangedServer = "an agent switched servers",
     /// An agent responded from its cache while it was not connected to any server.
@@ -234,7 +234,7 @@ coverage_points! {
     /// The status covered a program that accepted a revoked certificate or rejected a valid one.
     HarmReported = "the status reported a harmed program",
     /// A rotation reached its deadline while a datacenter was absent, and asked the operator to decide.
-    OperatorAsked = "a rotation asked the operator about an absent party",
+    OperatorPrompted = "a rotation asked the operator about an absent party",
     /// The operator dismissed a disconnected agent.
     PartyDismissed = "an absent party was dismissed",
     /// The certificates of a party expired during its absence.

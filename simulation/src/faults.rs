@@ -280,7 +280,8 @@ pub enum OperatorAction {
     /// Rotates to a new root with this key type.
     Rotate(RotationKeyType),
     /// Rotates to a new root without cross-signing it.
-    RotateWithoutBridge(RotationKeyType),
+    #[serde(rename = "RotateWithoutBridge")]
+    RotateWithoutCrossCert(RotationKeyType),
     /// Rotates to a new root whose key is held by the CA provider that is not currently in use.
     RotateToOtherProvider(RotationKeyType),
     /// Rolls back the current or most recent rotation.
@@ -388,7 +389,7 @@ impl Fault {
             Self::Operator(OperatorAction::LeafHours(_)) => "shorter leaf TTL",
             Self::Operator(OperatorAction::Herd(_)) => "thundering herd",
             Self::Operator(OperatorAction::Rotate(_)) => "rotation",
-            Self::Operator(OperatorAction::RotateWithoutBridge(_)) => "rotation without cross-signing",
+            Self::Operator(OperatorAction::RotateWithoutCrossCert(_)) => "rotation without cross-signing",
             Self::Operator(OperatorAction::RotateToOtherProvider(_)) => "CA provider change",
             Self::Operator(OperatorAction::RollBack) => "rollback",
             Self::Operator(OperatorAction::ForceRotation) => "forced rotation",

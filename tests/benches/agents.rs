@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use anyhow::{Context, ensure};
 use carrack_agent::enroll::agent_token::AgentTokenText;
 use carrack_base::tls::client::ServerRoots;
-use carrack_proto::agent::follow_response::Told;
+use carrack_proto::agent::follow_response::Update;
 use carrack_tests::{
     cluster::Cluster,
     grpc::{connect_agent, join_agent},
@@ -173,7 +173,7 @@ impl Bench {
             let action = if number % 2 == 0 { "deny" } else { "allow" };
             let body = json!({ "Permissions": [{ "Action": action, "HTTP": { "PathExact": mark } }] });
             let matcher: UpdateMatcher = Arc::new(move |update| match update {
-                Told::Intentions(update) => update.intentions.iter().any(|row| contains(row, mark.as_bytes())),
+                Update::Intentions(update) => update.intentions.iter().any(|row| contains(row, mark.as_bytes())),
                 _ => false,
             });
             let path = format!("/v1/connect/intentions/exact?source=web&destination={SHARED_DESTINATION}");
@@ -191,7 +191,7 @@ impl Bench {
             let serial = leaf["SerialNumber"].as_str().context("the leaf has no SerialNumber")?.to_owned();
             let bytes = serial.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<u8>, _>>()?;
             let matcher: UpdateMatcher = Arc::new(move |update| match update {
-                Told::Revoked(update) => update.serials.iter().any(|serial| contains(serial, &bytes)),
+                Update::Revoked(update) => update.serials.iter().any(|serial| contains(serial, &bytes)),
                 _ => false,
             });
             let body = json!({ "SerialNumber": serial, "Reason": "lost" });
@@ -206,7 +206,7 @@ impl Bench {
         let removed: &Server = cluster.servers.last().context("the cluster has no servers")?;
         let gone = removed.grpc.to_string();
         let matcher: UpdateMatcher = Arc::new(move |update| match update {
-            Told::Bundle(update) => !update.servers.contains(&gone),
+            Update::Bundle(update) => !update.servers.contains(&gone),
             _ => false,
         });
         let path = format!("/v1/carrack/members/{}", removed.name);

@@ -6,7 +6,7 @@ use std::{sync::Arc, thread, time::Duration};
 
 use anyhow::{Context, Error, ensure};
 use carrack_authority::x509::crl::CRL_ENTRIES_MAX;
-use carrack_proto::agent::follow_response::Told;
+use carrack_proto::agent::follow_response::Update;
 use carrack_tests::{
     cluster::Cluster,
     http::{Http, runtime},
@@ -101,7 +101,7 @@ impl Bench {
         let (signed, own) = (self.count_signed_crls()?, [std::process::id()]);
         let (server_cpu, own_cpu) = (cpu_seconds(&servers)?, cpu_seconds(&own)?);
         // Searching each agent's CRL for the serial number would take CPU time from the servers.
-        self.tracker.expect(Arc::new(|update| matches!(update, Told::CrlsComplete(_))));
+        self.tracker.expect(Arc::new(|update| matches!(update, Update::CrlsComplete(_))));
         let command = self.cluster.any().command(&self.cluster.token, &["leaf", "revoke", &serial]);
         let began = Instant::now();
         let revocation = thread::spawn(|| command.run().output_or_reason());

@@ -25,7 +25,7 @@ use carrack_ports::WallClock;
 use carrack_proto::{
     agent::{
         CrlSubscriber, FollowRequest, FollowResponse, Nothing, Subscribe, agents_client::AgentsClient,
-        follow_request::Ask, follow_response::Told, subscribe::What,
+        follow_request::Payload, follow_response::Update, subscribe::What,
     },
     convert::{
         agent::{READS_KEY, bundle_from_wire},
@@ -76,7 +76,7 @@ struct ExpectedUpdate {
 }
 
 /// Returns whether a message is the expected update.
-pub(crate) type UpdateMatcher = Arc<dyn Fn(&Told) -> bool + Send + Sync>;
+pub(crate) type UpdateMatcher = Arc<dyn Fn(&Update) -> bool + Send + Sync>;
 
 impl StreamTracker {
     /// Creates a tracker whose streams also request the CRLs, register a subscriber and acknowledge each set.
@@ -144,7 +144,7 @@ impl StreamTracker {
 
     /// Records the arrival of the expected update, once per stream. Expected updates are numbered, and `last` is the
     /// number of the latest one that this stream received.
-    fn record(&self, update: &Told, last: &mut u64) {
+    fn record(&self, update: &Update, last: &mut u64) {
         let mut awaited = self.awaited();
         let is_expected = *last != awaited.number && awaited.matcher.as_ref().is_some_and(|matcher| matcher(update));
         if is_expected {
@@ -203,32 +203,32 @@ async fn run(
     let (mut missing, mut last) = (BTreeSet::new(), 0);
     for (number, what) in (BUNDLE..).zip(subscriptions) {
         missing.insert(number);
-        ask(&requests, Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
+        ask(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
     }
     if let Some(subscriber) = &subscriber {
         subscriber.set_expiry(SystemClock.now().plus(SUBSCRIBER_TTL));
-        ask(&requests, Ask::WantsCrls(Nothing {})).await?;
+        ask(&requests, Payload::WantsCrls(Nothing {})).await?;
     }
 
     let mut trust = None;
-    while let Some(FollowResponse { number, revision, told: what }) = next(&mut responses).await? {
+    while let Some(FollowResponse { number, revision, update: what }) = next(&mut responses).await? {
         let Some(what) = what else { continue };
         match &what {
-            Told::Refused(reason) => anyhow::bail!("the server rejected a subscription: {reason}"),
-            Told::Bundle(bundle) => {
-                let roots = bundle_from_wire(bundle.clone())?.roots.iter().map(|root| root.made.id).collect();
+            Update::Refused(reason) => anyhow::bail!("the server rejected a subscription: {reason}"),
+            Update::Bundle(bundle) => {
+                let roots = bundle_from_wire(bundle.clone())?.roots.iter().map(|root| root.material.id).collect();
                 trust = Some(loaded_trust_to_wire(&LoadedTrust::from_roots(roots)));
-                ask(&requests, Ask::HasBundle(revision)).await?;
+                ask(&requests, Payload::HasBundle(revision)).await?;
             }
             _ => {}
         }
         // Heartbeats arrive slightly more often than a real agent repeats its report.
-        if let (Told::Bundle(_) | Told::Alive(_), Some(trust)) = (&what, &trust) {
-            ask(&requests, Ask::LoadedTrust(trust.clone())).await?;
+        if let (Update::Bundle(_) | Update::Alive(_), Some(trust)) = (&what, &trust) {
+            ask(&requests, Payload::LoadedTrust(trust.clone())).await?;
         }
 
         tracker.record(&what, &mut last);
-        if let (Told::CrlsComplete(_), Some(subscriber)) = (&what, &subscriber) {
+        if let (Update::CrlsComplete(_), Some(subscriber)) = (&what, &subscriber) {
             // The CRLs are discarded, because a copy for each agent would take gigabytes.
             subscriber.acknowledge(&CrlSet { revision: Revision(revision), pem: String::new() });
         }
@@ -243,6 +243,6 @@ async fn next(responses: &mut Streaming<FollowResponse>) -> anyhow::Result<Optio
     Ok(responses.message().await?)
 }
 
-async fn ask(requests: &mpsc::Sender<FollowRequest>, ask: Ask) -> anyhow::Result<()> {
-    requests.send(FollowRequest { ask: Some(ask) }).await.context("cannot send a request: the stream is closed")
+async fn ask(requests: &mpsc::Sender<FollowRequest>, ask: Payload) -> anyhow::Result<()> {
+    requests.send(FollowRequest { payload: Some(ask) }).await.context("cannot send a request: the stream is closed")
 }

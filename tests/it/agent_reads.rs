@@ -4,8 +4,8 @@ use std::{fs, time::Duration};
 
 use carrack_base::tls::client::ServerRoots;
 use carrack_proto::agent::{
-    FollowRequest, FollowResponse, Subscribe, agents_client::AgentsClient, follow_request::Ask, follow_response::Told,
-    subscribe::What,
+    FollowRequest, FollowResponse, Subscribe, agents_client::AgentsClient, follow_request::Payload,
+    follow_response::Update, subscribe::What,
 };
 use carrack_tests::{
     cluster::Cluster,
@@ -22,12 +22,12 @@ use uuid::Uuid;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns the next update for the subscription with this number.
-async fn next_update(stream: &mut Streaming<FollowResponse>, number: u32) -> Told {
+async fn next_update(stream: &mut Streaming<FollowResponse>, number: u32) -> Update {
     loop {
         let next = timeout(MESSAGE_TIMEOUT, stream.message()).await.expect("timed out waiting for a stream message");
         let next = next.expect("the agent's stream failed").expect("the server closed the agent's stream");
         if next.number == number {
-            return next.told.expect("the stream message has no payload");
+            return next.update.expect("the stream message has no payload");
         }
     }
 }
@@ -72,23 +72,23 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
             AgentsClient::new(channel).follow(ReceiverStream::new(receiver)).await.expect("failed to open the stream");
         let stream = stream.get_mut();
         let subscribe = async |number: u32, what: What| {
-            let ask = Some(Ask::Subscribe(Subscribe { number, what: Some(what), by: 0 }));
-            sender.send(FollowRequest { ask }).await.expect("failed to send on the agent's stream");
+            let ask = Some(Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 }));
+            sender.send(FollowRequest { payload: ask }).await.expect("failed to send on the agent's stream");
         };
         let of = |name: &str| What::Destination(name.to_owned());
 
         subscribe(1, of("web")).await;
         assert!(
-            matches!(next_update(stream, 1).await, Told::Unavailable(_)),
+            matches!(next_update(stream, 1).await, Update::Unavailable(_)),
             "expected no intentions without a token subscription"
         );
         subscribe(2, What::Token(secret.as_bytes().to_vec().into())).await;
-        assert!(matches!(next_update(stream, 2).await, Told::Rights(_)));
+        assert!(matches!(next_update(stream, 2).await, Update::Permissions(_)));
         subscribe(3, of("web")).await;
-        assert!(matches!(next_update(stream, 3).await, Told::Intentions(known) if known.intentions.len() == 1));
+        assert!(matches!(next_update(stream, 3).await, Update::Intentions(known) if known.intentions.len() == 1));
         subscribe(4, of("payments")).await;
         assert!(
-            matches!(next_update(stream, 4).await, Told::Unavailable(why) if why.contains("none of the ACL tokens"))
+            matches!(next_update(stream, 4).await, Update::Unavailable(why) if why.contains("none of the ACL tokens"))
         );
 
         // Deleting the ACL token cancels the agent's subscriptions that the token authorized.
@@ -97,7 +97,7 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
         let deleted = block_in_place(delete).expect("the HTTP request failed");
         assert_eq!(deleted.status, 200, "{}", deleted.body);
         assert!(
-            matches!(next_update(stream, 3).await, Told::Unavailable(why) if why.contains("none of the ACL tokens"))
+            matches!(next_update(stream, 3).await, Update::Unavailable(why) if why.contains("none of the ACL tokens"))
         );
     });
 }

@@ -8,7 +8,7 @@ use carrack_authority::{
     acl::{AccessorId, PolicyId, Token, token::secret_digest},
     ca_config::CaConfig,
     id::Revision,
-    issuance::Keeper,
+    issuance::HolderId,
     key::KeyKind,
     rotation::{ACK_TIMEOUT, RootSource, RotationCause, RotationRequest},
     spiffe::{Identity, Name, SpiffeId},
@@ -76,7 +76,7 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
     let request = IssueRequest {
         subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token.clone()),
-        keeper: Keeper::Login(token.accessor),
+        holder: HolderId::Login(token.accessor),
         slot: None,
         ttl: None,
         dns_names: DnsNameSelection::All,
@@ -132,11 +132,11 @@ async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity()
 async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
     let state = server.context().replica.state().state.clone();
     let active = state.roots().mesh().active().ok_or_else(|| anyhow::anyhow!("there is no active root"))?;
-    let (provider, key_kind) = (active.made.provider.clone(), KeyKind::EcP256);
+    let (provider, key_kind) = (active.material.provider.clone(), KeyKind::EcP256);
     let request = RotationRequest {
         cause: RotationCause::Operator,
-        expected_active: active.made.id,
-        wanted: RootSource::Generated { provider, key_kind },
+        expected_active: active.material.id,
+        source: RootSource::Generated { provider, key_kind },
         is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
@@ -191,7 +191,7 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
         let replica = &place.running().context().replica;
         until("an issuer under the active root", || {
             let state = replica.state().state.clone();
-            let active = state.roots().mesh().active().map(|root| root.made.id);
+            let active = state.roots().mesh().active().map(|root| root.material.id);
             let issuer = place.running().context().issuance_service.issuer();
             issuer.and_then(|id| state.issuance().issuer(&id).map(|issuer| issuer.root)) == active
         })

@@ -155,7 +155,7 @@ async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> any
     let replica = &secondary.nodes[0].running().context().replica;
     let now = replica.cluster_time();
     until("token replication has resumed", || {
-        replica.state().state.federation().replication_progress(Table::Tokens).heard_at >= now
+        replica.state().state.federation().replication_progress(Table::Tokens).last_contact >= now
     })
     .await?;
     let leaf = send(&global, "GET", "/v1/agent/connect/ca/leaf/api").await?;

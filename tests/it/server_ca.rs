@@ -125,7 +125,7 @@ async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     assert_eq!(rotate().expect("the server did not respond").json()["IsNew"], false);
     until("a server certificate under the new root", || {
         let state = context.replica.state().state.clone();
-        let active = state.roots().server().active().map(|root| root.made.id);
+        let active = state.roots().server().active().map(|root| root.material.id);
         state
             .cluster()
             .members()

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use carrack_authority::{
     acl::AccessorId,
     id::Digest,
-    issuance::{EMPTY_HEAD, Grant, Holder, Issuance, Keeper, link},
+    issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, link},
     spiffe::{Identity, SpiffeId},
     time::Timestamp,
 };
@@ -105,7 +105,7 @@ fn issuance(record: &Value) -> Issuance {
         not_before: timestamp(record, "NotBefore"),
         not_after: timestamp(record, "NotAfter"),
         issuer: text(record, "Issuer").parse().expect("invalid key ID"),
-        holder: Holder { keeper: Keeper::Login(login(keeper)), slot: slot.into() }.into(),
+        holder: Holder { id: HolderId::Login(login(keeper)), slot: slot.into() }.into(),
         deadline: timestamp(record, "Deadline"),
     }
 }

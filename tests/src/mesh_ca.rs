@@ -88,7 +88,7 @@ impl MeshCa {
             ahead: Duration::ZERO,
             seal_to,
             name: "carrack-test".into(),
-            lives_below: (DAY * 3, DAY * 365),
+            subordinate_ttls: (DAY * 3, DAY * 365),
             bundle: Vec::new(),
             needs_crl: false,
             is_named_by_sha1: false,
@@ -125,7 +125,15 @@ impl MeshCa {
 
     fn mesh_under(&self, made: NewRoot) -> Mesh {
         let (created, modified, phase_since) = (Revision::default(), Revision::default(), SystemClock.now());
-        let root = Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since, created, modified };
+        let root = Root {
+            material: made,
+            phase: RootPhase::Active,
+            activation: 1,
+            cross_cert: None,
+            phase_since,
+            created,
+            modified,
+        };
         let key = new_key();
         let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).expect("failed to build the CSR");
         let to_sign = IssuerToSign {
@@ -138,7 +146,7 @@ impl MeshCa {
         };
         let issuer =
             self.runtime.block_on(self.provider.sign_issuer(&root, to_sign)).expect("failed to sign the issuer");
-        let facts = CertificateFacts::read(root.made.certificate.as_bytes()).expect("failed to parse the root");
+        let facts = CertificateFacts::read(root.material.certificate.as_bytes()).expect("failed to parse the root");
         let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1"));
         let csr = build_csr(&*new_key(), &RequestedName::Leaf(&identity())).expect("failed to build the CSR");
         let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).expect("invalid CSR");
@@ -149,7 +157,7 @@ impl MeshCa {
     }
 
     fn cross_sign(&self, old: &Root, new: &Root) -> CrossCert {
-        let next_root = new.made.certificate.clone();
+        let next_root = new.material.certificate.clone();
         let to_sign = CrossCertToSign {
             next_root,
             request: None,
@@ -168,7 +176,7 @@ impl MeshCa {
     /// Panics if the files cannot be written.
     pub fn write_served(&self, old: Option<(&Mesh, IsInBundle)>, new: &Mesh, directory: &Path) -> ServedFiles {
         let mut root = new.root.clone();
-        root.bridge = old.map(|(old, _)| self.cross_sign(&old.root, &new.root));
+        root.cross_cert = old.map(|(old, _)| self.cross_sign(&old.root, &new.root));
         let former = old.filter(|(_, in_bundle)| in_bundle.0).map(|(old, _)| &old.root);
         let parents = ParentCertificates::new(&root, former).expect("failed to parse the roots");
         let chain = parents.chain_for_leaf(&new.issuer.der, new.leaf.facts.not_after);
@@ -191,7 +199,7 @@ pub struct IsInBundle(pub bool);
 /// # Panics
 /// Panics if the file cannot be written.
 pub fn write_roots(roots: &[&Root], directory: &Path, file: &str) -> String {
-    write(directory, file, roots.iter().map(|root| &root.made.certificate))
+    write(directory, file, roots.iter().map(|root| &root.material.certificate))
 }
 
 fn write<'a>(directory: &Path, file: &str, certificates: impl IntoIterator<Item = &'a Der>) -> String {

@@ -135,7 +135,7 @@ impl Command {
             | Self::TaintRoot { .. }
             | Self::RevokeRoot { .. }
             | Self::SetRotationPeriod { .. }
-            | Self::AnnounceStanding { .. }
+            | Self::AnnounceProgress { .. }
             | Self::AnnounceReader { .. }
             | Self::SetTimeBack { .. }
             | Self::DeleteUnusedToken { .. }
@@ -246,7 +246,7 @@ impl Command {
                 | Self::ControlRotation { .. }
                 | Self::TaintRoot { .. }
                 | Self::SetRotationPeriod { .. }
-                | Self::AnnounceStanding { .. }
+                | Self::AnnounceProgress { .. }
                 | Self::AnnounceProxies(_)
                 | Self::AnnounceReader { .. }
                 | Self::AnnounceRefreshHint { .. }

@@ -43,7 +43,7 @@ impl CrlItem {
             Self::Report(report) => Some(CrlCommand::Report(report)),
             Self::Crl { root, issuer, der } => {
                 let root = state.roots().mesh().find(&root);
-                let record = root.map(|root| CrlRecord::verify(&root.made, issuer, der)).transpose()?;
+                let record = root.map(|root| CrlRecord::verify(&root.material, issuer, der)).transpose()?;
                 record
                     .filter(|record| state.revocation().accepts_crl(state.cluster(), state.roots(), &record.crl))
                     .map(|record| CrlCommand::Publish(record.into()))

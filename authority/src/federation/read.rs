@@ -106,7 +106,7 @@ fn whole_table_update(
 
 fn without_key(root: &Root) -> Root {
     let mut root = root.clone();
-    root.made.sealed_key = None;
+    root.material.sealed_key = None;
     root
 }
 

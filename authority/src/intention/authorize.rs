@@ -39,7 +39,7 @@ pub struct PresentedCertificate {
     /// The parsed fields of the certificate.
     pub facts: CertificateFacts,
     /// The intermediate certificates that the client presented.
-    pub above: Vec<Der>,
+    pub intermediates: Vec<Der>,
     /// Whether the client is known to have presented no further certificates. If not, an empty list of intermediates
     /// may mean that the proxy omitted the chain.
     pub is_whole_chain: bool,
@@ -114,7 +114,7 @@ impl DecisionBasis {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorizationResult {
     pub is_allowed: bool,
-    pub ground: DecisionBasis,
+    pub basis: DecisionBasis,
     /// A human-readable reason, in Consul's wording where Consul has one.
     pub reason: String,
 }
@@ -127,7 +127,7 @@ pub fn authorize<'a>(
     known: &AuthorizationContext<'_>,
 ) -> AuthorizationResult {
     if let Some((ground, reason)) = denial_before_intentions(asked, known) {
-        return AuthorizationResult { is_allowed: false, ground, reason };
+        return AuthorizationResult { is_allowed: false, basis: ground, reason };
     }
     let Some(source) = asked.client.source() else { return unnamed_client(asked.client) };
     let decision = decide(intentions, &source, asked.target, asked.request, known.default);
@@ -139,7 +139,7 @@ pub fn authorize<'a>(
         Decider::L7(..) => DecisionBasis::L7Intention,
         Decider::Default(_) => DecisionBasis::Default,
     };
-    AuthorizationResult { is_allowed: decision.is_allowed, ground, reason: decision.decider.to_string() }
+    AuthorizationResult { is_allowed: decision.is_allowed, basis: ground, reason: decision.decider.to_string() }
 }
 
 /// Denies a client that is not a local service and that no intention names.
@@ -154,7 +154,7 @@ fn unnamed_client(client: &ClientId) -> AuthorizationResult {
             ),
         ),
     };
-    AuthorizationResult { is_allowed: false, ground, reason }
+    AuthorizationResult { is_allowed: false, basis: ground, reason }
 }
 
 /// Returns the reason for denying a client whose trust domain has no trusted roots.
@@ -246,13 +246,13 @@ fn chain_error(
     let first_revoked_issuer = known.revoked_issuers.all().next();
 
     // A federated trust domain's root may sign leaves directly. Local leaves are always signed by an issuer.
-    let has_chain = !shown.above.is_empty() || (shown.is_whole_chain && !is_local);
+    let has_chain = !shown.intermediates.is_empty() || (shown.is_whole_chain && !is_local);
     let is_checked = has_chain || first_revoked_issuer.is_some() || (is_local && known.requires_known_issuer);
     if !is_checked {
         return None;
     }
 
-    let all: Vec<&Der> = shown.above.iter().chain(known.issuers).collect();
+    let all: Vec<&Der> = shown.intermediates.iter().chain(known.issuers).collect();
     let unrevoked: Vec<&Der> = all.iter().copied().filter(|ca| revoked_ca_error(ca, known).is_none()).collect();
     let error = verify_client_chain(client, shown, &unrevoked, known).err()?;
 
@@ -434,7 +434,7 @@ mod tests {
             let facts = CertificateFacts::read(leaf.as_bytes()).unwrap();
             let above = above.iter().map(|certificate| certificate.der.clone()).collect();
             let (target, client) = (name("db"), ClientId::parse(&facts.uris[0], &trust_domain()).unwrap());
-            let shown = PresentedCertificate { der: leaf, facts, above, is_whole_chain: false };
+            let shown = PresentedCertificate { der: leaf, facts, intermediates: above, is_whole_chain: false };
             let asked =
                 Connection { target: &target, client: &client, serial: None, certificate: Some(&shown), request: None };
             let revoked = is_revoked.then(|| RevokedIssuer {
@@ -457,7 +457,7 @@ mod tests {
                 now: testing::NOW,
             };
             let answered = authorize([&allow("web", "db")], &asked, &known);
-            (answered.is_allowed, answered.ground)
+            (answered.is_allowed, answered.basis)
         }
     }
 
@@ -500,9 +500,9 @@ mod tests {
         let allowed = ask("spiffe://example.org/ns/default/dc/dc1/svc/web", None);
         let reason = "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)";
         assert_eq!((allowed.is_allowed, allowed.reason.as_str()), (true, reason));
-        assert_eq!(allowed.ground, DecisionBasis::L4Intention);
+        assert_eq!(allowed.basis, DecisionBasis::L4Intention);
         let denied = ask("spiffe://example.org/ns/default/dc/dc1/svc/other", None);
-        assert_eq!(denied.ground, DecisionBasis::Default);
+        assert_eq!(denied.basis, DecisionBasis::Default);
         assert_eq!((denied.is_allowed, denied.reason.as_str()), (false, "Default behavior configured by ACLs"));
     }
 
@@ -529,10 +529,10 @@ mod tests {
         };
         let allowed = ask(id, id, Action::Deny);
         let reason = format!("Matched L4 intention: {id} => default/db (Precedence: 9, Action: ALLOW)");
-        assert_eq!((allowed.is_allowed, allowed.ground, allowed.reason), (true, DecisionBasis::L4Intention, reason));
+        assert_eq!((allowed.is_allowed, allowed.basis, allowed.reason), (true, DecisionBasis::L4Intention, reason));
         for (source, client) in [("*", id), ("web", id), (id, "spiffe://example.org/ns/shop/sa/api")] {
             let denied = ask(source, client, Action::Allow);
-            assert_eq!((denied.is_allowed, denied.ground), (false, DecisionBasis::NoService), "{source} {client}");
+            assert_eq!((denied.is_allowed, denied.basis), (false, DecisionBasis::NoService), "{source} {client}");
             assert!(denied.reason.ends_with("an intention with its full SPIFFE ID allows it"), "{}", denied.reason);
         }
         assert!(ask(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", Action::Allow).is_allowed);
@@ -554,7 +554,7 @@ mod tests {
         };
         let revoked = ask("spiffe://example.org/ns/default/dc/dc1/svc/web", Some(&revocation));
         assert!(!revoked.is_allowed && revoked.reason.ends_with("is revoked: lost laptop"), "{}", revoked.reason);
-        let grounds = [foreign.ground, agent.ground, revoked.ground];
+        let grounds = [foreign.basis, agent.basis, revoked.basis];
         assert_eq!(grounds, [DecisionBasis::TrustDomain, DecisionBasis::NoService, DecisionBasis::Revoked]);
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use sha2::{Digest as _, Sha256};
 
-use super::record::{Grant, Holder, Issuance, Keeper};
+use super::record::{Grant, Holder, HolderId, Issuance};
 use crate::{id::Digest, spiffe::Identity, time::Timestamp, x509::leaf_name::LeafName};
 
 /// The chain head before the first record.
@@ -81,11 +81,11 @@ pub(super) fn fingerprint(of: &Holder, name: &str) -> u64 {
 }
 
 fn holder(hash: &mut Sha256, holder: &Holder) {
-    match &holder.keeper {
-        Keeper::Agent(node) => tagged(hash, 1, node.as_str().as_bytes()),
-        Keeper::Login(accessor) => tagged(hash, 2, accessor.0.as_bytes()),
-        Keeper::Server(node) => tagged(hash, 3, &node.0.to_be_bytes()),
-        Keeper::Pod(pod) => tagged(hash, 4, pod.as_bytes()),
+    match &holder.id {
+        HolderId::Agent(node) => tagged(hash, 1, node.as_str().as_bytes()),
+        HolderId::Login(accessor) => tagged(hash, 2, accessor.0.as_bytes()),
+        HolderId::Server(node) => tagged(hash, 3, &node.0.to_be_bytes()),
+        HolderId::Pod(pod) => tagged(hash, 4, pod.as_bytes()),
     }
     bytes(hash, holder.slot.as_bytes());
 }
@@ -146,7 +146,7 @@ mod tests {
             not_before: Timestamp(5),
             not_after: Timestamp(6),
             issuer: KeyId([7; 20]),
-            holder: Arc::new(Holder { keeper: Keeper::Server(NodeId(8)), slot: "slot".into() }),
+            holder: Arc::new(Holder { id: HolderId::Server(NodeId(8)), slot: "slot".into() }),
             deadline: Timestamp(9),
         }
     }
@@ -188,7 +188,7 @@ mod tests {
 
     #[test]
     fn every_field_and_every_kind_of_it_changes_the_link() {
-        let holder = |keeper, slot: &str| Arc::new(Holder { keeper, slot: slot.into() });
+        let holder = |keeper, slot: &str| Arc::new(Holder { id: keeper, slot: slot.into() });
         let review = Review { method: name("k8s"), digest: Digest([2; 32]) };
         let all = [
             example(),
@@ -201,10 +201,10 @@ mod tests {
             Issuance { not_before: Timestamp(0), ..example() },
             Issuance { not_after: Timestamp(0), ..example() },
             Issuance { issuer: KeyId([0; 20]), ..example() },
-            Issuance { holder: holder(Keeper::Server(NodeId(9)), "slot"), ..example() },
-            Issuance { holder: holder(Keeper::Server(NodeId(8)), ""), ..example() },
-            Issuance { holder: holder(Keeper::Agent(name("a")), "slot"), ..example() },
-            Issuance { holder: holder(Keeper::Login(AccessorId(uuid::Uuid::nil())), "slot"), ..example() },
+            Issuance { holder: holder(HolderId::Server(NodeId(9)), "slot"), ..example() },
+            Issuance { holder: holder(HolderId::Server(NodeId(8)), ""), ..example() },
+            Issuance { holder: holder(HolderId::Agent(name("a")), "slot"), ..example() },
+            Issuance { holder: holder(HolderId::Login(AccessorId(uuid::Uuid::nil())), "slot"), ..example() },
             Issuance { deadline: Timestamp(0), ..example() },
         ];
         let mut links: Vec<Digest> = all.iter().map(link_of).collect();

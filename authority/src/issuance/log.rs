@@ -11,7 +11,7 @@ use super::{
     chain::{ChainLink, EMPTY_HEAD, fingerprint},
     index::{Fingerprints, PageIndex},
     pages::{Pages, page_of},
-    record::{Grant, Holder, Issuance, IssuanceRecord, Keeper, RELEASED, ServedPod},
+    record::{Grant, Holder, HolderId, Issuance, IssuanceRecord, RELEASED, ServedPod},
 };
 use crate::{
     acl::namespace::NamespaceCounts,
@@ -531,8 +531,8 @@ impl IssuanceLog {
 }
 
 fn agent_key(issuance: &Issuance, sequence: u64) -> Option<(Name, u64)> {
-    match &issuance.holder.keeper {
-        Keeper::Agent(agent) => Some((agent.clone(), sequence)),
+    match &issuance.holder.id {
+        HolderId::Agent(agent) => Some((agent.clone(), sequence)),
         _ => None,
     }
 }

@@ -87,7 +87,8 @@ impl fmt::Display for Grant {
 
 /// The agent, client, server or pod that holds a leaf.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum Keeper {
+#[serde(rename = "Keeper")]
+pub enum HolderId {
     /// An agent, identified by its node name.
     Agent(Name),
     /// A client that requested the leaf directly with a login or ACL token, without an agent.
@@ -102,18 +103,18 @@ pub enum Keeper {
 /// the same holder and identity supersedes the previous one.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Holder {
-    pub keeper: Keeper,
+    pub id: HolderId,
     /// Distinguishes multiple leaves that one agent, client or server holds for the same identity.
     pub slot: Arc<str>,
 }
 
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.keeper {
-            Keeper::Agent(node) => write!(f, "agent {node}")?,
-            Keeper::Login(accessor) => write!(f, "login {accessor}")?,
-            Keeper::Server(node) => write!(f, "server {node}")?,
-            Keeper::Pod(pod) => write!(f, "pod {pod}")?,
+        match &self.id {
+            HolderId::Agent(node) => write!(f, "agent {node}")?,
+            HolderId::Login(accessor) => write!(f, "login {accessor}")?,
+            HolderId::Server(node) => write!(f, "server {node}")?,
+            HolderId::Pod(pod) => write!(f, "pod {pod}")?,
         }
         write!(f, " slot {}", self.slot)
     }

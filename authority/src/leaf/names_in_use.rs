@@ -50,7 +50,7 @@ impl NamesInUse {
     pub fn from_state(state: &State) -> Self {
         let mut names = Self::from_services(state);
         for root in state.roots().mesh().bundle() {
-            for record in state.issuance().in_use_under(root.made.id) {
+            for record in state.issuance().in_use_under(root.material.id) {
                 if let Identity::LinkerdDns(name) = &*record.issuance.identity {
                     // The identity was validated as a DNS name when its leaf was signed.
                     names.0.extend(LeafName::parse_dns(name).map(|name| (name, Origin::Linkerd)));
@@ -120,9 +120,9 @@ fn issuing_constraints(state: &State) -> Result<Vec<DnsConstraints>, String> {
     let next = state.roots().rotation().and_then(|rotation| rotation.root);
     let mut all = Vec::new();
     for root in state.roots().mesh().bundle() {
-        let id = root.made.id;
+        let id = root.material.id;
         if root.phase != RootPhase::Retired || next == Some(id) {
-            let constraints = DnsConstraints::for_root(&root.made);
+            let constraints = DnsConstraints::for_root(&root.material);
             all.push(constraints.map_err(|error| format!("cannot read the name constraints of root {id}: {error}"))?);
         }
     }

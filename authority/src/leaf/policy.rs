@@ -12,18 +12,18 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForeignIdentity {
     /// The identity is in another trust domain. The message is Consul's.
-    #[error("SPIFFE ID in CSR from a different trust domain: {asked}, we are {own}")]
+    #[error("SPIFFE ID in CSR from a different trust domain: {requested}, we are {own}")]
     TrustDomain {
         /// The trust domain in the CSR.
-        asked: String,
+        requested: String,
         /// The local trust domain.
         own: TrustDomain,
     },
     /// The identity is in another datacenter. The message is Consul's.
-    #[error("SPIFFE ID in CSR from a different datacenter: {}, we are {own}", Redacted::new(asked.as_str()))]
+    #[error("SPIFFE ID in CSR from a different datacenter: {}, we are {own}", Redacted::new(requested.as_str()))]
     Datacenter {
         /// The datacenter in the CSR.
-        asked: Name,
+        requested: Name,
         /// The local datacenter.
         own: Name,
     },
@@ -33,14 +33,14 @@ pub enum ForeignIdentity {
 pub fn check_local(identity: &Identity, trust_domain: &TrustDomain, datacenter: &Name) -> Result<(), ForeignIdentity> {
     match identity {
         Identity::Spiffe(id) if id.trust_domain != *trust_domain => {
-            Err(ForeignIdentity::TrustDomain { asked: id.trust_domain.to_string(), own: trust_domain.clone() })
+            Err(ForeignIdentity::TrustDomain { requested: id.trust_domain.to_string(), own: trust_domain.clone() })
         }
         Identity::Spiffe(id) if id.datacenter().is_some_and(|asked| asked != datacenter) => {
             let asked = id.datacenter().unwrap_or(datacenter).clone();
-            Err(ForeignIdentity::Datacenter { asked, own: datacenter.clone() })
+            Err(ForeignIdentity::Datacenter { requested: asked, own: datacenter.clone() })
         }
         Identity::LinkerdDns(name) if !is_below(name, trust_domain) => {
-            Err(ForeignIdentity::TrustDomain { asked: name.to_string(), own: trust_domain.clone() })
+            Err(ForeignIdentity::TrustDomain { requested: name.to_string(), own: trust_domain.clone() })
         }
         Identity::Spiffe(_) | Identity::LinkerdDns(_) => Ok(()),
     }

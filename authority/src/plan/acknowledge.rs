@@ -37,7 +37,7 @@ pub struct AgentsView {
 pub struct ObservedAgent {
     pub node: Name,
     /// The revision of the trust bundle that the agent is using.
-    pub has: Revision,
+    pub bundle_revision: Revision,
     /// How long the server has known about the agent.
     pub known_for: Duration,
 }
@@ -59,7 +59,7 @@ pub enum AcknowledgeStep {
 /// no cross-signed certificate then lets such an agent verify the new certificates.
 pub fn awaits_every_agent(state: &State) -> bool {
     let roots = state.roots().mesh();
-    roots.active().is_some_and(|root| root.made.is_key_lost())
+    roots.active().is_some_and(|root| root.material.is_key_lost())
         && roots.roots.values().any(|root| root.phase == RootPhase::Prepared)
         && state.roots().pending_activation().is_none()
         && state.cluster().supports(AGENT_BUNDLE_QUERIES)
@@ -72,7 +72,7 @@ pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> Acknowledg
     }
     let (newest, told) = (state.revisions().bundle_revision(), state.roots().acknowledgement(node));
     let told_bundle = told.map(|told| told.bundle).unwrap_or_default();
-    let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.has < newest).collect();
+    let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.bundle_revision < newest).collect();
     // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen
     // if the datacenter has no agents.
     let unknown_for = if state.cluster().agent_count() > 0 { seen.unknown_for } else { Duration::ZERO };

@@ -94,13 +94,13 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
 
 /// Plans the next step in the response to a revoked datacenter.
 pub fn respond_to_datacenter(state: &State, revoked: &RemovedDatacenter) -> CompromiseStep {
-    replace_roots(state, &|root| revoked.roots.contains(&root.made.id))
+    replace_roots(state, &|root| revoked.roots.contains(&root.material.id))
 }
 
 /// Plans the next step towards replacing a root that another primary has revoked while it was active here.
 pub fn respond_to_revoked_root(state: &State) -> CompromiseStep {
     replace_roots(state, &|root| {
-        state.cluster().primary().is_none() && state.revocation().was_root_revoked(&root.made.id)
+        state.cluster().primary().is_none() && state.revocation().was_root_revoked(&root.material.id)
     })
 }
 
@@ -110,9 +110,9 @@ fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> Compromis
     exposed.retain(|root| is_exposed(root));
     let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
     if let Some(root) =
-        retired.iter().find(|root| !state.roots().tainted(&root.made.id).is_some_and(|it| it.is_compromised))
+        retired.iter().find(|root| !state.roots().tainted(&root.material.id).is_some_and(|it| it.is_compromised))
     {
-        return CompromiseStep::Taint(root.made.id);
+        return CompromiseStep::Taint(root.material.id);
     }
     if others.is_empty() {
         return CompromiseStep::Close;
@@ -136,7 +136,7 @@ fn rotate_or_evict(state: &State) -> CompromiseStep {
     retired.retain(|root| root.phase == RootPhase::Retired && state.is_drained(root));
     let oldest = retired.into_iter().min_by_key(|root| root.phase_since);
     oldest.map_or(CompromiseStep::Wait(CompromiseBlocker::BundleFull), |root| {
-        CompromiseStep::EvictRetiredRoot(root.made.id)
+        CompromiseStep::EvictRetiredRoot(root.material.id)
     })
 }
 

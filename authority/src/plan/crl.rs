@@ -17,7 +17,7 @@ use crate::{
 /// Returns whether the list of datacenters is complete. A new or reattached secondary knows only the primary.
 pub(crate) fn knows_datacenters(state: &State) -> bool {
     state.cluster().primary().is_none()
-        || state.federation().replication_progress(Table::Datacenters).heard_at != Timestamp::EPOCH
+        || state.federation().replication_progress(Table::Datacenters).last_contact != Timestamp::EPOCH
 }
 
 /// Returns a reason why a verifier with this datacenter's CRLs could reject a valid certificate.
@@ -74,9 +74,9 @@ pub fn start_gap(state: &State) -> Option<CrlGap> {
 }
 
 pub(super) fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
-    let id = root.made.id;
+    let id = root.material.id;
     let Some(record) = state.revocation().crls().find(&id) else {
-        return (root.made.not_after > state.now()).then_some(CrlGap::Root(id));
+        return (root.material.not_after > state.now()).then_some(CrlGap::Root(id));
     };
     let until = record.crl.this_update.plus(CLOCK_SKEW);
     (until > state.cluster().clock().to_wall_time(state.now())).then_some(CrlGap::RootNotValidYet { root: id, until })
@@ -147,7 +147,7 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
         issuers: issuers_in_use(state).map(|issuer| (issuer.id, issuer.root)).collect(),
         has_consul_certificates: has_consul_certificates(state),
         delivered: crls.filter(|record| record.created <= delivered).map(|record| record.crl.signer).collect(),
-        ready_roots: prepared.map(|root| root.made.id).filter(|root| is_ready(state, root, absent)).collect(),
+        ready_roots: prepared.map(|root| root.material.id).filter(|root| is_ready(state, root, absent)).collect(),
         late: state.revocation().crls().late_subscribers(now),
         withdrawn_serials: withdrawn.map(|leaf| leaf.serial).take(WITHDRAWN_SERIALS_MAX).collect(),
     }

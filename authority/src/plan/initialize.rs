@@ -30,5 +30,5 @@ pub fn plan(state: &State) -> Option<InitializeStep> {
     }
     let is_first = roots.iter().all(|root| root.phase == RootPhase::Prepared);
     let first = roots.first().filter(|_| is_first)?;
-    Some(InitializeStep::Activate { root: first.made.id, expected: first.modified })
+    Some(InitializeStep::Activate { root: first.material.id, expected: first.modified })
 }

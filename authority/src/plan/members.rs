@@ -31,7 +31,7 @@ pub struct RaftMembership {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Quorum {
     /// The number of reachable voters.
-    pub answer: usize,
+    pub reachable: usize,
     /// The quorum size.
     pub needed: usize,
 }
@@ -77,7 +77,7 @@ pub fn plan(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
 fn quorum_without(raft: &RaftMembership, node: NodeId) -> Quorum {
     let stay = raft.voters.iter().filter(|voter| **voter != node);
     let answer = stay.clone().filter(|voter| **voter == raft.leader || raft.lag.contains_key(voter)).count();
-    Quorum { answer, needed: stay.count() / 2 + 1 }
+    Quorum { reachable: answer, needed: stay.count() / 2 + 1 }
 }
 
 /// Returns the action that postpones the removal of the first voter that is waiting to leave.
@@ -95,7 +95,7 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
             return Some(MemberAction::RemoveServer { node, expected: member.modified });
         }
         let quorum = quorum_without(raft, node);
-        if raft.voters.contains(&node) && quorum.answer < quorum.needed {
+        if raft.voters.contains(&node) && quorum.reachable < quorum.needed {
             // Without a quorum, neither this change nor any later entry could be committed.
             continue;
         }
@@ -140,7 +140,7 @@ mod tests {
         let quorum = |voters: &[u64], answering: &[u64], leaves: u64| {
             let lag = answering.iter().map(|id| (NodeId(*id), 0)).collect();
             let raft = RaftMembership { leader: NodeId(1), voters: nodes(voters), lag, ..RaftMembership::default() };
-            let Quorum { answer, needed } = quorum_without(&raft, NodeId(leaves));
+            let Quorum { reachable: answer, needed } = quorum_without(&raft, NodeId(leaves));
             (answer, needed)
         };
         assert_eq!(quorum(&[1, 2, 3, 4, 5], &[3, 4], 3), (2, 3), "a sound server, while two are away");

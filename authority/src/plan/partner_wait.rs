@@ -32,7 +32,7 @@ pub fn partner_wait(
     }
 
     // No leaf outlives its root, so half of the remaining lifetime is reserved for renewing the leaves.
-    let wait = hint.saturating_mul(PARTNER_WAIT_INTERVALS).min(active.made.not_after.since(since) / 2);
+    let wait = hint.saturating_mul(PARTNER_WAIT_INTERVALS).min(active.material.not_after.since(since) / 2);
     (!wait.is_zero()).then_some(wait)
 }
 

@@ -69,15 +69,15 @@ pub fn own_issuers(
     let is_left = state.roots().pending_activation().is_some();
     let signing = roots.iter().filter(|root| match root.phase {
         // An expired root cannot sign, and a request under it would block the request under the next root.
-        _ if root.made.not_after <= now => false,
+        _ if root.material.not_after <= now => false,
         RootPhase::Prepared => true,
         RootPhase::Active => !is_left,
         RootPhase::Retired => false,
     });
-    let statuses = signing.map(|root| (root, own_issuer(state, node, now, &root.made.id, &has_key)));
+    let statuses = signing.map(|root| (root, own_issuer(state, node, now, &root.material.id, &has_key)));
     // A request under a root whose key is lost would never be signed.
     let usable =
-        statuses.filter(|(root, own)| !root.made.is_key_lost() || matches!(own, OwnIssuerStatus::Valid { .. }));
+        statuses.filter(|(root, own)| !root.material.is_key_lost() || matches!(own, OwnIssuerStatus::Valid { .. }));
     usable.map(|(_, own)| own).collect()
 }
 
@@ -131,7 +131,7 @@ fn own_issuer(
 fn is_replaceable_future_issuer(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
     let clocks = state.cluster().clock().to_wall_time(now);
     let Some(root) = state.roots().mesh().find(&issuer.root) else { return false };
-    let bounds = Validity { not_before: root.made.not_before, not_after: root.made.not_after };
+    let bounds = Validity { not_before: root.material.not_before, not_after: root.material.not_after };
     let (from, ttl) = state.cluster().clock().ca_validity(now, state.roots().ca_config().config.intermediate_ttl);
     let next = bounds.for_ca_or_server(from, ttl);
     let helps = next.is_ok_and(|next| next.not_before <= clocks);
@@ -173,9 +173,9 @@ pub fn own_record(
     }
 
     match (&member.certificate, state.roots().server().active()) {
-        (Some(certificate), Some(root)) if certificate.root == root.made.id => {
+        (Some(certificate), Some(root)) if certificate.root == root.material.id => {
             // Cluster time was set back. A new certificate does not help while its root is not valid yet either.
-            let is_postdated = certificate.not_before > now && root.made.not_before <= now;
+            let is_postdated = certificate.not_before > now && root.material.not_before <= now;
 
             let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);
             if renew_at <= now || is_postdated {
@@ -191,7 +191,7 @@ pub fn own_record(
 /// Returns whether a server reuses its key when it requests a certificate. It does so if the only reason for the
 /// request is a new server CA root. Peers that missed the new root then still recognize the server by its key.
 pub fn keeps_key(state: &State, node: NodeId, now: Timestamp) -> bool {
-    let active = state.roots().server().active().map(|root| root.made.id);
+    let active = state.roots().server().active().map(|root| root.material.id);
     let certificate = state.cluster().member(node).and_then(|member| member.certificate.as_ref());
     certificate.is_some_and(|certificate| {
         let renew_at = renew_own_at(certificate.not_before, certificate.not_after, &certificate.public_key.0);

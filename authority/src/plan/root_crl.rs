@@ -43,22 +43,22 @@ pub fn unlisted_issuers(state: &State, root: &KeyId) -> BTreeMap<KeyId, (Serial,
 /// Returns the CRL that `root` must sign, or `None` if its CRL is up to date.
 pub fn next_root_crl(state: &State, root: &Root, now: Timestamp) -> Result<Option<CrlContents>, CrlError> {
     let wall_time = state.cluster().clock().to_wall_time(now);
-    let previous = state.revocation().crls().find(&root.made.id).map(|record| &record.crl);
+    let previous = state.revocation().crls().find(&root.material.id).map(|record| &record.crl);
 
     // An older release refuses a root's CRL that has entries.
     let mut entries = RevokedSerials::new();
     if state.require_issuer_withdrawals().is_ok() {
-        entries.extend(unlisted_issuers(state, &root.made.id).into_values());
+        entries.extend(unlisted_issuers(state, &root.material.id).into_values());
     }
 
     let is_due = !entries.is_empty() || previous.is_none_or(|previous| is_postdated(previous, wall_time));
-    if !is_due || root.made.not_after <= now {
+    if !is_due || root.material.not_after <= now {
         return Ok(None);
     }
 
     // Earlier entries stay, because a recovery may have lost their revocations. A full CRL drops the oldest.
     if let Some(previous) = previous {
-        let facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
+        let facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
         let mut listed = Vec::from_iter(CrlContents::read_signed_by(previous.der.as_bytes(), &facts)?.entries);
 
         listed.sort_by_key(|(_, revoked_at)| Reverse(*revoked_at));

@@ -50,7 +50,7 @@ pub enum RotationStep {
         /// The rotation's ID.
         rotation: Revision,
         /// The time from which the new root is valid.
-        begins_at: Timestamp,
+        valid_from: Timestamp,
     },
     /// Finish the rotation, because every reachable datacenter issues under the new root.
     Finish {
@@ -101,7 +101,7 @@ pub fn blocking_waits(state: &State, now: Timestamp, presence: &Presence) -> Vec
 
 fn next_step(state: &State, now: Timestamp) -> Option<RotationStep> {
     let rotation = state.roots().rotation()?;
-    if let Some((provider, key_kind)) = rotation.to_make.clone() {
+    if let Some((provider, key_kind)) = rotation.root_to_generate.clone() {
         return Some(RotationStep::GenerateRoot {
             rotation: rotation.id,
             expected: rotation.modified,
@@ -115,14 +115,14 @@ fn next_step(state: &State, now: Timestamp) -> Option<RotationStep> {
         return Some(RotationStep::Finish { rotation: rotation.id, expected: rotation.modified });
     }
     if state.roots().is_rotation_to_future_root(state.cluster(), now) {
-        return Some(RotationStep::Abandon { rotation: rotation.id, begins_at: root.made.not_before });
+        return Some(RotationStep::Abandon { rotation: rotation.id, valid_from: root.material.not_before });
     }
 
-    let active = state.roots().mesh().active().map(|active| active.made.id);
-    if let Some(signed_by) = active.filter(|_| rotation.is_cross_signed && root.bridge.is_none()) {
-        return Some(RotationStep::CrossSign { root: root.made.id, expected: root.modified, signed_by });
+    let active = state.roots().mesh().active().map(|active| active.material.id);
+    if let Some(signed_by) = active.filter(|_| rotation.is_cross_signed && root.cross_cert.is_none()) {
+        return Some(RotationStep::CrossSign { root: root.material.id, expected: root.modified, signed_by });
     }
-    Some(RotationStep::Activate { root: root.made.id, expected: root.modified, expected_active: active })
+    Some(RotationStep::Activate { root: root.material.id, expected: root.modified, expected_active: active })
 }
 
 /// The reason why the schedule does not rotate the active root.
@@ -150,7 +150,7 @@ fn takeover_schedule_blocker(state: &State, active: &Root) -> Option<ScheduleBlo
     if !state.cluster().supports(ROTATION_SETTINGS) || state.cluster().primary().is_some() {
         return None;
     }
-    if active.made.is_key_lost() {
+    if active.material.is_key_lost() {
         return Some(ScheduleBlocker::KeyLost);
     }
 
@@ -164,21 +164,21 @@ fn takeover_schedule_blocker(state: &State, active: &Root) -> Option<ScheduleBlo
 }
 
 fn root_schedule_blocker(active: &Root) -> Option<ScheduleBlocker> {
-    if has_parent_ca(&active.made) {
+    if has_parent_ca(&active.material) {
         return Some(ScheduleBlocker::UnderExternalCa);
     }
-    (!can_cross_sign(&active.made)).then_some(ScheduleBlocker::CannotCrossSign)
+    (!can_cross_sign(&active.material)).then_some(ScheduleBlocker::CannotCrossSign)
 }
 
 /// Returns whether the leader replaces the active root because it cross-signed a revoked root. Only an operator
 /// replaces a root that an operator has supplied, because verifiers outside the mesh may trust only that root.
 pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
     state.cluster().supports(EXPOSURE)
-        && state.roots().revoked_root_behind(state.cluster(), &active.made.id).is_some()
+        && state.roots().revoked_root_behind(state.cluster(), &active.material.id).is_some()
         // A compromised root is replaced without cross-signing, by the compromise response.
         && !state.is_root_compromised(active)
-        && is_generated(&active.made)
-        && !active.made.is_key_lost()
+        && is_generated(&active.material)
+        && !active.material.is_key_lost()
 }
 
 /// Returns the rotation that should start automatically: on schedule, because the active root is not valid yet, or
@@ -187,13 +187,13 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots().mesh().active()?;
     // Use the servers' clocks, because they match what verifiers see.
     let begins_later =
-        state.cluster().supports(CLOCKS) && active.made.not_before > state.cluster().clock().to_wall_time(now);
+        state.cluster().supports(CLOCKS) && active.material.not_before > state.cluster().clock().to_wall_time(now);
     let is_free =
         state.roots().rotation().is_none() && state.cluster().primary().is_none() && !state.cluster().is_halted();
     // Do not start a rotation based on a cluster time that may be wrong.
     let is_free = is_free && !state.cluster().clock().is_unreliable(now);
     let is_free = is_free && state.roots().check_retired_root_limit().is_ok();
-    let has_ended = active.made.not_after <= now;
+    let has_ended = active.material.not_after <= now;
     let is_free = is_free
         && match root_schedule_blocker(active) {
             None => true,
@@ -207,13 +207,13 @@ pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let cause = if begins_later { Some(RotationCause::NotYetValid) } else { after_revocation.or_else(scheduled) };
     let cause = cause.filter(|_| is_free)?;
     let wanted = RootSource::Generated {
-        provider: active.made.provider.clone(),
+        provider: active.material.provider.clone(),
         key_kind: state.roots().ca_config().config.key_kind,
     };
     Some(RotationRequest {
         cause,
-        expected_active: active.made.id,
-        wanted,
+        expected_active: active.material.id,
+        source: wanted,
         // Cross-signing is useless if the active root is not currently valid, because verifiers cannot build a path to
         // it.
         is_cross_signed: !has_ended && !begins_later,
@@ -234,8 +234,8 @@ fn due_cause(state: &State, active: &Root, now: Timestamp) -> Option<RotationCau
 
     // Count from the activation. A root generated while cluster time was ahead is dated hours earlier, and its TTL may
     // be no longer than that gap.
-    let from = active.made.not_before.max(active.phase_since);
-    (life_percent(from, active.made.not_after, now) >= EXPIRY_PERCENT).then_some(RotationCause::Expiry)
+    let from = active.material.not_before.max(active.phase_since);
+    (life_percent(from, active.material.not_after, now) >= EXPIRY_PERCENT).then_some(RotationCause::Expiry)
 }
 
 /// Returns the percentage of a certificate's lifetime that has elapsed.
@@ -270,7 +270,7 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
     for root in state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
         let depends = Waits::new(state, now, &Presence::default()).of_pruning(root);
         if depends.is_empty() {
-            prunes.push(PrunableRoot { root: root.made.id, expected: root.modified });
+            prunes.push(PrunableRoot { root: root.material.id, expected: root.modified });
         }
         look_again = depends.iter().filter_map(|wait| wait.deadline).chain(look_again).min();
     }
@@ -280,14 +280,16 @@ pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timest
 /// Returns the retired roots to taint, each with a revoked root that verifiers accept through it.
 pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
     let mut retired = state.roots().mesh().bundle();
-    retired.retain(|root| root.phase == RootPhase::Retired && state.roots().tainted(&root.made.id).is_none());
+    retired.retain(|root| root.phase == RootPhase::Retired && state.roots().tainted(&root.material.id).is_none());
     retired.retain(|root| {
         state.cluster().primary().is_none()
             && state.recovery().check_not_needed_by_handback(state.roots(), root).is_ok()
     });
     retired
         .iter()
-        .filter_map(|root| Some((root.made.id, state.roots().revoked_root_behind(state.cluster(), &root.made.id)?)))
+        .filter_map(|root| {
+            Some((root.material.id, state.roots().revoked_root_behind(state.cluster(), &root.material.id)?))
+        })
         .collect()
 }
 
@@ -305,12 +307,12 @@ pub fn drained_compromised_roots(state: &State, now: Timestamp) -> (Vec<KeyId>, 
     let mut roots = state.roots().mesh().bundle();
     roots.retain(|root| {
         root.phase == RootPhase::Retired
-            && state.roots().tainted(&root.made.id).is_some()
+            && state.roots().tainted(&root.material.id).is_some()
             && waits.is_removed_early(root)
     });
 
     let is_unused = |root: &Root| state.is_drained(root) && !waits.of_early_removal(root).iter().any(Wait::is_blocking);
-    let unused: Vec<_> = roots.iter().filter(|root| is_unused(root)).map(|root| root.made.id).collect();
+    let unused: Vec<_> = roots.iter().filter(|root| is_unused(root)).map(|root| root.material.id).collect();
     let is_draining = unused.len() < roots.len();
     (unused, is_draining)
 }

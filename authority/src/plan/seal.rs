@@ -29,7 +29,7 @@ impl SealedRecord {
     /// Returns the sealed secret, or `None` if an external provider holds the key.
     pub fn key(&self) -> Option<&SealedKey> {
         match self {
-            Self::Root(_, root) => root.made.sealed_key.as_ref(),
+            Self::Root(_, root) => root.material.sealed_key.as_ref(),
             Self::TokenSecretKey(key) => Some(&key.sealed),
             Self::AcmeKey(key) => Some(&key.sealed),
             Self::Provider(provider) => Some(&provider.settings),
@@ -41,8 +41,8 @@ impl SealedRecord {
 impl fmt::Display for SealedRecord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Root(Ca::Mesh, root) => write!(f, "the key of root {}", root.made.id),
-            Self::Root(Ca::Server, root) => write!(f, "the key of the server CA's root {}", root.made.id),
+            Self::Root(Ca::Mesh, root) => write!(f, "the key of root {}", root.material.id),
+            Self::Root(Ca::Server, root) => write!(f, "the key of the server CA's root {}", root.material.id),
             Self::TokenSecretKey(_) => f.write_str("the key for token secrets"),
             Self::AcmeKey(_) => f.write_str("the key for ACME credentials"),
             Self::Provider(provider) => write!(f, "the settings of the CA provider `{}`", provider.id),

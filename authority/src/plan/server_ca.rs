@@ -25,7 +25,7 @@ pub fn is_just_replaced(state: &State, now: Timestamp) -> bool {
 
 /// Returns the active root's expiry time if it has expired. An expired root cannot cross-sign its successor.
 pub fn expired_at(state: &State, now: Timestamp) -> Option<Timestamp> {
-    state.roots().server().active().map(|root| root.made.not_after).filter(|not_after| *not_after <= now)
+    state.roots().server().active().map(|root| root.material.not_after).filter(|not_after| *not_after <= now)
 }
 
 /// One maintenance step for the server CA.
@@ -56,10 +56,10 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
         certificates.all(|certificate| certificate.is_some_and(|certificate| certificate.root != *root))
     };
     let mut retired = roots.bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
-    if let Some(root) = retired.find(|root| is_left(&root.made.id)) {
-        return Some(ServerCaStep::Prune { root: root.made.id, expected: root.modified });
+    if let Some(root) = retired.find(|root| is_left(&root.material.id)) {
+        return Some(ServerCaStep::Prune { root: root.material.id, expected: root.modified });
     }
-    is_due(&active.made, now).then_some(ServerCaStep::Replace)
+    is_due(&active.material, now).then_some(ServerCaStep::Replace)
 }
 
 fn is_due(root: &NewRoot, now: Timestamp) -> bool {

@@ -89,7 +89,7 @@ pub enum Detail {
     Datacenter {
         name: Name,
         last_report: Option<Timestamp>,
-        lacks: RemotePrerequisite,
+        missing: RemotePrerequisite,
         /// Whether the datacenter's agents have the active root. The cross-signed certificate reaches back only one
         /// root, so it does not help agents with an older one.
         has_active: bool,
@@ -154,7 +154,7 @@ impl<'a> Waits<'a> {
             }
             Bound::Proceed(duration) => Some(since.plus(duration)),
             Bound::ProceedAtAckTimeout => rotation.map(|rotation| since.plus(rotation.ack_timeout)),
-            Bound::AskAtAckTimeout => rotation.map(|rotation| rotation.began_at.plus(rotation.ack_timeout)),
+            Bound::AskAtAckTimeout => rotation.map(|rotation| rotation.started_at.plus(rotation.ack_timeout)),
             Bound::NotAwaited | Bound::Until(_) => None,
         };
         let has_passed = deadline.is_some_and(|deadline| deadline <= self.now);

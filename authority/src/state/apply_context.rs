@@ -58,7 +58,15 @@ impl ApplyContext {
     /// Returns the record of a root that this entry adds.
     pub(super) fn new_root(&self, made: &NewRoot, phase: RootPhase) -> Root {
         let (created, modified) = (self.revision(), self.revision());
-        Root { made: made.clone(), phase, activation: 0, bridge: None, phase_since: self.now, created, modified }
+        Root {
+            material: made.clone(),
+            phase,
+            activation: 0,
+            cross_cert: None,
+            phase_since: self.now,
+            created,
+            modified,
+        }
     }
 
     /// Tracks the deletion of a record that was last written at revision `modified`.

@@ -62,7 +62,7 @@ pub struct ClusterState {
     removed_by: OrdMap<NodeId, Revision>,
     join_tokens: OrdMap<Digest, JoinToken>,
     /// The ACL token that created each join token, if it was recorded.
-    join_token_makers: OrdMap<Digest, AccessorId>,
+    join_token_creators: OrdMap<Digest, AccessorId>,
     /// For each server, the ACL token that created its join token.
     admitted_by: OrdMap<NodeId, AccessorId>,
     join_secrets: Arc<JoinSecrets>,

@@ -192,7 +192,7 @@ impl State {
             Command::PublishRotationRoot { rotation, expected, root } => {
                 self.roots.publish_rotation_root(change, &self.cluster, &self.issuance, *rotation, *expected, root)
             }
-            Command::CrossSignRoot { root, expected, bridge } => {
+            Command::CrossSignRoot { root, expected, cross_cert: bridge } => {
                 self.roots.record_cross_cert(change, &self.cluster, root, *expected, bridge)
             }
             Command::ControlRotation { rotation, control } => self.control_rotation(change, *rotation, *control),
@@ -205,8 +205,8 @@ impl State {
             Command::RevokeRoot { root, reason, is_forced } => self.revoke_root(change, root, reason, *is_forced),
             Command::SetRotationPeriod { period } => self.roots.set_rotation_period(change, &self.cluster, *period),
             Command::FollowActivation { activation } => self.apply_pending_activation(change, *activation),
-            Command::AnnounceStanding { datacenter, cluster, standing } => {
-                self.roots.announce_standing(change, &self.cluster, &self.federation, datacenter, cluster, standing)
+            Command::AnnounceProgress { datacenter, cluster, progress: standing } => {
+                self.roots.announce_progress(change, &self.cluster, &self.federation, datacenter, cluster, standing)
             }
             Command::AnnounceReader { reader, reads } => {
                 self.cluster.announce_reader(change, &self.federation, reader, *reads)
@@ -234,7 +234,9 @@ impl State {
                 self.report_compromise(change, datacenter, *node, reason)
             }
             Command::CloseCompromise { datacenter, node } => self.close_compromise(change, datacenter, *node),
-            Command::CreateJoinTokenBy { token, maker } => self.cluster.create_join_token_by(change, token, *maker),
+            Command::CreateJoinTokenBy { token, creator: maker } => {
+                self.cluster.create_join_token_by(change, token, *maker)
+            }
             Command::PutRole { expected, role } => self.put_role(change, *expected, role),
             Command::DeleteRole { role } => self.access.delete_role(change, &self.cluster, *role),
             Command::PutAuthMethod { expected, method } => {

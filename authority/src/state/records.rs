@@ -47,7 +47,7 @@ use crate::{
     restore::StagedChunk,
     revocation::{Revocation, RevokedIssuer},
     root::{Ca, NewRoot, Root},
-    rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
+    rotation::{Fence, LastRotation, PendingActivation, ReportedProgress, Rotation, TaintedRoot},
     service_names::{AssignedNames, ServiceNames},
     spiffe::Name,
     switchover::Switchover,
@@ -144,7 +144,8 @@ pub enum StateRecord {
     /// A tainted root: a retired root that should no longer be relied on.
     TaintedRoot(TaintedRoot),
     /// The rotation status that another datacenter last reported.
-    Standing(Name, Arc<ReportedStanding>),
+    #[serde(rename = "Standing")]
+    RotationProgress(Name, Arc<ReportedProgress>),
     /// A root activation that this secondary has received from the primary but has not applied yet.
     #[serde(rename = "HeardActivation")]
     PendingActivation(PendingActivation),

@@ -54,7 +54,7 @@ use crate::{
     partners::PartnerPolling,
     party::Parties,
     root::{NewRoot, RootSet},
-    rotation::{Fence, LastRotation, PendingActivation, ReportedStanding, Rotation, TaintedRoot},
+    rotation::{Fence, LastRotation, PendingActivation, ReportedProgress, Rotation, TaintedRoot},
     spiffe::Name,
     trust::BundleVersion,
 };
@@ -86,7 +86,7 @@ pub struct RootsState {
     acknowledgements: OrdMap<NodeId, Acknowledgement>,
     parties: Parties,
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
-    standings: OrdMap<Name, Arc<ReportedStanding>>,
+    standings: OrdMap<Name, Arc<ReportedProgress>>,
     /// The latest report of each other datacenter's proxy certificates. Set only in the primary.
     proxy_reports: OrdMap<Name, Arc<ProxyReport>>,
     mesh_trust: Arc<MeshTrust>,

@@ -41,10 +41,10 @@ pub enum IssueError {
     #[error("the CA certificate is for key {certificate}, but the signer has key {signer}")]
     KeyMismatch { certificate: KeyId, signer: KeyId },
     /// The CSR is for another trust domain.
-    #[error("the CSR is for trust domain `{asked}`, but this CA issues for `{own}`")]
+    #[error("the CSR is for trust domain `{requested}`, but this CA issues for `{own}`")]
     ForeignTrustDomain {
         /// The requested trust domain.
-        asked: TrustDomain,
+        requested: TrustDomain,
         /// This CA's trust domain.
         own: TrustDomain,
     },
@@ -230,7 +230,7 @@ pub(crate) fn fill_template(
         at.to_date_time().ok_or(IssuerExpired {
             now: dates.not_before,
             starts_at: dates.not_before,
-            ends_at: dates.not_after,
+            expires_at: dates.not_after,
         })
     };
     template.not_before = date_time(dates.not_before)?;

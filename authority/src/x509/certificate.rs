@@ -98,7 +98,10 @@ pub fn sign_issuer_with_key_id(
 ) -> Result<SignedCertificate, IssueError> {
     let IssuerProfile { csr, trust_domain, datacenter, server, serial, now, ttl } = *profile;
     if csr.trust_domain() != trust_domain {
-        return Err(IssueError::ForeignTrustDomain { asked: csr.trust_domain().clone(), own: trust_domain.clone() });
+        return Err(IssueError::ForeignTrustDomain {
+            requested: csr.trust_domain().clone(),
+            own: trust_domain.clone(),
+        });
     }
     check_path_length(root.facts(), root.key_id(), ISSUER_PATH_LENGTH)?;
     let key = csr.public_key();

@@ -125,32 +125,32 @@ pub enum CsrError {
     )]
     CaRequested,
     /// The CSR requests a path length other than 0 for an issuer.
-    #[error("the CSR requests a path length of {asked}, but issuers must have path length 0")]
+    #[error("the CSR requests a path length of {requested}, but issuers must have path length 0")]
     PathLength {
         /// The requested path length.
-        asked: u8,
+        requested: u8,
     },
     /// The CSR requests key usages that are not allowed.
     #[error(
-        "the CSR requests the key usages `{asked}`, but only `{given}` can be granted; create the CSR without the \
+        "the CSR requests the key usages `{requested}`, but only `{allowed}` can be granted; create the CSR without the \
          others in keyUsage"
     )]
     KeyUsages {
         /// The requested key usages.
-        asked: KeyUsages,
+        requested: KeyUsages,
         /// The allowed key usages.
-        given: KeyUsages,
+        allowed: KeyUsages,
     },
     /// The CSR requests an extended key usage that is not allowed.
     #[error(
-        "the CSR requests the extended key usage {}, which is not allowed (allowed: {given}); create the CSR without it",
-        describe_oid(&asked.to_string())
+        "the CSR requests the extended key usage {}, which is not allowed (allowed: {allowed}); create the CSR without it",
+        describe_oid(&requested.to_string())
     )]
     Purpose {
         /// The requested extended key usage.
-        asked: Purpose,
+        requested: Purpose,
         /// The allowed extended key usages.
-        given: &'static str,
+        allowed: &'static str,
     },
 }
 
@@ -255,7 +255,7 @@ impl VerifiedIssuerCsr {
         if let Some(asked) = request.extensions.basic_constraints.and_then(|asked| asked.path_length)
             && asked != 0
         {
-            return Err(CsrError::PathLength { asked });
+            return Err(CsrError::PathLength { requested: asked });
         }
         let trust_domain = issuer_trust_domain(&request.extensions)?;
         let public_key = request.verify_signature()?;
@@ -487,12 +487,12 @@ impl<'a> ParsedCsr<'a> {
             && !given.contains(asked)
             && !is_habit(asked)
         {
-            return Err(CsrError::KeyUsages { asked, given });
+            return Err(CsrError::KeyUsages { requested: asked, allowed: given });
         }
         let is_given = |asked: &&Purpose| has_purposes && !matches!(asked, Purpose::Other(_));
         if let Some(asked) = extensions.purposes.iter().flatten().find(|asked| !is_given(asked)) {
             let given = if has_purposes { "serverAuth and clientAuth" } else { "none" };
-            return Err(CsrError::Purpose { asked: asked.clone(), given });
+            return Err(CsrError::Purpose { requested: asked.clone(), allowed: given });
         }
         let other_id = extensions.key_id.as_deref().is_some_and(|asked| asked != self.public_key.id.0);
         if other_id || extensions.authority_key_id.is_some() {

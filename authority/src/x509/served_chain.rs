@@ -30,13 +30,16 @@ impl ParentCertificates {
     /// path only if the chain ends there.
     pub fn new(root: &Root, former: Option<&Root>) -> Result<Self, CertificateError> {
         let above_former = former.map(servable_certificates).transpose()?.unwrap_or_default();
-        let bridge = root.bridge.clone().map(|bridge| (bridge, above_former));
+        let bridge = root.cross_cert.clone().map(|bridge| (bridge, above_former));
         Ok(Self { bridge, own: servable_certificates(root)? })
     }
 
     /// Like [`Self::new`], for one of `roots`.
     pub fn among(roots: &RootSet, root: &Root) -> Result<Self, CertificateError> {
-        Self::new(root, root.bridge.as_ref().and_then(|bridge| roots.find(&bridge.signed_by)).map(|former| &**former))
+        Self::new(
+            root,
+            root.cross_cert.as_ref().and_then(|bridge| roots.find(&bridge.signed_by)).map(|former| &**former),
+        )
     }
 
     /// Returns the chain for a leaf that expires at `leaf_ends_at`. The issuer comes first, then the cross-signed
@@ -57,12 +60,12 @@ impl ParentCertificates {
 
 /// Returns a root's certificate and its parent chain, without any self-signed certificates.
 fn servable_certificates(root: &Root) -> Result<Vec<Der>, CertificateError> {
-    let facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
+    let facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
     // The stored chain ends with the self-signed enterprise root if that root has name constraints.
-    let above = root.made.chain.iter().filter(|der| !is_self_issued(der));
+    let above = root.material.chain.iter().filter(|der| !is_self_issued(der));
     // A self-signed root is a trust anchor and is not served. If another CA has certified its key, that certificate
     // comes first in the stored chain.
-    let own = Some(&root.made.certificate).filter(|_| !facts.is_self_issued());
+    let own = Some(&root.material.certificate).filter(|_| !facts.is_self_issued());
     Ok(own.into_iter().chain(above).cloned().collect())
 }
 

@@ -152,7 +152,7 @@ fn check_root(root: &SuppliedCertificate<'_>, wanted: &SuppliedRootRequirements<
     let (facts, place) = (&root.facts, || root.place.clone());
     if facts.public_key != *wanted.key {
         let (certified, supplied) = (facts.public_key.id, wanted.key.id);
-        return Err(SuppliedError::KeyMismatch { place: place(), certified, supplied });
+        return Err(SuppliedError::KeyMismatch { certificate: place(), certified, supplied });
     }
     if facts.has_empty_subject() {
         return Err(SuppliedError::NoSubject(place()));
@@ -164,7 +164,7 @@ fn check_root(root: &SuppliedCertificate<'_>, wanted: &SuppliedRootRequirements<
     if !facts.uris.is_empty() && facts.uris != [own] {
         let found: Vec<String> = facts.uris.iter().map(|uri| format!("`{}`", Redacted::new(uri))).collect();
         let (found, own) = (found.join(" and "), wanted.trust_domain.clone());
-        return Err(SuppliedError::OtherTrustDomain { place: place(), found, own });
+        return Err(SuppliedError::OtherTrustDomain { certificate: place(), found, own });
     }
     Ok(())
 }
@@ -176,12 +176,12 @@ fn check_ca(certificate: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> 
     }
     if !facts.key_usages.is_some_and(|usages| usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
         let found = facts.key_usages.map_or_else(|| "none".into(), |usages| usages.to_string());
-        return Err(SuppliedError::KeyUsage { place: place(), found });
+        return Err(SuppliedError::KeyUsage { certificate: place(), found });
     }
     let lacks = |purpose| !facts.purposes.is_empty() && !facts.purposes.contains(&purpose);
     if lacks(Purpose::ServerAuth) || lacks(Purpose::ClientAuth) {
         let found = facts.purposes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        return Err(SuppliedError::Purposes { place: place(), found });
+        return Err(SuppliedError::Purposes { certificate: place(), found });
     }
     Ok(())
 }
@@ -191,13 +191,13 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
     for (index, (certificate, next)) in supplied.iter().zip(&supplied[1..]).enumerate() {
         if certificate.facts.is_self_issued() {
             let count = supplied.len() - index - 1;
-            return Err(SuppliedError::CertificatesAfterSelfSigned { place: certificate.place.clone(), count });
+            return Err(SuppliedError::CertificatesAfterSelfSigned { certificate: certificate.place.clone(), count });
         }
         check_link(certificate, next)?;
     }
     let Some(top) = supplied.last() else { return Ok(()) };
     if top.facts.is_self_issued() {
-        let refuse = |reason| SuppliedError::NotSelfSigned { place: top.place.clone(), reason };
+        let refuse = |reason| SuppliedError::NotSelfSigned { certificate: top.place.clone(), reason };
         return match check_signature(top, &top.facts.public_key, refuse) {
             // Verifiers ignore the signature of a trust anchor, and many enterprise roots are self-signed with SHA-1.
             Err(SuppliedError::WeakSignature { .. }) if supplied.len() > 1 => Ok(()),
@@ -207,13 +207,13 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
     // The top certificate's issuer was not supplied, so its signature cannot be verified. Only check the algorithm.
     let weak = weak_algorithm(top.der.as_bytes());
     let weak = weak.map_err(|source| SuppliedError::Certificate { number: top.place.number, source })?;
-    weak.map_or(Ok(()), |found| Err(SuppliedError::WeakSignature { place: top.place.clone(), found }))
+    weak.map_or(Ok(()), |found| Err(SuppliedError::WeakSignature { certificate: top.place.clone(), found }))
 }
 
 fn check_link(certificate: &SuppliedCertificate<'_>, next: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
     let refuse = |reason: String| {
         let (place, next) = (certificate.place.clone(), next.place.clone());
-        SuppliedError::NotSignedByNext { place, next, reason }
+        SuppliedError::NotSignedByNext { certificate: place, next, reason }
     };
     if certificate.facts.issuer != next.facts.subject {
         return Err(refuse(format!("the certificate names `{}` as its issuer", name_text(&certificate.facts.issuer))));
@@ -237,7 +237,7 @@ fn check_signature(
     match CertificateFacts::read_signed_by(certificate.der.as_bytes(), key) {
         Ok(_) => Ok(()),
         Err(CertificateError::Signature(SignatureError::UnsupportedAlgorithm { found, .. })) => {
-            Err(SuppliedError::WeakSignature { place: certificate.place.clone(), found })
+            Err(SuppliedError::WeakSignature { certificate: certificate.place.clone(), found })
         }
         Err(error) => Err(refuse(error.to_string())),
     }
@@ -252,10 +252,19 @@ fn check_path_lengths(supplied: &[SuppliedCertificate<'_>], without_cross_signin
         if let Some(path_length) = certificate.facts.path_length {
             let place = certificate.place.clone();
             if usize::from(path_length) < needed {
-                return Err(SuppliedError::PathLength { place, path_length, needed, with_bridge });
+                return Err(SuppliedError::PathLength {
+                    certificate: place,
+                    path_length,
+                    needed,
+                    with_cross_cert: with_bridge,
+                });
             }
             if usize::from(path_length) < with_bridge && !without_cross_signing {
-                return Err(SuppliedError::PathLengthForCrossCert { place, path_length, with_bridge });
+                return Err(SuppliedError::PathLengthForCrossCert {
+                    certificate: place,
+                    path_length,
+                    with_cross_cert: with_bridge,
+                });
             }
         }
         needed += usize::from(!certificate.facts.is_self_issued());
@@ -271,11 +280,11 @@ fn check_dates(
     let CertificateFacts { not_before, not_after, .. } = certificate.facts;
     let (place, needed_until) = (certificate.place.clone(), now.plus(intermediate_ttl.saturating_add(leaf_ttl)));
     if not_before > now {
-        Err(SuppliedError::NotYetValid { place, not_before, now })
+        Err(SuppliedError::NotYetValid { certificate: place, not_before, now })
     } else if not_after <= now {
-        Err(SuppliedError::Expired { place, not_after, now })
+        Err(SuppliedError::Expired { certificate: place, not_after, now })
     } else if not_after < needed_until {
-        Err(SuppliedError::ExpiresTooSoon { place, not_after, needed_until, intermediate_ttl, leaf_ttl })
+        Err(SuppliedError::ExpiresTooSoon { certificate: place, not_after, needed_until, intermediate_ttl, leaf_ttl })
     } else {
         Ok(())
     }
@@ -287,7 +296,7 @@ fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &Trust
     let place = || certificate.place.clone();
     let excludes = |base: &ConstrainedName, how| {
         let (trust_domain, base) = (trust_domain.clone(), base.clone());
-        Err(SuppliedError::ExcludesTrustDomain { place: place(), trust_domain, base, how })
+        Err(SuppliedError::ExcludesTrustDomain { certificate: place(), trust_domain, base, how })
     };
     let is_ours = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(host) if uri_constraint_matches(trust_domain, host));
     let is_uri = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(_));
@@ -301,7 +310,7 @@ fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &Trust
     }
     let unknown = |base: &&ConstrainedName| is_uri(base) || matches!(base, ConstrainedName::Directory);
     match permitted.iter().chain(excluded).find(unknown) {
-        Some(base) => Err(SuppliedError::NameConstraints { place: place(), base: base.clone() }),
+        Some(base) => Err(SuppliedError::NameConstraints { certificate: place(), base: base.clone() }),
         None => Ok(()),
     }
 }

@@ -73,7 +73,7 @@ pub(crate) fn make_issuer(root: &CertificateAuthority, signer: &dyn Signer) -> S
 }
 
 /// The new root cross-signed by the old one.
-pub(crate) fn make_bridge(old_root: &CertificateAuthority, new_root: &SignedCertificate) -> SignedCertificate {
+pub(crate) fn create_cross_cert(old_root: &CertificateAuthority, new_root: &SignedCertificate) -> SignedCertificate {
     let (new_root, trust_domain) = (&new_root.facts, &trust_domain());
     sign_cross_cert(old_root, &CrossCertProfile { new_root, trust_domain, serial: serial(3), now: NOW }).unwrap()
 }

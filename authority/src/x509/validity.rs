@@ -22,14 +22,14 @@ pub struct Validity {
 
 /// An error for a certificate that cannot be signed because its issuer or root is not valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot sign a certificate at {now}: the signing CA or its root is valid from {starts_at} to {ends_at}")]
+#[error("cannot sign a certificate at {now}: the signing CA or its root is valid from {starts_at} to {expires_at}")]
 pub struct IssuerExpired {
     /// The signing time.
     pub now: Timestamp,
     /// The time from which both the signing CA and its root are valid.
     pub starts_at: Timestamp,
     /// The time at which the first of them expires.
-    pub ends_at: Timestamp,
+    pub expires_at: Timestamp,
 }
 
 impl Validity {
@@ -71,7 +71,7 @@ impl Validity {
         };
         let dates = asked.within(self);
         if dates.not_after <= now || dates.not_after <= dates.not_before {
-            return Err(IssuerExpired { now, starts_at: self.not_before, ends_at: self.not_after });
+            return Err(IssuerExpired { now, starts_at: self.not_before, expires_at: self.not_after });
         }
         Ok(dates)
     }
@@ -142,7 +142,7 @@ mod tests {
     fn nothing_is_signed_under_an_expired_issuer() {
         let old = Validity { not_before: Timestamp::EPOCH, not_after: Timestamp(1_000_000_000) };
         let refusal = old.for_ca_or_server(Timestamp(1_000_000_000), Duration::from_secs(1)).unwrap_err();
-        assert_eq!(refusal.ends_at, Timestamp(1_000_000_000));
+        assert_eq!(refusal.expires_at, Timestamp(1_000_000_000));
         assert!(Validity::UNBOUNDED.for_ca_or_server(Timestamp(u64::MAX), Duration::from_secs(1)).is_err());
         let far = Validity::UNBOUNDED.for_ca_or_server(Timestamp(1_000_000_000), Duration::MAX).unwrap();
         assert_eq!(far.not_after, END_OF_TIME);

@@ -24,7 +24,7 @@ fn tell(state: &mut State, node: NodeId, bundle: Revision, lagging: LaggingAgent
 }
 
 fn agent(of: &str, has: Revision, known_for: Duration) -> ObservedAgent {
-    ObservedAgent { node: name(of), has, known_for }
+    ObservedAgent { node: name(of), bundle_revision: has, known_for }
 }
 
 fn seen(agents: Vec<ObservedAgent>) -> AgentsView {

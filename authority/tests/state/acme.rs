@@ -7,7 +7,7 @@ use carrack_authority::{
     acl::{ServiceIdentity, Token},
     acme::*,
     id::{FeatureLevel, NodeId, Revision},
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, HolderId, Issuance},
     service_names::NameAssignment,
     time::Timestamp,
 };
@@ -62,9 +62,9 @@ fn create_order(number: usize, account: usize) -> Command {
 
 fn finalization(state: &State, order: usize, number: u64) -> Finalization {
     let slot = state.access().acme().order(id(order)).unwrap().slot().into();
-    let (grant, keeper) = (Arc::new(Grant::Token(accessor(CREDENTIAL))), Keeper::Login(accessor(CREDENTIAL)));
+    let (grant, keeper) = (Arc::new(Grant::Token(accessor(CREDENTIAL))), HolderId::Login(accessor(CREDENTIAL)));
     let issuance =
-        Issuance { grant, holder: Arc::new(Holder { keeper, slot }), ..issuance(number, "web", state.now()) };
+        Issuance { grant, holder: Arc::new(Holder { id: keeper, slot }), ..issuance(number, "web", state.now()) };
     Finalization {
         order: id(order),
         issuance,

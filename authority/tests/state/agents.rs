@@ -7,7 +7,7 @@ use carrack_authority::{
     Command, Outcome, Rejection, State, WatchKey,
     agent::{AGENT_TOKEN_TTL_MAX, AGENT_TOKENS_MAX, AgentToken, ProvenNode},
     id::{FeatureLevel, Revision},
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, HolderId, Issuance},
     spiffe::{Identity, SpiffeId, SpiffePath},
     state::StateRecord,
     time::Timestamp,
@@ -46,7 +46,7 @@ pub(crate) fn own_certificate(serial: u64, grant: &str, identity: &str, key: &st
         identity: Arc::new(Identity::Spiffe(SpiffeId { trust_domain, path })),
         grant: Arc::new(Grant::Agent(name(grant))),
         public_key: digest(key),
-        holder: Arc::new(Holder { keeper: Keeper::Agent(name(grant)), slot: "own".into() }),
+        holder: Arc::new(Holder { id: HolderId::Agent(name(grant)), slot: "own".into() }),
         ..it
     })
 }

@@ -34,7 +34,7 @@ fn prune(state: &mut State) {
 
 fn supply_first_root() -> Command {
     let wanted = RootSource::Supplied(Box::new(new_root("root 1", START.minus(HOUR), None)));
-    Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 2") }))
+    Command::StartRotation(Box::new(RotationRequest { source: wanted, ..rotation_from("root 2") }))
 }
 
 #[track_caller]

@@ -98,13 +98,14 @@ fn the_roots_of_the_server_ca_are_never_more_than_other_datacenters_take() {
     assert_eq!(limit_of(refused), limit);
 
     let mut state = issuing();
-    let first: usize = state.roots().server().bundle().iter().map(|root| root.made.certificate.as_bytes().len()).sum();
+    let first: usize =
+        state.roots().server().bundle().iter().map(|root| root.material.certificate.as_bytes().len()).sum();
     let room = SERVER_ROOTS_BYTES_MAX - first;
     let publish = |ca: Ca, root: NewRoot| Command::PublishRoot { ca, root };
     let refused = propose(&mut state, START, publish(Ca::Server, root("server root 2", room + 1)));
     assert_eq!(limit_of(refused), limit);
     let wanted = RootSource::Supplied(Box::new(root("root 2", room + 1)));
-    let rotation = Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 1") }));
+    let rotation = Command::StartRotation(Box::new(RotationRequest { source: wanted, ..rotation_from("root 1") }));
     assert_eq!(propose(&mut state, START, rotation), Outcome::Done, "it stays here");
     assert_eq!(propose(&mut state, START, publish(Ca::Server, root("server root 2", room))), Outcome::Done);
 }

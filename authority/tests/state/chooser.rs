@@ -107,7 +107,7 @@ impl<'a> Chooser<'a> {
     }
 
     fn any_root(&mut self, state: &State, ca: Ca) -> KeyId {
-        let mut id = self.pick(state.roots().for_ca(ca).bundle()).map_or(key_id("x"), |root| root.made.id);
+        let mut id = self.pick(state.roots().for_ca(ca).bundle()).map_or(key_id("x"), |root| root.material.id);
         self.spoil(&mut id, &[key_id("x")]);
         id
     }

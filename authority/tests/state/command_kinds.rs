@@ -72,7 +72,7 @@ command_kinds! {
     Command::RevokeRoot { .. },
     Command::FollowActivation { .. },
     Command::SetRotationPeriod { .. },
-    Command::AnnounceStanding { .. },
+    Command::AnnounceProgress { .. },
     Command::AnnounceReader { .. },
     Command::RecordClocks { .. },
     Command::SetTimeBack { .. },

@@ -77,7 +77,7 @@ fn a_server_in_other_hands_is_kept_until_nothing_that_it_had_is_worth_anything()
 fn it_is_known_by_whose_token_a_server_has_joined() {
     let mut state = issuing();
     let maker = AccessorId(uuid::Uuid::from_u128(7));
-    let create = |of: &str| Command::CreateJoinTokenBy { token: join_token(of, START.plus(MINUTE)), maker };
+    let create = |of: &str| Command::CreateJoinTokenBy { token: join_token(of, START.plus(MINUTE)), creator: maker };
     assert!(refused(&mut state, create("b")).contains("feature level"));
     raise(&mut state);
     for _ in 0..2 {
@@ -146,7 +146,7 @@ fn where_eight_roots_drain_one_without_leaves_makes_room_for_the_next() {
                 let recovery = Some("age1recovery".into());
                 let sealed = SealedKey { ciphertext: der("sealed"), slots: state.cluster().sealing_slots(), recovery };
                 let root = Box::new(new_root("the next server CA", START, Some(sealed)));
-                let expected_active = state.roots().server().active().expect("there is one").made.id;
+                let expected_active = state.roots().server().active().expect("there is one").material.id;
                 Command::ReplaceServerRoot { expected_active, root }
             }
             CompromiseStep::Taint(root) => Command::TaintRoot { root, reason },

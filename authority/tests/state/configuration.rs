@@ -26,7 +26,7 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
     };
     let to = |root: &str, key_kind: KeyKind| {
         let wanted = RootSource::Generated { provider: "builtin".into(), key_kind };
-        Some(RotationRequest { cause: RotationCause::Configuration, wanted, ..rotation_from(root) })
+        Some(RotationRequest { cause: RotationCause::Configuration, source: wanted, ..rotation_from(root) })
     };
     let rsa = KeyKind::Rsa2048;
     for (command, why) in [
@@ -42,7 +42,7 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
     done(&mut state, command);
     let begun = state.roots().rotation().unwrap().clone();
     assert_eq!(
-        (kind(&state), state.roots().rotation_period(), begun.to_make.clone()),
+        (kind(&state), state.roots().rotation_period(), begun.root_to_generate.clone()),
         (rsa, Some(HOUR * 6), Some(("builtin".into(), rsa)))
     );
     let another = change(&state, KeyKind::EcP384, to("root 1", KeyKind::EcP384), None);
@@ -53,10 +53,10 @@ fn the_configuration_and_the_rotation_that_it_means_come_together_or_not_at_all(
     assert_eq!((config.key_kind, config.leaf_ttl), (KeyKind::EcP256, HOUR * 2), "the key is the former one's");
     assert_eq!(state.roots().rotation_period(), Some(HOUR * 6), "an operator began it");
 
-    let request = RotationRequest { wanted: to("root 1", rsa).unwrap().wanted, ..rotation_from("root 1") };
+    let request = RotationRequest { source: to("root 1", rsa).unwrap().source, ..rotation_from("root 1") };
     done(&mut state, Command::StartRotation(Box::new(request)));
     assert_eq!(kind(&state), rsa, "the next one by itself is of that kind too");
-    for step in [publish_rotation_root, bridge_to] {
+    for step in [publish_rotation_root, cross_cert_for] {
         let command = step(&state, "root 2");
         done(&mut state, command);
     }

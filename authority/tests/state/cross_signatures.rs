@@ -59,7 +59,7 @@ fn a_revocation_from_before_the_upgrade_is_reported_and_removes_no_root() {
     let reported = |state: &State| {
         let mut roots = state.roots().mesh().bundle();
         roots.retain(|root| state.has_root_warning(root, RootWarning::UnknownCrossSignatures));
-        Vec::from_iter(roots.iter().map(|root| root.made.id))
+        Vec::from_iter(roots.iter().map(|root| root.material.id))
     };
     assert_eq!(reported(&state), [key_id("root 1")]);
     raise(&mut state);

@@ -49,7 +49,7 @@ impl Story {
         done(&mut state, Command::CreateJoinToken(join_token("b", START.plus(DAY))));
         let admitted = Command::AdmitServer(Box::new(AdmitServer { supports: FeatureLevel::SUPPORTED, ..admit("b") }));
         assert_eq!(propose(&mut state, START, admitted), Outcome::Admitted { node: STOLEN });
-        let server_root = state.roots().server().active().unwrap().made.id;
+        let server_root = state.roots().server().active().unwrap().material.id;
         Self { state, sealed_to_it: BTreeSet::from([key_id("root 1"), server_root]) }
     }
 
@@ -63,7 +63,7 @@ impl Story {
     }
 
     fn start(&self, cause: RotationCause) -> Command {
-        let expected_active = self.state.roots().mesh().active().unwrap().made.id;
+        let expected_active = self.state.roots().mesh().active().unwrap().material.id;
         let request = RotationRequest { cause, expected_active, is_cross_signed: false, ..rotation_from("") };
         Command::StartRotation(Box::new(request))
     }
@@ -95,7 +95,7 @@ impl Story {
         Some(match respond(&self.state, self.state.revocation().compromised_servers().next()?) {
             CompromiseStep::Remove(_) | CompromiseStep::Wait(CompromiseBlocker::Removal) => self.next_of_removal()?,
             CompromiseStep::ReplaceServerRoot => {
-                let expected_active = self.state.roots().server().active()?.made.id;
+                let expected_active = self.state.roots().server().active()?.material.id;
                 let root = Box::new(new_root(&self.new_key(), START, self.sealed()));
                 Command::ReplaceServerRoot { expected_active, root }
             }
@@ -152,7 +152,8 @@ impl Story {
         let outcome = propose(&mut self.state, now, command.clone());
         assert!(!matches!(deed, Deed::Respond) || outcome == Outcome::Done, "{command:?}: {outcome:?}");
         let state = &self.state;
-        let roots = state.roots().mesh().bundle().into_iter().map(|root| (root.made.id, root.made.sealed_key.clone()));
+        let roots =
+            state.roots().mesh().bundle().into_iter().map(|root| (root.material.id, root.material.sealed_key.clone()));
         let keys = roots.chain(state.roots().requested_root().map(|it| (it.key, it.sealed_key.clone())));
         let its = keys.filter(|(_, sealed)| sealed.as_ref().is_some_and(|it| it.has_slot(STOLEN)));
         self.sealed_to_it.extend(its.map(|(key, _)| key));
@@ -174,12 +175,12 @@ impl Story {
     fn check(&self) {
         let state = &self.state;
         for root in state.roots().mesh().bundle() {
-            let id = root.made.id;
+            let id = root.material.id;
             let is_given_up =
                 root.phase == RootPhase::Retired && state.roots().tainted(&id).is_some_and(|it| it.is_compromised);
             assert_eq!(is_given_up, self.sealed_to_it.contains(&id), "{id} is {}", root.phase.as_str());
         }
-        assert!(!self.sealed_to_it.contains(&state.roots().server().active().unwrap().made.id));
+        assert!(!self.sealed_to_it.contains(&state.roots().server().active().unwrap().material.id));
         assert!(state.roots().requested_root().is_none_or(|requested| !self.sealed_to_it.contains(&requested.key)));
     }
 }

@@ -132,7 +132,7 @@ pub(crate) fn expect_equal(primary: &State, secondary: &State) {
     assert_eq!(intentions(primary), intentions(secondary));
     let roots = |state: &State| {
         let roots = state.roots().mesh().bundle();
-        roots.iter().map(|root| (root.made.id, root.phase, root.activation)).collect::<Vec<_>>()
+        roots.iter().map(|root| (root.material.id, root.phase, root.activation)).collect::<Vec<_>>()
     };
     assert_eq!(roots(primary), roots(secondary));
     assert_eq!(primary.roots().ca_config().config, secondary.roots().ca_config().config);
@@ -234,7 +234,7 @@ fn a_secondary_takes_over_roots_and_configuration_and_issues_under_them() {
     follow_all(&primary, &mut secondary);
     expect_equal(&primary, &secondary);
     let root = secondary.roots().mesh().active().unwrap().clone();
-    assert!(root.made.sealed_key.is_none(), "no key leaves the primary");
+    assert!(root.material.sealed_key.is_none(), "no key leaves the primary");
     let known: Vec<_> =
         secondary.federation().datacenters().map(|other| (other.name.to_string(), other.is_primary)).collect();
     assert_eq!(known, [("dc1".to_owned(), true)], "a datacenter is not one of its others");
@@ -269,10 +269,10 @@ fn what_cannot_be_of_the_primary_changes_nothing() {
     let mut foreign = table.clone();
     foreign.trust_domain = "evil.org".parse().unwrap();
     let mut sealed_key = table.clone();
-    sealed_key.roots[0].made.sealed_key = Some(sealed(&[(1, "a")]));
+    sealed_key.roots[0].material.sealed_key = Some(sealed(&[(1, "a")]));
     let mut two_active = table.clone();
     let mut second = two_active.roots[0].clone();
-    second.made.id = key_id("root 2");
+    second.material.id = key_id("root 2");
     two_active.roots.push(second);
     assert_eq!(two_active.roots.iter().filter(|root| root.phase == RootPhase::Active).count(), 2);
     let mut orphan = primary_as_seen();

@@ -32,7 +32,7 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
     assert!((100..1500).contains(&first), "{first} tokens came at once");
     assert!(secondary.federation().replication_progress(Table::Tokens).cursor.reading.is_some());
     assert_eq!(
-        secondary.federation().replication_progress(Table::Tokens).heard_at,
+        secondary.federation().replication_progress(Table::Tokens).last_contact,
         Timestamp::EPOCH,
         "a part is not all"
     );
@@ -56,7 +56,7 @@ fn a_fresh_secondary_reads_many_tokens_in_pages_and_goes_on_in_the_middle() {
         "and the reading goes on"
     );
     follow_all(&primary, &mut secondary);
-    assert_eq!(secondary.federation().replication_progress(Table::Tokens).heard_at, START);
+    assert_eq!(secondary.federation().replication_progress(Table::Tokens).last_contact, START);
     expect_equal(&primary, &secondary);
     let cursor = secondary.federation().replication_progress(Table::Tokens).cursor;
     assert_eq!((cursor.reading, cursor.after), (None, None));

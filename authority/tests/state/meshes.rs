@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     Command, Outcome, State,
     id::{FeatureLevel, Revision},
-    issuance::{Grant, Holder, Issuance, Keeper, Review},
+    issuance::{Grant, Holder, HolderId, Issuance, Review},
     login::{AuthMethod, KUBERNETES},
     mesh::{MeshConfirmation, MeshKind, OutdatedMesh, ProxyAnnouncement, ProxyCount},
     plan::{
@@ -43,7 +43,7 @@ fn issue(state: &mut State, mesh: MeshKind, pod: &str, issuer: &str) {
     let leaf = Issuance {
         identity: identity.into(),
         grant: Grant::Review(Review { method: name("platform"), digest: digest("web") }.into()).into(),
-        holder: Holder { keeper: Keeper::Pod("shop/web".into()), slot: pod.into() }.into(),
+        holder: Holder { id: HolderId::Pod("shop/web".into()), slot: pod.into() }.into(),
         issuer: key_id(issuer),
         ..issuance(state.index(), "web", START)
     };
@@ -53,12 +53,12 @@ fn issue(state: &mut State, mesh: MeshKind, pod: &str, issuer: &str) {
 
 /// Starts a rotation to `root N`, and completes every step before its activation.
 fn prepare(state: &mut State, number: u32, cause: RotationCause, is_cross_signed: bool) {
-    let (root, expected_active) = (format!("root {number}"), state.roots().mesh().active().unwrap().made.id);
+    let (root, expected_active) = (format!("root {number}"), state.roots().mesh().active().unwrap().material.id);
     let request = RotationRequest { cause, expected_active, is_cross_signed, ..rotation_from("") };
     done(state, Command::StartRotation(request.into()));
     done(state, publish_rotation_root(state, &root));
     if is_cross_signed {
-        done(state, bridge_to(state, &root));
+        done(state, cross_cert_for(state, &root));
     }
     issuer_under(state, &root, &format!("issuer {number}"));
     acknowledge(state);

@@ -264,7 +264,7 @@ fn note_connection(state: &mut State, destination: &str) {
 /// The bind names of all rules, then the destinations of all observed connections.
 fn references(state: &State) -> Vec<String> {
     let rules = state.access().logins().rules().map(|rule| rule.name.clone());
-    rules.chain(state.access().flows().all().map(|flow| flow.seen.destination.to_string())).collect()
+    rules.chain(state.access().flows().all().map(|flow| flow.observation.destination.to_string())).collect()
 }
 
 #[test]
@@ -316,7 +316,8 @@ fn a_deletion_keeps_the_traffic_of_a_partners_namespace_with_the_same_name() {
     assert_eq!(propose(&mut state, START, Command::NoteFlows(seen.into())), Outcome::Done);
     let role = deleted(&state, "team-a");
     assert_eq!(put(&mut state, &role), Outcome::Done);
-    let left: Vec<&str> = state.access().flows().all().map(|flow| flow.seen.source.trust_domain.as_str()).collect();
+    let left: Vec<&str> =
+        state.access().flows().all().map(|flow| flow.observation.source.trust_domain.as_str()).collect();
     assert_eq!(left, ["partner.test"]);
 }
 

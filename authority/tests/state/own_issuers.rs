@@ -30,7 +30,7 @@ fn a_server_asks_for_one_issuer_at_a_time_and_under_no_root_that_is_left() {
     let signed = SignedIssuer { certificate: der("k1"), ..signed_issuer(1, secondary.index(), START.minus(HOUR)) };
     done(&mut secondary, Command::RecordIssuer(signed));
     assert_eq!(next_root_to_request(&own(&secondary), |_| false), Some(key_id("root 2")));
-    for step in [bridge_to, activate] {
+    for step in [cross_cert_for, activate] {
         let command = step(&primary, "root 2");
         done(&mut primary, command);
     }

@@ -160,7 +160,7 @@ fn only_routine_rotations_wait_and_never_until_the_active_root_expires() {
     for cause in [RollBack, Compromise, NotYetValid] {
         assert_eq!(partner_wait(&state, cause, START, None), None, "{cause:?}");
     }
-    let expiry = state.roots().mesh().active().unwrap().made.not_after;
+    let expiry = state.roots().mesh().active().unwrap().material.not_after;
     assert_eq!(partner_wait(&state, Expiry, expiry.minus(HINT), None), Some(HINT / 2));
     assert_eq!(partner_wait(&state, Expiry, expiry.plus(HINT), None), None);
 }

@@ -42,7 +42,7 @@ fn write(state: &mut State, id: &str, shared_with: Option<&str>) {
     let provider = ExternalProvider {
         id: id.into(),
         kind: "vault".into(),
-        place: id.into(),
+        location: id.into(),
         settings: SealedKey { ciphertext, slots: state.cluster().sealing_slots(), ..sealed(&[]) },
         written_at: START,
         created: Revision(0),
@@ -68,8 +68,8 @@ fn remove(state: &mut State, node: u64) {
 
 fn rotate(state: &mut State, provider: &str, label: &str) {
     let request = RotationRequest {
-        expected_active: state.roots().mesh().active().unwrap().made.id,
-        wanted: RootSource::Generated { provider: provider.into(), key_kind: KeyKind::EcP256 },
+        expected_active: state.roots().mesh().active().unwrap().material.id,
+        source: RootSource::Generated { provider: provider.into(), key_kind: KeyKind::EcP256 },
         is_cross_signed: false,
         ..rotation_from("")
     };
@@ -89,7 +89,7 @@ fn rotate(state: &mut State, provider: &str, label: &str) {
 /// Returns the exposed roots after a restart from a snapshot.
 fn exposed_roots(state: &State) -> Vec<KeyId> {
     let providers = State::from_records(state.to_records()).unwrap().exposed_providers();
-    providers.iter().flat_map(|exposed| &exposed.roots).map(|root| root.made.id).collect()
+    providers.iter().flat_map(|exposed| &exposed.roots).map(|root| root.material.id).collect()
 }
 
 #[test]

@@ -94,7 +94,7 @@ fn a_compromised_root_leaves_the_bundle_when_no_leaf_in_use_is_under_it() {
     done(&mut state, command);
     let former = state.issuance().issuers().find(|issuer| issuer.root == key_id("root 1")).unwrap().id;
     assert_eq!(early_renewal_window(&state, &former, DEFAULT_RENEWAL_RATE), Some(Duration::ZERO), "not paced");
-    assert!(state.roots().mesh().active().unwrap().bridge.is_none());
+    assert!(state.roots().mesh().active().unwrap().cross_cert.is_none());
     let (id, mut raised) = (state.roots().rotation().unwrap().id, state.clone());
     raise(&mut raised);
     let refusal = refused(&mut raised, Command::RollBack { rotation: id });

@@ -4,13 +4,13 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use carrack_authority::{
     Command, Outcome, State,
-    issuance::{Holder, Issuance, Keeper},
+    issuance::{Holder, HolderId, Issuance},
 };
 
 use crate::{rotations::done, world::*};
 
 fn serve(state: &mut State, number: u64, service: &str, agent: &str, pod: &str) {
-    let holder = Arc::new(Holder { keeper: Keeper::Agent(name(agent)), slot: pod.into() });
+    let holder = Arc::new(Holder { id: HolderId::Agent(name(agent)), slot: pod.into() });
     let leaf = Issuance { holder, ..issuance(number, service, START) };
 
     let outcome = propose(state, START, Command::RecordPodLeaf(leaf, BTreeSet::new(), served_pod(pod)));

@@ -70,9 +70,9 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     }
     hear(&mut secondary, &primary);
     let stands = |activation| {
-        let mut standing = secondary.own_standing(|_| false);
+        let mut standing = secondary.own_progress(|_| false);
         standing.activation = activation;
-        Command::AnnounceStanding { datacenter: name("dc2"), cluster: SECONDARY, standing: Box::new(standing) }
+        Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress: Box::new(standing) }
     };
     assert!(refused(&mut copy, stands(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("latest root activation is number 1"));
     done(&mut copy, stands(9));
@@ -80,7 +80,7 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
     assert_eq!(copy.roots().forgotten_activation(&name("dc2")), Some(4));
 
     done(&mut copy, start_rotation("root 1"));
-    for step in [publish_rotation_root, bridge_to] {
+    for step in [publish_rotation_root, cross_cert_for] {
         let command = step(&copy, "another root");
         done(&mut copy, command);
     }

@@ -49,7 +49,7 @@ fn a_revoked_leaf_keeps_no_root_waiting() {
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let record = state.issuance().log().after(0).next().expect("a leaf").issuance.clone();
     rotate_to(&mut state, "root 2", "issuer 2");
-    let left = |state: &State| state.own_standing(|_| false).for_root(&key_id("root 1")).unwrap().current;
+    let left = |state: &State| state.own_progress(|_| false).for_root(&key_id("root 1")).unwrap().current;
     let before = left(&state);
     let revoked = Command::RevokeLeaf { serial: record.serial, until: record.not_after, reason: "gone".into() };
     done(&mut state, revoked.clone());
@@ -67,7 +67,7 @@ fn a_leaf_that_outlives_its_revocation_is_in_use_again_on_every_server() {
     propose(&mut state, START, Command::RecordIssuance(issuance(1, "web", START))).into_result().unwrap();
     let serial = state.issuance().log().after(0).next().expect("a leaf").issuance.serial;
     rotate_to(&mut state, "root 2", "issuer 2");
-    let left = |state: &State| state.own_standing(|_| false).for_root(&key_id("root 1")).unwrap().current;
+    let left = |state: &State| state.own_progress(|_| false).for_root(&key_id("root 1")).unwrap().current;
     let before = left(&state);
     // Who revokes a leaf of another datacenter says himself when it ends, and may be wrong.
     let revoke = |until| Command::RevokeLeaf { serial, until, reason: "gone".into() };

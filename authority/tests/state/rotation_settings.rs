@@ -69,7 +69,7 @@ fn an_overdue_schedule_waits_for_the_former_primary_and_for_every_secondary() {
 
     for steps in [[removal.clone(), Command::DismissLostServers], [Command::DismissLostServers, removal]] {
         let mut dc2 = scheduled_secondary();
-        let root = dc2.root_after_promotion().unwrap().made.id;
+        let root = dc2.root_after_promotion().unwrap().material.id;
         done(&mut dc2, Command::Promote { root_key: Some((root, sealed(&[(1, "a")]))) });
 
         for step in steps {

@@ -15,7 +15,8 @@ use carrack_authority::{
     },
     root::{Ca, NewRoot, RootPhase},
     rotation::{
-        CLOCK_SKEW, RETIRED_MAX, RootSource, RotationCause, RotationControl, RotationEnd, RotationRequest, Standing,
+        CLOCK_SKEW, RETIRED_MAX, RootSource, RotationCause, RotationControl, RotationEnd, RotationProgress,
+        RotationRequest,
     },
     state::RootDependency,
     time::Timestamp,
@@ -59,7 +60,7 @@ pub(crate) fn phases(state: &State) -> Vec<(&'static str, u64)> {
 /// A rotation begins, and its root has its bridge.
 pub(crate) fn prepare(state: &mut State) {
     done(state, start_rotation("root 1"));
-    for step in [publish_rotation_root, bridge_to] {
+    for step in [publish_rotation_root, cross_cert_for] {
         let command = step(state, "root 2");
         done(state, command);
     }
@@ -69,7 +70,7 @@ pub(crate) fn prepare(state: &mut State) {
 pub(crate) fn planned(state: &State) -> Option<Command> {
     Some(match rotate(state, state.now(), &Presence::default()).step? {
         RotationStep::GenerateRoot { .. } => publish_rotation_root(state, "root 2"),
-        RotationStep::CrossSign { .. } => bridge_to(state, "root 2"),
+        RotationStep::CrossSign { .. } => cross_cert_for(state, "root 2"),
         RotationStep::Activate { root, expected, expected_active } => {
             Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active }
         }
@@ -110,16 +111,18 @@ fn a_rotation_goes_through_its_phases_and_each_refusal_says_why() {
 
     story.title("it gets its bridge");
     story.step("activation before", activate(&story.state, "root 2"));
-    let Command::CrossSignRoot { root, expected, bridge } = bridge_to(&story.state, "root 2") else { unreachable!() };
+    let Command::CrossSignRoot { root, expected, cross_cert: bridge } = cross_cert_for(&story.state, "root 2") else {
+        unreachable!()
+    };
     let spoiled = |edit: fn(&mut carrack_authority::root::CrossCert)| {
         let mut bridge = bridge.clone();
         edit(&mut bridge);
-        Command::CrossSignRoot { root, expected, bridge }
+        Command::CrossSignRoot { root, expected, cross_cert: bridge }
     };
     story.step("that ends in an hour", spoiled(|bridge| bridge.not_after = START.plus(HOUR)));
     story.step("that outlives the roots", spoiled(|bridge| bridge.not_after = START.plus(DAY * 3651)));
     story.step("by the new root itself", spoiled(|bridge| bridge.signed_by = key_id("root 2")));
-    story.step("well", bridge_to(&story.state, "root 2"));
+    story.step("well", cross_cert_for(&story.state, "root 2"));
 
     story.title("it is paused and goes on");
     let control = |rotation, control| Command::ControlRotation { rotation, control };
@@ -207,11 +210,11 @@ fn a_server_that_is_away_is_not_waited_for_and_force_waives_agents_alone() {
     );
 }
 
-pub(crate) fn standing(activation: u64, edit: impl FnOnce(&mut Standing), of: &State) -> Command {
-    let mut standing = of.own_standing(|_| false);
+pub(crate) fn standing(activation: u64, edit: impl FnOnce(&mut RotationProgress), of: &State) -> Command {
+    let mut standing = of.own_progress(|_| false);
     standing.activation = activation;
     edit(&mut standing);
-    Command::AnnounceStanding { datacenter: name("dc2"), cluster: SECONDARY, standing: Box::new(standing) }
+    Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress: Box::new(standing) }
 }
 
 #[test]
@@ -222,7 +225,7 @@ fn other_datacenters_are_waited_for_until_an_operator_decides() {
     acknowledge(&mut state);
     issuer_under(&mut state, "root 2", "issuer 2");
     let lacks = |state: &State| match &*rotate(state, state.now(), &Presence::default()).waits {
-        [Wait { detail: Detail::Datacenter { lacks, .. }, .. }] => Some(*lacks),
+        [Wait { detail: Detail::Datacenter { missing: lacks, .. }, .. }] => Some(*lacks),
         [] => None,
         waits => panic!("{waits:?}"),
     };
@@ -382,7 +385,7 @@ fn the_hours_by_which_a_root_begins_earlier_than_it_was_made_do_not_count_toward
     let mut state = issuing();
     let root = NewRoot { not_after: START.plus(HOUR * 6), ..new_root("root 2", START.minus(DAY), None) };
     let wanted = RootSource::Supplied(Box::new(root));
-    let request = RotationRequest { wanted, is_cross_signed: false, ..rotation_from("root 1") };
+    let request = RotationRequest { source: wanted, is_cross_signed: false, ..rotation_from("root 1") };
     done(&mut state, Command::StartRotation(Box::new(request)));
     done(&mut state, Command::RequestIssuer(issuer_request(1, "root 2", "issuer 2")));
     let signed = SignedIssuer { certificate: der("issuer 2"), ..signed_issuer(1, state.index(), START.minus(DAY)) };
@@ -409,7 +412,7 @@ fn a_root_that_was_made_while_the_clocks_were_ahead_is_rotated_away_from_by_itse
     };
     root.not_before = START.plus(DAY * 400);
     done(&mut state, Command::PublishRotationRoot { rotation, expected, root });
-    let bridge = bridge_to(&state, "root 2");
+    let bridge = cross_cert_for(&state, "root 2");
     done(&mut state, bridge);
     done(&mut state, Command::RequestIssuer(issuer_request(1, "root 2", "issuer 2")));
     let signed = signed_issuer(1, state.index(), START.plus(DAY * 400));
@@ -460,7 +463,7 @@ fn a_rotation_gives_up_waiting_for_those_who_are_slow_to_follow() {
     let mut state = issuing();
     admit_dc2(&mut state);
     done(&mut state, start_rotation("root 1"));
-    for step in [publish_rotation_root, bridge_to, activate] {
+    for step in [publish_rotation_root, cross_cert_for, activate] {
         let command = step(&state, "root 2");
         done(&mut state, command);
     }
@@ -481,7 +484,7 @@ fn only_so_many_roots_drain() {
         let later = state.now().plus(HOUR / 60);
         propose(&mut state, later, Command::SetHalt { halted: false });
     }
-    let active = state.roots().mesh().active().unwrap().made.id;
+    let active = state.roots().mesh().active().unwrap().material.id;
     let request = RotationRequest { expected_active: active, ..rotation_from("") };
     let refused = refused(&mut state, Command::StartRotation(Box::new(request)));
     assert!(refused.contains(&key_id("root 1").to_string()), "{refused}");
@@ -491,7 +494,8 @@ fn only_so_many_roots_drain() {
 fn a_root_of_the_operators_own_is_published_as_the_rotation_begins() {
     let mut state = issuing();
     let own = || Box::new(new_root("own", START.minus(HOUR), Some(sealed(&[(1, "a")]))));
-    let begin = |wanted| Command::StartRotation(Box::new(RotationRequest { wanted, ..rotation_from("root 1") }));
+    let begin =
+        |wanted| Command::StartRotation(Box::new(RotationRequest { source: wanted, ..rotation_from("root 1") }));
     let stranger = Box::new(new_root("own", START, Some(sealed(&[(1, "a"), (2, "b")]))));
     assert!(refused(&mut state, begin(RootSource::Supplied(stranger))).contains("recipients of the sealed key"));
     done(&mut state, begin(RootSource::Supplied(own())));

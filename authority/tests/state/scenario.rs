@@ -116,14 +116,14 @@ impl Site {
         };
 
         let active = self.state.roots().mesh().active().filter(|_| self.backup.cluster().primary().is_none());
-        let later_root = active.filter(|root| self.backup.roots().mesh().find(&root.made.id).is_none());
+        let later_root = active.filter(|root| self.backup.roots().mesh().find(&root.material.id).is_none());
 
         Operation::Recover {
             index,
             now: self.backup.cluster().clock().to_entry_stamp(self.state.now()),
             server_root: Box::new(new_root(&label, START, Some(sealed(&[(member.node.0, "a")])))),
             member: Box::new(member),
-            later_roots: later_root.iter().map(|root| root.made.clone()).collect(),
+            later_roots: later_root.iter().map(|root| root.material.clone()).collect(),
         }
     }
 }

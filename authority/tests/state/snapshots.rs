@@ -162,7 +162,7 @@ fn two_active_roots_are_refused() {
     let mut records = records();
     let root = full().roots().mesh().active().cloned().unwrap();
     let mut second = Root::clone(&root);
-    second.made.id = key_id("x");
+    second.material.id = key_id("x");
     records.push(StateRecord::Root(Ca::Mesh, Arc::new(second)));
     assert!(error_of(records).to_string().ends_with("rest of the snapshot: another root is also in the active phase"));
     let error = error_after(|record| {

@@ -7,7 +7,7 @@ use carrack_authority::{
     acl::{NodeIdentity, PolicyId, RoleId, ServiceIdentity, Token},
     ca_config::CaConfig,
     id::{Digest, FeatureLevel, NodeId, Revision, Serial},
-    issuance::{Grant, Holder, Issuance, Keeper, Review},
+    issuance::{Grant, Holder, HolderId, Issuance, Review},
     issuer::SignedIssuer,
     member::{AdmitServer, ServerCertificate, ServerCertificateRequest},
     root::Ca,
@@ -259,7 +259,7 @@ fn roots_are_published_activated_and_sealed_anew() {
     story.step("root 2", publish(new_root("root 2", START, Some(sealed(&[(1, "a"), (2, "b")])))));
     story.step("a rotation", start_rotation("root 1"));
     story.step("root 2", publish_rotation_root(&story.state, "root 2"));
-    story.step("its bridge", bridge_to(&story.state, "root 2"));
+    story.step("its bridge", cross_cert_for(&story.state, "root 2"));
     let seen = at(&story, "root 2");
     story.step("active after none", activate("root 2", seen, None));
     story.step("active after root 1", activate("root 2", seen, Some("root 1")));
@@ -321,17 +321,20 @@ fn issuing_is_a_committed_decision() {
     story.step("with a deadline in an hour", record(Issuance { deadline: now.plus(HOUR), ..leaf(1) }));
     story.step("with a negative serial", record(Issuance { serial: Serial([0x80; 20]), ..leaf(1) }));
     story.step("with the serial zero", record(Issuance { serial: Serial([0; 20]), ..leaf(1) }));
-    let holder = |keeper, slot: &str| Arc::new(Holder { keeper, slot: slot.into() });
+    let holder = |keeper, slot: &str| Arc::new(Holder { id: keeper, slot: slot.into() });
     story.step(
         "in a slot of 65 bytes",
-        record(Issuance { holder: holder(Keeper::Server(NodeId(1)), &"x".repeat(65)), ..leaf(1) }),
+        record(Issuance { holder: holder(HolderId::Server(NodeId(1)), &"x".repeat(65)), ..leaf(1) }),
     );
-    story.step("kept by another server", record(Issuance { holder: holder(Keeper::Server(NodeId(2)), ""), ..leaf(1) }));
+    story.step(
+        "kept by another server",
+        record(Issuance { holder: holder(HolderId::Server(NodeId(2)), ""), ..leaf(1) }),
+    );
     story.step("of an unknown issuer", record(Issuance { issuer: key_id("x"), ..leaf(1) }));
     story.step_of(
         2,
         "from another server than its issuer's",
-        record(Issuance { holder: holder(Keeper::Login(accessor(1)), ""), ..leaf(1) }),
+        record(Issuance { holder: holder(HolderId::Login(accessor(1)), ""), ..leaf(1) }),
     );
     story.step("from before its issuer", record(Issuance { not_before: now.minus(DAY), ..leaf(1) }));
     story.step("past its issuer's end", record(Issuance { not_after: now.plus(DAY * 366), ..leaf(1) }));
@@ -372,7 +375,7 @@ fn issuing_is_a_committed_decision() {
     story.title("a newer leaf of the same holder, slot and identity supersedes");
     let now = story.now;
     let leaf = |number: u64| issuance(number, "web", now);
-    story.step("another slot", record(Issuance { holder: holder(Keeper::Server(NodeId(1)), "other"), ..leaf(2) }));
+    story.step("another slot", record(Issuance { holder: holder(HolderId::Server(NodeId(1)), "other"), ..leaf(2) }));
     story.step("another identity", record(Issuance { identity: service("dc1", "db"), ..leaf(3) }));
     story.step("the same", record(leaf(4)));
     story.show();
@@ -447,7 +450,7 @@ fn issuing_follows_roots_issuers_and_configuration() {
     story.title("another root becomes active");
     story.step("a rotation", start_rotation("root 1"));
     story.step("root 2 is published", publish_rotation_root(&story.state, "root 2"));
-    story.step("root 2 has a bridge", bridge_to(&story.state, "root 2"));
+    story.step("root 2 has a bridge", cross_cert_for(&story.state, "root 2"));
     story.step("an issuer under it", Command::RequestIssuer(issuer_request(1, "root 2", "issuer 2")));
     let expected = story.state.issuance().issuer_requests().next().unwrap().revision.0;
     let signed = SignedIssuer { certificate: der("2"), ..signed_issuer(1, expected, START.minus(HOUR)) };

@@ -143,7 +143,7 @@ fn reattached_datacenters_keep_their_members_and_have_no_root_key() {
 
         assert_eq!(state.cluster().primary(), Some(&name("dc2")));
         assert_eq!(state.federation().datacenters().count(), 2);
-        assert!(state.roots().mesh().active().unwrap().made.sealed_key.is_none());
+        assert!(state.roots().mesh().active().unwrap().material.sealed_key.is_none());
         assert!(!state.cluster().is_halted() && !state.is_halt_unknown(START, Some(HOUR)));
     }
 }

@@ -12,7 +12,7 @@ use crate::{rotations::done, world::*};
 
 /// A leaf under the root that was rotated to last.
 fn issue(state: &mut State, number: u64) {
-    let active = state.roots().mesh().active().unwrap().made.id;
+    let active = state.roots().mesh().active().unwrap().material.id;
     let live = state
         .issuance()
         .issuers()

@@ -36,7 +36,7 @@ fn sums_grow_and_the_last_decision_stands() {
     let first_at = state.now();
     propose(&mut state, first_at.plus(HOUR), Command::NoteFlows(vec![seen("web", "db", 0, 2)]));
     let flow = state.access().flows().find(&name("db"), &seen("web", "db", 0, 0).source).unwrap();
-    assert_eq!((flow.seen.allowed, flow.seen.denied, flow.seen.is_allowed), (3, 2, false));
+    assert_eq!((flow.observation.allowed, flow.observation.denied, flow.observation.is_allowed), (3, 2, false));
     assert_eq!((flow.first_at, flow.last_at), (first_at, first_at.plus(HOUR)));
     let records: Vec<_> = state.to_records().collect();
     assert!(State::from_records(records.clone()).unwrap().to_records().eq(records));

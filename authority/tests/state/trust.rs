@@ -138,7 +138,7 @@ fn the_bundles_number_grows_exactly_when_its_content_changes() {
     done(&mut state, published);
     let second = state.roots().bundle_sequence();
     assert!(second > first);
-    let bridged = bridge_to(&state, "root 2");
+    let bridged = cross_cert_for(&state, "root 2");
     done(&mut state, bridged);
     assert_eq!(state.roots().bundle_sequence(), second, "what is served beside a root is not in the bundle");
     done(&mut state, Command::DeleteJwtKey { key: key_id("a") });
@@ -152,7 +152,7 @@ pub(crate) fn bundle(trust_domain: &str, document: &str) -> FederatedBundle {
         trust_domain: trust_domain.parse().unwrap(),
         document: document.into(),
         endpoint: None,
-        came_at: START,
+        received_at: START,
         created: Revision(0),
         modified: Revision(0),
     }

@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, Outcome, State,
     crl::subscriber::SubscriberId,
     id::{KeyId, NodeId, Revision},
-    issuance::{Holder, Issuance, Keeper},
+    issuance::{Holder, HolderId, Issuance},
     party::{
         LoadedTrust, PARTIES_PER_COMMAND_MAX, PROGRAMS_PER_SERVICE_MAX, PartyCommand, PartyDisconnection, PartyId,
         PartyReport,
@@ -60,7 +60,7 @@ fn disconnect_from(state: &mut State, server: NodeId) {
 }
 
 fn issue(state: &mut State, leaf: Issuance) {
-    let holder = Holder { keeper: Keeper::Agent(name("host")), slot: "web".into() }.into();
+    let holder = Holder { id: HolderId::Agent(name("host")), slot: "web".into() }.into();
     let outcome = propose(state, START, Command::RecordIssuance(Issuance { holder, ..leaf }));
     assert!(matches!(outcome, Outcome::Recorded { .. }), "{outcome:?}");
 }
@@ -206,8 +206,8 @@ fn a_revoked_leaf_harms_only_a_disconnected_agent_that_authorizes() {
 #[test]
 fn a_secondary_is_reported_until_it_has_dropped_a_revoked_root() {
     let report_current_roots = |state: &mut State| {
-        let standing = state.own_standing(|_| false).into();
-        done(state, Command::AnnounceStanding { datacenter: name("dc2"), cluster: SECONDARY, standing });
+        let standing = state.own_progress(|_| false).into();
+        done(state, Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress: standing });
     };
 
     let mut state = issuing();

@@ -9,7 +9,7 @@ use carrack_authority::{
     command::Bootstrap,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
     intention::{Action, Effect, Intention, Party, Permission, permission::PathTest},
-    issuance::{Grant, Holder, Issuance, Keeper, ServedPod},
+    issuance::{Grant, Holder, HolderId, Issuance, ServedPod},
     issuer::{IssuerRequest, SignedIssuer},
     key::{Der, KeyKind},
     member::{Addresses, AdmitServer, JoinToken, Member},
@@ -265,7 +265,7 @@ pub(crate) fn issuance(number: u64, of: &str, at: Timestamp) -> Issuance {
         not_before: at.minus(Duration::from_secs(60)),
         not_after: at.plus(DAY),
         issuer: key_id("issuer a"),
-        holder: Arc::new(Holder { keeper: Keeper::Server(NodeId(1)), slot: of.into() }),
+        holder: Arc::new(Holder { id: HolderId::Server(NodeId(1)), slot: of.into() }),
         deadline: at.plus(Duration::from_secs(5)),
     }
 }
@@ -315,7 +315,7 @@ pub(crate) fn rotation_from(active: &str) -> RotationRequest {
     RotationRequest {
         cause: RotationCause::Operator,
         expected_active: key_id(active),
-        wanted: RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::EcP256 },
+        source: RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::EcP256 },
         is_cross_signed: true,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
@@ -336,20 +336,20 @@ pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
 }
 
 /// The bridge from the active root to another one, for as long as both live.
-pub(crate) fn bridge_to(state: &State, root: &str) -> Command {
+pub(crate) fn cross_cert_for(state: &State, root: &str) -> Command {
     let (active, new) = (state.roots().mesh().active().unwrap(), state.roots().mesh().find(&key_id(root)).unwrap());
     let bridge = CrossCert {
         certificate: der(&format!("bridge to {root}")),
-        signed_by: active.made.id,
-        not_before: active.made.not_before,
-        not_after: active.made.not_after.min(new.made.not_after),
+        signed_by: active.material.id,
+        not_before: active.material.not_before,
+        not_after: active.material.not_after.min(new.material.not_after),
     };
-    Command::CrossSignRoot { root: key_id(root), expected: new.modified, bridge: Box::new(bridge) }
+    Command::CrossSignRoot { root: key_id(root), expected: new.modified, cross_cert: Box::new(bridge) }
 }
 
 pub(crate) fn activate(state: &State, root: &str) -> Command {
     let expected = state.roots().mesh().find(&key_id(root)).unwrap().modified;
-    let expected_active = state.roots().mesh().active().map(|root| root.made.id);
+    let expected_active = state.roots().mesh().active().map(|root| root.material.id);
     Command::ActivateRoot { ca: Ca::Mesh, root: key_id(root), expected, expected_active }
 }
 
@@ -363,10 +363,10 @@ pub(crate) fn issuer_under(state: &mut State, root: &str, issuer: &str) {
 
 /// Rotates to another root, without waiting for anybody.
 pub(crate) fn rotate_to(state: &mut State, root: &str, issuer: &str) {
-    let active = state.roots().mesh().active().unwrap().made.id;
+    let active = state.roots().mesh().active().unwrap().material.id;
     let request = RotationRequest { expected_active: active, ..rotation_from("") };
     assert_eq!(propose(state, state.now(), Command::StartRotation(Box::new(request))), Outcome::Done);
-    for step in [publish_rotation_root, bridge_to] {
+    for step in [publish_rotation_root, cross_cert_for] {
         let command = step(state, root);
         assert_eq!(propose(state, state.now(), command), Outcome::Done);
     }

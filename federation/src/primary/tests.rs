@@ -250,7 +250,7 @@ async fn a_follower_is_told_each_minute_what_it_must_have() {
     heard(&mut stream).await;
     let mut digests = Vec::new();
     for _ in 0..20 {
-        digests.push(heard(&mut stream).await.digests.lasting);
+        digests.push(heard(&mut stream).await.digests.permanent);
     }
     assert_eq!(digests[0], Some(Digest([1; 32])));
     let told = digests.iter().flatten().count();
@@ -266,7 +266,7 @@ async fn a_table_that_changes_every_second_is_compared_too() {
     for number in 2..150 {
         tokio::time::advance(Duration::from_secs(1)).await;
         log.apply(put(u128::from(number), false));
-        if let Some(digest) = heard(&mut stream).await.digests.lasting {
+        if let Some(digest) = heard(&mut stream).await.digests.permanent {
             assert_eq!(digest, Digest([number - 1; 32]), "it is of what was told before it");
             assert!(matches!(heard(&mut stream).await.change, Change::Tokens { .. }));
             compared += 1;

@@ -15,7 +15,7 @@ use carrack_authority::{
     key::Der,
     plan::sign::{SignIssuer, requested_issuers},
     plan::waits::{Presence, Waits},
-    rotation::{STANDING_REPORT_INTERVAL, Standing},
+    rotation::{PROGRESS_REPORT_INTERVAL, RotationProgress},
     time::Timestamp,
     x509::{
         CertificateFacts,
@@ -65,7 +65,7 @@ pub enum Input {
     /// The result of reporting this datacenter's addresses and server list to the primary.
     Announced(Announcement, Result<(), WanError>),
     /// The result of reporting this datacenter's rotation status to the primary.
-    StatusReported(Standing, Result<(), WanError>),
+    StatusReported(RotationProgress, Result<(), WanError>),
 }
 
 /// An operation that the state machine requests from its driver.
@@ -88,7 +88,7 @@ pub enum Action {
     /// Report this datacenter's addresses and server list to the primary.
     Announce(Announcement),
     /// Report this datacenter's rotation status to the primary.
-    ReportStatus(Standing),
+    ReportStatus(RotationProgress),
 }
 
 /// The output of one step of the state machine.
@@ -208,7 +208,7 @@ pub struct SecondaryMachine {
     streams: BTreeMap<Table, Stream>,
     signing: BTreeMap<NodeId, PendingIssuer>,
     announcing: ReportSender<Announcement>,
-    standing: ReportSender<Standing>,
+    standing: ReportSender<RotationProgress>,
     presence: Presence,
     /// The cluster time of the latest observation.
     cluster_time: Timestamp,
@@ -306,14 +306,14 @@ impl SecondaryMachine {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
         if let Some(since) = stream.since {
-            let silent_since = status.heard.map_or(since, |heard| heard.max(since));
+            let silent_since = status.last_contact.map_or(since, |heard| heard.max(since));
             if now < silent_since + STREAM_IDLE_TIMEOUT {
                 return wake(verdict, silent_since + STREAM_IDLE_TIMEOUT);
             }
             stream.since = None;
             stream.retry.failed(now);
             status.is_open = false;
-            status.trouble = Some(StreamError::Other(format!(
+            status.last_error = Some(StreamError::Other(format!(
                 "no message was received from the primary for {} s",
                 STREAM_IDLE_TIMEOUT.as_secs()
             )));
@@ -340,14 +340,14 @@ impl SecondaryMachine {
         let heard = self.without_refused_roots(state, heard);
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
-        (status.is_open, status.heard, status.primary_revision) = (true, Some(now), heard.primary_revision);
+        (status.is_open, status.last_contact, status.primary_revision) = (true, Some(now), heard.primary_revision);
         status.lag = if heard.is_all { 0 } else { heard.primary_revision.0.saturating_sub(heard.to.revision.0) };
         let progress = state.federation().replication_progress(table);
         let is_news = heard.change != Change::Nothing || heard.to != progress.cursor;
-        let is_due = state.now().since(progress.heard_at) >= SYNC_RECORD_INTERVAL;
-        if !is_news && !is_due && progress.heard_at != Timestamp::EPOCH {
+        let is_due = state.now().since(progress.last_contact) >= SYNC_RECORD_INTERVAL;
+        if !is_news && !is_due && progress.last_contact != Timestamp::EPOCH {
             stream.retry = Retry::default();
-            status.trouble = None;
+            status.last_error = None;
             return Some(Action::Continue(table));
         }
         if is_first_resync_page(&heard.change) {
@@ -391,7 +391,7 @@ impl SecondaryMachine {
             from.revision
         );
         tracing::error!(%table, "{trouble}");
-        self.status.streams.entry(table).or_default().trouble = Some(StreamError::Other(trouble));
+        self.status.streams.entry(table).or_default().last_error = Some(StreamError::Other(trouble));
         let (primary, to, change) = (primary(state)?.cluster, Cursor::default(), Change::Nothing);
         let followed = ReplicationUpdate { primary, table, from, to, change, is_all: false };
         Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(followed))))
@@ -408,7 +408,7 @@ impl SecondaryMachine {
             }
             Ok(()) => {
                 stream.retry = Retry::default();
-                status.trouble = None;
+                status.last_error = None;
                 Action::Continue(table)
             }
             // Close the stream, so that the uncommitted update is fetched again from the committed cursor.
@@ -416,7 +416,7 @@ impl SecondaryMachine {
                 stream.since = None;
                 stream.retry.failed(now);
                 status.is_open = false;
-                status.trouble = Some(StreamError::Other(reason));
+                status.last_error = Some(StreamError::Other(reason));
                 Action::Close(table)
             }
         }
@@ -427,7 +427,7 @@ impl SecondaryMachine {
         if stream.since.take().is_some() {
             stream.retry.failed(now);
             let status = self.status.streams.entry(table).or_default();
-            (status.is_open, status.trouble) = (false, Some(reason));
+            (status.is_open, status.last_error) = (false, Some(reason));
         }
     }
 
@@ -454,7 +454,7 @@ impl SecondaryMachine {
             let (node, node_name, csr) = (member.node, member.name.clone(), request.csr.clone());
             verdict.actions.push(Action::Sign(
                 request.revision,
-                IssuerSigningRequest { node, node_name, root: root.made.id, csr },
+                IssuerSigningRequest { node, node_name, root: root.material.id, csr },
             ));
         }
     }
@@ -532,10 +532,10 @@ impl SecondaryMachine {
 
     /// Reports the rotation status. Changes that a rotation waits for are sent immediately, changed leaf counts are
     /// rate limited, and an unchanged status is resent as a heartbeat.
-    fn poll_status_report(&mut self, standing: Standing, now: Instant, verdict: &mut MachineOutput) {
-        let again = |told: &Standing, at: Instant| match told {
+    fn poll_status_report(&mut self, standing: RotationProgress, now: Instant, verdict: &mut MachineOutput) {
+        let again = |told: &RotationProgress, at: Instant| match told {
             told if told.differs_significantly(&standing) => None,
-            told if *told == standing => Some(at + STANDING_REPORT_INTERVAL),
+            told if *told == standing => Some(at + PROGRESS_REPORT_INTERVAL),
             _ => Some(at + COUNTS_REPORT_INTERVAL),
         };
         if self.standing.is_due(now, verdict, again) {
@@ -569,7 +569,7 @@ fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate:
     let cluster = state.cluster().identity().ok_or_else(|| "this datacenter is not bootstrapped".to_owned())?;
     let csr = VerifiedIssuerCsr::verify(request.request.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| format!("the local issuer CSR cannot be read: {error}"))?;
-    let root = CertificateFacts::read(request.root.made.certificate.as_bytes()).map_err(|error| wrong(&error))?;
+    let root = CertificateFacts::read(request.root.material.certificate.as_bytes()).map_err(|error| wrong(&error))?;
     let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
     let facts = check(log_time).map_err(|error| match check(state.cluster().clock().to_wall_time(log_time)) {
         Ok(_) => format!(

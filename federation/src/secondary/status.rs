@@ -28,13 +28,13 @@ pub struct StreamStatus {
     /// Whether a message has been received since the stream was opened.
     pub is_open: bool,
     /// When the last message was received.
-    pub heard: Option<Instant>,
+    pub last_contact: Option<Instant>,
     /// The primary's revision in the last message.
     pub primary_revision: Revision,
     /// The replication lag in revisions at the last message. Nonzero only while part of the table is still to be sent.
     pub lag: u64,
     /// The reason why the stream is closed or its last update was not applied.
-    pub trouble: Option<StreamError>,
+    pub last_error: Option<StreamError>,
 }
 
 /// The federation status of a secondary, as known to its leader.

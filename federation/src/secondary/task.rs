@@ -255,7 +255,8 @@ impl StreamReader {
         from: Cursor,
         reads: FeatureLevel,
     ) -> Result<(), WanError> {
-        let ReplicationStream { server, mut heard } = primary.watch_table(known, self.table, from, reads).await?;
+        let ReplicationStream { server, messages: mut heard } =
+            primary.watch_table(known, self.table, from, reads).await?;
         self.server.get_or_init(|| server);
         while let Some(heard) = heard.next().await {
             let heard = heard?;
@@ -263,7 +264,7 @@ impl StreamReader {
             // Skip the digest of expiring records if the stream started from the beginning, because it has missed
             // nothing. Any remaining difference is due to revocations that a restored primary has lost, and no resync
             // removes those here.
-            digests.ending.take_if(|_| from == Cursor::default());
+            digests.expiring.take_if(|_| from == Cursor::default());
             self.send(Input::Received(self.table, heard)).await;
             if self.proceeds.recv().await.is_none() {
                 return Ok(());
@@ -283,9 +284,9 @@ impl StreamReader {
         if state.federation().replication_progress(self.table).cursor != to {
             return false;
         }
-        let lasting = digests.lasting.map(|digest| (None, digest));
+        let lasting = digests.permanent.map(|digest| (None, digest));
         let ending =
-            digests.ending.filter(|(after, _)| state.now() < *after).map(|(after, digest)| (Some(after), digest));
+            digests.expiring.filter(|(after, _)| state.now() < *after).map(|(after, digest)| (Some(after), digest));
         for (ending_after, digest) in lasting.into_iter().chain(ending) {
             if self.log.digest(state.clone(), self.table, reads, ending_after).await.is_some_and(|own| own != digest) {
                 return true;

@@ -89,7 +89,7 @@ impl Reattachment<'_> {
             Err(error) => {
                 // If the token's addresses are outdated, replication from the current primary shows that it is old.
                 let is_connected =
-                    state.federation().replication_progress(Table::Datacenters).heard_at > self.started_at;
+                    state.federation().replication_progress(Table::Datacenters).last_contact > self.started_at;
                 if is_connected || matches!(error, ReattachError::Refused(_)) {
                     return Ok(ignore_unusable_token(state, &error));
                 }
@@ -120,7 +120,7 @@ impl Reattachment<'_> {
         let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
         let name = primary.name.clone();
         self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
-        let roots = state.roots().mesh().bundle().into_iter().map(|root| root.made.id.to_string());
+        let roots = state.roots().mesh().bundle().into_iter().map(|root| root.material.id.to_string());
         tracing::warn!(
             primary = %name,
             former_primary_cluster = current.map(tracing::field::display),

@@ -57,10 +57,10 @@ pub fn initial_https_problem(identity: &ServerIdentity) -> HttpsProblem {
 pub struct CertificateRenewalTask {
     pub identity: AgentIdentity,
     pub directory: Arc<AgentDirectory>,
-    pub shown: Arc<ServerIdentity>,
+    pub tls_identity: Arc<ServerIdentity>,
     pub link: Arc<ServerLink>,
     pub state_cache: Arc<StateCache>,
-    pub key_maker: Arc<dyn KeyFactory>,
+    pub key_factory: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
     /// `None` if `listen.https` is disabled.
     pub https_problem: Option<HttpsProblem>,
@@ -72,7 +72,7 @@ impl CertificateRenewalTask {
         let mut bundles = self.state_cache.bundles();
         let mut spread = jitter::spread(&*self.entropy);
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-        let kept = self.directory.credential(&*self.key_maker);
+        let kept = self.directory.credential(&*self.key_factory);
         let mut root = kept.ok().and_then(|kept| chain_root_id(&kept.chain_pem));
         // The time at which the certificate was first seen to need an early renewal.
         let mut left_at = None;
@@ -104,7 +104,7 @@ impl CertificateRenewalTask {
                     (spread, left_at) = (jitter::spread(&*self.entropy), None);
                     backoff.reset();
                     let now = self.state_cache.now();
-                    let facts = self.shown.facts().filter(|facts| regular_renewal_time(facts, spread) <= now);
+                    let facts = self.tls_identity.facts().filter(|facts| regular_renewal_time(facts, spread) <= now);
                     rests_until = facts.map_or(Timestamp::EPOCH, |facts| now.plus(facts.not_after.since(now) / 2));
                     sleep(DELAY_AFTER_RENEWAL).await;
                 }
@@ -127,7 +127,7 @@ impl CertificateRenewalTask {
         left_at: &mut Option<Timestamp>,
     ) -> Option<Timestamp> {
         let active = bundle.roots().iter().find(|root| root.phase == RootPhase::Active)?;
-        let facts = self.shown.facts()?;
+        let facts = self.tls_identity.facts()?;
         if self.state_cache.is_postdated(facts.not_before) {
             return Some(self.state_cache.now());
         }
@@ -136,8 +136,8 @@ impl CertificateRenewalTask {
         // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
         let in_time = if in_time <= self.state_cache.now() { in_time.max(rests_until) } else { in_time };
 
-        let within = self.shown.issuer().and_then(|issuer| bundle.told.leaving.get(&issuer).copied());
-        if root == Some(active.made.id) && within.is_none() {
+        let within = self.tls_identity.issuer().and_then(|issuer| bundle.update.leaving.get(&issuer).copied());
+        if root == Some(active.material.id) && within.is_none() {
             return Some(in_time);
         }
 
@@ -150,15 +150,18 @@ impl CertificateRenewalTask {
     /// Returns whether HTTPS clients that check CRLs would reject the certificate. The servers check only its key.
     fn is_revoked_for_https(&self, bundle: &CachedBundle) -> bool {
         self.https_problem.is_some()
-            && (self.shown.facts().is_some_and(|facts| self.state_cache.is_revoked(&facts.serial))
-                || self.shown.issuer().is_some_and(|issuer| bundle.told.revoked_issuers.find(&issuer).is_some()))
+            && (self.tls_identity.facts().is_some_and(|facts| self.state_cache.is_revoked(&facts.serial))
+                || self
+                    .tls_identity
+                    .issuer()
+                    .is_some_and(|issuer| bundle.update.revoked_issuers.find(&issuer).is_some()))
     }
 
     /// Requests a new certificate, starts presenting it, and returns its chain. If the servers refuse the loopback
     /// names, a certificate without them is requested only if the renewal `is_due`.
     async fn renew(&self, is_due: bool) -> Result<String, Box<dyn Error + Send + Sync>> {
-        let (key, identity) = (self.directory.load_or_generate_key(&*self.key_maker)?, self.identity.spiffe());
-        let csr = |name| build_agent_csr(&name, &key, &*self.key_maker);
+        let (key, identity) = (self.directory.load_or_generate_key(&*self.key_factory)?, self.identity.spiffe());
+        let csr = |name| build_agent_csr(&name, &key, &*self.key_factory);
         let mut named = None;
         if let Some(problem) = &self.https_problem {
             match self.link.renew(&csr(RequestedName::LoopbackLeaf(&identity))?).await {
@@ -180,9 +183,9 @@ impl CertificateRenewalTask {
             Some((response, problem)) => (response, Some(problem)),
             None => (self.link.renew(&csr(RequestedName::Leaf(&identity))?).await?, None),
         };
-        let chain_pem = chain_from_response(&answer, &key, &*self.key_maker)?;
+        let chain_pem = chain_from_response(&answer, &key, &*self.key_factory)?;
         let chain_pem = chain_pem.ok_or("the certificate from the server does not match this agent's key")?;
-        self.shown.set_credential(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
+        self.tls_identity.set_credential(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
         if let Some(problem) = solved {
             problem.send_replace(None);
         }

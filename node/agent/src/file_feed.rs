@@ -54,7 +54,7 @@ pub struct FileFeed {
     pub state_cache: Arc<StateCache>,
     pub leaves: Arc<LeafCache>,
     /// The leaf's serial number and the root certificates that this feed last returned.
-    pub given: Option<(Serial, Vec<Der>)>,
+    pub last_returned: Option<(Serial, Vec<Der>)>,
 }
 
 /// Reads a token's secret. A feed calls this for every request, so that replacing the file replaces the token.
@@ -100,9 +100,9 @@ impl LeafFeed for FileFeed {
             }
             let leaf = self.leaves.leaf(rights.accessor, &service).await?.leaf;
             let found = Some((leaf.serial, roots));
-            if found != self.given {
-                self.given = found;
-                let roots = self.given.iter().flat_map(|(_, roots)| roots.iter().cloned()).collect();
+            if found != self.last_returned {
+                self.last_returned = found;
+                let roots = self.last_returned.iter().flat_map(|(_, roots)| roots.iter().cloned()).collect();
                 let (key, not_after) = (clone_key(&leaf.key), leaf.not_after);
                 return Ok(LeafFileContents {
                     key,
@@ -128,8 +128,8 @@ impl LeafFeed for FileFeed {
         loop {
             if let Some(bundle) = self.state_cache.bundle() {
                 let roots: Vec<Der> = bundle.anchors().into_iter().cloned().collect();
-                if written.is_replaced_by(bundle.told.trust_domain.as_str(), &roots) {
-                    self.given = None;
+                if written.is_replaced_by(bundle.update.trust_domain.as_str(), &roots) {
+                    self.last_returned = None;
                     return Ok(roots);
                 }
             }

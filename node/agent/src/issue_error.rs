@@ -30,10 +30,10 @@ pub enum IssueError {
     #[error("{}", carrack_ports::error_chain::format_chain(.0))]
     CsrRefused(CsrError),
     /// The identity in the CSR differs from the identity in the request.
-    #[error("the CSR contains the identity {asked}, but the signing request is for {named}")]
+    #[error("the CSR contains the identity {requested}, but the signing request is for {named}")]
     IdentityMismatch {
         /// The identity in the CSR.
-        asked: Identity,
+        requested: Identity,
         /// The identity in the request.
         named: Identity,
     },

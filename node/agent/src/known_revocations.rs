@@ -47,7 +47,7 @@ impl KnownRevocations {
 
         let is_omitted = |it: &RevokedIssuer| {
             bundle.revoked_issuers.find(&it.issuer).is_none()
-                && bundle.roots.iter().any(|root| root.made.id == it.root)
+                && bundle.roots.iter().any(|root| root.material.id == it.root)
                 && is_lost(it.until, bundle.expiry_cutoff, now)
         };
         self.issuers.retain(is_omitted);
@@ -61,15 +61,15 @@ impl KnownRevocations {
     /// Removes the revoked roots from `roots`, and returns their IDs. A server that sends one has also lost the roots
     /// that replaced it, so the agent keeps those.
     fn replace_revoked_roots(&mut self, roots: &mut Vec<Root>) -> BTreeSet<KeyId> {
-        let is_revoked = |root: &Root| self.keys.contains_key(&root.made.id);
-        let revoked = BTreeSet::from_iter(roots.extract_if(.., |root| is_revoked(root)).map(|root| root.made.id));
+        let is_revoked = |root: &Root| self.keys.contains_key(&root.material.id);
+        let revoked = BTreeSet::from_iter(roots.extract_if(.., |root| is_revoked(root)).map(|root| root.material.id));
         if !revoked.is_empty() {
             let has_active = roots.iter().any(|root| root.phase == RootPhase::Active);
             for mut known in self.roots.drain(..).filter(|root| !is_revoked(root)).take(ROOTS_MAX) {
                 if has_active || known.phase != RootPhase::Active {
                     known.phase = RootPhase::Retired;
                 }
-                match roots.iter_mut().find(|root| root.made.id == known.made.id) {
+                match roots.iter_mut().find(|root| root.material.id == known.material.id) {
                     Some(root) if known.phase == RootPhase::Active => root.phase = RootPhase::Active,
                     Some(_) => {}
                     None => roots.push(known),
@@ -114,7 +114,7 @@ mod tests {
             sealed_key: None,
         };
         let (created, modified) = Default::default();
-        Root { made, phase, activation: 0, bridge: None, phase_since: NOW, created, modified }
+        Root { material: made, phase, activation: 0, cross_cert: None, phase_since: NOW, created, modified }
     }
 
     #[test]
@@ -122,7 +122,7 @@ mod tests {
         let (trusted, issuer) = (root(1, RootPhase::Active), KeyId([9; 20]));
         let revoked = RevokedIssuer {
             issuer,
-            root: trusted.made.id,
+            root: trusted.material.id,
             until: Timestamp(200),
             reason: String::new(),
             revoked_at: NOW,
@@ -132,7 +132,7 @@ mod tests {
             let revoked_issuers = [revoked.clone()].into_iter().collect();
             known.apply_to_bundle(&mut BundleUpdate { roots: vec![trusted.clone()], revoked_issuers, ..told() }, NOW);
             let mut older = BundleUpdate { roots, expiry_cutoff, ..told() };
-            let is_disputed = known.apply_to_bundle(&mut older, NOW).contains(&trusted.made.id);
+            let is_disputed = known.apply_to_bundle(&mut older, NOW).contains(&trusted.material.id);
             assert_eq!(older.revoked_issuers.find(&issuer).is_some(), is_disputed);
             is_disputed
         };

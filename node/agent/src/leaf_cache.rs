@@ -103,7 +103,7 @@ pub struct CachedLeafInfo {
     /// The number of consecutive failed renewals.
     pub failures: u32,
     /// Whether a server has requested an early renewal.
-    pub is_told: bool,
+    pub is_renewal_requested: bool,
 }
 
 /// The leaves that an agent or a server caches for local clients.
@@ -173,7 +173,14 @@ impl LeafCache {
             let (leaf, plan) = (slot.leaf.borrow().clone()?, slot.plan(now));
             let LeafKey { token, service } = key;
             let RenewalSchedule { failures, told, .. } = plan;
-            Some(CachedLeafInfo { service, token, renew_at: plan.renew_at, leaf, failures, is_told: told.is_some() })
+            Some(CachedLeafInfo {
+                service,
+                token,
+                renew_at: plan.renew_at,
+                leaf,
+                failures,
+                is_renewal_requested: told.is_some(),
+            })
         });
         listed.collect()
     }

@@ -59,7 +59,7 @@ pub struct RemoteLeafSource {
     pub identity: AgentIdentity,
     pub state_cache: Arc<StateCache>,
     pub link: Arc<ServerLink>,
-    pub key_maker: Arc<dyn KeyFactory>,
+    pub key_factory: Arc<dyn KeyFactory>,
     /// The key type of leaves, regardless of the CA's key type.
     pub key_kind: KeyKind,
     pub entropy: Arc<dyn Entropy>,
@@ -86,7 +86,8 @@ impl RemoteLeafSource {
             return Err(IssueError::denied(lacks.message_for(token)));
         }
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(format_chain(error));
-        let (key, signer) = self.key_maker.generate_with_signer(self.key_kind).map_err(|error| unavailable(&error))?;
+        let (key, signer) =
+            self.key_factory.generate_with_signer(self.key_kind).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
         // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.
@@ -98,7 +99,7 @@ impl RemoteLeafSource {
 
     fn is_in_deleted_namespace(&self, service: &Name) -> bool {
         let is_own = |deleted: &Name| deleted.as_str() == service.namespace();
-        self.state_cache.bundle().is_some_and(|bundle| bundle.told.deleted_namespaces.iter().any(is_own))
+        self.state_cache.bundle().is_some_and(|bundle| bundle.update.deleted_namespaces.iter().any(is_own))
     }
 
     async fn request_signature(
@@ -107,7 +108,8 @@ impl RemoteLeafSource {
         secret: &MetadataValue<Ascii>,
     ) -> Result<SignResponse, IssueError> {
         let connection = self.link.connection(CONNECTION_WAIT).await.ok_or_else(|| {
-            let trouble = self.state_cache.last_contact().trouble.unwrap_or_else(|| "no server has responded".into());
+            let trouble =
+                self.state_cache.last_contact().last_error.unwrap_or_else(|| "no server has responded".into());
             IssueError::Unavailable(format!("no server is reachable to sign the certificate: {trouble}"))
         })?;
         let send = |channel| {
@@ -221,9 +223,9 @@ impl LeafSource for RemoteLeafSource {
         if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
             return LeafTrust::Untrusted;
         }
-        let is_revoked = bundle.told.revoked_issuers.find(&leaf.issuer).is_some()
-            || bundle.told.revoked_keys.contains_key(&leaf.issuer);
-        let root = bundle.roots().iter().find(|known| known.made.id == leaf.root);
+        let is_revoked = bundle.update.revoked_issuers.find(&leaf.issuer).is_some()
+            || bundle.update.revoked_keys.contains_key(&leaf.issuer);
+        let root = bundle.roots().iter().find(|known| known.material.id == leaf.root);
         match root.map(|root| root.phase) {
             Some(RootPhase::Active) if !is_revoked => LeafTrust::Active,
             Some(_) => LeafTrust::Retiring,
@@ -233,11 +235,15 @@ impl LeafSource for RemoteLeafSource {
 
     fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         let bundle = self.state_cache.bundle()?;
-        let renamed = leaf.service().and_then(|service| bundle.told.renamed.get(service));
+        let renamed = leaf.service().and_then(|service| bundle.update.renamed.get(service));
         let is_revoked = self.state_cache.is_revoked(&leaf.serial);
         let is_postdated = self.state_cache.is_postdated(leaf.not_before);
 
-        leaf.renew_within(is_revoked || is_postdated, renamed.copied(), bundle.told.leaving.get(&leaf.issuer).copied())
+        leaf.renew_within(
+            is_revoked || is_postdated,
+            renamed.copied(),
+            bundle.update.leaving.get(&leaf.issuer).copied(),
+        )
     }
 
     fn now(&self) -> Timestamp {

@@ -409,7 +409,7 @@ struct Session<'a> {
     next: u32,
     /// The requests that are waiting to be sent. Sending and receiving are concurrent, because a server that is blocked
     /// on writing its responses stops reading requests.
-    outgoing: VecDeque<follow_request::Ask>,
+    outgoing: VecDeque<follow_request::Payload>,
     /// The last `has_file_problems` that was sent on this stream.
     reported_file_problems: Option<bool>,
     /// The CRLs that have arrived since the last complete set.

@@ -59,7 +59,7 @@ const IDLE_MAX: Duration = Duration::from_secs(72 * 3600);
 pub struct CachedBundle {
     pub revision: Revision,
     /// The server's message, corrected with the revocations that the agent has received earlier.
-    pub told: BundleUpdate,
+    pub update: BundleUpdate,
     /// The roots that the server wrongly trusts, because it has lost one of those revocations.
     pub disputed_roots: BTreeSet<KeyId>,
     /// Whether the server issues under a revoked root.
@@ -68,7 +68,7 @@ pub struct CachedBundle {
 
 impl CachedBundle {
     pub fn roots(&self) -> &[Root] {
-        &self.told.roots
+        &self.update.roots
     }
 
     /// Describes a revocation that the servers have lost.
@@ -82,7 +82,7 @@ impl CachedBundle {
 
     /// Returns the root certificates.
     pub fn anchors(&self) -> Vec<&Der> {
-        self.told.roots.iter().map(|root| &root.made.certificate).collect()
+        self.update.roots.iter().map(|root| &root.material.certificate).collect()
     }
 }
 
@@ -281,7 +281,7 @@ impl StateCache {
         if self.is_fresh.load(Ordering::Acquire) && !self.was_suspended() {
             return None;
         }
-        let LastContact { trouble, removal, .. } = self.last_contact();
+        let LastContact { last_error: trouble, removal, .. } = self.last_contact();
         if let Some(removal) = removal {
             return Some(format!("this agent was removed or replaced, and no longer serves requests; {removal}"));
         }
@@ -411,7 +411,7 @@ impl StateCache {
                     let trouble = self
                         .heard
                         .borrow()
-                        .trouble
+                        .last_error
                         .clone()
                         .unwrap_or_else(|| "no connection error was recorded".into());
                     return Err(CacheLookupError::NoResponse(trouble));

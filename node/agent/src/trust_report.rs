@@ -48,12 +48,12 @@ fn own_trust(bundle: &CachedBundle, state_cache: &StateCache, leaves: &LeafCache
 
     // The active root is always included, so that the servers expect renewals until the agent has seen an activation.
     let mut leaf_roots = leaves.roots();
-    leaf_roots.extend(roots.iter().filter(|root| root.phase == RootPhase::Active).map(|root| root.made.id));
+    leaf_roots.extend(roots.iter().filter(|root| root.phase == RootPhase::Active).map(|root| root.material.id));
 
     LoadedTrust {
         presented: leaf_roots.clone(),
         renewed: Some(leaf_roots),
         authorizes: state_cache.has_intentions(),
-        ..LoadedTrust::from_roots(roots.iter().map(|root| root.made.id).collect())
+        ..LoadedTrust::from_roots(roots.iter().map(|root| root.material.id).collect())
     }
 }

@@ -10,7 +10,7 @@ use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     audit::Actor,
     id::Digest,
-    issuance::{Keeper, Review, SLOT_BYTES_MAX},
+    issuance::{HolderId, Review, SLOT_BYTES_MAX},
     levels::MESH_TRUST,
     spiffe::{Identity, Name},
 };
@@ -79,7 +79,7 @@ impl Reviewer {
         let settings = Settings { audiences: vec![self.audience.into()], ..settings };
         let name = &method.name;
         let reviewed = match self.context.kubernetes.authenticate(name, &settings, token).await {
-            Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account, pod: proven.place }),
+            Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account, pod: proven.bound_pod }),
             Err(KubernetesError::TokenRejected(why)) => {
                 self.audit_denial(address, Actor::Unknown, &why);
                 Err(ReviewError::InvalidToken(why))
@@ -125,7 +125,7 @@ impl Reviewer {
             .issue(IssueRequest {
                 subject: LeafSubject::Csr(csr),
                 granted,
-                keeper,
+                holder: keeper,
                 slot,
                 ttl: life,
                 dns_names: DnsNameSelection::Requested,
@@ -138,13 +138,13 @@ impl Reviewer {
 
     /// Returns the holder whose previous certificate the new one supersedes. If the token names no pod, the slot is
     /// derived from the public key, which matches only if the proxy keeps its key and its server.
-    fn holder(&self, reviewed: &ReviewedAccount) -> (Keeper, Option<String>) {
+    fn holder(&self, reviewed: &ReviewedAccount) -> (HolderId, Option<String>) {
         let BoundPod { pod, pod_uid, .. } = &reviewed.pod;
         let is_uid = (1..=SLOT_BYTES_MAX).contains(&pod_uid.len()) && pod_uid.bytes().all(|it| it.is_ascii_graphic());
         if is_uid && is_object_name(pod) && self.context.replica.state().state.cluster().supports(MESH_TRUST) {
-            (Keeper::Pod(format!("{}/{pod}", reviewed.account.namespace).into()), Some(pod_uid.clone()))
+            (HolderId::Pod(format!("{}/{pod}", reviewed.account.namespace).into()), Some(pod_uid.clone()))
         } else {
-            (Keeper::Server(self.context.identity.node), None)
+            (HolderId::Server(self.context.identity.node), None)
         }
     }
 

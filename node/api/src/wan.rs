@@ -280,7 +280,7 @@ impl WanService {
             let announcement = ProxyAnnouncement { datacenter: datacenter.clone(), cluster, report };
             self.record(Command::AnnounceProxies(announcement.into())).await?;
         }
-        self.record(Command::AnnounceStanding { datacenter, cluster, standing }).await?;
+        self.record(Command::AnnounceProgress { datacenter, cluster, progress: standing }).await?;
         Ok(Response::new(StandResponse {}))
     }
 

@@ -51,7 +51,7 @@ pub struct LeafFileSettings {
     /// The owner and mode of the files.
     pub access: FileAccess,
     /// The reload hook that notifies the consuming program after each update.
-    pub telling: Option<ReloadHook>,
+    pub reload_hook: Option<ReloadHook>,
     /// The file that contains the PKCS#12 password. If `None`, no PKCS#12 file is written.
     pub pkcs12_password_file: Option<PathBuf>,
     /// Whether the program enforces CRLs, so that `crl.pem` is written too.

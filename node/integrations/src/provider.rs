@@ -63,7 +63,7 @@ pub struct RootRequest {
     /// created.
     pub name: String,
     /// The leaf TTL and the issuer TTL. The root must outlive both.
-    pub lives_below: (Duration, Duration),
+    pub subordinate_ttls: (Duration, Duration),
     /// The certificates of the roots in the trust bundle. The new root must differ from all of them.
     pub bundle: Vec<Der>,
     /// Whether the subject key identifier must be the SHA-1 hash of the key (RFC 5280 section 4.2.1.2, method 1). Set
@@ -91,8 +91,8 @@ impl RootRequest {
             ahead: now.since(clocks),
             seal_to: SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() },
             name: format!("carrack-{}-{what}", cluster.id.simple()),
-            lives_below: (config.leaf_ttl, config.intermediate_ttl),
-            bundle: state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect(),
+            subordinate_ttls: (config.leaf_ttl, config.intermediate_ttl),
+            bundle: state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect(),
             is_named_by_sha1: false,
             history: RootHistory::new(state),
             dns_names: NamesInUse::from_state(state),

@@ -81,7 +81,7 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
         term: context.replica.status().leadership.term,
         taken_at: context.replica.cluster_time(),
         feature_level: state.cluster().feature_level(),
-        signer: root.made.certificate.clone(),
+        signer: root.material.certificate.clone(),
     };
     let (builtin, kubernetes) = (context.builtin.clone(), context.kubernetes.clone());
     let encode = move || {

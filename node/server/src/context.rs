@@ -68,7 +68,7 @@ pub struct ServerContext {
     pub replica: Replica,
     pub entropy: Arc<dyn Entropy>,
     /// Generates the private keys of the leaves that this server caches for local clients.
-    pub key_maker: Arc<dyn KeyFactory>,
+    pub key_factory: Arc<dyn KeyFactory>,
     /// The `builtin` CA provider, which also imports a root that an operator supplies.
     pub builtin: Arc<BuiltinProvider>,
     /// The Kubernetes client that verifies logins of Kubernetes workloads.
@@ -96,7 +96,7 @@ pub struct ServerContext {
     pub polled_refresh_hint: Option<Duration>,
     pub identity: ServerIdentityInfo,
     /// The current error of each failing background task.
-    pub troubles: TaskErrors,
+    pub task_errors: TaskErrors,
     /// The client that forwards API requests to other datacenters.
     pub others: Arc<dyn DatacenterForwarder>,
     /// The connections to other datacenters, for requests under this server's own identity. None leads to a
@@ -107,7 +107,7 @@ pub struct ServerContext {
     /// The status of replication from the primary. `Some` only while this server is the leader of a secondary.
     pub secondary: watch::Receiver<Option<SecondaryStatus>>,
     /// The messages that this server streams to all agents.
-    pub told: watch::Receiver<Arc<SharedMessages>>,
+    pub shared_messages: watch::Receiver<Arc<SharedMessages>>,
     /// The topics that individual agents subscribe to, in addition to the messages for all agents.
     pub topics: Arc<Topics>,
     /// The service-to-service traffic that agents have reported since traffic was last committed to the log.
@@ -146,7 +146,7 @@ pub struct ServerContext {
     /// The servers that have been unreachable for some time. Tracked only while this server is the leader.
     pub presence: Arc<ServerPresence>,
     /// The results of this server's health probes of its peers.
-    pub silence: PeerHealth,
+    pub peer_health: PeerHealth,
     /// Tracks when this server first observed that certificate issuance is halted.
     pub halt_seen: HaltTimer,
     /// The agents that have stopped renewing their certificates.

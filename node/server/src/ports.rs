@@ -32,7 +32,7 @@ pub struct ServerPorts {
     pub wall_clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,
     /// Generates private keys.
-    pub key_maker: Arc<dyn KeyFactory>,
+    pub key_factory: Arc<dyn KeyFactory>,
     /// Encrypts root keys to their recipients.
     pub sealer: Arc<dyn Sealer>,
     /// Runs signing work outside the async runtime.
@@ -46,7 +46,7 @@ pub struct ServerPorts {
     /// The limit on open files and connections.
     pub open_files: OpenFileLimit,
     /// Opens the data directory.
-    pub place: OpenStorageBackend,
+    pub open_storage: OpenStorageBackend,
     /// Runs blocking file I/O outside the async runtime.
     pub workers: Arc<dyn Workers>,
     /// An observer that is called when log entries are applied.
@@ -64,14 +64,14 @@ impl ServerPorts {
             supports: FeatureLevel::SUPPORTED,
             wall_clock: Arc::new(SystemClock),
             entropy: Arc::new(SystemEntropy),
-            key_maker: Arc::new(AwsLcKeyFactory),
+            key_factory: Arc::new(AwsLcKeyFactory),
             sealer: Arc::new(AgeSealer),
             executor: Arc::new(SigningThreads::start_default()?),
             providers: Vec::new(),
             network: Arc::new(Tcp),
             api_servers: Arc::new(HttpsClientFactory),
             open_files: OpenFileLimit::for_process(),
-            place: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
+            open_storage: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
             workers: Arc::new(NamedThreads),
             observer: None,
             taps: None,

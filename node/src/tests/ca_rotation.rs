@@ -97,20 +97,20 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     assert_eq!(state(&datacenter).roots().rotation(), None, "since {before}");
 
     let mut root = Root::clone(state(&datacenter).roots().mesh().active().unwrap());
-    let (providers, now) = (&datacenter.server.context().providers, root.made.not_before);
+    let (providers, now) = (&datacenter.server.context().providers, root.material.not_before);
     let (hour, found) = (Duration::from_secs(3600), state(&datacenter));
     let bridged = |root: &Root, now, may_be_without| {
         will_cross_sign(&found, root, providers, (now, hour), may_be_without, "FLAG")
     };
     assert_eq!(bridged(&root, now, false).ok(), Some(true));
-    let late = root.made.not_after.minus(hour / 2);
+    let late = root.material.not_after.minus(hour / 2);
     let refused = bridged(&root, late, false).unwrap_err().to_string();
     assert!(
         refused.contains("no cross-signed certificate could be served") && refused.contains("LeafCertTTL is 1h"),
         "{refused}"
     );
     assert_eq!(bridged(&root, late, true).ok(), Some(false));
-    root.made.provider = "elsewhere".into();
+    root.material.provider = "elsewhere".into();
     let refused = bridged(&root, now, false).unwrap_err().to_string();
     assert!(
         refused.contains("the CA provider `elsewhere`") && refused.contains("use FLAG to rotate anyway"),
@@ -118,7 +118,7 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     );
     assert_eq!(bridged(&root, now, true).ok(), Some(false));
     assert_eq!(
-        bridged(&root, root.made.not_after, false).ok(),
+        bridged(&root, root.material.not_after, false).ok(),
         Some(false),
         "nothing leads from a root that has ended"
     );
@@ -141,11 +141,11 @@ pub(super) async fn propose(datacenter: &Datacenter, command: Command) -> u64 {
 
 /// A rotation as a change of the configuration begins it, that stands still before it activates.
 async fn begin_paused(datacenter: &Datacenter, key_kind: KeyKind) -> Revision {
-    let active = state(datacenter).roots().mesh().active().unwrap().made.clone();
+    let active = state(datacenter).roots().mesh().active().unwrap().material.clone();
     let request = RotationRequest {
         cause: RotationCause::Configuration,
         expected_active: active.id,
-        wanted: RootSource::Generated { provider: active.provider, key_kind },
+        source: RootSource::Generated { provider: active.provider, key_kind },
         is_cross_signed: true,
         pauses_before_activation: true,
         ack_timeout: ACK_TIMEOUT,
@@ -252,7 +252,7 @@ async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
     assert_ne!(put(&own, 200).await.header("x-carrack-rotation"), "");
     wait_until_over(&datacenter).await;
     let after = state(&datacenter);
-    let above = after.roots().mesh().active().unwrap().made.chain.len();
+    let above = after.roots().mesh().active().unwrap().material.chain.len();
     assert_eq!(above, 1, "what the company has signed, without its root");
     assert_eq!(
         (after.roots().rotation_period(), due_rotation(&after, late(&after))),

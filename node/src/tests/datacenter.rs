@@ -121,7 +121,7 @@ impl Datacenter {
     pub(super) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + PATIENCE;
         while !is_so(self) {
-            assert!(Instant::now() < deadline, "troubles: {:?}", self.server.context().troubles.list());
+            assert!(Instant::now() < deadline, "troubles: {:?}", self.server.context().task_errors.list());
             sleep(Duration::from_millis(10)).await;
         }
     }

@@ -69,7 +69,7 @@ fn settings(schema: &Schema) -> String {
     for key in schema.keys {
         let flag = if key.is_switch() { format!("--{}", key.flag) } else { format!("--{} {}", key.flag, key.form) };
         let default = if key.default.is_empty() { String::new() } else { code(key.default) };
-        writeln!(table, "| {} | {} | {default} | {} |", code(key.name), code(&flag), prose(key.about)).unwrap();
+        writeln!(table, "| {} | {} | {default} | {} |", code(key.name), code(&flag), prose(key.help)).unwrap();
     }
     table
 }

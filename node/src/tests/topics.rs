@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{acl::token::secret_digest, spiffe::Name};
-use carrack_proto::agent::follow_response::Told;
+use carrack_proto::agent::follow_response::Update;
 use carrack_server::agent_feed::topics::{Subscriptions, Topic, TopicValue};
 use serde_json::json;
 use tokio::time::timeout;
@@ -34,7 +34,7 @@ async fn changed(following: &mut Subscriptions) -> (u32, Arc<TopicValue>) {
 }
 
 fn rows(found: &TopicValue) -> usize {
-    let Told::Intentions(told) = &found.told else { panic!("{found:?}") };
+    let Update::Intentions(told) = &found.update else { panic!("{found:?}") };
     told.intentions.len()
 }
 
@@ -71,7 +71,7 @@ async fn a_token_that_is_deleted_ends_and_what_nobody_follows_is_forgotten() {
     let secret = secret_digest(&secret.parse().unwrap());
     let (mut one, mut other) = (datacenter.follower(), datacenter.follower());
     for following in [&mut one, &mut other] {
-        assert!(matches!(following.subscribe(1, Topic::Token(secret)).unwrap().told, Told::Rights(_)));
+        assert!(matches!(following.subscribe(1, Topic::Token(secret)).unwrap().update, Update::Permissions(_)));
     }
     one.subscribe(2, Topic::Revoked).unwrap();
     assert_eq!(topics.subscription_count(), 3);
@@ -79,7 +79,7 @@ async fn a_token_that_is_deleted_ends_and_what_nobody_follows_is_forgotten() {
     datacenter.delete(&format!("/v1/acl/token/{accessor}")).managed().ok().await;
     for following in [&mut one, &mut other] {
         let (number, found) = changed(following).await;
-        assert!(number == 1 && matches!(found.told, Told::NoToken(_)), "{found:?}");
+        assert!(number == 1 && matches!(found.update, Update::NoToken(_)), "{found:?}");
         assert!(!following.is_in_use(1));
         assert!(following.subscribe(1, Topic::Token(secret)).unwrap().is_terminal(), "and it is not followed again");
     }

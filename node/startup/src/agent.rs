@@ -77,7 +77,7 @@ pub struct AgentPorts {
     pub wall_clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,
     /// Generates private keys.
-    pub key_maker: Arc<dyn KeyFactory>,
+    pub key_factory: Arc<dyn KeyFactory>,
     /// Opens and accepts network connections.
     pub network: Arc<dyn Network>,
     /// Accepts Unix socket connections.
@@ -85,7 +85,7 @@ pub struct AgentPorts {
     /// The limit on open files and connections.
     pub open_files: OpenFileLimit,
     /// Opens the data directory, which holds the agent's key.
-    pub place: OpenStorageBackend,
+    pub open_storage: OpenStorageBackend,
 }
 
 impl AgentPorts {
@@ -94,11 +94,11 @@ impl AgentPorts {
         Self {
             wall_clock: Arc::new(SystemClock),
             entropy: Arc::new(SystemEntropy),
-            key_maker: Arc::new(AwsLcKeyFactory),
+            key_factory: Arc::new(AwsLcKeyFactory),
             network: Arc::new(Tcp),
             sockets: Arc::new(UnixSockets),
             open_files: OpenFileLimit::for_process(),
-            place: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
+            open_storage: Arc::new(|path| Ok(Arc::new(LocalDirectory::open(path)?) as Arc<dyn StorageBackend>)),
         }
     }
 }
@@ -185,11 +185,11 @@ impl Agent {
         servers: Vec<String>,
         ports: &AgentPorts,
     ) -> Result<bool, AgentStartError> {
-        let directory = AgentDirectory::open(data_dir, &ports.place)?;
+        let directory = AgentDirectory::open(data_dir, &ports.open_storage)?;
         let Some((_, mut contacts)) = directory.joined()? else { return Ok(false) };
         contacts.servers.extend(servers);
         let identity = Arc::new(ServerIdentity::default());
-        identity.set_credential(&directory.credential(&*ports.key_maker)?)?;
+        identity.set_credential(&directory.credential(&*ports.key_factory)?)?;
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
         Ok(registration::is_rejected(&contacts, &identity, &ports.network, &clock).await)
@@ -197,14 +197,14 @@ impl Agent {
 
     /// Discards the identity and the key in `data_dir`, so that the next start joins as a new agent.
     pub fn reset(data_dir: &Path, ports: &AgentPorts) -> Result<(), AgentStartError> {
-        Ok(AgentDirectory::open(data_dir, &ports.place)?.reset(&*ports.key_maker)?)
+        Ok(AgentDirectory::open(data_dir, &ports.open_storage)?.reset(&*ports.key_factory)?)
     }
 
     async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
         if let Some(address) = options.https.into_iter().chain([options.http]).find(|it| !it.ip().is_loopback()) {
             return Err(AgentStartError::NotLoopback(address));
         }
-        let directory = Arc::new(AgentDirectory::open(&options.data_dir, &ports.place)?);
+        let directory = Arc::new(AgentDirectory::open(&options.data_dir, &ports.open_storage)?);
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
         let listener = ports.network.listen(options.http).await;
@@ -212,7 +212,7 @@ impl Agent {
         let https_listener = bind_optional(&*ports.network, Port::Https, options.https).await?;
         let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
         let shown = Arc::new(ServerIdentity::default());
-        shown.set_credential(&directory.credential(&*ports.key_maker)?)?;
+        shown.set_credential(&directory.credential(&*ports.key_factory)?)?;
         let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone(), directory.revocations()?));
         let metrics = Arc::new(Metrics::for_agent());
         let https_problem = options.https.map(|_| initial_https_problem(&shown));
@@ -230,7 +230,7 @@ impl Agent {
             identity: identity.clone(),
             state_cache: state_cache.clone(),
             link: link.clone(),
-            key_maker: ports.key_maker.clone(),
+            key_factory: ports.key_factory.clone(),
             entropy: ports.entropy.clone(),
             key_kind: options.leaf_key_kind,
             issuers: Mutex::default(),
@@ -257,11 +257,11 @@ impl Agent {
         let own = CertificateRenewalTask {
             identity: identity.clone(),
             directory: directory.clone(),
-            shown: shown.clone(),
+            tls_identity: shown.clone(),
             https_problem,
             link: link.clone(),
             state_cache: state_cache.clone(),
-            key_maker: ports.key_maker.clone(),
+            key_factory: ports.key_factory.clone(),
             entropy: ports.entropy.clone(),
         };
         let mut tasks = JoinSet::new();
@@ -324,12 +324,13 @@ impl Agent {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         for AgentFiles { files, token_file } in all {
             let (state_cache, leaves) = (self.api_state.state_cache.clone(), self.api_state.leaves.clone());
-            let mut feed = FileFeed { service: files.service.clone(), token_file, state_cache, leaves, given: None };
+            let mut feed =
+                FileFeed { service: files.service.clone(), token_file, state_cache, leaves, last_returned: None };
             let troubles = self.api_state.state_cache.file_errors().clone();
             let (clock, entropy) = (ports.wall_clock.clone(), ports.entropy.clone());
             let crls = self.api_state.state_cache.crls().clone();
             let programs = self.api_state.state_cache.programs().clone();
-            let kept = LeafFileWriter { settings: files, troubles, crls, programs, clock, entropy };
+            let kept = LeafFileWriter { settings: files, problems: troubles, crls, programs, clock, entropy };
             tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { kept.run_forever(&mut feed).await }));
         }
     }
@@ -409,7 +410,7 @@ async fn load_or_join(
 ) -> Result<(AgentIdentity, ServerContacts), AgentStartError> {
     match (directory.joined()?, &options.join) {
         (Some(joined), Some(token)) if is_reattachment(&joined, token) => {
-            match join(token, directory, &*ports.key_maker, &ports.network, clock).await {
+            match join(token, directory, &*ports.key_factory, &ports.network, clock).await {
                 Ok(rejoined) => {
                     log::warn!("this agent has joined again with the token, and no longer trusts its former servers");
                     Ok(rejoined)
@@ -437,7 +438,7 @@ async fn load_or_join(
             Ok(joined)
         }
         (None, None) => Err(AgentStartError::NotJoined { path: options.data_dir.clone() }),
-        (None, Some(token)) => Ok(join(token, directory, &*ports.key_maker, &ports.network, clock).await?),
+        (None, Some(token)) => Ok(join(token, directory, &*ports.key_factory, &ports.network, clock).await?),
     }
 }
 
@@ -518,7 +519,7 @@ async fn watch_bundles(
         leaves.wake();
         let Some(bundle) = bundles.borrow_and_update().clone() else { continue };
         let contacts =
-            ServerContacts { servers: bundle.told.servers.clone(), server_roots: bundle.told.server_roots.clone() };
+            ServerContacts { servers: bundle.update.servers.clone(), server_roots: bundle.update.server_roots.clone() };
         if contacts == kept {
             continue;
         }

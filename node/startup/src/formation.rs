@@ -183,7 +183,7 @@ impl ServerBuilder {
 
     /// Generates a self-signed certificate that identifies no server.
     fn temporary_identity(&self) -> Result<ServerIdentity, StepError> {
-        let key = self.ports.key_maker.generate(SERVER_KEY_KIND)?;
+        let key = self.ports.key_factory.generate(SERVER_KEY_KIND)?;
         let profile = ServerRootProfile {
             cluster: &Uuid::nil(),
             datacenter: &self.config.datacenter,
@@ -191,7 +191,7 @@ impl ServerBuilder {
             now: self.ports.wall_clock.now(),
             ttl: CERTIFICATE_TTL,
         };
-        let certificate = create_server_root(&*self.ports.key_maker.signer(&key)?, &profile)?;
+        let certificate = create_server_root(&*self.ports.key_factory.signer(&key)?, &profile)?;
         let identity = ServerIdentity::default();
         identity.set_credential(&ServerCredential { key, chain_pem: pem::encode_certificates([&certificate.der]) })?;
         Ok(identity)

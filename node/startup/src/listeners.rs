@@ -142,7 +142,7 @@ impl BoundListeners {
         let meshes = context.kubernetes.meshes();
         if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
             let observer = mesh_ca::linkerd::handshake_observer(context, linkerd, mesh.clone());
-            let acceptor = Acceptor::linkerd(linkerd.leaf.shown.clone(), clock, observer, metrics.clone());
+            let acceptor = Acceptor::linkerd(linkerd.leaf.tls_identity.clone(), clock, observer, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
             tasks.spawn(serve_routes(service, Port::Linkerd, accepted, stopped.clone()));
@@ -155,7 +155,7 @@ impl BoundListeners {
             tasks.spawn(serve_routes(service, Port::Istio, accepted, stopped.clone()));
         }
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
-            let acceptor = Acceptor::public_with_tls12(Port::Bundle, leaf.shown.clone(), clock, metrics.clone());
+            let acceptor = Acceptor::public_with_tls12(Port::Bundle, leaf.tls_identity.clone(), clock, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
             let router = http::router(&api_state, http::Listener::Bundle);
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));

@@ -80,7 +80,7 @@ pub async fn recover(
     options: &RecoverOptions,
     ports: &ServerPorts,
 ) -> Result<Recovered, RecoverError> {
-    let data = Arc::new(DataDirectory::new(&options.data_dir, (ports.place)(&options.data_dir)?));
+    let data = Arc::new(DataDirectory::new(&options.data_dir, (ports.open_storage)(&options.data_dir)?));
     let source = format!("backup of cluster {} at index {}, as server ", backup.head.cluster, backup.head.index);
     let earlier = data.recovery_note()?.and_then(|note| note.strip_prefix(&source)?.trim().parse().ok()).map(NodeId);
     let node = match (data.contents()?, earlier) {
@@ -115,7 +115,7 @@ pub async fn drill(
     later_roots: Vec<NewRoot>,
     ports: &ServerPorts,
 ) -> Result<TestCertificate, RecoverError> {
-    let data = DataDirectory::new(scratch, (ports.place)(scratch)?);
+    let data = DataDirectory::new(scratch, (ports.open_storage)(scratch)?);
     let options = RecoverOptions {
         data_dir: scratch.into(),
         name: backup.head.server.clone(),
@@ -167,9 +167,9 @@ async fn write_store(
     let (datacenter, trust_domain) = (cluster.datacenter.clone(), cluster.trust_domain.clone());
     let identity =
         NodeIdentity { cluster: cluster.id, datacenter, trust_domain, node, name: options.name.clone(), store };
-    let keys = Arc::new(ServerKeys::new(keys, ports.key_maker.clone(), ports.sealer.clone()));
+    let keys = Arc::new(ServerKeys::new(keys, ports.key_factory.clone(), ports.sealer.clone()));
     let builtin =
-        BuiltinProvider::new(ports.key_maker.clone(), ports.sealer.clone(), keys.clone(), ports.entropy.clone());
+        BuiltinProvider::new(ports.key_factory.clone(), ports.sealer.clone(), keys.clone(), ports.entropy.clone());
     let server = RecoveredServer {
         identity: &identity,
         addresses: &options.addresses,
@@ -191,7 +191,7 @@ async fn write_store(
     };
     let stored = import.write(state).await?;
     let certificate = match is_drill {
-        true => Some(issue_test_certificate(&server, &stored, &*ports.key_maker).await?),
+        true => Some(issue_test_certificate(&server, &stored, &*ports.key_factory).await?),
         false => None,
     };
     Ok((identity, certificate))

@@ -104,7 +104,7 @@ pub(super) async fn start(
         None => None,
     };
 
-    let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.place)(&config.data_dir)?));
+    let data = Arc::new(DataDirectory::new(&config.data_dir, (ports.open_storage)(&config.data_dir)?));
     let key_files = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let is_restored = matches!(start, StartMode::Restored);
     let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
@@ -118,7 +118,7 @@ pub(super) async fn start(
         early => early,
     };
     let (store, key_encryption) = key_store::open(&config, &ports, (&data, &key_files), &progress).await?;
-    let keys = Arc::new(ServerKeys::new(store, ports.key_maker.clone(), ports.sealer.clone()));
+    let keys = Arc::new(ServerKeys::new(store, ports.key_factory.clone(), ports.sealer.clone()));
     let parts =
         ServerBuilder { config, ports, keys, key_encryption, metrics, progress, https, is_restored, reattach_with };
     let identity = parts.identity(&data, start).await?;
@@ -376,7 +376,7 @@ impl ServerBuilder {
             selectors: Default::default(),
             replica,
             entropy: self.ports.entropy.clone(),
-            key_maker: self.ports.key_maker.clone(),
+            key_factory: self.ports.key_factory.clone(),
             providers: Providers::new(builtin.clone(), &self.ports.providers, self.external_ports()),
             builtin,
             kubernetes: Arc::new(kubernetes),
@@ -399,12 +399,12 @@ impl ServerBuilder {
                 node: identity.node,
                 name: identity.name.clone(),
             },
-            troubles: TaskErrors::default(),
+            task_errors: TaskErrors::default(),
             others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: forwarding.clone() }),
             wan: forwarding,
             search,
             secondary,
-            told,
+            shared_messages: told,
             topics,
             agents: Arc::default(),
             stopped,
@@ -423,7 +423,7 @@ impl ServerBuilder {
             data,
             key_encryption: self.key_encryption.clone(),
             presence: Arc::default(),
-            silence: PeerHealth::default(),
+            peer_health: PeerHealth::default(),
             halt_seen: HaltTimer::default(),
             overdue_agents: OverdueAgents::default(),
             parties: Default::default(),
@@ -454,13 +454,13 @@ impl ServerBuilder {
 
     fn builtin(&self) -> Arc<BuiltinProvider> {
         let (ports, keys) = (&self.ports, self.keys.clone());
-        let (maker, sealer, entropy) = (ports.key_maker.clone(), ports.sealer.clone(), ports.entropy.clone());
+        let (maker, sealer, entropy) = (ports.key_factory.clone(), ports.sealer.clone(), ports.entropy.clone());
         Arc::new(BuiltinProvider::new(maker, sealer, keys, entropy))
     }
 
     fn external_ports(&self) -> ExternalProviderPorts {
-        let (maker, entropy) = (self.ports.key_maker.clone(), self.ports.entropy.clone());
-        ExternalProviderPorts { maker, entropy, workers: self.ports.workers.clone() }
+        let (maker, entropy) = (self.ports.key_factory.clone(), self.ports.entropy.clone());
+        ExternalProviderPorts { key_factory: maker, entropy, workers: self.ports.workers.clone() }
     }
 
     pub(super) fn addresses(&self) -> Addresses {

@@ -129,7 +129,7 @@ impl ServerBuilder {
         all.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
             clock: opened.clock.tls(),
-            troubles: context.bundle_errors.clone(),
+            fetch_status: context.bundle_errors.clone(),
         }));
         let (replica, reserve) = (&context.replica, self.config.disk_reserve);
         all.push(Arc::new(DiskReserveTask::new(
@@ -140,10 +140,10 @@ impl ServerBuilder {
         )));
         if context.data.is_recovery_requested()? {
             let (me, replica, data) = (context.identity.node, replica.clone(), context.data.clone());
-            all.push(Arc::new(SurvivorTask { me, replica, data }));
+            all.push(Arc::new(SurvivorTask { own_id: me, replica, data }));
         }
         for task in all {
-            let (troubles, stopped) = (context.troubles.clone(), context.stopped.clone());
+            let (troubles, stopped) = (context.task_errors.clone(), context.stopped.clone());
             tasks.all_but_raft.spawn(run(task, replica.clone(), troubles, stopped));
         }
         Ok(())
@@ -162,7 +162,7 @@ impl ServerBuilder {
         vec![
             Arc::new(BootstrapTask {
                 identity: identity.clone(),
-                beginning,
+                settings: beginning,
                 replica: replica.clone(),
                 builtin: builtin.clone(),
                 keys: keys.clone(),

@@ -103,13 +103,13 @@ impl Sessions {
         let applied = self.context.replica.state();
         let root = applied.state.roots().server().active().ok_or_else(|| unavailable(&"it is not initialized"))?;
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, key)) = cached.as_ref().filter(|(id, _)| *id == root.made.id) {
+        if let Some((_, key)) = cached.as_ref().filter(|(id, _)| *id == root.material.id) {
             return Ok(key.clone());
         }
         let secret = self.context.builtin.derive_secret(root, "carrack web UI session key");
         let key = SessionKey::new(&secret.map_err(|error| unavailable(&error))?);
         let key = Arc::new(key.ok_or_else(|| unavailable(&"the derived key has the wrong length"))?);
-        *cached = Some((root.made.id, key.clone()));
+        *cached = Some((root.material.id, key.clone()));
         Ok(key)
     }
 }

@@ -221,14 +221,14 @@ fn decode_revoked_issuer(message: &Bytes) -> Result<RevokedIssuer, MalformedMess
 
 fn root_to_wire(root: &Root) -> agent::Root {
     agent::Root {
-        certificate: der_to_wire(&root.made.certificate),
+        certificate: der_to_wire(&root.material.certificate),
         phase: match root.phase {
             RootPhase::Prepared => agent::Phase::Prepared,
             RootPhase::Active => agent::Phase::Active,
             RootPhase::Retired => agent::Phase::Retired,
         }
         .into(),
-        bridge: root.bridge.as_ref().map(|bridge| der_to_wire(&bridge.certificate)).unwrap_or_default(),
+        cross_cert: root.cross_cert.as_ref().map(|bridge| der_to_wire(&bridge.certificate)).unwrap_or_default(),
         created: root.created.0,
         modified: root.modified.0,
     }
@@ -243,17 +243,17 @@ fn root_from_wire(root: agent::Root) -> Result<Root, MalformedMessage> {
         agent::Phase::Unspecified => return Err(malformed_field("root", format!("unknown phase {}", root.phase))),
     };
     let facts = CertificateFacts::read(&root.certificate).map_err(|error| malformed_field("root", error))?;
-    let bridge = (!root.bridge.is_empty()).then(|| {
-        let facts =
-            CertificateFacts::read(&root.bridge).map_err(|error| malformed_field("cross-signed certificate", error))?;
+    let bridge = (!root.cross_cert.is_empty()).then(|| {
+        let facts = CertificateFacts::read(&root.cross_cert)
+            .map_err(|error| malformed_field("cross-signed certificate", error))?;
         let signed_by = facts.authority_key_id.ok_or_else(|| {
             malformed_field("cross-signed certificate", "the certificate has no authority key identifier")
         })?;
         let (not_before, not_after) = (facts.not_before, facts.not_after);
-        Ok(CrossCert { certificate: der_from_wire(&root.bridge), signed_by, not_before, not_after })
+        Ok(CrossCert { certificate: der_from_wire(&root.cross_cert), signed_by, not_before, not_after })
     });
     Ok(Root {
-        made: NewRoot {
+        material: NewRoot {
             id: facts.key_id.unwrap_or(facts.public_key.id),
             provider: String::new(),
             certificate: der_from_wire(&root.certificate),
@@ -265,7 +265,7 @@ fn root_from_wire(root: agent::Root) -> Result<Root, MalformedMessage> {
         },
         phase,
         activation: 0,
-        bridge: bridge.transpose()?,
+        cross_cert: bridge.transpose()?,
         phase_since: Timestamp::EPOCH,
         created: Revision(root.created),
         modified: Revision(root.modified),
@@ -393,8 +393,8 @@ fn names_to_strings(names: &[Name]) -> Vec<String> {
 }
 
 /// Encodes a token's permissions for an agent.
-pub fn permissions_to_wire(rights: &TokenPermissions) -> agent::Rights {
-    agent::Rights {
+pub fn permissions_to_wire(rights: &TokenPermissions) -> agent::Permissions {
+    agent::Permissions {
         accessor: uuid_to_wire(rights.accessor.0),
         expires_at: rights.expires_at.map(|end| end.0),
         is_management: rights.authorizer.is_management(),
@@ -422,7 +422,7 @@ fn authorizer_from_wire(
 }
 
 /// Decodes a token's permissions received from a server.
-pub fn permissions_from_wire(rights: agent::Rights) -> Result<TokenPermissions, MalformedMessage> {
+pub fn permissions_from_wire(rights: agent::Permissions) -> Result<TokenPermissions, MalformedMessage> {
     let authorizer = authorizer_from_wire(rights.rules, &rights.services, &rights.nodes)?;
     let authorizer = if rights.is_management { authorizer.with_management() } else { authorizer };
     let authorizer = match rights.defaults {

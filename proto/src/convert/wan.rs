@@ -262,7 +262,7 @@ fn ca_from_wire(ca: wan::CaTable) -> Result<CaTable, MalformedMessage> {
 }
 
 fn root_to_wire(root: &Root) -> wan::Root {
-    let made = &root.made;
+    let made = &root.material;
     wan::Root {
         id: Bytes::copy_from_slice(&made.id.0),
         provider: made.provider.clone(),
@@ -278,7 +278,7 @@ fn root_to_wire(root: &Root) -> wan::Root {
         }
         .into(),
         activation: root.activation,
-        bridge: root.bridge.as_ref().map(|bridge| wan::Bridge {
+        cross_cert: root.cross_cert.as_ref().map(|bridge| wan::CrossCert {
             certificate: der_to_wire(&bridge.certificate),
             signed_by: Bytes::copy_from_slice(&bridge.signed_by.0),
             not_before_ms: bridge.not_before.0,
@@ -294,7 +294,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
         wan::RootPhase::Retired => RootPhase::Retired,
         wan::RootPhase::Unspecified => return Err(malformed_field("root", format!("unknown phase {}", root.phase))),
     };
-    let bridge = root.bridge.map(|bridge| {
+    let bridge = root.cross_cert.map(|bridge| {
         Ok::<_, MalformedMessage>(CrossCert {
             certificate: der_from_wire(&bridge.certificate),
             signed_by: key_id_from_wire("cross-signed certificate", &bridge.signed_by)?,
@@ -303,7 +303,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
         })
     });
     Ok(Root {
-        made: NewRoot {
+        material: NewRoot {
             id: key_id_from_wire("root", &root.id)?,
             provider: root.provider,
             certificate: der_from_wire(&root.certificate),
@@ -315,7 +315,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
         },
         phase,
         activation: root.activation,
-        bridge: bridge.transpose()?,
+        cross_cert: bridge.transpose()?,
         phase_since: Timestamp::EPOCH,
         created: Revision(0),
         modified: Revision(0),

@@ -87,7 +87,7 @@ pub struct KnownIncarnation {
     /// The server's latest known incarnation.
     pub start: Incarnation,
     /// A committed index up to which that server's log is known to have been durable.
-    pub has: u64,
+    pub durable_index: u64,
 }
 
 /// The content of the incarnations file (`starts`).
@@ -97,7 +97,7 @@ pub struct StoredIncarnations {
     /// This server's latest incarnation.
     pub own: Incarnation,
     /// Whether another server has recorded this server's latest incarnation.
-    pub is_told: bool,
+    pub is_announced: bool,
     /// The reason why this server is excluded from the cluster, if it is. The exclusion lasts until the server rejoins.
     pub refusal: Option<String>,
     /// The known incarnations of the other servers, by node ID.

@@ -37,7 +37,7 @@ use carrack_authority::{
         KnownServers, Page, RemoteIssuer, ReplicationProgress, ReplicationUpdate, Table,
     },
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
-    issuance::{Grant, Holder, Issuance, IssuanceRecord, Keeper, Review},
+    issuance::{Grant, Holder, HolderId, Issuance, IssuanceRecord, Review},
     issuer::{Issuer, IssuerPhase, IssuerRequest, SignedIssuer},
     key::{Der, KeyKind},
     member::{Addresses, AdmitServer, JoinToken, Member, RemovedMember, ServerCertificate, ServerCertificateRequest},
@@ -162,7 +162,7 @@ fn policy() -> Policy {
     }
 }
 
-fn issuance(path: SpiffePath, grant: Grant, keeper: Keeper) -> Issuance {
+fn issuance(path: SpiffePath, grant: Grant, keeper: HolderId) -> Issuance {
     let id = SpiffeId { trust_domain: "example.org".parse().unwrap(), path };
     Issuance {
         serial: Serial([30; 20]),
@@ -173,7 +173,7 @@ fn issuance(path: SpiffePath, grant: Grant, keeper: Keeper) -> Issuance {
         not_before: Timestamp(33),
         not_after: Timestamp(34),
         issuer: KeyId([35; 20]),
-        holder: Arc::new(Holder { keeper, slot: "slot".into() }),
+        holder: Arc::new(Holder { id: keeper, slot: "slot".into() }),
         deadline: Timestamp(36),
     }
 }
@@ -183,10 +183,10 @@ fn issuances() -> [Issuance; 4] {
     let review = Arc::new(Review { method: name("k8s"), digest: Digest([37; 32]) });
     let token = Grant::Token(AccessorId(Uuid::from_u128(38)));
     let path = SpiffePath::Service { datacenter: datacenter.clone(), service };
-    let of_service = issuance(path, token.clone(), Keeper::Server(NodeId(39)));
+    let of_service = issuance(path, token.clone(), HolderId::Server(NodeId(39)));
     let path = SpiffePath::Agent { datacenter: datacenter.clone(), node: node.clone() };
-    let of_agent = issuance(path, Grant::Agent(node.clone()), Keeper::Agent(node));
-    let login = Keeper::Login(AccessorId(Uuid::from_u128(40)));
+    let of_agent = issuance(path, Grant::Agent(node.clone()), HolderId::Agent(node));
+    let login = HolderId::Login(AccessorId(Uuid::from_u128(40)));
     let of_server = issuance(SpiffePath::Server { datacenter }, Grant::Review(review), login);
     let linkerd = Arc::new(Identity::LinkerdDns("web.ns.serviceaccount.identity.linkerd.example.org".into()));
     [Issuance { identity: linkerd, ..of_service.clone() }, of_service, of_agent, of_server]
@@ -319,10 +319,10 @@ fn remote_issuer() -> RemoteIssuer {
 
 fn root() -> Root {
     Root {
-        made: NewRoot { sealed_key: None, ..new_root() },
+        material: NewRoot { sealed_key: None, ..new_root() },
         phase: RootPhase::Active,
         activation: 144,
-        bridge: None,
+        cross_cert: None,
         phase_since: Timestamp(145),
         created: Revision(146),
         modified: Revision(147),
@@ -392,7 +392,7 @@ fn federation_records() -> Vec<StateRecord> {
         StateRecord::Datacenter(Arc::new(datacenter())),
         StateRecord::FederationToken(federation_token()),
         StateRecord::RemoteIssuer(Arc::new(remote_issuer())),
-        StateRecord::ReplicationProgress(Table::Tokens, ReplicationProgress { cursor, heard_at: Timestamp(159) }),
+        StateRecord::ReplicationProgress(Table::Tokens, ReplicationProgress { cursor, last_contact: Timestamp(159) }),
         StateRecord::Changed(Table::Policies, Revision(160), Uuid::from_u128(161)),
         StateRecord::Forgotten(Table::Tokens, Revision(162)),
     ];
@@ -440,8 +440,15 @@ fn records() -> Vec<StateRecord> {
         let (not_before, not_after) = (Timestamp(91), Timestamp(92));
         let bridge = Some(CrossCert { certificate, signed_by, not_before, not_after });
         let (created, modified) = (Revision(94), Revision(95));
-        let root =
-            Root { made: new_root(), phase, activation: 93, bridge, phase_since: Timestamp(96), created, modified };
+        let root = Root {
+            material: new_root(),
+            phase,
+            activation: 93,
+            cross_cert: bridge,
+            phase_since: Timestamp(96),
+            created,
+            modified,
+        };
         StateRecord::Root(Ca::Mesh, Arc::new(root))
     };
     let issuance = |superseded_by| {
@@ -509,7 +516,7 @@ fn outcomes() -> Vec<Outcome> {
         Rejection::Invalid { what: what(), reason: reason() },
         Rejection::WrongProposer { node, proposer: NodeId(110) },
         Rejection::Removed { node, removed_at: Timestamp(111) },
-        Rejection::TooOld { who: what(), supports: FeatureLevel(112), level: FeatureLevel(113) },
+        Rejection::TooOld { server: what(), supports: FeatureLevel(112), level: FeatureLevel(113) },
         Rejection::JoinTokenRefused { reason: reason() },
         Rejection::WrongRecipients,
         Rejection::WrongPhase { root: KeyId([114; 20]), phase: "active".into(), reason: reason() },

@@ -13,7 +13,7 @@ use carrack_authority::{
     acl::AccessorId,
     command::{Command, Entry, Proposal},
     id::{Digest, KeyId, NodeId, Serial, StoreId},
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, HolderId, Issuance},
     spiffe::Identity,
     state::{State, StateRecord},
     time::Timestamp,
@@ -75,9 +75,13 @@ fn the_high_water_file() {
 #[test]
 fn the_file_of_starts() {
     let start = |number, id| Incarnation { number, id };
-    let others = BTreeMap::from([(2, KnownIncarnation { start: start(5, 0x1234), has: 77 })]);
+    let others = BTreeMap::from([(2, KnownIncarnation { start: start(5, 0x1234), durable_index: 77 })]);
     let refusal = Some("an old copy".to_owned());
-    check("starts", Kind::Incarnations, &StoredIncarnations { own: start(3, 0xabcd), is_told: true, refusal, others });
+    check(
+        "starts",
+        Kind::Incarnations,
+        &StoredIncarnations { own: start(3, 0xabcd), is_announced: true, refusal, others },
+    );
 }
 
 #[test]
@@ -105,7 +109,7 @@ fn issuance() -> Issuance {
         not_before: Timestamp(1_800_000_000_000),
         not_after: Timestamp(1_800_000_600_000),
         issuer: KeyId([6; 20]),
-        holder: Arc::new(Holder { keeper: Keeper::Login(login), slot: "one".into() }),
+        holder: Arc::new(Holder { id: HolderId::Login(login), slot: "one".into() }),
         deadline: Timestamp(1_800_000_030_000),
     }
 }

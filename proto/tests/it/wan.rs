@@ -50,7 +50,7 @@ fn id(number: u128) -> Uuid {
 
 fn root(phase: RootPhase, bridge: Option<CrossCert>) -> Root {
     Root {
-        made: NewRoot {
+        material: NewRoot {
             id: KeyId([1; 20]),
             provider: "builtin".into(),
             certificate: der("root"),
@@ -62,7 +62,7 @@ fn root(phase: RootPhase, bridge: Option<CrossCert>) -> Root {
         },
         phase,
         activation: 4,
-        bridge,
+        cross_cert: bridge,
         phase_since: Timestamp::EPOCH,
         created: Revision(0),
         modified: Revision(0),
@@ -172,7 +172,7 @@ fn bundles() -> Vec<FederatedBundle> {
         trust_domain: "other.org".parse().unwrap(),
         document: "{}".into(),
         endpoint,
-        came_at: Timestamp(40),
+        received_at: Timestamp(40),
         created: Revision(0),
         modified: Revision(0),
     };

@@ -163,7 +163,7 @@ impl Engine for SledEngine {
         let recovered = catch_unwind(AssertUnwindSafe(|| self.read_all(purged)));
         recovered.unwrap_or_else(|_| {
             let reason = "sled panicked while reading it".to_owned();
-            Err(EngineError::Damaged { place: "the Raft log".to_owned(), reason })
+            Err(EngineError::Damaged { location: "the Raft log".to_owned(), reason })
         })
     }
 
@@ -177,7 +177,7 @@ impl Engine for SledEngine {
         let Some(value) = self.slots.get(slot.name()).map_err(failed("read a metadata record"))? else {
             return Ok(None);
         };
-        let damaged = |reason: String| EngineError::Damaged { place: slot.name().to_owned(), reason };
+        let damaged = |reason: String| EngineError::Damaged { location: slot.name().to_owned(), reason };
         let Some((found, record)) = value.split_first_chunk() else {
             return Err(damaged(format!(
                 "the stored value is only {} bytes long, too short to contain a checksum",
@@ -304,7 +304,7 @@ fn part_key(index: u64, part: u16) -> Key {
 
 fn parse_key(key: &[u8]) -> Result<(u64, u16), EngineError> {
     let key: Key = key.try_into().map_err(|_| EngineError::Damaged {
-        place: "the Raft log".to_owned(),
+        location: "the Raft log".to_owned(),
         reason: format!("a database key has {} bytes instead of 10", key.len()),
     })?;
     let (index, part) = key.split_at(8);
@@ -317,7 +317,7 @@ fn checksum(place: &[u8], bytes: &[u8]) -> u32 {
 }
 
 fn damaged(index: u64, reason: String) -> EngineError {
-    EngineError::Damaged { place: format!("log entry {index}"), reason }
+    EngineError::Damaged { location: format!("log entry {index}"), reason }
 }
 
 fn failed(operation: &'static str) -> impl Fn(sled::Error) -> EngineError {

@@ -33,13 +33,13 @@ impl IncarnationTracker {
             node,
             number: known.start.number,
             id: known.start.id,
-            has: known.has,
+            has: known.durable_index,
         };
         let servers = self.all_known().into_iter().map(known).collect();
         let digest = |(index, digest): (u64, Digest)| wire::StateDigest { index, digest: digest.0.to_vec().into() };
         let digests = self.digests.local_digests().into_iter().map(digest).collect();
         let (refusal, lack) =
-            (self.exclusion_reason().unwrap_or_default(), self.room.for_node(self.me).unwrap_or_default());
+            (self.exclusion_reason().unwrap_or_default(), self.disk_shortages.for_node(self.me).unwrap_or_default());
         Introduction { servers, refusal, digests, lack }
     }
 
@@ -50,14 +50,17 @@ impl IncarnationTracker {
         told: Introduction,
     ) -> Result<(), IncarnationsFileError> {
         let known = |told: wire::KnownStart| {
-            (told.node, KnownIncarnation { start: Incarnation { number: told.number, id: told.id }, has: told.has })
+            (
+                told.node,
+                KnownIncarnation { start: Incarnation { number: told.number, id: told.id }, durable_index: told.has },
+            )
         };
         let servers: BTreeMap<u64, KnownIncarnation> = told.servers.into_iter().take(SERVERS_MAX).map(known).collect();
         if let Some(known) = servers.get(&self.me.0) {
             self.check_record_of_self(from, *known).await?;
         }
         self.record_peer_exclusion(from, told.refusal);
-        self.room.record(from, told.lack);
+        self.disk_shortages.record(from, told.lack);
         let digests = told.digests.into_iter();
         let digests = digests.filter_map(|told| Some((told.index, Digest(told.digest.as_ref().try_into().ok()?))));
         self.digests.record_peer_digests(from, digests);

@@ -39,14 +39,14 @@ pub(super) fn next_incarnation(last: Option<v1::StoredIncarnations>, id: u64) ->
     match last {
         None => {
             let own = Incarnation { number: 1, id };
-            v1::StoredIncarnations { own, is_told: false, refusal: None, others: BTreeMap::new() }
+            v1::StoredIncarnations { own, is_announced: false, refusal: None, others: BTreeMap::new() }
         }
         // Reuse an incarnation that no peer has recorded. Otherwise a stale copy could overtake the original server's
         // incarnation number just by restarting.
-        Some(last) if !last.is_told => last,
+        Some(last) if !last.is_announced => last,
         Some(last) => {
             let own = Incarnation { number: last.own.number + 1, id };
-            v1::StoredIncarnations { own, is_told: false, ..last }
+            v1::StoredIncarnations { own, is_announced: false, ..last }
         }
     }
 }

@@ -11,9 +11,9 @@ pub(crate) struct IncarnationClaim {
     /// The server's current incarnation.
     pub(crate) start: Incarnation,
     /// The server's last log index when its process started.
-    pub(crate) began_at: u64,
+    pub(crate) start_index: u64,
     /// A committed index up to which the server's log is now durable.
-    pub(crate) has: u64,
+    pub(crate) durable_index: u64,
 }
 
 impl IncarnationClaim {
@@ -23,12 +23,12 @@ impl IncarnationClaim {
         match self.start.number.cmp(&known.start.number) {
             std::cmp::Ordering::Less => true,
             std::cmp::Ordering::Equal => self.start.id != known.start.id,
-            std::cmp::Ordering::Greater => self.began_at < known.has,
+            std::cmp::Ordering::Greater => self.start_index < known.durable_index,
         }
     }
 
     pub(crate) fn to_text(self) -> String {
-        let Self { start, began_at, has } = self;
+        let Self { start, start_index: began_at, durable_index: has } = self;
         format!("{}-{:016x}-{began_at}-{has}", start.number, start.id)
     }
 
@@ -36,19 +36,19 @@ impl IncarnationClaim {
         let mut parts = text.split('-');
         Some(Self {
             start: parse_incarnation(&mut parts)?,
-            began_at: parse_number(&mut parts)?,
-            has: parse_number(&mut parts)?,
+            start_index: parse_number(&mut parts)?,
+            durable_index: parse_number(&mut parts)?,
         })
     }
 }
 
 pub(crate) fn known_to_text(known: &KnownIncarnation) -> String {
-    format!("{}-{:016x}-{}", known.start.number, known.start.id, known.has)
+    format!("{}-{:016x}-{}", known.start.number, known.start.id, known.durable_index)
 }
 
 pub(crate) fn known_from_text(text: &str) -> Option<KnownIncarnation> {
     let mut parts = text.split('-');
-    Some(KnownIncarnation { start: parse_incarnation(&mut parts)?, has: parse_number(&mut parts)? })
+    Some(KnownIncarnation { start: parse_incarnation(&mut parts)?, durable_index: parse_number(&mut parts)? })
 }
 
 fn parse_incarnation<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<Incarnation> {
@@ -64,12 +64,12 @@ mod tests {
     use super::*;
 
     fn shown(number: u64, id: u64, began_at: u64) -> IncarnationClaim {
-        IncarnationClaim { start: Incarnation { number, id }, began_at, has: began_at }
+        IncarnationClaim { start: Incarnation { number, id }, start_index: began_at, durable_index: began_at }
     }
 
     #[test]
     fn an_older_start_another_one_of_the_same_number_and_a_shorter_log_have_forgotten_something() {
-        let known = KnownIncarnation { start: Incarnation { number: 5, id: 7 }, has: 100 };
+        let known = KnownIncarnation { start: Incarnation { number: 5, id: 7 }, durable_index: 100 };
         assert!(shown(4, 7, 200).is_stale(&known));
         assert!(shown(5, 8, 200).is_stale(&known));
         assert!(shown(6, 8, 99).is_stale(&known));
@@ -83,7 +83,7 @@ mod tests {
         let one = shown(3, 0xabcd, 9);
         assert_eq!(one.to_text(), "3-000000000000abcd-9-9");
         assert_eq!(IncarnationClaim::from_text(&(one.to_text() + "-more")), Some(one));
-        let known = KnownIncarnation { start: one.start, has: 4 };
+        let known = KnownIncarnation { start: one.start, durable_index: 4 };
         assert_eq!(known_from_text(&(known_to_text(&known) + "-more")), Some(known));
         for bad in ["", "3", "3-x-9-9", "3-abcd-9", "-3-abcd-9-9", "99999999999999999999-1-1-1"] {
             assert_eq!(IncarnationClaim::from_text(bad), None, "{bad}");

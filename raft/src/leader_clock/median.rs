@@ -12,7 +12,7 @@ pub struct VoterClocks {
     /// Total number of voters.
     pub voters: usize,
     /// Number of voters that responded.
-    pub answered: usize,
+    pub responding: usize,
     /// The lower median of the readings, if the clocks of a majority of all voters are within 5 s of it.
     pub agreed: Option<Timestamp>,
     /// The clock reading of each voter that responded.
@@ -78,7 +78,7 @@ impl ClockReadings {
         let agreed = self.lower_median().filter(|median| self.has_majority_near(*median, CLOCK_SKEW_MAX));
         let mut read: Vec<_> = self.answers.iter().map(|(node, clock)| (NodeId(*node), *clock)).collect();
         read.sort();
-        VoterClocks { voters: self.voters, answered: self.answers.len(), agreed, read }
+        VoterClocks { voters: self.voters, responding: self.answers.len(), agreed, read }
     }
 
     fn is_majority(&self, count: usize) -> bool {

@@ -108,7 +108,8 @@ impl LogCompactor {
             let after_snapshot = sending.get(&node).map(|transfer| transfer.last);
             // A server does not respond to other requests while it installs a snapshot, so a completed transfer also
             // counts as contact.
-            let answered = [replication.answered, self.sending.time_since_completed(node)].into_iter().flatten().min();
+            let answered =
+                [replication.since_last_ack, self.sending.time_since_completed(node)].into_iter().flatten().min();
             let is_there = answered.is_some_and(|ago| ago < self.answers_within);
             after_snapshot.or_else(|| is_there.then_some(replication.matched.unwrap_or_default()))
         });

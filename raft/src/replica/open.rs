@@ -181,7 +181,7 @@ impl Replica {
             let applied = loaded.as_ref().map(|(meta, _)| &meta.last_membership);
             recover_as_single_server(node, &mut log, applied, answers).await?;
         }
-        let digests = Arc::new(StateDigests::new(node, tuning.told_every));
+        let digests = Arc::new(StateDigests::new(node, tuning.announcement_interval));
         let (compared, observer) = (digests.clone(), ports.observer);
         let mut machine = StateMachine::new(loaded, supports, snapshots.clone(), compared, observer, fatal.clone());
         if let Some(audit) = ports.audit {
@@ -254,7 +254,7 @@ impl Replica {
         let read_task =
             ReadTask { queue: readings, raft: raft.clone(), links: links.clone(), leadership: follow.clone() };
         tasks.spawn(read_task.run());
-        tasks.spawn(run_announcements(starts.clone(), links.clone(), follow.clone(), tuning.told_every));
+        tasks.spawn(run_announcements(starts.clone(), links.clone(), follow.clone(), tuning.announcement_interval));
         tasks.spawn(digests.run(workers, starts.clone()));
         let voters = VoterClockPoller {
             me: node,
@@ -269,8 +269,8 @@ impl Replica {
             voters: voters.clone(),
             published: published.clone(),
             leadership: follow.clone(),
-            ask_every: tuning.clock_asked_every,
-            lead_at_least: tuning.clock_handed_over_after,
+            ask_every: tuning.clock_poll_interval,
+            lead_at_least: tuning.clock_transfer_delay,
         };
         tasks.spawn(clock_task.run());
         let core = Core {

@@ -74,7 +74,7 @@ async fn time_goes_on_when_nothing_is_proposed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_stamps_are_not_those_of_a_majority_hands_over() {
     let second = Duration::from_secs(1);
-    let tuning = Tuning { clock_asked_every: second / 4, clock_handed_over_after: second, ..quick() };
+    let tuning = Tuning { clock_poll_interval: second / 4, clock_transfer_delay: second, ..quick() };
     let cluster = Cluster::formed(3, tuning).await;
     let leader = cluster.leader().await;
     let mut leadership = cluster.replica(leader).subscribe();
@@ -95,7 +95,7 @@ async fn a_leader_whose_stamps_are_not_those_of_a_majority_hands_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_leader_does_not_begin_anew_when_the_log_is_ahead_of_every_clock() {
     let second = Duration::from_secs(1);
-    let tuning = Tuning { clock_asked_every: second / 4, clock_handed_over_after: second, ..quick() };
+    let tuning = Tuning { clock_poll_interval: second / 4, clock_transfer_delay: second, ..quick() };
     let cluster = Cluster::formed(1, tuning).await;
     cluster.clocks[&1].skew(-HOUR_MS);
     let before = cluster.replica(1).state();
@@ -112,7 +112,7 @@ async fn an_idle_leader_does_not_begin_anew_when_the_log_is_ahead_of_every_clock
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_server_whose_clock_was_set_begins_anew() {
     let second = Duration::from_secs(1);
-    let tuning = Tuning { clock_asked_every: second / 4, clock_handed_over_after: second, ..quick() };
+    let tuning = Tuning { clock_poll_interval: second / 4, clock_transfer_delay: second, ..quick() };
     let cluster = Cluster::formed(1, tuning).await;
     cluster.clocks[&1].skew(HOUR_MS);
     let replica = cluster.replica(1);

@@ -54,7 +54,7 @@ async fn known_to_all(cluster: &Cluster, node: u64) {
 /// Stops a server and copies its directory. It first waits until the server knows that a peer has recorded its
 /// incarnation. Otherwise the next start reuses that incarnation, and the copy is not stale.
 async fn stop_and_copy(cluster: &mut Cluster, node: u64, to: &Path) {
-    until("the announcement of the incarnation", || starts(cluster, node).is_told).await;
+    until("the announcement of the incarnation", || starts(cluster, node).is_announced).await;
     cluster.stop(node).await;
     copy(&cluster.directory(node), to);
 }
@@ -89,7 +89,7 @@ async fn an_old_copy_takes_no_part_however_often_it_is_started() {
             cluster.start(3).await;
         }
         refused_by_all(&cluster, 2).await;
-        assert_eq!(cluster.replica(3).status().heard_leader, None);
+        assert_eq!(cluster.replica(3).status().reachable_leader, None);
         cluster.stop(2).await;
     }
     cluster.start(1).await;
@@ -238,7 +238,7 @@ async fn a_server_that_does_not_know_its_membership_yet_forgets_no_start() {
     cluster.start(2).await;
     cluster.stop(2).await;
     let mut file = starts(&cluster, 2);
-    file.others.insert(1, KnownIncarnation { start: Incarnation { number: 9, id: 9 }, has: 0 });
+    file.others.insert(1, KnownIncarnation { start: Incarnation { number: 9, id: 9 }, durable_index: 0 });
     fs::write(cluster.directory(2).join("starts"), stored::encode(Kind::Incarnations, Schema::FIRST, &file).unwrap())
         .unwrap();
     cluster.start(2).await;

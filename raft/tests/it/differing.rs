@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, quick, soon};
 
 fn often() -> Tuning {
-    Tuning { entries_per_snapshot: 40, entries_kept: 5, told_every: Duration::from_secs(1), ..quick() }
+    Tuning { entries_per_snapshot: 40, entries_kept: 5, announcement_interval: Duration::from_secs(1), ..quick() }
 }
 
 /// Rewrites a snapshot whole and sound, with one other number in its state.

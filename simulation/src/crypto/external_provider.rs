@@ -91,10 +91,10 @@ impl SimulatedExternalProvider {
     fn open(&self, root: &Root) -> Result<CertificateAuthority, ProviderError> {
         let signer = {
             let state = self.state();
-            let key = state.keys.get(&root.made.id).ok_or(ProviderError::NoSealedKey(root.made.id))?;
+            let key = state.keys.get(&root.material.id).ok_or(ProviderError::NoSealedKey(root.material.id))?;
             self.key_factory.signer(key)?
         };
-        CertificateAuthority::new(root.made.certificate.clone(), signer).map_err(certificate_error)
+        CertificateAuthority::new(root.material.certificate.clone(), signer).map_err(certificate_error)
     }
 }
 
@@ -187,7 +187,7 @@ impl CaProvider for SimulatedExternalProvider {
             let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
             let signed = sign_cross_cert(&authority, &profile).map_err(certificate_error)?;
             let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;
-            Ok(CrossCert { certificate, signed_by: root.made.id, not_before, not_after })
+            Ok(CrossCert { certificate, signed_by: root.material.id, not_before, not_after })
         }
         .boxed()
     }

@@ -101,7 +101,7 @@ impl AuditFiles for DiskFiles {
         state.files.put(&self.area, name, content.into(), is_durable);
         // The journal gets only the new bytes, so that the searches for secrets do not scan the whole file again.
         let (area, name, bytes) = (self.area.to_string(), name.to_owned(), bytes[..length].into());
-        state.journal.note(DiskEvent::FileReplaced { area, name, bytes, is_told: checked.is_ok() });
+        state.journal.note(DiskEvent::FileReplaced { area, name, bytes, reported_success: checked.is_ok() });
         checked
     }
 
@@ -182,7 +182,7 @@ impl DiskState {
             let is_durable = checked.is_ok() && !self.faults.lies_about_files;
             self.files.put(area, name, bytes.clone(), is_durable);
             let (area, name, is_told) = (area.to_owned(), name.to_owned(), checked.is_ok());
-            self.journal.note(DiskEvent::FileReplaced { area, name, bytes, is_told });
+            self.journal.note(DiskEvent::FileReplaced { area, name, bytes, reported_success: is_told });
         }
         checked
     }

@@ -59,7 +59,7 @@ pub enum DiskEvent {
         /// The new contents, or only the new bytes for an append.
         bytes: Arc<[u8]>,
         /// Whether the write reported success. If it reported an error, the contents may or may not be durable.
-        is_told: bool,
+        reported_success: bool,
     },
     /// A file was deleted.
     FileRemoved {
@@ -129,7 +129,7 @@ impl fmt::Debug for DiskEvent {
             Self::Purged { last } => write!(f, "Purged({last})"),
             Self::Put { slot, bytes } => write!(f, "Put({}, {} bytes)", slot.name(), bytes.len()),
             Self::Synced => f.write_str("Synced"),
-            Self::FileReplaced { area, name, bytes, is_told } => {
+            Self::FileReplaced { area, name, bytes, reported_success: is_told } => {
                 let how = if *is_told { "" } else { ", reported as failed" };
                 write!(f, "FileReplaced({area}/{name}, {} bytes{how})", bytes.len())
             }

@@ -53,7 +53,7 @@ impl Page {
             return Ok(());
         }
         let reason = format!("the stored checksum is {found:#010x}, but the computed one is {computed:#010x}");
-        Err(EngineError::Damaged { place: place.to_string(), reason })
+        Err(EngineError::Damaged { location: place.to_string(), reason })
     }
 
     fn size(&self) -> u64 {

@@ -139,7 +139,7 @@ pub(super) fn add(plan: &mut Vec<PlannedFault>, at: Duration, scenario: &Scenari
         put(at, lasts, datacenter, Fault::Trap(step));
     }
     let rotate = match random.random_range(0..6) {
-        0 => OperatorAction::RotateWithoutBridge,
+        0 => OperatorAction::RotateWithoutCrossCert,
         1 | 2 => OperatorAction::RotateToOtherProvider,
         _ => OperatorAction::Rotate,
     };

@@ -154,7 +154,7 @@ impl CoverageObserver {
             (Command::FinishRotation { .. }, Outcome::Done) => {
                 self.rotation_leader = None;
                 context.shared.mark(CoveragePoint::RootRotated);
-                if before.roots().mesh().active().is_some_and(|root| root.made.key_kind.is_post_quantum()) {
+                if before.roots().mesh().active().is_some_and(|root| root.material.key_kind.is_post_quantum()) {
                     context.shared.mark(CoveragePoint::RotatedToMlDsa);
                 }
                 if let Some(rotation) = before.roots().rotation()
@@ -167,7 +167,7 @@ impl CoverageObserver {
                     .rotation()
                     .is_some_and(|it| !it.is_cross_signed && it.cause == RotationCause::Operator)
                 {
-                    context.shared.mark(CoveragePoint::RotatedWithoutBridge);
+                    context.shared.mark(CoveragePoint::RotatedWithoutCrossCert);
                 }
             }
             (Command::StartRotation(_), Outcome::Rejected(Rejection::AlreadyExists { .. })) => {
@@ -194,7 +194,7 @@ impl CoverageObserver {
 
 /// Returns the CA provider that holds a root's key.
 fn provider(state: &State, root: Option<KeyId>) -> Option<&str> {
-    root.and_then(|root| state.roots().mesh().find(&root)).map(|root| &*root.made.provider)
+    root.and_then(|root| state.roots().mesh().find(&root)).map(|root| &*root.material.provider)
 }
 
 #[cfg(test)]

@@ -160,7 +160,7 @@ impl CrlModel {
         let (before, after, now) = (&applied.before, &applied.after, applied.after.now());
         self.states.insert(datacenter, after.clone());
         self.latest_time = self.latest_time.max(now);
-        let roots = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
+        let roots = before.roots().mesh().bundle().into_iter().map(|root| root.material.id);
         self.withdrawn.extend(roots.filter(|root| after.roots().mesh().find(root).is_none()));
         self.withdrawn.extend(after.revocation().revoked_issuers().all().map(|revoked| revoked.issuer));
         self.withdrawn.extend(after.revocation().withdrawn_issuers().map(|(issuer, _)| issuer.id));

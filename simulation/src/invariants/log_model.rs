@@ -186,7 +186,7 @@ impl LogModels {
             DiskEvent::Put { slot: Slot::Purged, bytes } => store.purged = read_purged(bytes),
             DiskEvent::Synced => self.sync(host),
             // A disk write that returned an error to the server does not count as acknowledged.
-            DiskEvent::FileReplaced { area, name, bytes, is_told: true } if area == "snapshots" => {
+            DiskEvent::FileReplaced { area, name, bytes, reported_success: true } if area == "snapshots" => {
                 self.replace(host, name, bytes);
             }
             DiskEvent::FaultInjected { what } if is_damage(*what) => store.is_damaged = true,

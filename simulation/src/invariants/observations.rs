@@ -84,7 +84,7 @@ pub struct Login {
     /// Kubernetes' own record of the presented token, or `None` if Kubernetes did not sign it.
     pub truth: Option<TokenGroundTruth>,
     /// When the login was requested, in simulated microseconds.
-    pub asked_at: u64,
+    pub requested_at: u64,
 }
 
 /// A verifier's decision on a stolen credential.
@@ -120,7 +120,7 @@ pub enum ClientEvent {
         /// The leaf certificate.
         certificate: Der,
         /// When the request was sent, in simulated microseconds.
-        asked_at: u64,
+        requested_at: u64,
     },
     /// A client received a leaf from an agent. Only the first delivery of each leaf is reported.
     AgentLeafReceived {
@@ -142,7 +142,7 @@ pub enum ClientEvent {
         /// The ACL token that the client presented, if it is one of the tokens that the workload deletes.
         token: Option<AccessorId>,
         /// When the request was sent, in simulated microseconds.
-        asked_at: u64,
+        requested_at: u64,
     },
     /// A server or an agent decided whether a connection is allowed.
     Authorized {
@@ -157,7 +157,7 @@ pub enum ClientEvent {
         /// The reason given in the response.
         reason: String,
         /// When the request was sent, in simulated microseconds.
-        asked_at: u64,
+        requested_at: u64,
     },
     /// A proxy relayed data to an upstream.
     UpstreamReached {

@@ -133,7 +133,7 @@ impl TakeoverInvariants {
             } else if !server.belongs() {
                 let record = &mut shared.book().takeover;
                 let roots = applied.after.roots().mesh().bundle();
-                let new = roots.iter().map(|root| root.made.id).filter(|id| record.seen_roots.insert(*id));
+                let new = roots.iter().map(|root| root.material.id).filter(|id| record.seen_roots.insert(*id));
                 record.forgotten_roots.extend(Vec::from_iter(new));
             }
         }
@@ -150,7 +150,7 @@ impl TakeoverInvariants {
         if shared.scenario.has_switchover() {
             switchover_is_safe::check_states(shared, &record.states);
         }
-        record.seen_roots.extend(after.roots().mesh().bundle().iter().map(|root| root.made.id));
+        record.seen_roots.extend(after.roots().mesh().bundle().iter().map(|root| root.material.id));
         for (subject, committed) in &mut record.withdrawals {
             match (subject.is_trusted_by(before), subject.is_trusted_by(after)) {
                 (true, false) => committed.extend([datacenter]),
@@ -165,7 +165,8 @@ impl TakeoverInvariants {
         }
         self.verifiers.observe(after);
         if after.cluster().primary().is_none() {
-            self.inherited_roots.extend(after.recovery().roots_of_lost_servers(after.roots()).map(|root| root.made.id));
+            self.inherited_roots
+                .extend(after.recovery().roots_of_lost_servers(after.roots()).map(|root| root.material.id));
         }
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {

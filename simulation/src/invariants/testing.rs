@@ -11,7 +11,7 @@ use carrack_authority::{
     Command, Entry, Outcome, Proposal, State,
     acl::{AccessorId, ServiceIdentity, Token},
     id::{Digest, KeyId, NodeId, Revision, Serial, StoreId},
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, HolderId, Issuance},
     key::Der,
     spiffe::{Identity, Name},
     time::Timestamp,
@@ -130,7 +130,12 @@ pub(super) fn vote(term: u64, candidate: u64, is_committed: bool) -> DiskEvent {
     let vote = Some(Vote { term, candidate, is_committed });
     let file = stored::v1::HighWater { store: StoreId([1; 16]), vote, last_index: None };
     let bytes = stored::encode(Kind::HighWater, Schema::FIRST, &file).unwrap();
-    DiskEvent::FileReplaced { area: "snapshots".into(), name: "high-water".into(), bytes: bytes.into(), is_told: true }
+    DiskEvent::FileReplaced {
+        area: "snapshots".into(),
+        name: "high-water".into(),
+        bytes: bytes.into(),
+        reported_success: true,
+    }
 }
 
 /// Returns the view of a follower that has committed and applied all entries up to `last`.
@@ -193,7 +198,7 @@ pub(super) fn issuance_of(serial: u8, identity: &str) -> Issuance {
         not_before: Timestamp(0),
         not_after: Timestamp(1_000_000),
         issuer: KeyId([7; 20]),
-        holder: Arc::new(Holder { keeper: Keeper::Server(NodeId(1)), slot: "slot".into() }),
+        holder: Arc::new(Holder { id: HolderId::Server(NodeId(1)), slot: "slot".into() }),
         deadline: Timestamp(9),
     }
 }
@@ -226,5 +231,5 @@ pub(super) fn received(asked_at: u64) -> ClientEvent {
     params.serial_number = Some(rcgen::SerialNumber::from(vec![9; 20]));
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = Der::from(params.self_signed(&key).unwrap().der().as_ref());
-    ClientEvent::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, asked_at }
+    ClientEvent::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, requested_at: asked_at }
 }

@@ -87,8 +87,8 @@ mod tests {
             year.ca.validate().unwrap();
             assert_eq!(year.chaos, Duration::from_secs(200 * 3600));
             let is_rotation = |fault: &Fault| {
-                use OperatorAction::{Rotate, RotateToOtherProvider, RotateWithoutBridge};
-                matches!(fault, Fault::Operator(Rotate(_) | RotateWithoutBridge(_) | RotateToOtherProvider(_)))
+                use OperatorAction::{Rotate, RotateToOtherProvider, RotateWithoutCrossCert};
+                matches!(fault, Fault::Operator(Rotate(_) | RotateWithoutCrossCert(_) | RotateToOtherProvider(_)))
             };
             let rotations = year.plan.iter().filter(|planned| is_rotation(&planned.fault)).count();
             assert!(rotations >= 12, "expected at least 12 rotations, found {rotations}");

@@ -9,7 +9,7 @@ use carrack_authority::{
     ca_config::CaConfig,
     command::Bootstrap,
     id::{Digest, FeatureLevel, KeyId, NodeId, Revision, Serial, StoreId},
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, HolderId, Issuance},
     issuer::{IssuerRequest, SignedIssuer},
     key::{Der, KeyKind},
     member::{Addresses, Member},
@@ -137,7 +137,7 @@ impl Datacenter {
         random: &mut Stream,
         now: Timestamp,
         key: KeyId,
-        (grant, keeper): (Grant, Keeper),
+        (grant, keeper): (Grant, HolderId),
     ) -> Result<Outcome, Rejection> {
         let Cluster { trust_domain, datacenter, .. } = self.cluster().clone();
         let issuance = Issuance {
@@ -149,7 +149,7 @@ impl Datacenter {
             not_before: now.minus(Duration::from_secs(60)),
             not_after: now.plus(DAY),
             issuer: key,
-            holder: Arc::new(Holder { keeper, slot: "web".into() }),
+            holder: Arc::new(Holder { id: keeper, slot: "web".into() }),
             deadline: now.plus(Duration::from_secs(5)),
         };
         self.apply(now, Command::RecordIssuance(issuance))

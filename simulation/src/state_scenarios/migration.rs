@@ -25,7 +25,7 @@ const LAST_IMPORT: u32 = 80;
 pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("migration");
     let primary = &mut Datacenter::new(random, START)?;
-    let root = primary.state.roots().mesh().active().expect("the primary has no active root").made.id;
+    let root = primary.state.roots().mesh().active().expect("the primary has no active root").material.id;
     let (tokens, mut deleted) = ([(); 4].map(|()| new_token(random)), BTreeSet::new());
     // Each step advances cluster time by 30 s, because the state machine treats a longer gap as a clock jump.
     let tick = DAY / 2880;

@@ -31,7 +31,7 @@ impl Operator<'_> {
     /// Takes the next step of a forced root rotation, or starts a rotation if none is in progress.
     pub(super) fn rotate(&mut self) -> Result<(), Rejection> {
         let (state, roots) = (&self.primary.state, self.primary.state.roots().mesh());
-        let active = roots.active().expect("the primary has no active root").made.id;
+        let active = roots.active().expect("the primary has no active root").material.id;
         let Some(running) = state.roots().rotation() else {
             if state.roots().check_may_rotate(state.cluster()).is_err() {
                 return Ok(());
@@ -39,7 +39,7 @@ impl Operator<'_> {
             return self.apply(Command::StartRotation(Box::new(RotationRequest {
                 cause: RotationCause::Operator,
                 expected_active: active,
-                wanted: RootSource::Generated {
+                source: RootSource::Generated {
                     provider: BUILTIN.into(),
                     key_kind: [KeyKind::EcP256, KeyKind::MlDsa65][roots.bundle().len() % 2],
                 },
@@ -57,7 +57,7 @@ impl Operator<'_> {
                 Command::PublishRotationRoot { rotation, expected, root }
             }
             Some(root) => {
-                let (root, expected) = (root.made.id, root.modified);
+                let (root, expected) = (root.material.id, root.modified);
                 Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: Some(active) }
             }
         };

@@ -7,7 +7,7 @@ use carrack_authority::{
     Command, State,
     agent::LaggingAgents,
     id::Revision,
-    issuance::{Grant, Keeper, ServiceAccount},
+    issuance::{Grant, HolderId, ServiceAccount},
     login::{AuthMethod, KUBERNETES, PodBundle},
     plan::{
         rotate::{RotationStep, rotate},
@@ -50,7 +50,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         let roots = primary.state.roots().mesh().clone();
         match if step == 0 { 0 } else { random.random_range(0..8) } {
             0 => {
-                stored = roots.bundle().iter().map(|root| root.made.id).collect();
+                stored = roots.bundle().iter().map(|root| root.material.id).collect();
                 let bundle = PodBundle { method: name("k8s"), expected, roots: Some(stored.clone()) };
                 primary.apply(now, Command::RecordPodBundle(bundle))?;
             }
@@ -59,18 +59,18 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
             // ready.
             2..=4 => Operator { primary, random, now }.rotate()?,
             _ => {
-                let active = roots.active().expect("the primary has no active root").made.id;
+                let active = roots.active().expect("the primary has no active root").material.id;
                 let issuer = primary.add_issuer(random, now, active)?;
                 let result =
-                    primary.record_leaf(random, now, issuer, (grant.clone(), Keeper::Pod("shop/web-1".into())));
+                    primary.record_leaf(random, now, issuer, (grant.clone(), HolderId::Pod("shop/web-1".into())));
                 ensure(result.is_ok() == stored.contains(&active), "pod_certificate_needs_bundle", || {
                     format!("step {step}: expected issuance exactly when the bundle has the root; got {result:?}")
                 })?;
             }
         }
         let is_consistent = |root: &Arc<Root>| {
-            primary.state.roots().issuer_key_kind(&root.made.id).is_post_quantum()
-                == root.made.key_kind.is_post_quantum()
+            primary.state.roots().issuer_key_kind(&root.material.id).is_post_quantum()
+                == root.material.key_kind.is_post_quantum()
         };
         ensure(roots.bundle().iter().all(is_consistent), "issuer_key_matches_root", || {
             format!("step {step}: only one of a root and its issuer key is post-quantum")

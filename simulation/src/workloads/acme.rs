@@ -159,7 +159,12 @@ async fn obtain(
     let chain = pem::decode_certificates(&String::from_utf8_lossy(&chain.body));
     let certificate = chain.expect("an ACME certificate is not PEM").remove(0);
     let datacenter = worker.datacenter;
-    worker.shared.saw(Observation::Client(ClientEvent::LeafReceived { datacenter, identity, certificate, asked_at }));
+    worker.shared.saw(Observation::Client(ClientEvent::LeafReceived {
+        datacenter,
+        identity,
+        certificate,
+        requested_at: asked_at,
+    }));
     worker.shared.mark(CoveragePoint::AcmeLeafIssued);
     Some(())
 }

@@ -160,7 +160,13 @@ impl AgentWorker {
     pub(crate) fn report_served(&self, what: &str, token: Option<carrack_authority::acl::AccessorId>, asked_at: u64) {
         let (datacenter, agent) = (self.agent.datacenter, self.agent.host.clone());
         let what = what.to_owned();
-        self.shared.saw(Observation::Client(ClientEvent::AgentResponded { datacenter, agent, what, token, asked_at }));
+        self.shared.saw(Observation::Client(ClientEvent::AgentResponded {
+            datacenter,
+            agent,
+            what,
+            token,
+            requested_at: asked_at,
+        }));
     }
 }
 

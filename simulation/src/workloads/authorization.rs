@@ -199,7 +199,7 @@ impl AuthorizationProbe {
                     question,
                     is_allowed,
                     reason,
-                    asked_at,
+                    requested_at: asked_at,
                 }));
             }
             None if is_allowed => shared.violate(NAME, format!("{host} allows {}: {reason}", self.what)),

@@ -88,7 +88,7 @@ pub(crate) fn first_difference(
             let has_activated = secondary.roots().pending_activation().is_none();
             let normalize = |root: &Root| {
                 let mut root = Root { created, modified, phase_since: Timestamp::EPOCH, ..root.clone() };
-                root.made.sealed_key = None;
+                root.material.sealed_key = None;
                 if !has_activated {
                     (root.phase, root.activation) = (RootPhase::Prepared, 0);
                 }
@@ -100,7 +100,7 @@ pub(crate) fn first_difference(
                 root
             };
             let roots = |state: &State| -> BTreeMap<_, _> {
-                state.roots().mesh().bundle().iter().map(|root| (root.made.id, normalize(root))).collect()
+                state.roots().mesh().bundle().iter().map(|root| (root.material.id, normalize(root))).collect()
             };
             first_differing_key(&roots(primary), &roots(secondary)).map(|root| format!("root {root}"))
         }

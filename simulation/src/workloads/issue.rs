@@ -178,7 +178,12 @@ impl PendingLeafRequest {
         );
         let (identity, certificate) = (self.identity.to_string(), leaf.certificate.clone());
         let (datacenter, asked_at) = (self.datacenter, self.at);
-        shared.saw(Observation::Client(ClientEvent::LeafReceived { datacenter, identity, certificate, asked_at }));
+        shared.saw(Observation::Client(ClientEvent::LeafReceived {
+            datacenter,
+            identity,
+            certificate,
+            requested_at: asked_at,
+        }));
         Some((serial.expect("failed to read the leaf's serial number"), leaf))
     }
 }

@@ -115,7 +115,7 @@ impl Operator {
         let context = first.context().ok_or("the first server stopped while its datacenter was forming")?;
         let state = context.replica.state().state.clone();
         let roots = state.roots().server().bundle();
-        let roots: Vec<_> = roots.iter().map(|root| root.made.certificate.clone()).collect();
+        let roots: Vec<_> = roots.iter().map(|root| root.material.certificate.clone()).collect();
         let server_ca = pem::encode_certificates(&roots);
         self.clients.push(Client::new(&self.shared, &server_ca, self.shared.operator_token()));
         self.shared.set_server_ca(datacenter, server_ca);
@@ -242,7 +242,7 @@ impl Operator {
             }
             OperatorJob::Do(at, OperatorAction::Herd(size)) => self.send_burst(at, size).await,
             OperatorJob::Do(at, OperatorAction::Rotate(key)) => self.rotate(at, key, deadline).await,
-            OperatorJob::Do(at, OperatorAction::RotateWithoutBridge(key)) => {
+            OperatorJob::Do(at, OperatorAction::RotateWithoutCrossCert(key)) => {
                 self.rotate_without_cross_signing(at, key, deadline).await
             }
             OperatorJob::Do(at, OperatorAction::RotateToOtherProvider(key)) => {

@@ -178,7 +178,7 @@ pub fn standing(shared: &RunContext) -> String {
             context.issuance_service.issuer().is_some(),
             has_renewed(shared, &context),
             are_rotations_done(&context.replica.state().state),
-            context.troubles.list(),
+            context.task_errors.list(),
         )
     });
     // Collect the lines before locking the workload record, because `has_renewed` locks it too.

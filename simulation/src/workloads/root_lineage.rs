@@ -30,14 +30,14 @@ impl RootLineage {
     /// Records the root changes that one log entry has made in a datacenter.
     pub(crate) fn note(&mut self, datacenter: usize, before: &State, after: &State) {
         for root in after.roots().mesh().bundle() {
-            self.note_published(datacenter, root.made.id, root.created);
-            self.not_before_times.insert(root.made.id, root.made.not_before);
+            self.note_published(datacenter, root.material.id, root.created);
+            self.not_before_times.insert(root.material.id, root.material.not_before);
         }
-        let previous = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
+        let previous = before.roots().mesh().bundle().into_iter().map(|root| root.material.id);
         let compromised = previous.filter(|root| before.roots().tainted(root).is_some_and(|it| it.is_compromised));
         self.removed_as_compromised
             .extend(compromised.filter(|root| datacenter == PRIMARY && after.roots().mesh().find(root).is_none()));
-        let active = |state: &State| state.roots().mesh().active().map(|root| root.made.id);
+        let active = |state: &State| state.roots().mesh().active().map(|root| root.material.id);
         // Only the primary's activations are recorded, because a secondary may skip some.
         if let (PRIMARY, Some(previous), Some(active)) = (datacenter, active(before), active(after))
             && previous != active
@@ -66,7 +66,7 @@ impl RootLineage {
 
     /// Records that an operator's revocation has removed roots from the primary's trust bundle.
     pub(crate) fn note_revocation(&mut self, before: &State, after: &State) {
-        let previous = before.roots().mesh().bundle().into_iter().map(|root| root.made.id);
+        let previous = before.roots().mesh().bundle().into_iter().map(|root| root.material.id);
         self.removed_as_compromised.extend(previous.filter(|root| after.roots().mesh().find(root).is_none()));
     }
 

@@ -120,7 +120,7 @@ pub struct Connection {
     /// When the connection was established, in simulated microseconds.
     pub since: u64,
     /// When the agent last received a message from the server, in simulated microseconds.
-    pub heard_at: u64,
+    pub last_contact: u64,
 }
 
 impl AgentHost {
@@ -349,11 +349,11 @@ impl AgentHost {
         AgentPorts {
             wall_clock: Arc::new(self.clock.clone()),
             entropy: Arc::new(SeededEntropy::new(shared.seed, &start)),
-            key_maker: Arc::new(SeededKeyFactory::new(shared.seed, &start, keys)),
+            key_factory: Arc::new(SeededKeyFactory::new(shared.seed, &start, keys)),
             network: Arc::new(SimulatedNetwork),
             sockets: Arc::new(self.sockets.clone()),
             open_files: OpenFileLimit::UNLIMITED,
-            place: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
+            open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
         }
     }
 
@@ -362,7 +362,7 @@ impl AgentHost {
         let mut process = self.process();
         let Some(bundle) = process.caches.as_ref().and_then(|caches| caches.followed.bundle()) else { return };
         for root in bundle.roots() {
-            process.roots_seen_at.insert(root.made.id, now);
+            process.roots_seen_at.insert(root.material.id, now);
         }
     }
 
@@ -376,7 +376,7 @@ impl AgentHost {
         let tracked = &mut process.tracked;
         let is_new = server.as_ref() != tracked.connection.as_ref().map(|connection| &connection.server);
         if is_new {
-            tracked.connection = server.map(|server| Connection { server, since: now, heard_at: now });
+            tracked.connection = server.map(|server| Connection { server, since: now, last_contact: now });
             tracked.last_contact = last_contact.at;
             let text = match &tracked.connection {
                 Some(connection) => format!("is connected to {}", connection.server),
@@ -389,7 +389,7 @@ impl AgentHost {
         } else if last_contact.at != tracked.last_contact {
             tracked.last_contact = last_contact.at;
             match &mut tracked.connection {
-                Some(connection) => connection.heard_at = now,
+                Some(connection) => connection.last_contact = now,
                 // The agent has connected and disconnected again since the previous step.
                 None => {
                     tracked.connections += 1;

@@ -477,7 +477,7 @@ impl Server {
             supports: self.release(),
             wall_clock: Arc::new(self.clock.clone()),
             entropy: Arc::new(SeededEntropy::new(shared.seed, &start)),
-            key_maker: Arc::new(FailingKeyFactory::new(
+            key_factory: Arc::new(FailingKeyFactory::new(
                 SeededKeyFactory::new(shared.seed, &start, keys.clone()),
                 self.signing.clone(),
             )),
@@ -487,7 +487,7 @@ impl Server {
             network: Arc::new(SimulatedNetwork),
             api_servers: Arc::new(SimulatedApiServers(shared.clone())),
             open_files: OpenFileLimit::UNLIMITED,
-            place: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
+            open_storage: Arc::new(move |_| Ok(Arc::new(DiskDataDirectory(disk.clone())) as Arc<dyn StorageBackend>)),
             workers: Arc::new(TaskWorkers),
             fatal,
             observer: Some(Arc::new(Observer::new(self.host.as_str(), shared.clone()))),

@@ -72,7 +72,7 @@ fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
     let Backup { head, .. } = Backup::verify(archive).expect("failed to verify the backup");
     let state = Backup::verify(archive).and_then(|backup| backup.state()).expect("failed to read the backup's state");
     let mut root = Root::clone(state.roots().server().active().expect("the backup has no active server CA"));
-    let key = AwsLcKeyFactory.generate(root.made.key_kind).expect("failed to generate a key");
+    let key = AwsLcKeyFactory.generate(root.material.key_kind).expect("failed to generate a key");
     let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
     let profile = ServerRootProfile {
         cluster: &head.cluster,
@@ -81,13 +81,13 @@ fn forged(archive: &[u8], recipient: &str) -> Vec<u8> {
         now: head.taken_at,
         ttl: std::time::Duration::from_secs(86_400),
     };
-    root.made.certificate = create_server_root(&*signer, &profile).expect("failed to create a certificate").der;
+    root.material.certificate = create_server_root(&*signer, &profile).expect("failed to create a certificate").der;
     let secret = key.to_pem().as_bytes().to_vec();
     let sealed = AgeSealer
         .seal(&secret, &[recipient.parse().expect("failed to parse the age recipient")])
         .expect("failed to seal the key");
-    root.made.sealed_key.as_mut().expect("the root has no sealed key").ciphertext = sealed.into();
-    let head = BackupHead { signer: root.made.certificate.clone(), ..head };
+    root.material.sealed_key.as_mut().expect("the root has no sealed key").ciphertext = sealed.into();
+    let head = BackupHead { signer: root.material.certificate.clone(), ..head };
     let accessor = AccessorId(uuid::Uuid::from_u128(1000));
     let token = Token { accessor, policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..Token::anonymous() };
     let records = state.to_records().filter(|record| !matches!(record, StateRecord::Root(Ca::Server, _)));

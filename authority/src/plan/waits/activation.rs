@@ -11,7 +11,7 @@ use crate::{
     party::PartyId,
     plan::{acknowledge::awaits_every_agent, partner_wait::wait_ends_at},
     root::{Root, RootPhase},
-    rotation::{Rotation, Standing, UNREACHABLE_AFTER},
+    rotation::{Rotation, RotationProgress, UNREACHABLE_AFTER},
     spiffe::Name,
     time::Timestamp,
 };
@@ -67,8 +67,8 @@ impl<'a> Waits<'a> {
 
     /// Returns this datacenter's report for the primary, in which a root is acknowledged unless a local wait blocks
     /// the root's activation or removal.
-    pub fn progress_report(&self) -> Standing {
-        let mut report = self.state.own_standing(|node| self.presence.absent_servers.contains(&node));
+    pub fn progress_report(&self) -> RotationProgress {
+        let mut report = self.state.own_progress(|node| self.presence.absent_servers.contains(&node));
 
         for (progress, root) in report.roots.iter_mut().zip(self.state.roots().mesh().bundle()) {
             let waits = match root.phase {
@@ -98,7 +98,7 @@ impl<'a> Waits<'a> {
     }
 
     fn before_activation(&self, rotation: &Rotation, root: &Root) -> Vec<Wait> {
-        let key = Some(root.made.id);
+        let key = Some(root.material.id);
         let is_waived = rotation.is_forced;
         let mut waits = if is_waived { Vec::new() } else { self.for_local_verifiers(root) };
 
@@ -129,17 +129,17 @@ impl<'a> Waits<'a> {
         let secondaries = self.state.federation().datacenters().filter(|_| !rotation.is_forced);
 
         let waits = secondaries.filter_map(|secondary| {
-            let report = self.state.roots().standing_of(&secondary.name)?;
-            if !self.is_reachable(&secondary.name) || report.standing.activation >= root.activation {
+            let report = self.state.roots().progress_of(&secondary.name)?;
+            if !self.is_reachable(&secondary.name) || report.progress.activation >= root.activation {
                 return None;
             }
 
             let parties = PartyList::from_datacenters([&secondary.name]);
-            let wait = self.open(WaitKind::SecondaryActivation, Some(root.made.id), parties, root.phase_since);
+            let wait = self.open(WaitKind::SecondaryActivation, Some(root.material.id), parties, root.phase_since);
             Some(wait.with_detail(Detail::Datacenter {
                 name: secondary.name.clone(),
-                last_report: Some(report.heard_at),
-                lacks: RemotePrerequisite::Activation,
+                last_report: Some(report.received_at),
+                missing: RemotePrerequisite::Activation,
                 has_active: true,
             }))
         });
@@ -153,18 +153,23 @@ impl<'a> Waits<'a> {
         let methods = self.state.access().pod_bundles_without(self.state.roots(), root);
         if !methods.is_empty() {
             let parties = PartyList::new(PartyKind::AuthMethod, methods);
-            waits.push(self.for_receipts().open(WaitKind::PodBundle, Some(root.made.id), parties, root.phase_since));
+            waits.push(self.for_receipts().open(
+                WaitKind::PodBundle,
+                Some(root.material.id),
+                parties,
+                root.phase_since,
+            ));
         }
 
         let anchors = self.next_anchors(root);
-        waits.extend(self.for_root_load(Some(root.made.id), &anchors, self.reload_start(root)));
+        waits.extend(self.for_root_load(Some(root.material.id), &anchors, self.reload_start(root)));
         waits.extend(self.for_urgent_rotation_crls(root));
         waits
     }
 
     fn for_root_receipt(&self, root: &Root) -> Option<Wait> {
         let roots = self.state.roots();
-        let id = root.made.id;
+        let id = root.material.id;
 
         let servers: Vec<_> =
             self.present_servers().filter(|server| !roots.has_acknowledged(server.node, root)).collect();
@@ -207,7 +212,7 @@ impl<'a> Waits<'a> {
         let reports = self.present_servers().filter_map(|server| self.state.roots().acknowledgement(server.node));
         let receipts = reports.filter(|report| self.is_key_lost() && report.bundle >= root.created);
 
-        receipts.map(|report| report.told_at).fold(root.phase_since, Timestamp::max)
+        receipts.map(|report| report.reported_at).fold(root.phase_since, Timestamp::max)
     }
 
     /// A party that cannot verify the active root is already cut off, so it blocks nothing.
@@ -229,7 +234,7 @@ impl<'a> Waits<'a> {
         }
 
         let parties = PartyList::new(PartyKind::Server, names.iter().cloned().map(PartyId::Server));
-        let wait = self.open(WaitKind::ServerIssuers, Some(root.made.id), parties, root.phase_since);
+        let wait = self.open(WaitKind::ServerIssuers, Some(root.material.id), parties, root.phase_since);
         Some(wait.with_detail(Detail::Servers(names)))
     }
 
@@ -239,9 +244,9 @@ impl<'a> Waits<'a> {
             return None;
         }
 
-        let report = self.state.roots().standing_of(name);
-        let progress = |root: &KeyId| report.and_then(|report| report.standing.for_root(root));
-        let lacks = match progress(&root.made.id) {
+        let report = self.state.roots().progress_of(name);
+        let progress = |root: &KeyId| report.and_then(|report| report.progress.for_root(root));
+        let lacks = match progress(&root.material.id) {
             None => RemotePrerequisite::Root,
             Some(progress) if !progress.is_acknowledged => RemotePrerequisite::Agents,
             Some(progress) if !progress.has_issuers => RemotePrerequisite::Issuers,
@@ -252,12 +257,12 @@ impl<'a> Waits<'a> {
             Some(since) if lacks == RemotePrerequisite::Agents => (WaitKind::RootReceiptInOutage, since),
             _ => (WaitKind::SecondaryReady, root.phase_since),
         };
-        let wait = self.open(kind, Some(root.made.id), PartyList::from_datacenters([name]), since);
+        let wait = self.open(kind, Some(root.material.id), PartyList::from_datacenters([name]), since);
 
         Some(wait.with_detail(Detail::Datacenter {
             name: name.clone(),
-            last_report: report.map(|report| report.heard_at),
-            lacks,
+            last_report: report.map(|report| report.received_at),
+            missing: lacks,
             has_active: progress(&rotation.former).is_some_and(|progress| progress.is_acknowledged),
         }))
     }
@@ -266,7 +271,7 @@ impl<'a> Waits<'a> {
         let deadline = wait_ends_at(self.state, rotation, root, self.presence.refresh_hint)?;
         let parties = PartyList::new(PartyKind::Partner, ["federated trust domains"]);
 
-        let wait = self.open(WaitKind::Partners, Some(root.made.id), parties, root.phase_since);
+        let wait = self.open(WaitKind::Partners, Some(root.material.id), parties, root.phase_since);
         (self.now < deadline).then_some(Wait { deadline: Some(deadline), ..wait })
     }
 
@@ -276,7 +281,7 @@ impl<'a> Waits<'a> {
             parties.lease = Some(proxies.until);
         }
 
-        self.open(kind, Some(root.made.id), parties, root.phase_since).with_detail(Detail::Mesh(mesh))
+        self.open(kind, Some(root.material.id), parties, root.phase_since).with_detail(Detail::Mesh(mesh))
     }
 
     /// Returns the roots that will verify a chain under a prepared root, once it has been cross-signed as requested.
@@ -284,7 +289,7 @@ impl<'a> Waits<'a> {
         let mut anchors = self.state.roots().chain_anchors(root, self.now);
 
         let rotation =
-            self.state.roots().rotation().filter(|rotation| rotation.is_cross_signed && root.bridge.is_none());
+            self.state.roots().rotation().filter(|rotation| rotation.is_cross_signed && root.cross_cert.is_none());
         anchors.extend(rotation.map(|rotation| rotation.former));
         anchors
     }
@@ -300,11 +305,11 @@ impl<'a> Waits<'a> {
         let rotation = self.state.roots().rotation()?;
 
         let can_issue = self.state.cluster().members().any(|server| self.has_issuer(server, active));
-        (!can_issue && awaits_every_agent(self.state)).then_some(rotation.began_at)
+        (!can_issue && awaits_every_agent(self.state)).then_some(rotation.started_at)
     }
 
     pub(super) fn is_key_lost(&self) -> bool {
-        self.state.roots().mesh().active().is_some_and(|active| active.made.is_key_lost())
+        self.state.roots().mesh().active().is_some_and(|active| active.material.is_key_lost())
     }
 
     pub(super) fn valid_active_root(&self) -> Option<&'a Arc<Root>> {
@@ -312,8 +317,8 @@ impl<'a> Waits<'a> {
     }
 
     pub(super) fn is_reachable(&self, datacenter: &Name) -> bool {
-        let report = self.state.roots().standing_of(datacenter);
-        report.is_some_and(|report| report.heard_at.plus(UNREACHABLE_AFTER) > self.now)
+        let report = self.state.roots().progress_of(datacenter);
+        report.is_some_and(|report| report.received_at.plus(UNREACHABLE_AFTER) > self.now)
     }
 
     fn present_servers(&self) -> impl Iterator<Item = &'a Arc<Member>> {
@@ -321,6 +326,6 @@ impl<'a> Waits<'a> {
     }
 
     fn has_issuer(&self, server: &Member, root: &Root) -> bool {
-        self.state.issuance().has_issuer(self.state.cluster(), server.node, &root.made.id)
+        self.state.issuance().has_issuer(self.state.cluster(), server.node, &root.material.id)
     }
 }

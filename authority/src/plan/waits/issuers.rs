@@ -82,7 +82,7 @@ impl<'a> Waits<'a> {
         };
 
         let waits = self.with_urgency(urgency);
-        let subscribers = waits.awaited_subscribers(&[issuer.id, root.made.id]);
+        let subscribers = waits.awaited_subscribers(&[issuer.id, root.material.id]);
         (!waits.is_delivered(pending)).then(|| waits.open(kind, Some(issuer.id), subscribers, since))
     }
 
@@ -119,11 +119,11 @@ impl<'a> Waits<'a> {
 
     /// Returns the primary's wait for the new root's CRL, and its routine wait for the subscribers of all datacenters.
     pub(super) fn for_rotation_crls(&self, root: &Root) -> Option<Wait> {
-        let id = root.made.id;
+        let id = root.material.id;
         self.valid_active_root().filter(|_| self.has_subscribers())?;
 
         if let Some(gap) = root_gap(self.state, root) {
-            let provider = PartyList::new(PartyKind::Provider, [&root.made.provider]);
+            let provider = PartyList::new(PartyKind::Provider, [&root.material.provider]);
             let wait = self.open(WaitKind::RootCrl, Some(id), provider, root.phase_since);
             return Some(wait.with_detail(Detail::CrlGap(gap)));
         }
@@ -143,7 +143,7 @@ impl<'a> Waits<'a> {
 
     /// In an emergency or after a lost key, each datacenter waits briefly for the CRLs of its own new issuers.
     pub(super) fn for_urgent_rotation_crls(&self, root: &Root) -> Option<Wait> {
-        let id = root.made.id;
+        let id = root.material.id;
         self.valid_active_root().filter(|_| self.urgency == Urgency::Emergency || self.is_key_lost())?;
 
         let waits = self.with_urgency(Urgency::Emergency);
@@ -174,7 +174,7 @@ impl<'a> Waits<'a> {
         let reports = self.state.federation().datacenters().filter_map(|other| crls.report_of(&other.name));
         let mut signers: Vec<_> = issuers_in_use(self.state).map(|issuer| issuer.id).collect();
         signers.extend(reports.flat_map(|report| report.issuers.keys()));
-        signers.retain(|signer| crls.find(signer).is_some_and(|record| record.crl.root == active.made.id));
+        signers.retain(|signer| crls.find(signer).is_some_and(|record| record.crl.root == active.material.id));
 
         let subscribers = self.list_subscribers(
             self.first_revision_with(&signers),
@@ -202,7 +202,7 @@ impl<'a> Waits<'a> {
     }
 
     fn is_delivered(&self, PendingIssuer { issuer, root, .. }: &PendingIssuer<'_>) -> bool {
-        let signers = [issuer.id, root.made.id];
+        let signers = [issuer.id, root.material.id];
         let has_crls = signers.iter().all(|signer| self.state.revocation().crls().find(signer).is_some())
             && root_gap(self.state, root).is_none();
 

@@ -63,7 +63,7 @@ impl<'a> Waits<'a> {
         let primary = cluster.primary()?;
         let own = &cluster.identity()?.datacenter;
 
-        let last_contact = self.state.federation().replication_progress(Table::Policies).heard_at;
+        let last_contact = self.state.federation().replication_progress(Table::Policies).last_contact;
         if self.now.since(last_contact) < UNREACHABLE_AFTER {
             return None;
         }

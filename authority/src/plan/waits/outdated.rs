@@ -29,7 +29,7 @@ impl Waits<'_> {
         waits.extend(self.state.federation().datacenters().flat_map(|other| self.for_outdated_secondary(&other.name)));
 
         for root in self.state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Prepared) {
-            waits.extend(self.for_next_root(Some(root.made.id), &self.next_anchors(root), root.phase_since));
+            waits.extend(self.for_next_root(Some(root.material.id), &self.next_anchors(root), root.phase_since));
         }
 
         waits.extend(self.for_missing_crls());
@@ -115,7 +115,7 @@ impl Waits<'_> {
             });
 
             for group in groups {
-                waits.push(self.for_harmed(WaitKind::RootMissing, Some(root.made.id), &group, root.phase_since));
+                waits.push(self.for_harmed(WaitKind::RootMissing, Some(root.material.id), &group, root.phase_since));
             }
             earlier.push(anchors);
         }
@@ -133,9 +133,9 @@ impl Waits<'_> {
     fn for_outdated_secondary(&self, name: &Name) -> Vec<Wait> {
         let roots = self.state.roots();
         // Below this level, the time of a removal is unknown.
-        let report = roots.standing_of(name).filter(|_| self.state.cluster().supports(LOADED_TRUST));
+        let report = roots.progress_of(name).filter(|_| self.state.cluster().supports(LOADED_TRUST));
         let Some(report) = report else { return Vec::new() };
-        let trusted: Vec<_> = report.standing.roots.iter().map(|progress| progress.root).collect();
+        let trusted: Vec<_> = report.progress.roots.iter().map(|progress| progress.root).collect();
 
         let open = |kind, root: KeyId, since| {
             let is_lasting = self.is_overdue(since) || !self.is_reachable(name);
@@ -152,7 +152,7 @@ impl Waits<'_> {
         let missing = roots.mesh().active().filter(|active| {
             !trusted.is_empty() && !roots.chain_anchors(active, self.now).iter().any(|anchor| trusted.contains(anchor))
         });
-        let missing = missing.map(|active| open(WaitKind::RootMissing, active.made.id, active.phase_since));
+        let missing = missing.map(|active| open(WaitKind::RootMissing, active.material.id, active.phase_since));
 
         revoked.into_iter().chain(missing).collect()
     }
@@ -163,13 +163,13 @@ impl Waits<'_> {
 
     fn is_in_use(&self, root: &Root) -> bool {
         let roots = self.state.roots();
-        let id = root.made.id;
+        let id = root.material.id;
 
-        let mut reports = self.state.federation().datacenters().filter_map(|other| roots.standing_of(&other.name));
+        let mut reports = self.state.federation().datacenters().filter_map(|other| roots.progress_of(&other.name));
         root.phase == RootPhase::Active
             || roots.pending_activation().is_some_and(|pending| pending.root == id)
             || self.state.issuance().has_renewable_leaves(self.state.cluster(), &id)
-            || reports.any(|report| report.standing.for_root(&id).is_some_and(|progress| progress.current > 0))
+            || reports.any(|report| report.progress.for_root(&id).is_some_and(|progress| progress.current > 0))
     }
 
     /// Announces the parties that an activation will cut off. That is a problem only for a whole datacenter.

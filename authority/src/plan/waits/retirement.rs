@@ -7,7 +7,7 @@ use crate::{
     State,
     acl::AccessorId,
     id::KeyId,
-    issuance::{Grant, Issuance, Keeper},
+    issuance::{Grant, HolderId, Issuance},
     levels::{LOADED_TRUST, readers::Reader},
     login::UNIX,
     party::PartyId,
@@ -46,17 +46,17 @@ impl Renewals<'_> {
     fn classify(&self, leaf: &Issuance) -> Renewal {
         let Waits { state, now, presence, .. } = self.waits;
 
-        let holder = match &leaf.holder.keeper {
+        let holder = match &leaf.holder.id {
             _ if leaf.mesh().is_some() => return Renewal::Pod,
-            Keeper::Pod(_) => return Renewal::Pod,
-            Keeper::Login(_) => return Renewal::Manual,
-            Keeper::Agent(name) => state.cluster().agent(name).map(|_| PartyId::Agent(name.clone())),
-            Keeper::Server(node) => state.cluster().member(*node).map(|server| PartyId::Server(server.name.clone())),
+            HolderId::Pod(_) => return Renewal::Pod,
+            HolderId::Login(_) => return Renewal::Manual,
+            HolderId::Agent(name) => state.cluster().agent(name).map(|_| PartyId::Agent(name.clone())),
+            HolderId::Server(node) => state.cluster().member(*node).map(|server| PartyId::Server(server.name.clone())),
         };
         let Some(holder) = holder else { return Renewal::HolderRemoved };
 
         let party = state.roots().parties().find(&holder);
-        let is_absent = matches!(&leaf.holder.keeper, Keeper::Server(node) if presence.absent_servers.contains(node));
+        let is_absent = matches!(&leaf.holder.id, HolderId::Server(node) if presence.absent_servers.contains(node));
         if is_absent || party.is_some_and(|party| !Urgency::Routine.awaits(party, now)) {
             return Renewal::Disconnected(holder);
         }
@@ -124,7 +124,7 @@ impl<'a> Waits<'a> {
             };
 
             let parties = PartyList::from_datacenters([datacenter.unwrap_or(&own.datacenter)]);
-            let wait = self.open(WaitKind::LeafExpiry, Some(root.made.id), parties, root.phase_since);
+            let wait = self.open(WaitKind::LeafExpiry, Some(root.material.id), parties, root.phase_since);
             Wait { deadline, detail: Detail::Dependency(dependency), ..wait }
         });
         waits.collect()
@@ -140,16 +140,16 @@ impl<'a> Waits<'a> {
 
         // A secondary applies the deadline itself, and then acknowledges the root.
         for secondary in self.state.federation().datacenters().filter(|other| self.is_reachable(&other.name)) {
-            let Some(report) = self.state.roots().standing_of(&secondary.name) else { continue };
+            let Some(report) = self.state.roots().progress_of(&secondary.name) else { continue };
             let reports_loads =
                 self.state.cluster().level_of(&Reader::Datacenter(secondary.name.clone(), secondary.cluster))
                     >= LOADED_TRUST;
 
             if reports_loads
-                && report.standing.for_root(&root.made.id).is_some_and(|progress| !progress.is_acknowledged)
+                && report.progress.for_root(&root.material.id).is_some_and(|progress| !progress.is_acknowledged)
             {
                 let parties = PartyList::from_datacenters([&secondary.name]);
-                waits.push(self.open(WaitKind::LeafLoad, Some(root.made.id), parties, report.heard_at));
+                waits.push(self.open(WaitKind::LeafLoad, Some(root.material.id), parties, report.received_at));
             }
         }
         waits
@@ -159,12 +159,12 @@ impl<'a> Waits<'a> {
     pub(crate) fn is_removed_early(&self, root: &Root) -> bool {
         let roots = self.state.roots();
 
-        roots.tainted(&root.made.id).is_some_and(|tainted| tainted.is_compromised)
-            || roots.revoked_root_behind(self.state.cluster(), &root.made.id).is_some()
+        roots.tainted(&root.material.id).is_some_and(|tainted| tainted.is_compromised)
+            || roots.revoked_root_behind(self.state.cluster(), &root.material.id).is_some()
     }
 
     pub(super) fn for_leaf_load(&self, root: &Root) -> Vec<Wait> {
-        let id = root.made.id;
+        let id = root.material.id;
         let groups = self.verifiers_behind(|party| party.trust.presented.contains(&id) && !self.is_disconnected(party));
         if groups.is_empty() || self.state.issuance().has_renewable_leaves(self.state.cluster(), &id) {
             return Vec::new();
@@ -186,7 +186,7 @@ impl<'a> Waits<'a> {
         let mut holders = BTreeSet::new();
         let mut deadline = None;
 
-        for (leaf, renewal) in self.renewals(root.made.id) {
+        for (leaf, renewal) in self.renewals(root.material.id) {
             if let Renewal::Awaited(holder) = renewal {
                 holders.insert(holder);
                 deadline = deadline.max(Some(leaf.not_after));
@@ -195,8 +195,10 @@ impl<'a> Waits<'a> {
 
         let lists = [PartyKind::Agent, PartyKind::Server]
             .map(|kind| PartyList::new(kind, holders.iter().filter(|holder| PartyKind::from(*holder) == kind)));
-        let open =
-            |parties| Wait { deadline, ..self.open(WaitKind::Renewal, Some(root.made.id), parties, root.phase_since) };
+        let open = |parties| Wait {
+            deadline,
+            ..self.open(WaitKind::Renewal, Some(root.material.id), parties, root.phase_since)
+        };
         lists.into_iter().filter(|parties| parties.count > 0).map(open).collect()
     }
 
@@ -205,8 +207,8 @@ impl<'a> Waits<'a> {
         let unreachable = self.state.federation().datacenters().filter(|other| !self.is_reachable(&other.name));
 
         let waits = unreachable.filter_map(|secondary| {
-            let report = self.state.roots().standing_of(&secondary.name)?;
-            let progress = report.standing.for_root(&root.made.id).filter(|progress| progress.current > 0)?;
+            let report = self.state.roots().progress_of(&secondary.name)?;
+            let progress = report.progress.for_root(&root.material.id).filter(|progress| progress.current > 0)?;
 
             let parties = PartyList::from_datacenters([&secondary.name]);
             let wait = self.open(WaitKind::Renewal, Some(progress.root), parties, root.phase_since);

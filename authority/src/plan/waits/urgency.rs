@@ -19,7 +19,7 @@ impl Urgency {
 }
 
 fn trusts_revoked_key(state: &State, active: &Root) -> bool {
-    let id = active.made.id;
+    let id = active.material.id;
 
     is_replaced_for(state, active, RotationCause::Compromise)
         || state.is_root_compromised(active)
@@ -32,9 +32,9 @@ fn trusts_revoked_key(state: &State, active: &Root) -> bool {
 
 /// Returns whether the active root is within its validity period.
 pub(super) fn is_valid(state: &State, active: &Root, now: Timestamp) -> bool {
-    now < active.made.not_after && !is_replaced_for(state, active, RotationCause::NotYetValid)
+    now < active.material.not_after && !is_replaced_for(state, active, RotationCause::NotYetValid)
 }
 
 fn is_replaced_for(state: &State, active: &Root, cause: RotationCause) -> bool {
-    state.roots().rotation().is_some_and(|rotation| rotation.cause == cause && rotation.former == active.made.id)
+    state.roots().rotation().is_some_and(|rotation| rotation.cause == cause && rotation.former == active.material.id)
 }

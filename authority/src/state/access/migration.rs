@@ -33,7 +33,7 @@ impl AccessState {
     /// Returns a dependency if Consul may still have unexpired certificates under a root.
     pub(crate) fn consul_dependency(&self, root: &Root, now: Timestamp) -> Option<RootDependency> {
         let migration =
-            self.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.made)))?;
+            self.migration.as_ref().filter(|migration| migration.roots.contains(&root_key_id(&root.material)))?;
         let until = migration.finished_at.map(|stopped| stopped.plus(migration.leaf_ttl).plus(CLOCK_SKEW));
         until.is_none_or(|until| until >= now).then_some(RootDependency::Consul { until })
     }

@@ -19,13 +19,15 @@ impl AccessState {
     }
 
     pub fn pod_bundle_has_active_root(&self, roots: &RootsState, method: &Name) -> bool {
-        self.pod_bundle(method).zip(roots.mesh().active()).is_some_and(|(stored, root)| stored.contains(&root.made.id))
+        self.pod_bundle(method)
+            .zip(roots.mesh().active())
+            .is_some_and(|(stored, root)| stored.contains(&root.material.id))
     }
 
     /// Returns the auth methods whose ClusterTrustBundle delays the activation of `root`. A secondary does not wait
     /// once the primary has activated the root, so that an unreachable cluster cannot block a forced activation.
     pub(crate) fn pod_bundles_without(&self, roots: &RootsState, root: &Root) -> Vec<Name> {
-        let id = root.made.id;
+        let id = root.material.id;
         if root.phase != RootPhase::Prepared || roots.pending_activation().is_some_and(|pending| pending.root == id) {
             return Vec::new();
         }

@@ -61,13 +61,13 @@ impl ClusterState {
         maker: AccessorId,
     ) -> Result<Outcome, Rejection> {
         let created = self.create_join_token(change, token)?;
-        self.join_token_makers.entry(token.secret).or_insert(maker);
+        self.join_token_creators.entry(token.secret).or_insert(maker);
         Ok(created)
     }
 
     /// Removes a join token and returns whether it existed.
     pub(super) fn drop_join_token(&mut self, secret: &Digest) -> bool {
-        self.join_token_makers.remove(secret);
+        self.join_token_creators.remove(secret);
         self.join_tokens.remove(secret).is_some()
     }
 
@@ -108,7 +108,7 @@ impl ClusterState {
         let node = self.add_member(change, server)?;
         token.consumed = Some((server.public_key, node));
         self.join_tokens.insert(server.secret, token);
-        if let Some(maker) = self.join_token_makers.get(&server.secret) {
+        if let Some(maker) = self.join_token_creators.get(&server.secret) {
             self.admitted_by.insert(node, *maker);
         }
         change.touch(WatchKey::JoinTokens);

@@ -51,7 +51,7 @@ impl ClusterState {
         check::unchanged("feature level", Revision(expected.0.into()), Revision(found.0.into()))?;
         if let Some(member) = self.members.values().find(|member| member.supports < level) {
             let who = format!("server {}", member.name);
-            return Err(Rejection::TooOld { who, supports: member.supports, level });
+            return Err(Rejection::TooOld { server: who, supports: member.supports, level });
         }
 
         self.change_cluster(change, |cluster| cluster.feature_level = level);

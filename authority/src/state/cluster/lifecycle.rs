@@ -20,7 +20,7 @@ impl ClusterState {
             next_node,
             members,
             join_tokens,
-            join_token_makers,
+            join_token_creators,
             agent_tokens,
             agent_keys,
             proven_nodes,
@@ -51,7 +51,7 @@ impl ClusterState {
 
         // One-time tokens may have been used since the backup.
         join_tokens.clear();
-        join_token_makers.clear();
+        join_token_creators.clear();
         agent_tokens.clear();
         *proven_nodes = proven_nodes.clone().into_iter().filter(|(key, _)| agent_keys.contains_key(key)).collect();
     }
@@ -71,7 +71,7 @@ impl ClusterState {
             removed: _,
             removed_by: _,
             join_tokens: _,
-            join_token_makers: _,
+            join_token_creators: _,
             admitted_by: _,
             join_secrets: _,
             agents: _,
@@ -107,7 +107,7 @@ impl ClusterState {
             removed: _,
             removed_by: _,
             join_tokens: _,
-            join_token_makers: _,
+            join_token_creators: _,
             admitted_by: _,
             join_secrets: _,
             agents: _,
@@ -140,7 +140,7 @@ impl ClusterState {
             removed: _,
             removed_by: _,
             join_tokens: _,
-            join_token_makers: _,
+            join_token_creators: _,
             admitted_by: _,
             join_secrets: _,
             agents: _,
@@ -171,7 +171,7 @@ impl ClusterState {
             removed: _,
             removed_by: _,
             join_tokens: _,
-            join_token_makers: _,
+            join_token_creators: _,
             admitted_by: _,
             join_secrets: _,
             agents: _,

@@ -78,7 +78,11 @@ impl ClusterState {
         check::der("the CSR for a server certificate", &server.csr, REQUEST_BYTES_MAX)?;
         let level = self.feature_level();
         if server.supports < level {
-            return Err(Rejection::TooOld { who: format!("server {}", server.name), supports: server.supports, level });
+            return Err(Rejection::TooOld {
+                server: format!("server {}", server.name),
+                supports: server.supports,
+                level,
+            });
         }
         if self.members.values().any(|member| member.name == server.name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", server.name) });
@@ -105,7 +109,7 @@ impl ClusterState {
         let member = self.require_member(node)?;
         if supports < self.feature_level() {
             let who = format!("server {}", member.name);
-            return Err(Rejection::TooOld { who, supports, level: self.feature_level() });
+            return Err(Rejection::TooOld { server: who, supports, level: self.feature_level() });
         }
         if member.addresses == *addresses && member.supports == supports {
             return Ok(Outcome::Done);

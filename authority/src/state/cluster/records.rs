@@ -31,7 +31,7 @@ impl ClusterState {
             removed,
             removed_by,
             join_tokens,
-            join_token_makers,
+            join_token_creators,
             admitted_by,
             join_secrets,
             agents,
@@ -59,7 +59,7 @@ impl ClusterState {
         sections.add(Section::Clock, unless_default(clock).map(StateRecord::Clock));
         sections.add(
             Section::JoinTokenCreators,
-            join_token_makers.iter().map(|(secret, creator)| StateRecord::JoinTokenBy(*secret, *creator)),
+            join_token_creators.iter().map(|(secret, creator)| StateRecord::JoinTokenBy(*secret, *creator)),
         );
         sections.add(
             Section::AdmittedBy,
@@ -100,7 +100,7 @@ impl ClusterState {
                 ensure_unique("an agent token", self.agent_tokens.insert(token.secret, token))
             }
             StateRecord::JoinTokenBy(secret, maker) => {
-                ensure_unique("the creator of a join token", self.join_token_makers.insert(secret, maker))
+                ensure_unique("the creator of a join token", self.join_token_creators.insert(secret, maker))
             }
             StateRecord::AdmittedBy(node, maker) => {
                 ensure_unique("the creator of a server's join token", self.admitted_by.insert(node, maker))

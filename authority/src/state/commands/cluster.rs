@@ -119,7 +119,7 @@ fn check_bootstrap(change: &ApplyContext, bootstrap: &Bootstrap) -> Result<(), R
     }
     if *level < FeatureLevel(1) || member.supports < *level {
         let who = format!("server {}", member.name);
-        return Err(Rejection::TooOld { who, supports: member.supports, level: *level });
+        return Err(Rejection::TooOld { server: who, supports: member.supports, level: *level });
     }
     check_server(&member.addresses, &member.sealing_recipient)?;
     match bootstrap.recovery.as_deref() {

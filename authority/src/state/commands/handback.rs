@@ -108,7 +108,7 @@ impl State {
         if controls.is_halted {
             merged.cluster.set_halt(&mut merging, true);
         }
-        if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.made.id)) {
+        if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.material.id)) {
             // A newer active root restarts the rotation, which must not undo the operator's pause.
             let was_paused = self.roots.rotation().is_some_and(|rotation| rotation.is_paused);
             let pauses = was_paused && self.cluster.supports(PAUSED_PROMOTION);
@@ -116,7 +116,7 @@ impl State {
                 &mut merging,
                 &merged.cluster,
                 &merged.issuance,
-                &active.made,
+                &active.material,
                 pauses,
             )?;
         }
@@ -134,7 +134,7 @@ impl State {
         lineage: &Lineage,
     ) -> Result<(), Rejection> {
         let was_known = |id: &&KeyId| self.roots.mesh().find(id).is_none_or(|root| !lineage.has_skipped(root.created));
-        let missing = inherited.iter().filter(|id| table.roots.iter().all(|root| root.made.id != **id));
+        let missing = inherited.iter().filter(|id| table.roots.iter().all(|root| root.material.id != **id));
         let missing = Vec::from_iter(missing.filter(was_known));
         let drop_missing = |state: &mut Self, change: &mut ApplyContext| {
             for id in &missing {
@@ -149,9 +149,9 @@ impl State {
         drop_missing(self, change);
         let was_activated = |root: &&Root| root.phase != RootPhase::Prepared;
         for root in table.roots.iter().filter(was_activated) {
-            let made = match self.roots.external_provider(&root.made.provider).is_some() {
-                true => NewRoot { sealed_key: None, ..root.made.clone() },
-                false => root.made.without_key(),
+            let made = match self.roots.external_provider(&root.material.provider).is_some() {
+                true => NewRoot { sealed_key: None, ..root.material.clone() },
+                false => root.material.without_key(),
             };
             // A banned root or a full trust bundle must not block the revocations in the later parts.
             if self.roots.check_not_banned(&self.cluster, &made).is_ok() && self.roots.mesh().roots.len() < ROOTS_MAX {
@@ -162,16 +162,16 @@ impl State {
         let Some(active) = self.roots.mesh().active().cloned() else { return Ok(()) };
         let theirs = table.roots.iter().find(|root| root.phase == RootPhase::Active);
         let theirs = theirs
-            .and_then(|root| self.roots.mesh().find(&root.made.id))
-            .filter(|it| self.roots.tainted(&it.made.id).is_none());
+            .and_then(|root| self.roots.mesh().find(&root.material.id))
+            .filter(|it| self.roots.tainted(&it.material.id).is_none());
         // A root that this primary has activated since the takeover stays active, with a higher activation number.
-        match theirs.filter(|_| inherited.contains(&active.made.id)).cloned() {
-            Some(root) if root.made.id != active.made.id => {
+        match theirs.filter(|_| inherited.contains(&active.material.id)).cloned() {
+            Some(root) if root.material.id != active.material.id => {
                 self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
                 let activation = table.activation.max(self.roots.mesh().activation + 1);
                 self.roots.switch_active_root(change, &self.cluster, &self.issuance, Ca::Mesh, &root, activation);
-                self.release_issuers_under(change, &root.made.id);
-                self.roots.put_key_kind(change, root.made.key_kind);
+                self.release_issuers_under(change, &root.material.id);
+                self.roots.put_key_kind(change, root.material.key_kind);
                 drop_missing(self, change);
             }
             same => self.roots.raise_activation(

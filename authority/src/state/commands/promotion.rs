@@ -35,7 +35,7 @@ impl State {
     ) -> Result<(Arc<Root>, Arc<Datacenter>), Rejection> {
         let root = self.root_after_promotion()?;
         if let Some((id, sealed)) = root_key {
-            if *id != root.made.id {
+            if *id != root.material.id {
                 return Err(check::invalid(format!("the key of root {id}"), "another root has been activated"));
             }
             check_sealed_key(sealed)?;
@@ -77,7 +77,13 @@ impl State {
         if let Some(own) = self.cluster.identity().cloned() {
             self.resume_compromise_responses(change, &own.datacenter)?;
         }
-        self.roots.rotate_if_key_is_lost(change, &self.cluster, &self.issuance, &root.made, pauses_before_activation)
+        self.roots.rotate_if_key_is_lost(
+            change,
+            &self.cluster,
+            &self.issuance,
+            &root.material,
+            pauses_before_activation,
+        )
     }
 
     pub(super) fn promote_parts(&mut self, change: &mut ApplyContext, root_key: Option<&(KeyId, SealedKey)>) {

@@ -80,7 +80,7 @@ impl State {
 
         // The caller knows this root, but not its cross-signed certificate.
         for earlier in self.roots.mesh().bundle() {
-            self.roots.warn(&self.cluster, earlier.made.id, RootWarning::IncompleteHistory);
+            self.roots.warn(&self.cluster, earlier.material.id, RootWarning::IncompleteHistory);
         }
 
         self.add_retired_root(change, &root.without_key())

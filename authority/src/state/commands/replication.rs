@@ -186,19 +186,19 @@ impl State {
         // A primary with an older state may still have a root that this datacenter knows to be revoked.
         let mut ca = ca.clone();
         ca.roots.retain(|root| {
-            self.roots.mesh().find(&root.made.id).is_some() || !self.revocation.was_root_revoked(&root.made.id)
+            self.roots.mesh().find(&root.material.id).is_some() || !self.revocation.was_root_revoked(&root.material.id)
         });
 
         self.roots.put_ca_config(change, ca.config);
 
-        let is_pruned = |id: &KeyId| ca.roots.iter().all(|root| root.made.id != *id);
+        let is_pruned = |id: &KeyId| ca.roots.iter().all(|root| root.material.id != *id);
         for id in Vec::from_iter(self.roots.mesh().roots.keys().copied().filter(is_pruned)) {
             self.drop_root(change, &id);
         }
         self.roots.replicate_roots(change, &self.cluster, &self.issuance, &ca);
 
         // The lost servers of a recovered secondary may have had issuers under roots that its backup lacks.
-        let last_sync = self.federation.replication_progress(Table::Ca).heard_at;
+        let last_sync = self.federation.replication_progress(Table::Ca).last_contact;
         if self.recovery.takeover().is_some_and(|takeover| last_sync < takeover.at) {
             self.inherit_all_roots();
         }

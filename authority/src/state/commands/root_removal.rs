@@ -122,17 +122,17 @@ impl State {
             let is_removable = self.cluster.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
             is_forced
                 && is_removable
-                && root.made.id != *id
-                && self.roots.trusted_through(&self.cluster, &root.made.id).contains(id)
+                && root.material.id != *id
+                && self.roots.trusted_through(&self.cluster, &root.material.id).contains(id)
         };
-        let signers = Vec::from_iter(self.roots.mesh().roots.values().filter(is_signer).map(|root| root.made.id));
+        let signers = Vec::from_iter(self.roots.mesh().roots.values().filter(is_signer).map(|root| root.material.id));
         for id in std::iter::once(id).chain(&signers) {
             self.roots.ban_root_key(change, &self.cluster, id);
             self.roots.mark_root_revoked(change, id);
             self.roots.report_incomplete_histories(
                 change,
                 &self.cluster,
-                self.roots.mesh().find(id).map_or(change.now, |it| it.made.not_before),
+                self.roots.mesh().find(id).map_or(change.now, |it| it.material.not_before),
             );
             self.drop_root(change, id);
         }
@@ -145,7 +145,7 @@ impl State {
                 RootPhase::Active => "the root still issues certificates; run `carrack ca rotate` first",
                 _ => "a rotation to this root is in progress; `carrack ca status` shows how to roll the rotation back",
             };
-            let (root, phase) = (root.made.id, root.phase.as_str().into());
+            let (root, phase) = (root.material.id, root.phase.as_str().into());
             return Err(Rejection::WrongPhase { root, phase, reason: reason.into() });
         }
         self.recovery.check_not_needed_by_handback(&self.roots, root)?;

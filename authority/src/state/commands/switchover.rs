@@ -25,7 +25,7 @@ impl State {
         SwitchoverReport {
             switchover: self.recovery.switchover().cloned(),
             primary: primary.map(|primary| Datacenter::clone(primary)),
-            active_root: self.roots.mesh().active().map(|root| root.made.id),
+            active_root: self.roots.mesh().active().map(|root| root.material.id),
             cursors: Table::ALL.map(|table| (table, self.federation.replication_progress(table).cursor)).into(),
         }
     }

@@ -38,7 +38,7 @@ impl State {
     }
 
     pub(super) fn inherit_all_roots(&mut self) {
-        self.roots.mesh().bundle().iter().for_each(|root| self.inherit_root(&root.made.id));
+        self.roots.mesh().bundle().iter().for_each(|root| self.inherit_root(&root.material.id));
     }
 
     /// Records that the lost servers can sign under a root, and may have issued certificates under it.
@@ -53,7 +53,7 @@ impl State {
         id: &KeyId,
         key: &RootKeyLocation,
     ) -> Result<Outcome, Rejection> {
-        let was_lost = self.roots.mesh().find(id).is_some_and(|root| root.made.is_key_lost());
+        let was_lost = self.roots.mesh().find(id).is_some_and(|root| root.material.is_key_lost());
         if let Some(rotation) = self.roots.put_restored_key(change, &self.cluster, id, key)? {
             self.abandon_rotation(change, &rotation);
         }

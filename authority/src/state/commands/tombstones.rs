@@ -53,7 +53,7 @@ impl State {
                 }
             }
             Withdrawn::JwtKey(id) => self.issuance.remove_jwt_keys(change, |key| key.public_key.id == *id),
-            Withdrawn::Partner { trust_domain, came_at } => {
+            Withdrawn::Partner { trust_domain, received_at: came_at } => {
                 if self
                     .federation
                     .federated_bundle(trust_domain)

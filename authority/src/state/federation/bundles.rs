@@ -47,8 +47,8 @@ impl FederationState {
         let former = self.federated_bundle(&bundle.trust_domain).cloned();
         let mut bundle = bundle.clone();
         bundle.created = former.as_ref().map_or(change.revision(), |former| former.created);
-        (bundle.modified, bundle.came_at) =
-            former.as_ref().map_or_else(Default::default, |former| (former.modified, former.came_at));
+        (bundle.modified, bundle.received_at) =
+            former.as_ref().map_or_else(Default::default, |former| (former.modified, former.received_at));
         if former.as_deref() == Some(&bundle) {
             return Ok(Outcome::Done);
         }
@@ -76,7 +76,7 @@ impl FederationState {
         let bytes = others.map(|other| other.document.len()).sum::<usize>() + bundle.document.len();
         check::at_most("bytes in the bundles of other trust domains", bytes, total_max)?;
         if former.is_none_or(|former| former.document != bundle.document) {
-            bundle.came_at = change.now;
+            bundle.received_at = change.now;
         }
         bundle.modified = change.revision();
         change.record_for_replication(Table::Policies, bundle.key());

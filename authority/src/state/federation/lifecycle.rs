@@ -63,8 +63,8 @@ impl FederationState {
 
         for (table, progress) in followed.clone() {
             // The staleness limits keep counting from the last contact with the former primary.
-            let last_sync = if table == Table::Datacenters { Timestamp::EPOCH } else { progress.heard_at };
-            followed.insert(table, ReplicationProgress { cursor: Cursor::default(), heard_at: last_sync });
+            let last_sync = if table == Table::Datacenters { Timestamp::EPOCH } else { progress.last_contact };
+            followed.insert(table, ReplicationProgress { cursor: Cursor::default(), last_contact: last_sync });
         }
         change.touch(WatchKey::Replication);
 

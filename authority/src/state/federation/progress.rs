@@ -32,7 +32,8 @@ impl FederationState {
     /// Limits the time of each table's last synchronization to `now`.
     pub(in crate::state) fn clamp_sync_times(&mut self, now: Timestamp) {
         for (table, progress) in self.followed.clone() {
-            self.followed.insert(table, ReplicationProgress { heard_at: progress.heard_at.min(now), ..progress });
+            self.followed
+                .insert(table, ReplicationProgress { last_contact: progress.last_contact.min(now), ..progress });
         }
     }
 
@@ -69,9 +70,9 @@ impl FederationState {
 
     pub(in crate::state) fn advance_cursor(&mut self, change: &mut ApplyContext, update: &ReplicationUpdate) {
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
-        let last_sync = if update.is_all { change.now } else { self.replication_progress(update.table).heard_at };
+        let last_sync = if update.is_all { change.now } else { self.replication_progress(update.table).last_contact };
 
-        self.followed.insert(update.table, ReplicationProgress { cursor: update.to, heard_at: last_sync });
+        self.followed.insert(update.table, ReplicationProgress { cursor: update.to, last_contact: last_sync });
         change.touch(WatchKey::Replication);
     }
 }

@@ -141,7 +141,7 @@ impl IssuanceState {
         not_before: Timestamp,
         not_after: Timestamp,
     ) -> Result<(), Rejection> {
-        let is_within = not_before >= root.made.not_before && not_after <= root.made.not_after;
+        let is_within = not_before >= root.material.not_before && not_after <= root.material.not_after;
         if is_within && not_before <= not_after && not_after > change.now {
             return Ok(());
         }

@@ -8,8 +8,8 @@ use crate::{
     acme::{AcmeRevocation, COMPROMISED_KEY_TTL, KEY_COMPROMISE},
     id::{KeyId, NodeId, Serial},
     issuance::{
-        BACKDATING, DEADLINE_MAX, Grant, Holder, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance, IssuanceLog, Keeper,
-        SLOT_BYTES_MAX, ServedPod,
+        BACKDATING, DEADLINE_MAX, Grant, Holder, HolderId, ISSUANCES_MAX, ISSUANCES_PER_TOKEN_MAX, Issuance,
+        IssuanceLog, SLOT_BYTES_MAX, ServedPod,
     },
     issuer::IssuerPhase,
     levels::QUOTAS,
@@ -101,7 +101,8 @@ impl IssuanceState {
         if root.phase != RootPhase::Active {
             return Err(refused("the issuer's root is not the active root"));
         }
-        if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.made.not_after) {
+        if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.material.not_after)
+        {
             return Err(dates_refused(
                 issuance,
                 "the period is not within the validity periods of the issuer and the root",
@@ -248,10 +249,10 @@ fn check_serial(serial: &Serial) -> Result<(), Rejection> {
 
 fn check_holder(proposer: NodeId, holder: &Holder) -> Result<(), Rejection> {
     check::text("holder slot", &holder.slot, SLOT_BYTES_MAX)?;
-    match &holder.keeper {
-        Keeper::Server(node) => check::proposed_by_self(*node, proposer),
-        Keeper::Pod(pod) => check::text("pod", pod, OBJECT_NAME_BYTES_MAX),
-        Keeper::Agent(_) | Keeper::Login(_) => Ok(()),
+    match &holder.id {
+        HolderId::Server(node) => check::proposed_by_self(*node, proposer),
+        HolderId::Pod(pod) => check::text("pod", pod, OBJECT_NAME_BYTES_MAX),
+        HolderId::Agent(_) | HolderId::Login(_) => Ok(()),
     }
 }
 

@@ -39,7 +39,7 @@ impl State {
     /// of the server's issuers or the root key. The root is then tainted as compromised, and
     /// `RootsState::revoked_root_behind` finds the roots that lead to it.
     pub fn is_exposed(&self, root: &Root, datacenter: &Name, node: NodeId) -> bool {
-        let id = root.made.id;
+        let id = root.material.id;
         if !self.cluster.is_own_datacenter(datacenter) {
             return self
                 .issuance
@@ -54,8 +54,8 @@ impl State {
     /// primary has revoked it.
     pub fn is_root_compromised(&self, root: &Root) -> bool {
         self.revocation.compromised_servers().any(|server| self.is_exposed(root, &server.datacenter, server.node))
-            || self.revocation.revoked_datacenter_under(&self.cluster, &root.made.id).is_some()
-            || (self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.made.id))
+            || self.revocation.revoked_datacenter_under(&self.cluster, &root.material.id).is_some()
+            || (self.cluster.primary().is_none() && self.revocation.was_root_revoked(&root.material.id))
     }
 
     /// Returns the servers of this or another datacenter that an operator has revoked. Below feature level 4, a

@@ -6,7 +6,7 @@ use crate::{
     levels::MESH_TRUST,
     outcome::Rejection,
     root::{Root, RootPhase},
-    rotation::{CLOCK_SKEW, RootStanding, Standing},
+    rotation::{CLOCK_SKEW, RootProgress, RotationProgress},
     spiffe::Name,
     state::{State, check},
     time::Timestamp,
@@ -47,24 +47,24 @@ impl State {
 
     /// Returns this datacenter's rotation status, as it is reported to the primary. `is_absent` identifies the servers
     /// that have not responded to the leader for a while.
-    pub fn own_standing(&self, is_absent: impl Fn(NodeId) -> bool) -> Standing {
+    pub fn own_progress(&self, is_absent: impl Fn(NodeId) -> bool) -> RotationProgress {
         let servers: Vec<NodeId> = self.cluster.members().map(|member| member.node).collect();
         let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
         let lagging = there.iter().filter_map(|node| self.roots.acknowledgement(*node)).map(|told| told.lagging.count);
-        Standing {
+        RotationProgress {
             activation: self.roots.mesh().activation,
             is_halted: self.cluster.is_halted(),
-            roots: self.roots.mesh().bundle().iter().map(|root| self.root_standing(root, &there)).collect(),
+            roots: self.roots.mesh().bundle().iter().map(|root| self.root_progress(root, &there)).collect(),
             absent: absent.len() as u64,
             lagging: lagging.sum(),
         }
     }
 
-    fn root_standing(&self, root: &Root, servers: &[NodeId]) -> RootStanding {
-        let id = root.made.id;
+    fn root_progress(&self, root: &Root, servers: &[NodeId]) -> RootProgress {
+        let id = root.material.id;
         let leaves = self.issuance.leaves_under(&self.cluster, &id);
 
-        RootStanding {
+        RootProgress {
             root: id,
             is_acknowledged: servers.iter().all(|node| self.roots.has_acknowledged(*node, root))
                 && self.access.pod_bundles_without(&self.roots, root).is_empty(),
@@ -78,12 +78,12 @@ impl State {
     /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
     /// that the root can be pruned.
     pub fn root_dependencies(&self, root: &Root, now: Timestamp) -> Vec<RootDependency> {
-        let (id, now) = (root.made.id, self.cluster.clock().expiry_cutoff(now));
+        let (id, now) = (root.material.id, self.cluster.clock().expiry_cutoff(now));
         if root.phase != RootPhase::Retired {
             return vec![RootDependency::NotRetired];
         }
         let mut depends = Vec::from_iter(self.access.consul_dependency(root, now));
-        let own = self.root_standing(root, &[]);
+        let own = self.root_progress(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
         let unexpired = own.unexpired - self.issuance.revoked_leaves_under(&self.cluster, &id);
         if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
@@ -100,7 +100,7 @@ impl State {
     /// Fails if leaves under the root are in use in this datacenter, or if another datacenter has not reported that it
     /// has none in use.
     pub(in crate::state) fn check_drained(&self, root: &Root) -> Result<(), Rejection> {
-        let id = root.made.id;
+        let id = root.material.id;
         let refused = |reason: String| {
             let reason = format!(
                 "{reason}; once the root is revoked, its certificates are rejected until they are renewed; use \
@@ -112,7 +112,7 @@ impl State {
         if !is_compromised && self.access.consul_dependency(root, self.now()).is_some() {
             return refused("certificates that Consul issued under this root may be in use".into());
         }
-        let own = self.root_standing(root, &[]);
+        let own = self.root_progress(root, &[]);
         // The response to a compromise has already cut off the mesh proxies, and carrack cannot make them renew.
         let skips_proxies = is_compromised && self.cluster.supports(MESH_TRUST);
         if own.current > if skips_proxies { self.issuance.proxies_in_use(&id) } else { 0 } {
@@ -124,9 +124,9 @@ impl State {
         }
         for name in self.federation.datacenter_names() {
             let heard =
-                self.roots.standing_of(name).filter(|heard| heard.standing.activation == self.roots.mesh().activation);
+                self.roots.progress_of(name).filter(|heard| heard.progress.activation == self.roots.mesh().activation);
             let proxies = self.roots.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
-            match heard.map(|heard| heard.standing.for_root(&id)) {
+            match heard.map(|heard| heard.progress.for_root(&id)) {
                 Some(Some(left)) if left.current > proxies.map_or(0, |it| it.in_use) => {
                     return refused(format!(
                         "the root has {} in use in datacenter `{name}`",

@@ -36,7 +36,7 @@ impl State {
 
     /// Returns whether this datacenter is a new secondary that has never replicated from a primary.
     pub fn is_joining_primary(&self) -> bool {
-        let has_synced = |table: &Table| self.federation.replication_progress(*table).heard_at != Timestamp::EPOCH;
+        let has_synced = |table: &Table| self.federation.replication_progress(*table).last_contact != Timestamp::EPOCH;
 
         // A recovered or demoted datacenter may have no replication progress, but it has roots.
         self.cluster.primary().is_some() && self.roots.mesh().bundle().is_empty() && !Table::ALL.iter().any(has_synced)
@@ -48,7 +48,7 @@ impl State {
         let is_followed = self.cluster.primary().is_some() && !token.is_local;
         is_followed
             && staleness_max
-                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Tokens).heard_at) > most)
+                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Tokens).last_contact) > most)
     }
 
     /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
@@ -57,7 +57,7 @@ impl State {
         let is_followed = self.cluster.primary().is_some();
         is_followed
             && staleness_max
-                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Ca).heard_at) > most)
+                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Ca).last_contact) > most)
     }
 
     /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint

@@ -3,7 +3,7 @@
 
 use crate::{
     acl::AccessorId,
-    issuance::{Grant, Issuance, Keeper, ServiceAccount},
+    issuance::{Grant, HolderId, Issuance, ServiceAccount},
     leaf::check_local,
     levels::{PROXIES, TRUST},
     login::KUBERNETES,
@@ -38,7 +38,7 @@ impl State {
             Grant::Server(node)
                 if self.cluster.supports(TRUST)
                     && matches!(id.path, SpiffePath::Server { .. })
-                    && issuance.holder.keeper == Keeper::Server(*node) =>
+                    && issuance.holder.id == HolderId::Server(*node) =>
             {
                 self.cluster.require_member(*node).map(drop)
             }
@@ -71,7 +71,7 @@ impl State {
                 Some(_) => Err(refused(format!("the auth method `{}` is not a Kubernetes auth method", review.method))),
                 None => Err(refused(format!("the auth method `{}` does not exist", review.method))),
             },
-            Grant::Server(node) if issuance.holder.keeper == Keeper::Server(*node) => {
+            Grant::Server(node) if issuance.holder.id == HolderId::Server(*node) => {
                 let service = format!("{LINKERD_SERVICE}.");
                 let is_service = linkerd.is_some_and(|name| name.starts_with(&service));
                 is_service.then_some(()).ok_or_else(|| {
@@ -120,7 +120,7 @@ impl State {
     /// As for a login, the proposing server has evaluated the binding rules.
     fn check_pod_grant(&self, account: &ServiceAccount, issuance: &Issuance, id: &SpiffeId) -> Result<(), Rejection> {
         check::text("service account", &account.name, OBJECT_NAME_BYTES_MAX)?;
-        let reason = if !matches!((&issuance.holder.keeper, &id.path), (Keeper::Pod(_), SpiffePath::Service { .. })) {
+        let reason = if !matches!((&issuance.holder.id, &id.path), (HolderId::Pod(_), SpiffePath::Service { .. })) {
             "a service account authorizes only a service's certificate for a pod".into()
         } else if !self.access.pod_bundle_has_active_root(&self.roots, &account.method) {
             format!("the auth method `{}` has no ClusterTrustBundle with the active root", account.method)

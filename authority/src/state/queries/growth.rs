@@ -94,7 +94,7 @@ impl State {
             | Command::RevokeRoot { .. }
             | Command::FollowActivation { .. }
             | Command::SetRotationPeriod { .. }
-            | Command::AnnounceStanding { .. }
+            | Command::AnnounceProgress { .. }
             | Command::AnnounceProxies(_)
             | Command::Party(_)
             | Command::ConfirmMesh(_)

@@ -23,7 +23,10 @@ impl State {
 
     /// Returns whether the active root is compromised or has lost its key, so that it must be replaced immediately.
     pub fn is_active_root_unusable(&self) -> bool {
-        self.roots.mesh().active().is_some_and(|active| active.made.is_key_lost() || self.is_root_compromised(active))
+        self.roots
+            .mesh()
+            .active()
+            .is_some_and(|active| active.material.is_key_lost() || self.is_root_compromised(active))
     }
 
     /// Returns whether the rotation has published its root, and waits for an operator to update Linkerd's anchors.
@@ -67,7 +70,7 @@ impl State {
         }
         let root = rotation.root.and_then(|id| self.roots.mesh().find(&id));
         let mut anchors = root.map(|root| self.roots.chain_anchors(root, now)).unwrap_or_default();
-        let awaits_cross_cert = rotation.is_cross_signed && root.is_none_or(|root| root.bridge.is_none());
+        let awaits_cross_cert = rotation.is_cross_signed && root.is_none_or(|root| root.cross_cert.is_none());
         anchors.extend(awaits_cross_cert.then_some(rotation.former));
         self.meshes_without(&anchors, now)
     }
@@ -132,8 +135,8 @@ impl State {
         let istio = self.issuance.istio_issued_before(Revision(u64::MAX), self.now());
         let roots =
             self.roots.mesh().roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
-                root: root.made.id,
-                in_use: self.issuance.proxies_in_use(&root.made.id),
+                root: root.material.id,
+                in_use: self.issuance.proxies_in_use(&root.material.id),
                 istio_without_root: self.issuance.istio_issued_before(root.created, self.now()),
             });
         let istio_with_revoked_root =

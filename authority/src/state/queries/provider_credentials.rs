@@ -29,11 +29,11 @@ impl State {
 
         let mut roots = Vec::new();
         let mut servers = self.revoked_readers_of(current);
-        for root in self.roots.mesh().bundle().into_iter().filter(|root| root.made.provider == provider.id) {
+        for root in self.roots.mesh().bundle().into_iter().filter(|root| root.material.provider == provider.id) {
             let original = self.roots.credentials_before(provider, root.created);
 
             // The leader removes a compromised root without an operator.
-            let is_leaving = self.roots.tainted(&root.made.id).is_some_and(|taint| taint.is_compromised);
+            let is_leaving = self.roots.tainted(&root.material.id).is_some_and(|taint| taint.is_compromised);
             if !is_leaving && (is_exposed(original) || is_exposed(current)) {
                 servers.extend(self.revoked_readers_of(original));
                 roots.push(root);

@@ -46,7 +46,7 @@ impl State {
         // Before its handback, a datacenter may have issuers under inherited roots that this primary has no record of.
         let inherited =
             self.recovery.roots_of_lost_servers(&self.roots).filter(|_| self.recovery.awaits_handback(name));
-        let inherited = inherited.map(|root| (root.made.id, root.made.not_after));
+        let inherited = inherited.map(|root| (root.material.id, root.material.not_after));
         let (roots, expiries): (_, Vec<Timestamp>) =
             issuers.iter().map(|issuer| (issuer.root, issuer.not_after)).chain(inherited).unzip();
         let until = expiries.into_iter().fold(self.now().plus(JWT_SVID_TTL_MAX), Timestamp::max);

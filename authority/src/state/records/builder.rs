@@ -99,7 +99,7 @@ impl State {
             | StateRecord::RolledBack(_)
             | StateRecord::Fence(_)
             | StateRecord::TaintedRoot(_)
-            | StateRecord::Standing(..)
+            | StateRecord::RotationProgress(..)
             | StateRecord::PendingActivation(_)
             | StateRecord::RotationPeriod(_)
             | StateRecord::LeafLifetimes(_)

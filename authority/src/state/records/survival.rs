@@ -125,7 +125,7 @@ impl StateRecord {
             Self::Member(_)
             | Self::Root(Ca::Server, _)
             | Self::Acknowledgement(_)
-            | Self::Standing(..)
+            | Self::RotationProgress(..)
             | Self::ProxyReport(..)
             | Self::JoinToken(_)
             | Self::JoinTokenBy(..)

@@ -38,7 +38,7 @@ impl RecoveryState {
             "datacenter `{name}` has not connected since this datacenter took over, and may use this root; connect or \
              remove that datacenter, or complete `carrack ca rotate` first"
         );
-        Err(Rejection::WrongPhase { root: root.made.id, phase: root.phase.as_str().into(), reason })
+        Err(Rejection::WrongPhase { root: root.material.id, phase: root.phase.as_str().into(), reason })
     }
 
     /// Returns this secondary's position in the primary's log, or in the previous primary's log during a reattachment.
@@ -68,7 +68,7 @@ impl RecoveryState {
         federation: &FederationState,
     ) {
         let is_waiting = |takeover: &Arc<Takeover>| match cluster.primary() {
-            Some(_) => federation.replication_progress(Table::Ca).heard_at < takeover.at,
+            Some(_) => federation.replication_progress(Table::Ca).last_contact < takeover.at,
             None => !self.awaited_handbacks.is_empty() && matches!(takeover.lost, LostServers::Own(_)),
         };
         if self.has_handback_hold && !self.takeover.as_ref().is_some_and(is_waiting) {

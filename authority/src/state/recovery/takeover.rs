@@ -76,7 +76,7 @@ impl RecoveryState {
     /// after the takeover is no evidence of that, because the leader refreshes bundles automatically.
     pub(in crate::state) fn was_added_again(&self, bundle: &FederatedBundle, deleted: Timestamp) -> bool {
         self.takeover.as_ref().is_some_and(|takeover| {
-            bundle.created > takeover.revision || (deleted < bundle.came_at && bundle.came_at < takeover.at)
+            bundle.created > takeover.revision || (deleted < bundle.received_at && bundle.received_at < takeover.at)
         })
     }
 
@@ -105,7 +105,7 @@ impl RecoveryState {
 
     /// Adds a root to the current takeover, and removes the roots that have left the trust bundle.
     pub(in crate::state) fn add_root_of_lost_servers(&mut self, roots: &RootsState, id: &KeyId) {
-        let inherited = self.roots_of_lost_servers(roots).map(|root| root.made.id).chain([*id]).collect();
+        let inherited = self.roots_of_lost_servers(roots).map(|root| root.material.id).chain([*id]).collect();
 
         if let Some(takeover) = &mut self.takeover {
             Arc::make_mut(takeover).roots = inherited;

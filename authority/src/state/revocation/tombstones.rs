@@ -31,7 +31,7 @@ impl From<&JwtKey> for Tombstone {
 
 impl From<&FederatedBundle> for Tombstone {
     fn from(bundle: &FederatedBundle) -> Self {
-        let subject = Withdrawn::Partner { trust_domain: bundle.trust_domain.clone(), came_at: bundle.came_at };
+        let subject = Withdrawn::Partner { trust_domain: bundle.trust_domain.clone(), received_at: bundle.received_at };
         Self { subject, until: NEVER }
     }
 }

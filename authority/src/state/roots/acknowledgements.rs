@@ -64,7 +64,7 @@ impl RootsState {
             bundle >= root.created && !roots.has_acknowledged(node, root)
         });
         let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
-        self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, told_at, modified });
+        self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, reported_at: told_at, modified });
         change.touch(WatchKey::Acknowledgements);
         Ok(Outcome::Done)
     }

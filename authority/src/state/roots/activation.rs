@@ -22,7 +22,7 @@ impl RootsState {
     /// Returns the sequence number for the next root activation, which is higher than any that a datacenter has
     /// reported.
     fn next_activation(&self, ca: Ca) -> u64 {
-        let told = self.standings.values().map(|heard| heard.standing.activation).filter(|_| ca == Ca::Mesh);
+        let told = self.standings.values().map(|heard| heard.progress.activation).filter(|_| ca == Ca::Mesh);
         told.fold(self.for_ca(ca).activation, u64::max) + 1
     }
 
@@ -46,7 +46,7 @@ impl RootsState {
         }
         self.for_ca_mut(ca).activation = activation;
         if ca == Ca::Mesh {
-            self.fences.remove(&to.made.id);
+            self.fences.remove(&to.material.id);
         }
         let (phase, phase_since) = (RootPhase::Active, change.now);
         self.put_root(change, cluster, ca, Root { phase, phase_since, activation, ..to.clone() });
@@ -76,7 +76,7 @@ impl RootsState {
         let root = self.require_root(Ca::Mesh, &heard.root)?;
         self.switch_active_root(change, cluster, issuance, Ca::Mesh, &root, activation);
         self.pending_activation = None;
-        Ok(Some(root.made.id))
+        Ok(Some(root.material.id))
     }
 
     /// Returns `false` if the root is already active.
@@ -96,7 +96,7 @@ impl RootsState {
         self.require_root_ownership(cluster, ca)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         let active = self.for_ca(ca).active().cloned();
-        if active.as_ref().map(|active| &active.made.id) != expected_active {
+        if active.as_ref().map(|active| &active.material.id) != expected_active {
             let found = active.map_or_else(Revision::default, |active| active.modified);
             return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
         }
@@ -127,23 +127,27 @@ impl RootsState {
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
         let active = self.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
-        if active.made.id == made.id && active.made.certificate == made.certificate {
+        if active.material.id == made.id && active.material.certificate == made.certificate {
             return Ok(Outcome::Done);
         }
-        if active.made.id != *expected_active {
+        if active.material.id != *expected_active {
             let (what, expected, found) = ("the server CA root".into(), Revision::default(), active.modified);
             return Err(Rejection::Conflict { what, expected, found });
         }
         // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
         // operator replaces an expired one.
         let is_expired = cluster.supports(EXPIRED_SERVER_CA)
-            && active.made.not_after <= change.now
+            && active.material.not_after <= change.now
             && !cluster.clock().is_too_far_ahead();
         if cluster.clock().is_unreliable(change.now) && !is_expired {
             let reason = "cluster time has jumped forward by more than a day, so other datacenters might not trust a root \
                  created now; run `carrack clock status` to see whether the time is wrong and how to set it back, or \
                  wait an hour if it is correct";
-            return Err(Rejection::WrongPhase { root: active.made.id, phase: "active".into(), reason: reason.into() });
+            return Err(Rejection::WrongPhase {
+                root: active.material.id,
+                phase: "active".into(),
+                reason: reason.into(),
+            });
         }
         self.add_prepared_root(change, cluster, Ca::Server, made)?;
         let root = self.require_root(Ca::Server, &made.id)?;
@@ -161,7 +165,7 @@ impl RootsState {
         if self.mesh.active().is_none() {
             return Ok(());
         }
-        let id = root.made.id;
+        let id = root.material.id;
         let refused = |reason: String| {
             let phase = root.phase.as_str().into();
             Err(Rejection::WrongPhase { root: id, phase, reason })
@@ -172,7 +176,7 @@ impl RootsState {
         if rotation.is_paused {
             return refused(format!("rotation {} is paused", rotation.id));
         }
-        if rotation.is_cross_signed && root.bridge.is_none() {
+        if rotation.is_cross_signed && root.cross_cert.is_none() {
             return refused("the root has not been cross-signed yet".into());
         }
         Ok(())
@@ -184,7 +188,7 @@ impl RootsState {
             self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
             if rotation.cause == RotationCause::Compromise {
                 let has_parent = |id| {
-                    let made = self.mesh.find(id).map(|root| &root.made);
+                    let made = self.mesh.find(id).map(|root| &root.material);
                     made.is_some_and(|made| {
                         !made.chain.is_empty() || !names_itself_as_issuer(made.certificate.as_bytes())
                     })

@@ -38,7 +38,7 @@ impl RootsState {
     /// [`Self::check_not_banned`] checked for space when the root was added.
     pub(in crate::state) fn ban_root_key(&mut self, change: &mut ApplyContext, cluster: &ClusterState, root: &KeyId) {
         let Some(root) = self.mesh.find(root).filter(|_| cluster.supports(BANNED_ROOT_KEYS)) else { return };
-        let key = root_key_id(&root.made);
+        let key = root_key_id(&root.material);
         self.banned_root_keys.insert(key);
         if cluster.primary().is_none() {
             change.add_tombstone(Tombstone { subject: Withdrawn::RootKey(key), until: NEVER });
@@ -51,8 +51,8 @@ impl RootsState {
 
     /// Records the tombstone of a root that is leaving the primary's trust bundle, if its key is banned.
     pub(in crate::state) fn record_if_revoked(&self, change: &mut ApplyContext, cluster: &ClusterState, id: &KeyId) {
-        let root = self.mesh.find(id).filter(|root| cluster.primary().is_none() && self.has_banned_key(&root.made));
-        if let Some(until) = root.map(|root| root.made.not_after) {
+        let root = self.mesh.find(id).filter(|root| cluster.primary().is_none() && self.has_banned_key(&root.material));
+        if let Some(until) = root.map(|root| root.material.not_after) {
             change.add_tombstone(Tombstone { subject: Withdrawn::Root(*id), until });
         }
     }
@@ -109,8 +109,9 @@ impl RootsState {
 
     pub(in crate::state) fn taint_banned_roots(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
         let retired = self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
-        let banned = retired.filter(|root| self.has_banned_key(&root.made) && self.tainted(&root.made.id).is_none());
-        for root in Vec::from_iter(banned.map(|root| root.made.id)) {
+        let banned =
+            retired.filter(|root| self.has_banned_key(&root.material) && self.tainted(&root.material.id).is_none());
+        for root in Vec::from_iter(banned.map(|root| root.material.id)) {
             let reason = "another datacenter has banned its key".into();
             self.put_tainted(
                 change,
@@ -130,7 +131,7 @@ impl RootsState {
 
     /// Returns whether a banned key belongs to no root in the trust bundle.
     pub(in crate::state) fn has_banned_key_outside_bundle(&self) -> bool {
-        let present = Vec::from_iter(self.mesh.roots.values().map(|root| root_key_id(&root.made)));
+        let present = Vec::from_iter(self.mesh.roots.values().map(|root| root_key_id(&root.material)));
         self.banned_root_keys.iter().any(|key| !present.contains(key))
     }
 }

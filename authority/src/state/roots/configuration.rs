@@ -89,7 +89,7 @@ impl RootsState {
         check::unchanged("CA configuration", expected, self.config.modified)?;
         config.validate().map_err(Rejection::BadCaConfig)?;
         check_rotation_period(period, config.leaf_ttl)?;
-        let kind = rotation.map_or(self.config.config.key_kind, |request| request.wanted.key_kind());
+        let kind = rotation.map_or(self.config.config.key_kind, |request| request.source.key_kind());
         if config.key_kind != kind {
             let reason = format!(
                 "the root's key type is {kind}, and the change to the CA configuration includes no rotation to a \

@@ -53,7 +53,7 @@ impl RootsState {
         let recorded = self.cross_signatures().map(|it| (it.signed_by, it.root, it.not_after));
         // Below feature level 4, only the roots in the trust bundle show who cross-signed them.
         let current = self.mesh.roots.values().filter_map(|root| {
-            root.bridge.as_ref().map(|cross_cert| (cross_cert.signed_by, root.made.id, cross_cert.not_after))
+            root.cross_cert.as_ref().map(|cross_cert| (cross_cert.signed_by, root.material.id, cross_cert.not_after))
         });
         let cutoff = cluster.expiry_cutoff();
         let edges = Vec::from_iter(recorded.chain(current).filter(|(.., not_after)| *not_after >= cutoff));
@@ -95,10 +95,10 @@ impl RootsState {
 
     /// Records the cross-signature of a root, if it has one.
     pub(in crate::state) fn record_cross_signature(&mut self, cluster: &ClusterState, root: &Root) {
-        let Some(cross_cert) = &root.bridge else { return };
+        let Some(cross_cert) = &root.cross_cert else { return };
         let (signed_by, not_after) = (cross_cert.signed_by, cross_cert.not_after);
-        let signer_key = self.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.made));
-        let (root, issuers) = (root.made.id, Vec::new());
+        let signer_key = self.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.material));
+        let (root, issuers) = (root.material.id, Vec::new());
         self.merge_cross_signature(
             cluster,
             &CrossSignature { root, signed_by, signer_key, not_after, is_revoked: false, issuers },
@@ -149,13 +149,13 @@ impl RootsState {
         root: &Root,
         is_compromised: bool,
     ) {
-        let id = root.made.id;
+        let id = root.material.id;
         let is_revoked =
             self.is_root_revoked(&id) || is_compromised || self.revoked_root_behind(cluster, &id).is_some();
         if is_revoked {
             self.ban_root_key(change, cluster, &id);
             self.mark_root_revoked(change, &id);
-            self.report_incomplete_histories(change, cluster, root.made.not_before);
+            self.report_incomplete_histories(change, cluster, root.material.not_before);
         } else if self.tainted(&id).is_some() {
             self.warn_signers_of(cluster, &id, RootWarning::UnknownCrossSignatures);
         }

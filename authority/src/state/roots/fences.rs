@@ -31,8 +31,10 @@ impl RootsState {
             let is_candidate =
                 select(&fence.root) && fence.last_not_after > to && !self.unlogged_roots.contains(&fence.root);
             let root = self.mesh.find(&fence.root).filter(|_| is_candidate);
-            let revoked = root.map_or(0, |root| issuance.revoked_leaves_under(cluster, &root.made.id));
-            root.is_some_and(|root| revoked > 0 && revoked == issuance.leaves_under(cluster, &root.made.id).unexpired)
+            let revoked = root.map_or(0, |root| issuance.revoked_leaves_under(cluster, &root.material.id));
+            root.is_some_and(|root| {
+                revoked > 0 && revoked == issuance.leaves_under(cluster, &root.material.id).unexpired
+            })
         };
         for fence in Vec::from_iter(self.fences.values().filter(is_released).copied()) {
             self.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
@@ -49,7 +51,7 @@ impl RootsState {
         root: &Root,
         activation: u64,
     ) {
-        let root = root.made.id;
+        let root = root.material.id;
         let last_not_after = issuance.leaves_under(cluster, &root).last_not_after.max(self.fenced_until(&root));
 
         let unlogged = self.unlogged_roots.contains(&root).then(|| self.latest_leaf_expiry(cluster.now()));
@@ -64,9 +66,9 @@ impl RootsState {
         root: &KeyId,
         now: Timestamp,
     ) -> Option<RootDependency> {
-        let heard = self.standings.get(name).filter(|heard| heard.standing.activation == self.mesh.activation);
+        let heard = self.standings.get(name).filter(|heard| heard.progress.activation == self.mesh.activation);
         if let Some(heard) = heard {
-            let left = heard.standing.for_root(root)?;
+            let left = heard.progress.for_root(root)?;
             // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
             let issuers = issuance.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
             let last = issuers.map(|issuer| issuer.not_after).max().unwrap_or(left.last_not_after);
@@ -78,7 +80,7 @@ impl RootsState {
         let issuers = issuance.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
         // Under an imported or restored root, the datacenter may have issuers that this primary has no record of.
         let unrecorded = self.mesh.find(root).filter(|_| self.unlogged_roots.contains(root));
-        let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.made.not_after));
+        let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.material.not_after));
         let until = expiries.max()?.plus(CLOCK_SKEW);
         (until >= now).then(|| RootDependency::NoFence { datacenter: name.clone(), until })
     }

@@ -24,7 +24,7 @@ impl RootsState {
         controls: &EmergencyControls,
     ) -> Result<(), Rejection> {
         check::at_most("roots", table.roots.len().max(controls.tainted.len()), ROOTS_MAX)?;
-        table.roots.iter().try_for_each(|root| check_root_form(&root.made))?;
+        table.roots.iter().try_for_each(|root| check_root_form(&root.material))?;
         let mut reasons = controls.tainted.iter().map(|tainted| &tainted.reason);
         reasons.try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
         if table.activation > self.mesh.activation.saturating_add(FORGOTTEN_ACTIVATIONS_MAX) {
@@ -44,7 +44,7 @@ impl RootsState {
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
         cluster.require_primary("the mesh CA's roots")?;
         let root = self.require_root(Ca::Mesh, id)?;
-        if !root.made.is_key_lost() {
+        if !root.material.is_key_lost() {
             return Ok(None);
         }
         let (provider, sealed_key) = match key {
@@ -60,8 +60,8 @@ impl RootsState {
                 return Err(check::not_found(format!("the CA provider `{}`", Redacted::new(provider))));
             }
         };
-        let made = NewRoot { provider, sealed_key, ..root.made.clone() };
-        self.put_root(change, cluster, Ca::Mesh, Root { made, ..Root::clone(&root) });
+        let made = NewRoot { provider, sealed_key, ..root.material.clone() };
+        self.put_root(change, cluster, Ca::Mesh, Root { material: made, ..Root::clone(&root) });
         change.touch(WatchKey::CaConfig);
         let is_needless = |it: &Arc<Rotation>| it.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
         Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
@@ -87,7 +87,7 @@ impl RootsState {
         original: &NewRoot,
         pauses_before_activation: bool,
     ) -> Result<Outcome, Rejection> {
-        let is_lost = self.mesh.active().is_some_and(|active| active.made.is_key_lost());
+        let is_lost = self.mesh.active().is_some_and(|active| active.material.is_key_lost());
         if !is_lost
             || original.provider != BUILTIN
             || !original.chain.is_empty()
@@ -98,7 +98,7 @@ impl RootsState {
         let request = RotationRequest {
             cause: RotationCause::LostKey,
             expected_active: original.id,
-            wanted: RootSource::Generated { provider: BUILTIN.into(), key_kind: original.key_kind },
+            source: RootSource::Generated { provider: BUILTIN.into(), key_kind: original.key_kind },
             is_cross_signed: false,
             pauses_before_activation,
             ack_timeout: ACK_TIMEOUT,

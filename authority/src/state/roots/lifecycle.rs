@@ -138,14 +138,14 @@ impl RootsState {
         }
 
         for root in bundle {
-            let material = match root_key.filter(|(id, _)| *id == root.made.id) {
+            let material = match root_key.filter(|(id, _)| *id == root.material.id) {
                 Some((_, sealed)) => {
-                    NewRoot { provider: BUILTIN.into(), sealed_key: Some(sealed.clone()), ..root.made.clone() }
+                    NewRoot { provider: BUILTIN.into(), sealed_key: Some(sealed.clone()), ..root.material.clone() }
                 }
-                None => root.made.without_key(),
+                None => root.material.without_key(),
             };
             let phase = if root.phase == RootPhase::Active { RootPhase::Active } else { RootPhase::Retired };
-            self.put_root(change, cluster, Ca::Mesh, Root { made: material, phase, ..Root::clone(&root) });
+            self.put_root(change, cluster, Ca::Mesh, Root { material, phase, ..Root::clone(&root) });
         }
     }
 
@@ -209,7 +209,7 @@ impl RootsState {
 
             for root in mesh.bundle() {
                 let mut root = Root { activation: 0, ..Root::clone(&root) };
-                root.made.sealed_key = None;
+                root.material.sealed_key = None;
                 self.put_root(change, cluster, Ca::Mesh, root);
             }
         }

@@ -28,7 +28,9 @@ impl RootsState {
     pub fn linkerd_anchors(&self) -> Option<BTreeSet<KeyId>> {
         match &self.mesh_trust.linkerd {
             LinkerdAnchors::Confirmed(anchors) => Some(anchors.clone()),
-            LinkerdAnchors::Unrecorded if self.mesh.activation == 1 => self.mesh.active().map(|it| [it.made.id].into()),
+            LinkerdAnchors::Unrecorded if self.mesh.activation == 1 => {
+                self.mesh.active().map(|it| [it.material.id].into())
+            }
             LinkerdAnchors::Unrecorded | LinkerdAnchors::Overridden => None,
         }
     }
@@ -36,8 +38,8 @@ impl RootsState {
     /// Returns the roots that each verify a chain that is issued under `root` at time `at`. A leaf is served without a
     /// cross-signed certificate that expires before it.
     pub fn chain_anchors(&self, root: &Root, at: Timestamp) -> Vec<KeyId> {
-        let cross_cert = root.bridge.iter().filter(|it| it.not_after >= at.plus(self.config.config.leaf_ttl));
-        std::iter::once(root.made.id).chain(cross_cert.map(|it| it.signed_by)).collect()
+        let cross_cert = root.cross_cert.iter().filter(|it| it.not_after >= at.plus(self.config.config.leaf_ttl));
+        std::iter::once(root.material.id).chain(cross_cert.map(|it| it.signed_by)).collect()
     }
 
     pub(in crate::state) fn istio_proxies_without(
@@ -48,12 +50,12 @@ impl RootsState {
     ) -> ProxyCount {
         let published = Vec::from_iter(anchors.iter().filter_map(|id| self.mesh.find(id)));
         let confirmed = self.mesh_trust.istio.as_ref().map(|(roots, _)| roots);
-        if published.iter().any(|root| confirmed.is_some_and(|roots| roots.contains(&root.made.id))) {
+        if published.iter().any(|root| confirmed.is_some_and(|roots| roots.contains(&root.material.id))) {
             return ProxyCount::default();
         }
         let first = published.iter().map(|root| root.created).min().unwrap_or(Revision(u64::MAX));
         let reported = self.reported_proxies(now, |report| {
-            let without = published.iter().filter_map(|root| report.for_root(&root.made.id));
+            let without = published.iter().filter_map(|root| report.for_root(&root.material.id));
             without.map(|it| it.istio_without_root).min_by_key(|it| it.count).unwrap_or(report.istio)
         });
         [issuance.istio_issued_before(first, now), reported].into_iter().collect()

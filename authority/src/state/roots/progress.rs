@@ -12,7 +12,7 @@ use crate::{
     outcome::{Outcome, Rejection, WatchKey},
     partners::BundleHost,
     root::ROOTS_MAX,
-    rotation::{FORGOTTEN_ACTIVATIONS_MAX, ReportedStanding, Standing},
+    rotation::{FORGOTTEN_ACTIVATIONS_MAX, ReportedProgress, RotationProgress},
     spiffe::Name,
     state::{ApplyContext, ClusterState, FederationState, check},
     time::Timestamp,
@@ -20,7 +20,7 @@ use crate::{
 
 impl RootsState {
     /// Returns the rotation status that another datacenter last reported.
-    pub fn standing_of(&self, datacenter: &Name) -> Option<&ReportedStanding> {
+    pub fn progress_of(&self, datacenter: &Name) -> Option<&ReportedProgress> {
         self.standings.get(datacenter).map(|heard| &**heard)
     }
 
@@ -28,18 +28,18 @@ impl RootsState {
     /// activation in a restore from backup. That datacenter rejects the primary's roots until there is a later
     /// activation.
     pub fn forgotten_activation(&self, datacenter: &Name) -> Option<u64> {
-        let told = self.standing_of(datacenter).map(|heard| heard.standing.activation);
+        let told = self.progress_of(datacenter).map(|heard| heard.progress.activation);
         told.filter(|told| *told > self.mesh.activation)
     }
 
-    pub(in crate::state) fn announce_standing(
+    pub(in crate::state) fn announce_progress(
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
         federation: &FederationState,
         name: &Name,
         cluster_id: &Uuid,
-        standing: &Standing,
+        standing: &RotationProgress,
     ) -> Result<Outcome, Rejection> {
         federation.announcing_datacenter(cluster, name, cluster_id)?;
         check::at_most("roots in a datacenter's status report", standing.roots.len(), ROOTS_MAX)?;
@@ -52,17 +52,17 @@ impl RootsState {
         let former = self.standings.get(name);
         // Reject a delayed report from a deposed leader. A previously reported activation that is unknown here cannot
         // be used to order the reports.
-        let known = |former: &ReportedStanding| former.standing.activation.min(self.mesh.activation);
+        let known = |former: &ReportedProgress| former.progress.activation.min(self.mesh.activation);
         if let Some(former) = former.filter(|former| known(former) > standing.activation) {
             let what = format!("the root activation reported by datacenter `{name}`");
-            let (expected, found) = (Revision(standing.activation), Revision(former.standing.activation));
+            let (expected, found) = (Revision(standing.activation), Revision(former.progress.activation));
             return Err(Rejection::Conflict { what, expected, found });
         }
         self.note_root_arrival(change, &BundleHost::Datacenter(name.clone(), *cluster_id), |roots, root| {
-            let has_root = |standing: &Standing| standing.for_root(&root.made.id).is_some();
-            has_root(standing) && !roots.standing_of(name).is_some_and(|former| has_root(&former.standing))
+            let has_root = |standing: &RotationProgress| standing.for_root(&root.material.id).is_some();
+            has_root(standing) && !roots.progress_of(name).is_some_and(|former| has_root(&former.progress))
         });
-        let heard = ReportedStanding { standing: standing.clone(), heard_at: change.now };
+        let heard = ReportedProgress { progress: standing.clone(), received_at: change.now };
         self.standings.insert(name.clone(), Arc::new(heard));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
@@ -71,12 +71,12 @@ impl RootsState {
     /// Limits the times at which the reports of datacenters and servers were received to `now`.
     pub(in crate::state) fn clamp_report_times(&mut self, now: Timestamp) {
         for (name, mut report) in self.standings.clone() {
-            Arc::make_mut(&mut report).heard_at = report.heard_at.min(now);
+            Arc::make_mut(&mut report).received_at = report.received_at.min(now);
             self.standings.insert(name, report);
         }
 
         for (node, report) in self.acknowledgements.clone() {
-            self.acknowledgements.insert(node, Acknowledgement { told_at: report.told_at.min(now), ..report });
+            self.acknowledgements.insert(node, Acknowledgement { reported_at: report.reported_at.min(now), ..report });
         }
     }
 }

@@ -51,7 +51,7 @@ impl RootsState {
         check::unchanged(what(), expected, provider.modified)?;
         check::text("CA provider ID", &provider.id, PROVIDER_BYTES_MAX)?;
         check::text("CA provider type", &provider.kind, PROVIDER_BYTES_MAX)?;
-        check::text("CA provider location", &provider.place, LOCATION_BYTES_MAX)?;
+        check::text("CA provider location", &provider.location, LOCATION_BYTES_MAX)?;
         check_sealed_key(&provider.settings)?;
         cluster.check_recipients(&provider.settings)?;
         match former {
@@ -76,13 +76,13 @@ impl RootsState {
     /// Removes providers that hold no root and are not the target of a rotation or a pending root, once their grace
     /// period has passed.
     pub(super) fn remove_unused_providers(&mut self, change: &mut ApplyContext) {
-        let to_make = self.rotation.as_ref().and_then(|rotation| rotation.to_make.as_ref()).map(|(id, _)| id);
+        let to_make = self.rotation.as_ref().and_then(|rotation| rotation.root_to_generate.as_ref()).map(|(id, _)| id);
         let requested = self.requested_root.as_ref().map(|requested| &requested.provider);
         let is_used = |provider: &ExternalProvider| {
             let id = &provider.id;
             to_make == Some(id)
                 || requested == Some(id)
-                || self.mesh.roots.values().any(|root| root.made.provider == *id)
+                || self.mesh.roots.values().any(|root| root.material.provider == *id)
                 || provider.written_at.plus(UNUSED_PROVIDER_RETENTION) > change.now
         };
         let unused = self.outside_providers.values().filter(|provider| !is_used(provider));

@@ -10,7 +10,7 @@ use crate::{
     exposure::CrossSignature,
     partners::PartnerPolling,
     root::{Ca, Root, RootPhase},
-    rotation::{PendingActivation, ReportedStanding},
+    rotation::{PendingActivation, ReportedProgress},
     spiffe::Name,
     state::{
         ClusterState, FederationState, InvalidSnapshot, StateHead, StateRecord,
@@ -66,7 +66,7 @@ impl RootsState {
         sections.add(Section::TaintedRoots, tainted.values().cloned().map(StateRecord::TaintedRoot));
         sections.add(
             Section::RotationProgress,
-            standings.iter().map(|(name, record)| StateRecord::Standing(name.clone(), record.clone())),
+            standings.iter().map(|(name, record)| StateRecord::RotationProgress(name.clone(), record.clone())),
         );
         sections.add(Section::PendingActivation, pending_activation.map(StateRecord::PendingActivation));
         sections.add(Section::RotationPeriod, rotation_period.map(StateRecord::RotationPeriod));
@@ -129,7 +129,7 @@ impl RootsState {
             StateRecord::TaintedRoot(tainted) => {
                 ensure_unique("a tainted root", self.tainted.insert(tainted.root, tainted))
             }
-            StateRecord::Standing(name, heard) => self.put_standing_record(federation, name, heard),
+            StateRecord::RotationProgress(name, heard) => self.put_progress_record(federation, name, heard),
             StateRecord::PendingActivation(heard) => self.put_pending_activation_record(heard),
             StateRecord::RotationPeriod(period) => {
                 ensure_unique("the RotationPeriod", self.rotation_period.replace(period))
@@ -195,7 +195,7 @@ impl RootsState {
 
     fn put_root_record(&mut self, ca: Ca, root: Arc<Root>) -> Result<(), InvalidSnapshot> {
         let set = self.for_ca_mut(ca);
-        let (id, phase) = (root.made.id, root.phase);
+        let (id, phase) = (root.material.id, root.phase);
         // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
         // next one starts.
         if phase == RootPhase::Active && set.active().is_some() {
@@ -228,11 +228,11 @@ impl RootsState {
         ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
     }
 
-    fn put_standing_record(
+    fn put_progress_record(
         &mut self,
         federation: &FederationState,
         name: Name,
-        heard: Arc<ReportedStanding>,
+        heard: Arc<ReportedProgress>,
     ) -> Result<(), InvalidSnapshot> {
         if federation.datacenter(&name).is_none() {
             return Err(contradiction(

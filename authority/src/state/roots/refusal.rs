@@ -45,7 +45,7 @@ impl RootsState {
             self.received_ca_table(cluster.identity().map_or(&refused.trust_domain, |own| &own.trust_domain).clone());
         // Keep the local taint on any root that the primary does not have, because the primary cannot know that the
         // root is safe.
-        let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.made.id == tainted.root);
+        let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.material.id == tainted.root);
         let own = self.tainted_roots().filter(|tainted| !is_known(tainted)).cloned();
         let tainted = switches.tainted.iter().cloned().chain(own).collect();
         Change::ca(ca, EmergencyControls { tainted, ..switches.clone() }, self.rotation_settings(cluster))
@@ -61,7 +61,7 @@ impl RootsState {
     /// local one while this secondary has yet to switch to the primary's active root.
     fn as_received(&self, root: &Root) -> Root {
         let phase = match (&self.pending_activation, root.phase) {
-            (Some(heard), _) if heard.root == root.made.id => RootPhase::Active,
+            (Some(heard), _) if heard.root == root.material.id => RootPhase::Active,
             (Some(_), RootPhase::Active) => RootPhase::Retired,
             (_, phase) => phase,
         };

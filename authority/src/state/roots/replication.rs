@@ -30,12 +30,12 @@ impl RootsState {
             return Err(check::invalid("the primary's root list", "more than one root is active"));
         }
         for root in &ca.roots {
-            if root.made.sealed_key.is_some() || root.activation > ca.activation {
+            if root.material.sealed_key.is_some() || root.activation > ca.activation {
                 let reason = "it includes a sealed key, or its activation number is higher than the primary's latest";
-                return Err(check::invalid(format!("root {}", root.made.id), reason));
+                return Err(check::invalid(format!("root {}", root.material.id), reason));
             }
             // Do not check expiry: the primary keeps an expired root until nothing depends on it.
-            check_root_form(&root.made)?;
+            check_root_form(&root.material)?;
         }
         Ok(())
     }
@@ -47,8 +47,8 @@ impl RootsState {
     /// immediately if the locally active root has left the trust bundle, because no other root could issue.
     fn must_defer_activation(&self, ca: &CaTable) -> bool {
         let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
-        let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
-        let is_other = self.mesh.active().is_some_and(|root| Some(root.made.id) != active);
+        let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.material.id);
+        let is_other = self.mesh.active().is_some_and(|root| Some(root.material.id) != active);
         is_news && is_other
     }
 
@@ -59,7 +59,7 @@ impl RootsState {
         issuance: &IssuanceState,
         heard: &Root,
     ) {
-        let found = self.mesh.find(&heard.made.id).cloned();
+        let found = self.mesh.find(&heard.material.id).cloned();
         let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
         if self.pending_activation.is_some() {
             // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
@@ -117,7 +117,7 @@ impl RootsState {
         let deferred = active.filter(|_| self.must_defer_activation(ca));
 
         self.pending_activation =
-            deferred.map(|root| PendingActivation { activation: ca.activation, root: root.made.id });
+            deferred.map(|root| PendingActivation { activation: ca.activation, root: root.material.id });
         if self.pending_activation.is_none() {
             self.mesh.activation = ca.activation;
         }

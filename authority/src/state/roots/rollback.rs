@@ -121,9 +121,9 @@ impl RootsState {
             self.put_root(change, cluster, Ca::Mesh, retired);
         }
         if let Some(former) = self.mesh.find(&rotation.former) {
-            self.put_key_kind(change, former.made.key_kind);
+            self.put_key_kind(change, former.material.key_kind);
         }
-        let active = self.mesh.active().map(|root| root.made.id);
+        let active = self.mesh.active().map(|root| root.material.id);
         let last = self.last_rotation.clone().filter(|last| {
             let was_activated = last.end != RotationEnd::Abandoned && last.rotation.root == active;
             was_activated && self.mesh.find(&last.rotation.former).is_some()
@@ -158,7 +158,7 @@ impl RootsState {
         rotation: &Rotation,
     ) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason));
-        let active = self.mesh.active().map(|root| root.made.id);
+        let active = self.mesh.active().map(|root| root.material.id);
         if active != rotation.root {
             return refused(
                 "only the latest activation can be rolled back, and another root has been activated since".into(),
@@ -172,20 +172,20 @@ impl RootsState {
         {
             return refused(format!("the previous root {} cross-signed the revoked root {revoked}", rotation.former));
         }
-        if former.made.is_key_lost() {
+        if former.material.is_key_lost() {
             return refused(format!(
                 "the key of the previous root {} is lost; supply it with `carrack ca restore-key` first",
                 rotation.former
             ));
         }
-        if former.made.not_after <= change.now.plus(self.config.config.leaf_ttl) {
-            let (id, end) = (rotation.former, former.made.not_after);
+        if former.material.not_after <= change.now.plus(self.config.config.leaf_ttl) {
+            let (id, end) = (rotation.former, former.material.not_after);
             return refused(format!(
                 "the previous root {id} expires at {end}, before the certificates that it would issue"
             ));
         }
-        if cluster.supports(CLOCKS) && former.made.not_before > change.now {
-            let (id, begin) = (rotation.former, former.made.not_before);
+        if cluster.supports(CLOCKS) && former.material.not_before > change.now {
+            let (id, begin) = (rotation.former, former.material.not_before);
             return refused(format!("the previous root {id} is not valid before {begin}"));
         }
         if cluster.is_halted() {
@@ -197,13 +197,13 @@ impl RootsState {
         }
         let (phase, phase_since) = (RootPhase::Prepared, change.now);
         self.put_root(change, cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&former) });
-        self.put_key_kind(change, former.made.key_kind);
+        self.put_key_kind(change, former.material.key_kind);
         self.untaint(change, &rotation.former);
         let back = Rotation {
             id: change.revision(),
             cause: RotationCause::RollBack,
             former: rotation.root.unwrap_or(rotation.former),
-            to_make: None,
+            root_to_generate: None,
             root: Some(rotation.former),
             // No cross-signing is needed: the previous root never left the trust bundle, so every verifier that has the
             // active root has it too.
@@ -211,7 +211,7 @@ impl RootsState {
             is_paused: false,
             is_forced: false,
             ack_timeout: rotation.ack_timeout,
-            began_at: change.now,
+            started_at: change.now,
             activated_at: None,
             modified: change.revision(),
         };

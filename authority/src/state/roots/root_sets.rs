@@ -27,7 +27,7 @@ impl RootsState {
 
     /// Returns the root in the trust bundle that has this public key.
     pub fn root_with_key(&self, key: &KeyId) -> Option<&Arc<Root>> {
-        self.mesh.roots.values().find(|root| root_key_id(&root.made) == *key)
+        self.mesh.roots.values().find(|root| root_key_id(&root.material) == *key)
     }
 
     /// Returns the roots of the mesh CA, which form the trust bundle of workloads.
@@ -48,14 +48,14 @@ impl RootsState {
     }
 
     pub(in crate::state) fn is_active(&self, root: &KeyId) -> bool {
-        self.mesh.active().is_some_and(|active| active.made.id == *root)
+        self.mesh.active().is_some_and(|active| active.material.id == *root)
     }
 
     /// Returns the key type for a new issuer under `root`. During a rotation, the configuration already has the next
     /// root's type, but an issuer must neither add ML-DSA to a classical chain nor weaken an ML-DSA chain.
     pub fn issuer_key_kind(&self, root: &KeyId) -> KeyKind {
         let configured = self.config.config.key_kind;
-        let of_root = self.mesh.find(root).map(|root| root.made.key_kind);
+        let of_root = self.mesh.find(root).map(|root| root.material.key_kind);
         of_root.filter(|kind| kind.is_post_quantum() || configured.is_post_quantum()).unwrap_or(configured)
     }
 
@@ -88,7 +88,7 @@ impl RootsState {
             });
         }
         let (not_before, not_after) = (made.not_before, made.not_after);
-        let is_within = not_before >= root.made.not_before && not_after <= root.made.not_after;
+        let is_within = not_before >= root.material.not_before && not_after <= root.material.not_after;
         if is_within && not_before < not_after && not_after > change.now {
             return Ok(());
         }
@@ -104,7 +104,7 @@ impl RootsState {
         made: &NewRoot,
     ) -> Result<Outcome, Rejection> {
         if let Some(found) = self.for_ca(ca).find(&made.id) {
-            let is_duplicate = found.made.certificate == made.certificate;
+            let is_duplicate = found.material.certificate == made.certificate;
             return if is_duplicate {
                 Ok(Outcome::Done)
             } else {
@@ -178,17 +178,17 @@ impl RootsState {
         sealed: &SealedKey,
     ) -> Result<Outcome, Rejection> {
         let root = self.require_root(ca, id)?;
-        if root.made.sealed_key.is_none() {
+        if root.material.sealed_key.is_none() {
             return Err(check::not_found(format!("the sealed key of root {id}")));
         }
-        if root.made.sealed_key.as_ref() == Some(sealed) {
+        if root.material.sealed_key.as_ref() == Some(sealed) {
             return Ok(Outcome::Done);
         }
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         check_sealed_key(sealed)?;
         cluster.check_recipients(sealed)?;
         let mut root = Root::clone(&root);
-        root.made.sealed_key = Some(sealed.clone());
+        root.material.sealed_key = Some(sealed.clone());
         self.put_root(change, cluster, ca, root);
         Ok(Outcome::Done)
     }
@@ -208,7 +208,7 @@ impl RootsState {
         if ca == Ca::Mesh {
             self.record_cross_signature(cluster, &root);
         }
-        self.for_ca_mut(ca).roots.insert(root.made.id, Arc::new(root));
+        self.for_ca_mut(ca).roots.insert(root.material.id, Arc::new(root));
         change.touch(WatchKey::Roots(ca));
     }
 
@@ -216,7 +216,7 @@ impl RootsState {
     pub(in crate::state) fn create_server_ca(&mut self, change: &mut ApplyContext, bootstrap: &Bootstrap) {
         let root = Root { activation: 1, ..change.new_root(&bootstrap.server_root, RootPhase::Active) };
         self.server.activation = 1;
-        self.server.roots.insert(root.made.id, Arc::new(root));
+        self.server.roots.insert(root.material.id, Arc::new(root));
         change.touch(WatchKey::Roots(Ca::Server));
 
         let revision = change.revision();

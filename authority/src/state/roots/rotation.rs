@@ -35,14 +35,14 @@ impl RootsState {
     pub fn is_rotation_to_future_root(&self, cluster: &ClusterState, now: Timestamp) -> bool {
         let root = self.rotation.as_ref().and_then(|rotation| self.mesh.find(&rotation.root?));
         cluster.supports(CLOCKS)
-            && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.made.not_before > now)
+            && root.is_some_and(|root| root.phase == RootPhase::Prepared && root.material.not_before > now)
     }
 
     /// Checks the preconditions for starting any rotation, regardless of its target root.
     pub fn check_may_rotate(&self, cluster: &ClusterState) -> Result<(), Rejection> {
         cluster.require_primary("the root")?;
         if let Some(rotation) = &self.rotation {
-            let (id, began_at) = (rotation.id, rotation.began_at);
+            let (id, began_at) = (rotation.id, rotation.started_at);
             let what = format!(
                 "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with \
                  `carrack ca rollback {id}`)"
@@ -64,7 +64,7 @@ impl RootsState {
     ) -> Result<Outcome, Rejection> {
         self.check_may_rotate(cluster)?;
         let active = self.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
-        if active.made.id != request.expected_active {
+        if active.material.id != request.expected_active {
             let (expected, found) = (Revision::default(), active.modified);
             return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
         }
@@ -75,21 +75,21 @@ impl RootsState {
         let mut rotation = Rotation {
             id: change.revision(),
             cause: request.cause,
-            former: active.made.id,
-            to_make: None,
+            former: active.material.id,
+            root_to_generate: None,
             root: None,
             is_cross_signed: request.is_cross_signed,
             is_paused: request.pauses_before_activation,
             is_forced: false,
             ack_timeout: request.ack_timeout,
-            began_at: change.now,
+            started_at: change.now,
             activated_at: None,
             modified: change.revision(),
         };
-        match &request.wanted {
+        match &request.source {
             RootSource::Generated { provider, key_kind } => {
                 check::text("CA provider ID", provider, PROVIDER_BYTES_MAX)?;
-                rotation.to_make = Some((provider.clone(), *key_kind));
+                rotation.root_to_generate = Some((provider.clone(), *key_kind));
             }
             RootSource::Supplied(made) => {
                 self.add_prepared_root(change, cluster, Ca::Mesh, made)?;
@@ -97,7 +97,7 @@ impl RootsState {
                 rotation.root = Some(made.id);
             }
         }
-        self.put_key_kind(change, request.wanted.key_kind());
+        self.put_key_kind(change, request.source.key_kind());
         self.put_rotation(change, rotation);
         Ok(Outcome::Done)
     }
@@ -109,7 +109,7 @@ impl RootsState {
         if retired().count() < RETIRED_MAX {
             return Ok(());
         }
-        let (id, since) = (oldest.made.id, oldest.phase_since);
+        let (id, since) = (oldest.material.id, oldest.phase_since);
         let what = format!(
             "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still \
              needed)"
@@ -128,7 +128,7 @@ impl RootsState {
     ) -> Result<Outcome, Rejection> {
         let rotation = self.require_rotation(cluster, id)?;
         if let Some(root) = &rotation.root {
-            let is_duplicate = self.mesh.find(root).is_some_and(|root| root.made.certificate == made.certificate);
+            let is_duplicate = self.mesh.find(root).is_some_and(|root| root.material.certificate == made.certificate);
             let found = rotation.modified;
             let raced = || Rejection::Conflict { what: format!("the root of rotation {id}"), expected, found };
             return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
@@ -144,7 +144,7 @@ impl RootsState {
             self.put_key_kind(change, made.key_kind);
         }
         let root = Some(made.id);
-        self.put_rotation(change, Rotation { root, to_make: None, ..Rotation::clone(&rotation) });
+        self.put_rotation(change, Rotation { root, root_to_generate: None, ..Rotation::clone(&rotation) });
         Ok(Outcome::Done)
     }
 
@@ -157,7 +157,7 @@ impl RootsState {
         bridge: &CrossCert,
     ) -> Result<Outcome, Rejection> {
         let root = self.require_root(Ca::Mesh, id)?;
-        if root.bridge.as_ref() == Some(bridge) {
+        if root.cross_cert.as_ref() == Some(bridge) {
             return Ok(Outcome::Done);
         }
         cluster.require_primary("the mesh CA's roots")?;
@@ -174,15 +174,17 @@ impl RootsState {
         check::der("the cross-signed certificate", &bridge.certificate, CERTIFICATE_BYTES_MAX)?;
         let (not_before, not_after) = (bridge.not_before, bridge.not_after);
         let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
-        if not_before < former.made.not_before || not_after > former.made.not_after.min(root.made.not_after) {
+        if not_before < former.material.not_before || not_after > former.material.not_after.min(root.material.not_after)
+        {
             return refused("a cross-signed certificate must be within the validity periods of both roots");
         }
         // A cross-signed certificate that expired earlier would cut off verifiers that still trust only the old root.
-        let covered = change.now.plus(self.config.config.leaf_ttl).min(former.made.not_after).min(root.made.not_after);
+        let covered =
+            change.now.plus(self.config.config.leaf_ttl).min(former.material.not_after).min(root.material.not_after);
         if not_after < covered {
             return refused("the cross-signed certificate would expire before the leaf certificates that depend on it");
         }
-        self.put_root(change, cluster, Ca::Mesh, Root { bridge: Some(bridge.clone()), ..Root::clone(&root) });
+        self.put_root(change, cluster, Ca::Mesh, Root { cross_cert: Some(bridge.clone()), ..Root::clone(&root) });
         Ok(Outcome::Done)
     }
 

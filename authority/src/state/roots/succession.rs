@@ -23,7 +23,7 @@ impl RootsState {
     /// Returns the certificates with which clients, agents and other datacenters authenticate this datacenter's
     /// servers: the server CA's roots, followed by the succession key.
     pub fn server_trust_anchors(&self) -> Vec<Der> {
-        let roots = self.server.bundle().into_iter().map(|root| root.made.certificate.clone());
+        let roots = self.server.bundle().into_iter().map(|root| root.material.certificate.clone());
         roots.chain(self.succession_key.iter().map(|key| key.certificate.clone())).collect()
     }
 
@@ -43,7 +43,7 @@ impl RootsState {
             return Ok(Outcome::Done);
         };
         check_root(change, key)?;
-        let roots = self.server.roots.values().map(|root| &root.made.certificate);
+        let roots = self.server.roots.values().map(|root| &root.material.certificate);
         check_server_roots_bytes(roots.chain([&key.certificate]))?;
         let recovery = cluster.identity().and_then(|identity| identity.recovery.as_ref());
         let sealed = key.sealed_key.as_ref().filter(|sealed| sealed.slots.is_empty());

@@ -36,9 +36,9 @@ impl RootsState {
         cluster: &ClusterState,
         not_before: Timestamp,
     ) {
-        for root in self.mesh.bundle().iter().filter(|root| root.made.not_before <= not_before) {
-            if self.root_warnings.contains(&(root.made.id, RootWarning::IncompleteHistory)) {
-                self.warn(cluster, root.made.id, RootWarning::UnknownCrossSignatures);
+        for root in self.mesh.bundle().iter().filter(|root| root.material.not_before <= not_before) {
+            if self.root_warnings.contains(&(root.material.id, RootWarning::IncompleteHistory)) {
+                self.warn(cluster, root.material.id, RootWarning::UnknownCrossSignatures);
                 change.touch(WatchKey::Rotation);
             }
         }
@@ -54,8 +54,8 @@ impl RootsState {
         for root in self.mesh.bundle() {
             self.record_cross_signature(cluster, &root);
             if let Some(warning) = self.history_warning(revisions, &root, former) {
-                self.warn(cluster, root.made.id, RootWarning::IncompleteHistory);
-                self.warn(cluster, root.made.id, warning);
+                self.warn(cluster, root.material.id, RootWarning::IncompleteHistory);
+                self.warn(cluster, root.material.id, warning);
             }
         }
     }
@@ -68,9 +68,9 @@ impl RootsState {
         root: &Root,
         level: FeatureLevel,
     ) -> Option<RootWarning> {
-        let id = root.made.id;
+        let id = root.material.id;
         let is_successor = |other: &Arc<Root>| {
-            other.activation == root.activation + 1 || other.bridge.as_ref().is_some_and(|it| it.signed_by == id)
+            other.activation == root.activation + 1 || other.cross_cert.as_ref().is_some_and(|it| it.signed_by == id)
         };
         let lacks_successor =
             root.phase == RootPhase::Retired && root.activation > 0 && !self.mesh.roots.values().any(is_successor);
@@ -110,6 +110,6 @@ impl RootsState {
     }
 
     pub(in crate::state) fn has_recorded_warning(&self, root: &Root, warning: RootWarning) -> bool {
-        self.root_warnings.contains(&(root.made.id, warning))
+        self.root_warnings.contains(&(root.material.id, warning))
     }
 }

@@ -11,7 +11,7 @@ use crate::{
         csr::CsrLimits,
         request::{RequestedName, build_csr},
         testing::{
-            DAY, NOW, TestSigner, authority, describe, key, make_bridge, make_issuer, make_root, name, serial,
+            DAY, NOW, TestSigner, authority, create_cross_cert, describe, key, make_issuer, make_root, name, serial,
             trust_domain,
         },
     },
@@ -68,7 +68,7 @@ fn an_issuer_has_path_length_0_and_names_its_server() {
 #[test]
 fn a_bridge_is_the_next_roots_subject_and_key_under_the_former_root_with_path_length_1() {
     let (old_root, new_root) = (make_root(&*seeded(1)), make_root(&*seeded(3)));
-    let bridge = make_bridge(&authority(&old_root, seeded(1)), &new_root);
+    let bridge = create_cross_cert(&authority(&old_root, seeded(1)), &new_root);
     assert_eq!(
         (&bridge.facts.subject, &bridge.facts.public_key),
         (&new_root.facts.subject, &new_root.facts.public_key)
@@ -143,7 +143,7 @@ fn an_issuer_signs_no_ca_and_a_bridge_signs_no_bridge() {
     let csr = issuer_csr(&*seeded(4));
     let names = (trust_domain(), name("dc1"), name("a"));
     assert!(matches!(sign_issuer(&ca, &issuer_profile(&csr, &names)), Err(IssueError::NotACa { .. })));
-    let bridge_certificate = make_bridge(&authority(&root, seeded(1)), &make_root(&*seeded(3)));
+    let bridge_certificate = create_cross_cert(&authority(&root, seeded(1)), &make_root(&*seeded(3)));
     let ca = authority(&bridge_certificate, seeded(3));
     let next = make_root(&*seeded(5)).facts;
     let profile = CrossCertProfile { new_root: &next, trust_domain: &trust_domain(), serial: serial(1), now: NOW };

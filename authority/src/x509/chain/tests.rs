@@ -18,8 +18,8 @@ use crate::{
         served_chain::ParentCertificates,
         server::{ServerProfile, ServerRootProfile, create_server_root, sign_server_cert},
         testing::{
-            DAY, NOW, TestSigner, authority, key, leaf_issuer, make_bridge, make_issuer, make_leaf, make_root, name,
-            serial, service, trust_domain,
+            DAY, NOW, TestSigner, authority, create_cross_cert, key, leaf_issuer, make_issuer, make_leaf, make_root,
+            name, serial, service, trust_domain,
         },
         validity::Validity,
     },
@@ -123,7 +123,7 @@ fn a_leaf_under_the_next_root_leads_over_the_bridge_to_the_former_one_for_each_p
             let old_key = if old_kind == new_kind { seeded(7) } else { key(old_kind) };
             let old_root = make_root(&*old_key);
             let mesh = mesh_of(&key(new_kind), &seeded(2), &*seeded(4));
-            let bridge = make_bridge(&authority(&old_root, old_key), &mesh.root);
+            let bridge = create_cross_cert(&authority(&old_root, old_key), &mesh.root);
             assert!(verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&old_root]).is_ok(), "{old_kind} to {new_kind}");
             assert!(verify(&mesh.leaf, &[&bridge, &mesh.issuer], &[&mesh.root]).is_ok(), "{old_kind} to {new_kind}");
             assert!(verify(&mesh.leaf, &[&mesh.issuer], &[&old_root]).is_err());
@@ -139,7 +139,7 @@ fn a_path_length_holds_at_anchors_too() {
         Validity { not_before: NOW.minus(DAY * 9).floor_to_second(), not_after: NOW.plus(DAY * 999).floor_to_second() };
     let make = |length| sign_root(odd_ca("tight root", Some(length)), &*old_key, serial(1), dates).unwrap();
     let (none, one, two) = (make(0), make(1), make(2));
-    let bridge = make_bridge(&authority(&two, old_key.clone()), &mesh.root);
+    let bridge = create_cross_cert(&authority(&two, old_key.clone()), &mesh.root);
     assert!(verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&two]).is_ok());
     let refusal = verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&one]).unwrap_err();
     assert!(refusal.to_string().contains("than its path length allows"), "{refusal}");
@@ -404,11 +404,11 @@ fn the_answer_to_an_issuer_request_is_checked_in_every_part() {
 fn a_served_chain_has_the_issuer_and_a_cross_cert_that_is_valid_as_long_as_the_leaf() {
     let mesh = mesh();
     let old_root = make_root(&*seeded(7));
-    let cross_cert = make_bridge(&authority(&old_root, seeded(7)), &mesh.root);
+    let cross_cert = create_cross_cert(&authority(&old_root, seeded(7)), &mesh.root);
     let expiry = cross_cert.facts.not_after;
 
     let mut root = root_record(&mesh.root);
-    root.bridge = Some(CrossCert {
+    root.cross_cert = Some(CrossCert {
         certificate: cross_cert.der.clone(),
         signed_by: old_root.facts.public_key.id,
         not_before: cross_cert.facts.not_before,
@@ -448,10 +448,10 @@ fn root_record(root: &SignedCertificate) -> Root {
     };
 
     Root {
-        made: material,
+        material,
         phase: RootPhase::Active,
         activation: 1,
-        bridge: None,
+        cross_cert: None,
         phase_since: NOW,
         created: Revision(1),
         modified: Revision(1),

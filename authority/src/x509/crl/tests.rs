@@ -9,7 +9,7 @@ use crate::{
     crl::CrlRecord,
     key::KeyKind,
     root::NewRoot,
-    x509::testing::{DAY, NOW, TestSigner, authority, key, make_bridge, make_issuer, make_root},
+    x509::testing::{DAY, NOW, TestSigner, authority, create_cross_cert, key, make_issuer, make_root},
 };
 
 fn contents(entries: usize) -> CrlContents {
@@ -81,7 +81,7 @@ fn only_a_root_and_its_issuers_can_publish_a_crl() {
     };
     assert_eq!(verify(make_issuer(&ca, &*issuer_key), &issuer_key), Ok(issuer_key.public_key().id));
     assert!(matches!(verify(make_issuer(&ca, &*issuer_key), &other_key), Err(CrlError::Signature(_))));
-    assert_eq!(verify(make_bridge(&ca, &other_root), &other_key), Err(CrlError::Unexpected("signer")));
+    assert_eq!(verify(create_cross_cert(&ca, &other_root), &other_key), Err(CrlError::Unexpected("signer")));
     let foreign = make_issuer(&authority(&other_root, other_key), &*issuer_key);
     assert!(matches!(verify(foreign, &issuer_key), Err(CrlError::Certificate(_))));
 

@@ -342,7 +342,7 @@ fn an_issuer_request_names_the_trust_domain_alone() {
     assert!(verify(&asking(&[&root])).is_ok());
     assert_eq!(
         with(&extension(19, true, &sequence(&[&[1, 1, 0xff], &[2, 1, 1]]))),
-        Err(CsrError::PathLength { asked: 1 })
+        Err(CsrError::PathLength { requested: 1 })
     );
     assert!(matches!(with(&extension(15, true, &[3, 2, 7, 0x80])), Err(CsrError::KeyUsages { .. })));
     let server = extension(37, false, &sequence(&[&[6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1]]));

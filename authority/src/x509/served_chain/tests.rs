@@ -14,7 +14,7 @@ use crate::{
         authority::{SignedCertificate, Subject, sign_root},
         chain::{INTERMEDIATES_MAX, Usage, verify_chain},
         testing::{
-            DAY, NOW, TestSigner, authority, leaf_issuer, make_bridge, make_issuer, make_leaf, make_root, serial,
+            DAY, NOW, TestSigner, authority, create_cross_cert, leaf_issuer, make_issuer, make_leaf, make_root, serial,
             service,
         },
         validity::Validity,
@@ -53,7 +53,7 @@ fn record(
 ) -> Root {
     let facts = &root.facts;
     Root {
-        made: NewRoot {
+        material: NewRoot {
             id: facts.key_id.unwrap(),
             provider: "builtin".into(),
             certificate: root.der.clone(),
@@ -65,7 +65,7 @@ fn record(
         },
         phase: RootPhase::Active,
         activation: 1,
-        bridge: bridge.map(|(bridge, signed_by)| CrossCert {
+        cross_cert: bridge.map(|(bridge, signed_by)| CrossCert {
             certificate: bridge.der.clone(),
             signed_by: signed_by.facts.key_id.unwrap(),
             not_before: bridge.facts.not_before,
@@ -86,7 +86,7 @@ struct Side {
 
 /// What is served with a leaf under `new` while there is a bridge from `old`, verified by each of the anchors.
 fn serve(old: &Side, new: &Side, anchors: &[&SignedCertificate]) -> Vec<Der> {
-    let bridge = make_bridge(&authority(&old.root, seeded(old.key)), &new.root);
+    let bridge = create_cross_cert(&authority(&old.root, seeded(old.key)), &new.root);
     let record_of = |side: &Side, bridge| record(&side.root, &side.chain.iter().collect::<Vec<_>>(), bridge);
     let above =
         ParentCertificates::new(&record_of(new, Some((&bridge, &old.root))), Some(&record_of(old, None))).unwrap();

@@ -50,11 +50,11 @@ pub enum SuppliedError {
     },
     /// The private key does not match the root's certificate.
     #[error(
-        "PrivateKey does not belong to {place}: the certificate is for key {certified}, but PrivateKey is key \
+        "PrivateKey does not belong to {certificate}: the certificate is for key {certified}, but PrivateKey is key \
          {supplied}; include the certificate for PrivateKey, or supply the matching private key"
     )]
     KeyMismatch {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The ID of the public key in the certificate.
         certified: KeyId,
         /// The ID of the key in the `PrivateKey` setting.
@@ -68,21 +68,21 @@ pub enum SuppliedError {
     NotACa(CertificateLabel),
     /// A certificate's key usage lacks keyCertSign.
     #[error(
-        "{place} cannot sign certificates: its key usage is `{found}`, but keyCertSign is required (X509-SVID \
+        "{certificate} cannot sign certificates: its key usage is `{found}`, but keyCertSign is required (X509-SVID \
          section 4.3); have it reissued with keyCertSign and cRLSign"
     )]
     KeyUsage {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The certificate's key usages, or `none`.
         found: String,
     },
     /// A certificate's extended key usage lacks serverAuth or clientAuth.
     #[error(
-        "{place} is restricted to the extended key usages {found}: verifiers apply this to all certificates below \
+        "{certificate} is restricted to the extended key usages {found}: verifiers apply this to all certificates below \
          it, and leaves need both serverAuth and clientAuth; have it reissued without an extended key usage"
     )]
     Purposes {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The certificate's extended key usages.
         found: String,
     },
@@ -100,77 +100,77 @@ pub enum SuppliedError {
     NoKeyId(CertificateLabel),
     /// More certificates follow a self-signed certificate.
     #[error(
-        "{place} is self-signed and must be the last in the chain, but {count} more follow it; remove the \
+        "{certificate} is self-signed and must be the last in the chain, but {count} more follow it; remove the \
          certificates after it"
     )]
     CertificatesAfterSelfSigned {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The number of certificates that follow the self-signed one.
         count: usize,
     },
     /// A certificate was not signed by the next one in the chain.
     #[error(
-        "{place} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove \
+        "{certificate} was not signed by {next}: {reason}; supply the certificate of the CA that signed it, and remove \
          unrelated certificates"
     )]
-    NotSignedByNext { place: CertificateLabel, next: CertificateLabel, reason: String },
+    NotSignedByNext { certificate: CertificateLabel, next: CertificateLabel, reason: String },
     /// A certificate's subject and issuer are the same, but its own key did not sign it.
     #[error(
-        "{place} names itself as its issuer, but is not signed by its own key: {reason}; supply the certificate \
+        "{certificate} names itself as its issuer, but is not signed by its own key: {reason}; supply the certificate \
          exactly as it was issued"
     )]
-    NotSelfSigned { place: CertificateLabel, reason: String },
+    NotSelfSigned { certificate: CertificateLabel, reason: String },
     /// A certificate has a signature algorithm that verifiers do not accept.
     #[error(
-        "{place} is signed with the algorithm {found}, which is weak or does not match the signing key; have it \
+        "{certificate} is signed with the algorithm {found}, which is weak or does not match the signing key; have it \
          reissued with Ed25519, or with ECDSA, RSA PKCS#1 v1.5 or RSA-PSS using SHA-256, SHA-384 or SHA-512"
     )]
     WeakSignature {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The algorithm's OIDs.
         found: String,
     },
     /// A path length constraint does not allow an issuer below the root.
     #[error(
-        "{place} has path length {path_length}, but at least {needed} is needed: every leaf's chain has that many \
+        "{certificate} has path length {path_length}, but at least {needed} is needed: every leaf's chain has that many \
          CA certificates below it, including carrack's issuer, so no leaf would verify; have it reissued with path \
-         length {with_bridge} or more, or without a path length constraint"
+         length {with_cross_cert} or more, or without a path length constraint"
     )]
     PathLength {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         path_length: u8,
         /// The number of CA certificates below the constrained certificate in a leaf's chain.
         needed: usize,
         /// The number of CA certificates below the constrained certificate during a rotation to the next root.
-        with_bridge: usize,
+        with_cross_cert: usize,
     },
     /// A path length constraint allows an issuer, but not a cross-signed certificate with an issuer below it.
     #[error(
-        "{place} has path length {path_length}, which allows an issuer but is too short to cross-sign the next root \
-         (that needs path length {with_bridge}), so clients that trust only this root would fail at the next \
-         rotation; have it reissued with path length {with_bridge} or more, or without a path length constraint, or \
+        "{certificate} has path length {path_length}, which allows an issuer but is too short to cross-sign the next root \
+         (that needs path length {with_cross_cert}), so clients that trust only this root would fail at the next \
+         rotation; have it reissued with path length {with_cross_cert} or more, or without a path length constraint, or \
          accept this with ForceWithoutCrossSigning"
     )]
     PathLengthForCrossCert {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         path_length: u8,
         /// The number of CA certificates below the constrained certificate during a rotation to the next root.
-        with_bridge: usize,
+        with_cross_cert: usize,
     },
     #[error(
-        "{place} is not valid until {not_before}, and the current time is {now}; wait until then, or check the clocks"
+        "{certificate} is not valid until {not_before}, and the current time is {now}; wait until then, or check the clocks"
     )]
-    NotYetValid { place: CertificateLabel, not_before: Timestamp, now: Timestamp },
-    #[error("{place} expired at {not_after}, and the current time is {now}; have it renewed")]
-    Expired { place: CertificateLabel, not_after: Timestamp, now: Timestamp },
+    NotYetValid { certificate: CertificateLabel, not_before: Timestamp, now: Timestamp },
+    #[error("{certificate} expired at {not_after}, and the current time is {now}; have it renewed")]
+    Expired { certificate: CertificateLabel, not_after: Timestamp, now: Timestamp },
     /// A certificate expires before one issuer TTL plus one leaf TTL have passed.
     #[error(
-        "{place} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer \
+        "{certificate} expires at {not_after}, but must be valid until {needed_until} to cover the lifetime of an issuer \
          (IntermediateCertTTL, {}) plus that of a leaf (LeafCertTTL, {}); have it renewed, or set a shorter \
          IntermediateCertTTL", format_go_duration(*.intermediate_ttl), format_go_duration(*.leaf_ttl)
     )]
     ExpiresTooSoon {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         not_after: Timestamp,
         /// The current time plus `IntermediateCertTTL` plus `LeafCertTTL`.
         needed_until: Timestamp,
@@ -181,11 +181,11 @@ pub enum SuppliedError {
     },
     /// The root's URI SAN names another trust domain.
     #[error(
-        "{place} has the URI SAN {found}, but the trust domain is `spiffe://{own}` and cannot be changed; supply a \
+        "{certificate} has the URI SAN {found}, but the trust domain is `spiffe://{own}` and cannot be changed; supply a \
          root with only that URI, or without a URI"
     )]
     OtherTrustDomain {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The root's URI SANs.
         found: String,
         /// This CA's trust domain.
@@ -193,11 +193,11 @@ pub enum SuppliedError {
     },
     /// A certificate's name constraints exclude the trust domain.
     #[error(
-        "the name constraints of {place} exclude the trust domain `{trust_domain}`: {base} is {how}; have it \
+        "the name constraints of {certificate} exclude the trust domain `{trust_domain}`: {base} is {how}; have it \
          reissued without constraints on URIs"
     )]
     ExcludesTrustDomain {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         trust_domain: TrustDomain,
         /// The permitted or excluded subtree.
         base: ConstrainedName,
@@ -207,11 +207,11 @@ pub enum SuppliedError {
     },
     /// A certificate has a type of name constraint that verifiers do not implement.
     #[error(
-        "{place} has name constraints on {base}: agents and other verifiers do not support such constraints and \
+        "{certificate} has name constraints on {base}: agents and other verifiers do not support such constraints and \
          would reject every chain below it; have it reissued without constraints on URIs or subjects"
     )]
     NameConstraints {
-        place: CertificateLabel,
+        certificate: CertificateLabel,
         /// The constrained subtree.
         base: ConstrainedName,
     },

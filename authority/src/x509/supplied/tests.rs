@@ -19,7 +19,7 @@ use crate::{
         request::ia5,
         signing::SigningAdapter,
         testing::{
-            DAY, NOW, TestSigner, authority, key, leaf_issuer, make_bridge, make_issuer, make_leaf, make_root,
+            DAY, NOW, TestSigner, authority, create_cross_cert, key, leaf_issuer, make_issuer, make_leaf, make_root,
             sequence, serial, service, tlv, trust_domain,
         },
         validity::Validity,
@@ -174,7 +174,7 @@ fn leaves_below_a_supplied_intermediate_verify_by_the_companys_root_and_by_the_i
     let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
     let leaf = make_leaf(&leaf_issuer(&root, &issuer, seeded(2)), &*seeded(3), &service("web"));
     let next = make_root(&*seeded(4));
-    let bridge = make_bridge(&authority(&root, seeded(1)), &next);
+    let bridge = create_cross_cert(&authority(&root, seeded(1)), &next);
     let next_issuer = make_issuer(&authority(&next, seeded(4)), &*seeded(5));
     let next_leaf = make_leaf(&leaf_issuer(&next, &next_issuer, seeded(5)), &*seeded(3), &service("web"));
     let verify = |leaf: &SignedCertificate, above: &[&SignedCertificate], anchor: &SignedCertificate| {
@@ -213,9 +213,9 @@ fn a_subject_with_domain_components_is_the_issuer_name_of_what_it_signs() {
     verify_chain(leaf.der.as_bytes(), &chain, &[company.der.as_bytes()], NOW, Usage::Client).unwrap();
 
     let next = named(&second, &Der::from(sequence(&[&component(b"org"), &component(b"example"), &component(b"next")])));
-    let bridge = make_bridge(&authority(&root, first.clone()), &next);
+    let bridge = create_cross_cert(&authority(&root, first.clone()), &next);
     assert_eq!((&bridge.facts.subject, &bridge.facts.issuer), (&next.facts.subject, &subject));
-    let back = make_bridge(&authority(&next, second), &root);
+    let back = create_cross_cert(&authority(&next, second), &root);
     assert_eq!((&back.facts.subject, &back.facts.issuer), (&subject, &next.facts.subject));
 }
 
@@ -246,7 +246,7 @@ fn four_certificates_above_a_root_are_taken_and_the_longest_chain_verifies() {
     );
 
     let next = make_root(&*seeded(4));
-    let bridge = make_bridge(&authority(&cas[0], seeded(1)), &next);
+    let bridge = create_cross_cert(&authority(&cas[0], seeded(1)), &next);
     let issuer = make_issuer(&authority(&next, seeded(4)), &*seeded(5));
     let leaf = make_leaf(&leaf_issuer(&next, &issuer, seeded(5)), &*seeded(3), &service("web"));
     let chain: Vec<&[u8]> = [&issuer, &bridge].into_iter().chain(&cas[..4]).map(|it| it.der.as_bytes()).collect();
@@ -469,8 +469,8 @@ fn a_root_that_consul_made_is_taken_and_its_identifier_is_repeated_whole() {
     let (issuer, anchor) = (issuer.der.as_bytes(), taken.der.as_bytes());
     verify_chain(leaf.der.as_bytes(), &[issuer], &[anchor], NOW, Usage::Client).unwrap();
     let next = make_root(&*seeded(3));
-    assert!(repeats(&make_bridge(&root, &next), &[0x30, 0x22, 0x80, 0x20]));
-    assert!(repeats(&make_bridge(&authority(&next, seeded(3)), &taken), &[0x04, 0x20]));
+    assert!(repeats(&create_cross_cert(&root, &next), &[0x30, 0x22, 0x80, 0x20]));
+    assert!(repeats(&create_cross_cert(&authority(&next, seeded(3)), &taken), &[0x04, 0x20]));
 }
 
 #[test]

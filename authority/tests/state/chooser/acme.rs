@@ -9,7 +9,7 @@ use carrack_authority::{
         AccountKey, AcmeAccount, AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, Finalization, NewCredential,
         OrderExtension,
     },
-    issuance::{Grant, Holder, Issuance, Keeper},
+    issuance::{Grant, Holder, HolderId, Issuance},
     levels::ACME_EXTENSIONS,
     time::Timestamp,
     x509::leaf_name::{LeafName, leaf_names},
@@ -113,7 +113,7 @@ impl Chooser<'_> {
     fn acme_finalization(&mut self, state: &State, credential: &AcmeCredential, order: &AcmeOrder) -> AcmeCommand {
         let issuance = Issuance {
             grant: Arc::new(Grant::Token(credential.id)),
-            holder: Arc::new(Holder { keeper: Keeper::Login(credential.id), slot: order.slot().into() }),
+            holder: Arc::new(Holder { id: HolderId::Login(credential.id), slot: order.slot().into() }),
             ..self.issuance(state, "web")
         };
 

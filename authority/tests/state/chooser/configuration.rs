@@ -46,7 +46,7 @@ impl Chooser<'_> {
         let mut provider = ExternalProvider {
             id: self.of(&["vault-1", "vault-2"]).into(),
             kind: "vault".into(),
-            place: "pki".into(),
+            location: "pki".into(),
             settings: self.sealed(state),
             written_at: self.now,
             created: Revision(0),

@@ -94,7 +94,7 @@ impl Chooser<'_> {
         match self.below(10) {
             0 => Command::AnnounceDatacenter(Box::new(info)),
             1..3 => Command::AnnounceServersOf { datacenter, cluster, servers: peer.cluster().own_servers() },
-            3..5 => Command::AnnounceStanding { datacenter, cluster, standing: Box::new(peer.own_standing(|_| false)) },
+            3..5 => Command::AnnounceProgress { datacenter, cluster, progress: Box::new(peer.own_progress(|_| false)) },
             5 => Command::AnnounceReader {
                 reader: Reader::Datacenter(datacenter, cluster),
                 reads: peer.cluster().feature_level(),

@@ -6,7 +6,7 @@ use carrack_authority::{
     Command, State,
     acl::PolicyId,
     id::{NodeId, Serial},
-    issuance::{Grant, Holder, Issuance, Keeper, Review, ServiceAccount},
+    issuance::{Grant, Holder, HolderId, Issuance, Review, ServiceAccount},
     issuer::{Issuer, IssuerPhase, SignedIssuer},
     levels::{EXTENDED_NAMES, RELEASED_LEAVES},
     root::RootPhase,
@@ -56,7 +56,7 @@ impl Chooser<'_> {
     }
 
     fn can_sign(&self, state: &State, issuer: &Issuer) -> bool {
-        let has_active_root = state.roots().mesh().active().is_some_and(|root| root.made.id == issuer.root);
+        let has_active_root = state.roots().mesh().active().is_some_and(|root| root.material.id == issuer.root);
         has_active_root
             && issuer.phase == IssuerPhase::Live
             && issuer.node == self.leader
@@ -84,8 +84,8 @@ impl Chooser<'_> {
         };
         leaf.grant = Arc::new(Grant::Token(accessor));
 
-        let keeper = self.of(&[Keeper::Server(self.leader), Keeper::Login(accessor), Keeper::Agent(name("n1"))]);
-        leaf.holder = Arc::new(Holder { keeper, slot: self.of(&["", "one"]).into() });
+        let keeper = self.of(&[HolderId::Server(self.leader), HolderId::Login(accessor), HolderId::Agent(name("n1"))]);
+        leaf.holder = Arc::new(Holder { id: keeper, slot: self.of(&["", "one"]).into() });
 
         if let Some(recorded) = state.issuance().log().after(0).next() {
             self.spoil(&mut leaf.serial, &[recorded.issuance.serial]);
@@ -124,8 +124,8 @@ impl Chooser<'_> {
         self.spoil(&mut leaf.identity, &[service("dc2", "web"), long]);
         let review = Arc::new(Review { method: name("k8s"), digest: digest("review") });
         self.spoil(&mut leaf.grant, &[Arc::new(Grant::Review(review)), Arc::new(Grant::Agent(name("n1")))]);
-        let keeper = Keeper::Server(NodeId(u64::MAX));
-        self.spoil(&mut leaf.holder, &[Arc::new(Holder { keeper, slot: "x".repeat(1 << 12).into() })]);
+        let keeper = HolderId::Server(NodeId(u64::MAX));
+        self.spoil(&mut leaf.holder, &[Arc::new(Holder { id: keeper, slot: "x".repeat(1 << 12).into() })]);
     }
 
     /// Returns the leaf of an agent, a pod, or a Linkerd or Istio proxy.
@@ -145,7 +145,7 @@ impl Chooser<'_> {
 
         let method = self.method_name(state);
         if self.once_in(3) {
-            leaf.holder = Arc::new(Holder { keeper: Keeper::Pod("shop/web".into()), slot: "".into() });
+            leaf.holder = Arc::new(Holder { id: HolderId::Pod("shop/web".into()), slot: "".into() });
             leaf.grant = Arc::new(Grant::ServiceAccount(Arc::new(ServiceAccount { method, name: "shop/web".into() })));
         } else {
             let istio = Identity::Spiffe("spiffe://example.org/ns/shop/sa/web".parse().unwrap());
@@ -186,7 +186,7 @@ impl Chooser<'_> {
         let roots: Vec<_> = roots.into_iter().filter(|root| root.phase != RootPhase::Retired).collect();
         let mut request = issuer_request(self.leader.0, "root 1", &self.fresh_label("issuer"));
         if !roots.is_empty() {
-            request.root = self.of(&roots).made.id;
+            request.root = self.of(&roots).material.id;
         }
 
         self.spoil(&mut request.key, &[key_id("issuer a")]);

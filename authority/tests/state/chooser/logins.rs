@@ -125,7 +125,7 @@ impl Chooser<'_> {
     fn pod_bundle(&mut self, state: &State) -> Command {
         let method = self.method_name(state);
         let expected = self.expected(state.access().logins().method(&method).map(|found| found.modified));
-        let roots = state.roots().mesh().bundle().iter().map(|root| root.made.id).collect();
+        let roots = state.roots().mesh().bundle().iter().map(|root| root.material.id).collect();
         Command::RecordPodBundle(PodBundle { method, expected, roots: (!self.once_in(5)).then_some(roots) })
     }
 }

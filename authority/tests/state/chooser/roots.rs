@@ -56,11 +56,11 @@ impl Chooser<'_> {
         let mut root = self.any_root(state, ca);
         let prepared = |root: &&Arc<Root>| root.phase == RootPhase::Prepared;
         if let Some(found) = state.roots().for_ca(ca).bundle().iter().find(prepared) {
-            root = found.made.id;
+            root = found.material.id;
         }
 
         let expected = self.expected(state.roots().for_ca(ca).find(&root).map(|root| root.modified));
-        let mut expected_active = state.roots().for_ca(ca).active().map(|root| root.made.id);
+        let mut expected_active = state.roots().for_ca(ca).active().map(|root| root.material.id);
         self.spoil(&mut expected_active, &[None, Some(key_id("x"))]);
         Command::ActivateRoot { ca, root, expected, expected_active }
     }
@@ -87,7 +87,7 @@ impl Chooser<'_> {
     fn retired_root(&mut self, state: &State) -> Command {
         let retired =
             self.pick(state.roots().mesh().bundle().into_iter().filter(|root| root.phase == RootPhase::Retired));
-        let root = retired.map_or_else(|| self.any_root(state, Ca::Mesh), |root| root.made.id);
+        let root = retired.map_or_else(|| self.any_root(state, Ca::Mesh), |root| root.material.id);
         let expected = self.expected(state.roots().mesh().find(&root).map(|root| root.modified));
 
         match self.below(6) {
@@ -103,14 +103,14 @@ impl Chooser<'_> {
     pub(super) fn rotation_request(&mut self, state: &State) -> RotationRequest {
         let mut request = rotation_from("x");
         if let Some(active) = state.roots().mesh().active() {
-            request.expected_active = active.made.id;
+            request.expected_active = active.material.id;
         }
         self.spoil(&mut request.expected_active, &[key_id("x")]);
 
         request.is_cross_signed = self.once_in(2);
         request.pauses_before_activation = self.once_in(6);
         if self.once_in(4) {
-            request.wanted = RootSource::Supplied(Box::new(self.new_root(state)));
+            request.source = RootSource::Supplied(Box::new(self.new_root(state)));
         }
         request
     }
@@ -134,22 +134,22 @@ impl Chooser<'_> {
             // Otherwise, advance the rotation.
             _ if rotation.activated_at.is_some() => Command::FinishRotation { rotation: id, expected },
             _ if rotation.is_paused => Command::ControlRotation { rotation: id, control: RotationControl::Resume },
-            _ if rotation.is_cross_signed && root.bridge.is_none() => self.cross_sign(state, root),
+            _ if rotation.is_cross_signed && root.cross_cert.is_none() => self.cross_sign(state, root),
             _ => self.activate(state),
         }
     }
 
     fn cross_sign(&mut self, state: &State, root: &Root) -> Command {
-        let active = &state.roots().mesh().active().unwrap().made;
+        let active = &state.roots().mesh().active().unwrap().material;
         let mut cross_cert = CrossCert {
             certificate: der("cross-signed"),
             signed_by: active.id,
             not_before: active.not_before,
-            not_after: active.not_after.min(root.made.not_after),
+            not_after: active.not_after.min(root.material.not_after),
         };
         self.spoil(&mut cross_cert.not_after, &[self.now, Timestamp(u64::MAX)]);
 
         let expected = self.expected(Some(root.modified));
-        Command::CrossSignRoot { root: root.made.id, expected, bridge: Box::new(cross_cert) }
+        Command::CrossSignRoot { root: root.material.id, expected, cross_cert: Box::new(cross_cert) }
     }
 }

@@ -21,7 +21,7 @@ impl Chooser<'_> {
 
         match self.below(16) {
             0 => Command::CreateJoinToken(self.join_token()),
-            1..3 => Command::CreateJoinTokenBy { token: self.join_token(), maker: accessor(1) },
+            1..3 => Command::CreateJoinTokenBy { token: self.join_token(), creator: accessor(1) },
             3..6 => Command::AdmitServer(Box::new(self.admission(state))),
             6..8 => self.server_certificate(state),
             8 => {

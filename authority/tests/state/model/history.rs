@@ -112,8 +112,8 @@ fn check_dates(before: &State, issuance: &Issuance) {
     let issuer = before.issuance().issuer(&issuance.issuer).unwrap();
     let root = before.roots().mesh().find(&issuer.root).unwrap();
     assert_eq!(root.phase, RootPhase::Active);
-    assert!(root.made.not_before <= issuer.not_before && issuer.not_before <= issuance.not_before);
-    assert!(issuance.not_after <= issuer.not_after && issuer.not_after <= root.made.not_after);
+    assert!(root.material.not_before <= issuer.not_before && issuer.not_before <= issuance.not_before);
+    assert!(issuance.not_after <= issuer.not_after && issuer.not_after <= root.material.not_after);
     assert!(issuance.not_before <= before.now() && before.now() < issuance.not_after);
 
     // While cluster time is ahead of the clocks, a leaf is valid for one TTL of cluster time.

@@ -199,7 +199,7 @@ impl Recorder {
 /// Returns whether a step removes an obstacle to other commands. Such a step is worth repeating.
 fn is_progress(before: &State, after: &State) -> bool {
     let obstacles = |state: &State| {
-        let active = state.roots().mesh().active().map(|root| root.made.id);
+        let active = state.roots().mesh().active().map(|root| root.material.id);
         let has_issuer =
             state.issuance().issuers().any(|issuer| Some(issuer.root) == active && issuer.phase == IssuerPhase::Live);
         let has_all_peers = state.federation().datacenters().count() == 2;

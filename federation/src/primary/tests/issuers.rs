@@ -61,7 +61,7 @@ impl IssuerSigner for CountingSigner {
             public_key: issuer.csr.public_key().clone(),
             key_id: Some(issuer.csr.public_key().id),
             key_identifier: issuer.csr.public_key().id.0.to_vec(),
-            authority_key_id: Some(root.made.id),
+            authority_key_id: Some(root.material.id),
             not_before: issuer.now,
             not_after: issuer.now.plus(issuer.ttl),
             is_ca: true,
@@ -117,7 +117,7 @@ fn prepare(log: &MemoryLog, expected_active: KeyId, root: KeyId) {
     log.apply(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Operator,
         expected_active,
-        wanted: RootSource::Supplied(Box::new(new_root("next root", root))),
+        source: RootSource::Supplied(Box::new(new_root("next root", root))),
         is_cross_signed: false,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,

@@ -42,10 +42,10 @@ fn secondary() -> State {
 
 fn ca(revision: u64) -> ReplicationMessage {
     let root = Root {
-        made: new_root("root", ROOT),
+        material: new_root("root", ROOT),
         phase: RootPhase::Active,
         activation: 1,
-        bridge: None,
+        cross_cert: None,
         phase_since: START,
         created: Revision(0),
         modified: Revision(0),
@@ -122,7 +122,7 @@ async fn a_table_that_is_not_what_the_primary_has_is_forgotten_and_read_from_its
     let cursor = state.federation().replication_progress(Table::Ca).cursor;
     let actions = take(&mut machine, &state, now, Input::DigestMismatch(Table::Ca, cursor));
     let [Action::CommitUpdate(Table::Ca, command)] = actions.as_slice() else { panic!("{actions:?}") };
-    assert!(matches!(machine.status().streams[&Table::Ca].trouble, Some(StreamError::Other(_))));
+    assert!(matches!(machine.status().streams[&Table::Ca].last_error, Some(StreamError::Other(_))));
     propose(&mut state, command.clone());
     assert_eq!(state.federation().replication_progress(Table::Ca).cursor, Cursor::default());
     assert_eq!(state.roots().mesh().bundle().len(), 1, "what is here stays meanwhile");
@@ -143,7 +143,7 @@ async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_
             Input::StreamClosed(Table::Tokens, StreamError::Other("cut".into())),
         );
         assert_eq!(opened(&verdict), [], "at {at} ms");
-        assert_eq!(machine.status().streams[&Table::Tokens].trouble, Some(StreamError::Other("cut".into())));
+        assert_eq!(machine.status().streams[&Table::Tokens].last_error, Some(StreamError::Other("cut".into())));
         let due = now + Duration::from_millis(pause);
         assert!(verdict.wake_at.is_some_and(|wake| wake <= due));
         for table in [
@@ -168,7 +168,7 @@ async fn a_stream_that_ends_is_silent_or_brings_what_is_refused_is_opened_again_
     let refused = Input::UpdateCommitted(Table::Tokens, Err("too many".into()));
     let actions = take(&mut machine, &state, late, refused);
     assert!(actions.contains(&Action::Close(Table::Tokens)) && !actions.contains(&Action::Continue(Table::Tokens)));
-    assert_eq!(machine.status().streams[&Table::Tokens].trouble, Some(StreamError::Other("too many".into())));
+    assert_eq!(machine.status().streams[&Table::Tokens].last_error, Some(StreamError::Other("too many".into())));
 }
 
 #[tokio::test(start_paused = true)]
@@ -180,7 +180,7 @@ async fn that_the_primary_was_heard_is_written_now_and_then() {
         panic!("the first time: {actions:?}")
     };
     propose(&mut state, command.clone());
-    assert_eq!(state.federation().replication_progress(Table::Policies).heard_at, START);
+    assert_eq!(state.federation().replication_progress(Table::Policies).last_contact, START);
     let actions = take(&mut machine, &state, now, Input::Received(Table::Policies, alive(0)));
     assert_eq!(actions, [Action::Continue(Table::Policies)]);
     let later = Entry { stamp: START.plus(SYNC_RECORD_INTERVAL), proposals: Vec::new() };
@@ -340,7 +340,7 @@ fn a_primary_has_nothing_to_follow() {
     assert_eq!(SecondaryMachine::default().poll(&state, Instant::now()), MachineOutput::default());
 }
 
-fn stood(verdict: &MachineOutput) -> Option<Standing> {
+fn stood(verdict: &MachineOutput) -> Option<RotationProgress> {
     verdict.actions.iter().find_map(|action| match action {
         Action::ReportStatus(standing) => Some(standing.clone()),
         _ => None,
@@ -360,7 +360,7 @@ async fn where_it_is_with_the_roots_is_told_at_once_when_others_wait_for_it_and_
     assert_eq!(stood(&machine.poll(&state, later)), None, "it is under way");
     machine.handle_input(&state, START, later, Input::StatusReported(first.clone(), Ok(())));
     assert_eq!((stood(&machine.poll(&state, later)), machine.status().report_error.clone()), (None, None));
-    assert_eq!(stood(&machine.poll(&state, later + STANDING_REPORT_INTERVAL)), Some(first.clone()), "a sign of life");
+    assert_eq!(stood(&machine.poll(&state, later + PROGRESS_REPORT_INTERVAL)), Some(first.clone()), "a sign of life");
     machine.handle_input(&state, START, later, Input::StatusReported(first, Ok(())));
 
     let ReplicationMessage { change, to, is_all, .. } = ca(5);
@@ -401,7 +401,7 @@ async fn the_roots_are_read_anew_after_an_activation_was_followed() {
     let (mut machine, mut state, now) = (SecondaryMachine::default(), secondary(), Instant::now());
     let mut rotated = ca(9);
     let Change::Ca(table) = &mut rotated.change else { unreachable!("it is the table of roots") };
-    let second = Root { made: new_root("second", KeyId([2; 20])), activation: 2, ..table.roots[0].clone() };
+    let second = Root { material: new_root("second", KeyId([2; 20])), activation: 2, ..table.roots[0].clone() };
     (table.roots[0].phase, table.activation) = (RootPhase::Prepared, 2);
     table.roots.push(second);
     machine.poll(&state, now);

@@ -7,7 +7,7 @@ use carrack_base::log;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::{
-        DisputedRoots, FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response::Told,
+        DisputedRoots, FollowRequest, FollowResponse, Nothing, Subscribe, follow_request, follow_response::Update,
         subscribe,
     },
     convert::{
@@ -36,7 +36,7 @@ impl Session<'_> {
         current.mark_changed();
         wait_until_caught_up(&mut told, state_cache.newest(), self.server).await?;
         let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
-        self.outgoing.push_back(follow_request::Ask::Subscribe(bundle));
+        self.outgoing.push_back(follow_request::Payload::Subscribe(bundle));
         state_cache.resubscribe_all();
         let asks = self.asks.clone();
         let mut has_requested_crls = false;
@@ -70,12 +70,12 @@ impl Session<'_> {
                 }
                 Ok(()) = trust_reports.changed() => {
                     let report = trust_reports.borrow_and_update().as_ref().map(loaded_trust_to_wire);
-                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Ask::LoadedTrust(_)));
-                    self.outgoing.extend(report.map(follow_request::Ask::LoadedTrust));
+                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Payload::LoadedTrust(_)));
+                    self.outgoing.extend(report.map(follow_request::Payload::LoadedTrust));
                 }
                 place = asks.reserve(), if is_asking => {
                     let place = place.map_err(|_| Status::unavailable("the server closed the stream"))?;
-                    place.send(FollowRequest { ask: self.outgoing.pop_front() });
+                    place.send(FollowRequest { payload: self.outgoing.pop_front() });
                     sent_at = Instant::now();
                 }
                 () = sleep_until(sent_at + STREAM_IDLE_TIMEOUT), if is_asking => {
@@ -84,7 +84,7 @@ impl Session<'_> {
                 () = state_cache.wait_for_request(), if !is_asking => {}
                 () = state_cache.crls().wait_for_verifier(), if !has_requested_crls => {
                     has_requested_crls = true;
-                    self.outgoing.push_back(follow_request::Ask::WantsCrls(Nothing {}));
+                    self.outgoing.push_back(follow_request::Payload::WantsCrls(Nothing {}));
                 }
             }
         }
@@ -111,7 +111,7 @@ impl Session<'_> {
                 self.numbers.insert(number, topic.clone());
                 self.by_topic.insert(topic, number);
                 let subscribe = Subscribe { number, what: Some(what), by: by.unwrap_or_default() };
-                self.outgoing.push_back(follow_request::Ask::Subscribe(subscribe));
+                self.outgoing.push_back(follow_request::Payload::Subscribe(subscribe));
             }
             TopicRequest::Unsubscribe(topic) => self.unsubscribe(&topic),
         }
@@ -121,7 +121,7 @@ impl Session<'_> {
     fn unsubscribe(&mut self, topic: &Topic) {
         if let Some(number) = self.by_topic.remove(topic) {
             self.numbers.remove(&number);
-            self.outgoing.push_back(follow_request::Ask::Leave(number));
+            self.outgoing.push_back(follow_request::Payload::Leave(number));
         }
     }
 
@@ -130,62 +130,62 @@ impl Session<'_> {
         let state_cache = self.link.state_cache.clone();
         let revision = Revision(response.revision);
         state_cache.record_contact(self.server, revision);
-        let Some(told) = response.told else { return Ok(()) };
+        let Some(told) = response.update else { return Ok(()) };
         let topic = self.numbers.get(&response.number).cloned();
         match (told, topic) {
-            (Told::Alive(heartbeat), _) => {
+            (Update::Alive(heartbeat), _) => {
                 if let Some(time) = heartbeat.server_time {
                     state_cache.record_server_time(Timestamp(time));
                 }
 
                 let has_problems = state_cache.file_errors().counts() != [0; 2];
                 if self.reported_file_problems.replace(has_problems) != Some(has_problems) {
-                    self.outgoing.push_back(follow_request::Ask::HasFileProblems(has_problems));
+                    self.outgoing.push_back(follow_request::Payload::HasFileProblems(has_problems));
                 }
             }
-            (Told::Bundle(bundle), _) => {
+            (Update::Bundle(bundle), _) => {
                 let bundle = bundle_from_wire(bundle).map_err(|error| unreadable(&error))?;
                 let contacts =
                     ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
                 if state_cache.update_bundle(revision, bundle) {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
-                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Ask::DisputedRoots(_)));
+                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Payload::DisputedRoots(_)));
                     if let Some(bundle) = state_cache.bundle().filter(|bundle| !bundle.disputed_roots.is_empty()) {
                         let roots = bundle.disputed_roots.iter().map(|id| id.0.to_vec().into()).collect();
-                        self.outgoing.push_back(follow_request::Ask::DisputedRoots(DisputedRoots { roots }));
+                        self.outgoing.push_back(follow_request::Payload::DisputedRoots(DisputedRoots { roots }));
                     }
-                    self.outgoing.push_front(follow_request::Ask::HasBundle(revision.0));
+                    self.outgoing.push_front(follow_request::Payload::HasBundle(revision.0));
                     // Request leaves from a server only after it has sent the trust bundle that verifies them.
                     let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
                     self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
                 }
             }
-            (Told::Crl(_), _) if self.changed_crls.len() >= CRLS_MAX => {
+            (Update::Crl(_), _) if self.changed_crls.len() >= CRLS_MAX => {
                 return Err(Status::internal(format!("the server sent more than {CRLS_MAX} CRLs")));
             }
-            (Told::Crl(crl), _) => self.changed_crls.push(crl_from_wire(&crl).map_err(|error| unreadable(&error))?),
-            (Told::CrlsComplete(_), _) => state_cache.update_crls(revision, std::mem::take(&mut self.changed_crls)),
+            (Update::Crl(crl), _) => self.changed_crls.push(crl_from_wire(&crl).map_err(|error| unreadable(&error))?),
+            (Update::CrlsComplete(_), _) => state_cache.update_crls(revision, std::mem::take(&mut self.changed_crls)),
             // The subscription was cancelled in the meantime.
             (_, None) => {}
-            (Told::Rights(rights), Some(topic)) => {
+            (Update::Permissions(rights), Some(topic)) => {
                 state_cache
                     .update_permissions(&topic, permissions_from_wire(rights).map_err(|error| unreadable(&error))?);
             }
-            (Told::Intentions(told), Some(topic)) => {
+            (Update::Intentions(told), Some(topic)) => {
                 state_cache.update_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
             }
-            (Told::Revoked(told), Some(topic)) => {
+            (Update::Revoked(told), Some(topic)) => {
                 state_cache.update_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
             }
-            (Told::NoToken(_), Some(topic)) => {
+            (Update::NoToken(_), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
                 state_cache.on_token_not_found(&topic);
             }
-            (Told::Refused(reason), Some(topic)) => {
+            (Update::Refused(reason), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
                 state_cache.on_refused(&topic, reason);
             }
-            (Told::Unavailable(reason), Some(topic)) => {
+            (Update::Unavailable(reason), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
                 state_cache.on_unavailable(&topic, reason);
             }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use carrack_proto::agent::{FollowResponse, follow_response::Told};
+use carrack_proto::agent::{FollowResponse, follow_response::Update};
 use futures::{Stream, StreamExt, stream};
 use tokio::time::sleep;
 
@@ -15,7 +15,11 @@ fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Statu
         if place > 0 {
             sleep(Duration::from_secs(3)).await;
         }
-        Ok(FollowResponse { number: 0, revision, told: Some(Told::Alive(carrack_proto::agent::Heartbeat::default())) })
+        Ok(FollowResponse {
+            number: 0,
+            revision,
+            update: Some(Update::Alive(carrack_proto::agent::Heartbeat::default())),
+        })
     }))
 }
 

@@ -10,7 +10,7 @@ pub struct LastContact {
     pub server: Option<String>,
     /// The reason why no server is connected. While one is connected, a revocation that the servers have lost, or a
     /// problem with the certificate files that the agent writes.
-    pub trouble: Option<String>,
+    pub last_error: Option<String>,
     /// The error from a server that no longer accepts this agent's key. Contact with any server clears it.
     pub removal: Option<String>,
 }
@@ -18,8 +18,8 @@ pub struct LastContact {
 impl LastContact {
     /// Adds `problem` if a server is connected and no other error is set.
     pub(super) fn with_problem(mut self, problem: Option<String>) -> Self {
-        if self.server.is_some() && self.trouble.is_none() {
-            self.trouble = problem;
+        if self.server.is_some() && self.last_error.is_none() {
+            self.last_error = problem;
         }
         self
     }

@@ -23,11 +23,13 @@ impl StateCache {
         self.bundle.send_if_modified(|held| {
             let is_older = held.as_ref().is_some_and(|held| held.revision > revision);
             if !is_older {
-                let active = told.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.made.id);
+                let active =
+                    told.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.material.id);
                 let mut disputed_roots = BTreeSet::new();
                 self.revocations.send_modify(|known| disputed_roots = known.apply_to_bundle(&mut told, self.now()));
-                let is_active_root_revoked = active.is_some_and(|id| told.roots.iter().all(|root| root.made.id != id));
-                let bundle = CachedBundle { revision, told, disputed_roots, is_active_root_revoked };
+                let is_active_root_revoked =
+                    active.is_some_and(|id| told.roots.iter().all(|root| root.material.id != id));
+                let bundle = CachedBundle { revision, update: told, disputed_roots, is_active_root_revoked };
                 let is_new = held.as_ref().is_none_or(|held| held.disputed_roots != bundle.disputed_roots);
                 if let Some(problem) = bundle.lost_revocation().filter(|_| is_new) {
                     log::error!("{problem}");
@@ -46,11 +48,11 @@ impl StateCache {
         let Some(bundle) = self.bundle() else { return };
 
         // The revoked keys include the withdrawn issuers.
-        let revoked_issuers = bundle.told.revoked_issuers.all().map(|revoked| revoked.issuer);
+        let revoked_issuers = bundle.update.revoked_issuers.all().map(|revoked| revoked.issuer);
         let trusted = TrustedSigners {
-            roots: bundle.roots().iter().map(|root| root.made.id).collect(),
-            revoked_issuers: revoked_issuers.chain(bundle.told.revoked_keys.keys().copied()).collect(),
-            expiry_cutoff: bundle.told.expiry_cutoff.unwrap_or_default(),
+            roots: bundle.roots().iter().map(|root| root.material.id).collect(),
+            revoked_issuers: revoked_issuers.chain(bundle.update.revoked_keys.keys().copied()).collect(),
+            expiry_cutoff: bundle.update.expiry_cutoff.unwrap_or_default(),
         };
         self.crls.update(revision, changed, &trusted);
     }
@@ -143,7 +145,7 @@ impl StateCache {
         self.lock().asks = None;
         self.heard.send_modify(|heard| {
             heard.server = None;
-            heard.trouble = Some(trouble);
+            heard.last_error = Some(trouble);
         });
     }
 

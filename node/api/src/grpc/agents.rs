@@ -16,7 +16,7 @@ use carrack_authority::{
     agent::Agent,
     audit::Actor,
     id::FeatureLevel,
-    issuance::{Keeper, RELEASE_BATCH_MAX},
+    issuance::{HolderId, RELEASE_BATCH_MAX},
     levels::readers::{Reader, level_from_wire},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     traffic::{DECIDER_BYTES_MAX, FLOWS_PER_REPORT_MAX},
@@ -66,7 +66,7 @@ const OWN_SLOT: &str = "agent";
 pub(super) struct AgentsService {
     context: Arc<ServerContext>,
     api_state: Arc<ApiState>,
-    look_ups: Arc<Semaphore>,
+    lookups: Arc<Semaphore>,
     large_updates: Arc<large_updates::LargeUpdates>,
     crl_reports: Semaphore,
 }
@@ -76,7 +76,7 @@ impl AgentsService {
         Self {
             context,
             api_state,
-            look_ups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)),
+            lookups: Arc::new(Semaphore::new(TOKEN_LOOKUPS_MAX)),
             large_updates: Arc::default(),
             crl_reports: Semaphore::new(crls::REPORTS_MAX),
         }
@@ -135,14 +135,14 @@ impl AgentsService {
     /// Issues the agent's own certificate. The certificate is returned only after its record is committed.
     async fn issue_agent_certificate(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
         let granted = IssuanceCredential::Agent(node.clone());
-        let (keeper, slot) = (Keeper::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
+        let (keeper, slot) = (HolderId::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
         let issued = self
             .context
             .issuance_service
             .issue(IssueRequest {
                 subject: LeafSubject::Csr(csr),
                 granted,
-                keeper,
+                holder: keeper,
                 slot,
                 ttl: None,
                 dns_names: DnsNameSelection::Requested,
@@ -176,7 +176,7 @@ pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContex
     context.check_not_excluded()?;
     let state = &context.replica.state().state;
     let agent = state.cluster().agent_by_key(&shown);
-    peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.place.mark_authenticated());
+    peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.slot.mark_authenticated());
     agent.cloned().ok_or_else(|| {
         let said = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());
         let node = said.and_then(|said| Name::parse("node name", said).ok());
@@ -374,7 +374,7 @@ impl AgentsService {
         // Wait for the other servers to report any cloned agent with this key, so that this process's first leaf does
         // not supersede the clone's leaf.
         agents.wait_until_announced(&key).await;
-        let limits = (self.look_ups.clone(), self.large_updates.clone());
+        let limits = (self.lookups.clone(), self.large_updates.clone());
         let follower = stream::AgentStream::new(self.context.clone(), limits, (agent, presence), reads);
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());

@@ -6,7 +6,7 @@ use carrack_agent::issue_error::{ERROR_CODE, HALT_UNKNOWN, IssueError, NO_ROOM};
 use carrack_authority::{
     acl::{Token, token::secret_digest},
     agent::Agent,
-    issuance::Keeper,
+    issuance::HolderId,
     stable_text::{PERMISSION_DENIED, RATE_LIMITED},
 };
 use carrack_base::tls::peer::PeerIdentity;
@@ -38,12 +38,12 @@ pub(super) const TOKEN_LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The implementation of the `CertificatesService` gRPC service.
 pub(super) struct CertificatesService {
     context: Arc<ServerContext>,
-    look_ups: Semaphore,
+    lookups: Semaphore,
 }
 
 impl CertificatesService {
     pub(super) fn new(context: Arc<ServerContext>) -> Self {
-        Self { context, look_ups: Semaphore::new(TOKEN_LOOKUPS_MAX) }
+        Self { context, lookups: Semaphore::new(TOKEN_LOOKUPS_MAX) }
     }
 
     /// Returns the caller's token. A token that is missing locally is looked up with a linearizable read, because a new
@@ -63,7 +63,7 @@ impl CertificatesService {
         if let Some(token) = token_in(&replica.state()) {
             return Ok(token);
         }
-        let place = self.look_ups.try_acquire();
+        let place = self.lookups.try_acquire();
         let _place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let read = replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
         let read = read.map_err(|error| {
@@ -119,15 +119,15 @@ impl CertificatesService {
     ) -> Result<Response<SignResponse>, Status> {
         trail.set_secret(token_secret(request.metadata()).and_then(parse_uuid).as_ref());
         let token = self.authenticate(request.metadata()).await?;
-        request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.place.mark_authenticated());
+        request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.slot.mark_authenticated());
         let (agent, process) = (self.calling_agent(&request), agent_process_id(request.metadata()));
         let SignRequest { csr, slot } = request.into_inner();
         let slot = self.slot(slot, agent.as_deref(), process);
-        let keeper = agent.map_or(Keeper::Login(token.accessor), |agent| Keeper::Agent(agent.node.clone()));
+        let keeper = agent.map_or(HolderId::Login(token.accessor), |agent| HolderId::Agent(agent.node.clone()));
         let request = IssueRequest {
             subject: LeafSubject::Csr(csr.into()),
             granted: IssuanceCredential::Token(token),
-            keeper,
+            holder: keeper,
             slot,
             ttl: None,
             dns_names: DnsNameSelection::All,

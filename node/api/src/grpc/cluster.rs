@@ -211,7 +211,7 @@ fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
         datacenter: cluster.datacenter.to_string(),
         trust_domain: cluster.trust_domain.to_string(),
         certificate: certificate.as_bytes().to_vec().into(),
-        server_roots: roots.iter().map(|root| root.made.certificate.as_bytes().to_vec().into()).collect(),
+        server_roots: roots.iter().map(|root| root.material.certificate.as_bytes().to_vec().into()).collect(),
         peers: state.cluster().members().map(peer).collect(),
     })
 }

@@ -85,7 +85,7 @@ impl AgentApiState {
     pub(crate) fn staleness_error(&self) -> Option<String> {
         let most = self.staleness_max.filter(|most| self.state_cache.staleness() > *most)?;
         let trouble =
-            self.state_cache.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
+            self.state_cache.last_contact().last_error.unwrap_or_else(|| "the servers are not responding".into());
         Some(format!(
             "this agent has had no contact with a server for longer than staleness_max ({}), so its cached data may \
              be outdated; last error: {trouble}",
@@ -248,7 +248,8 @@ impl AgentRequestContext {
             return Err(HttpError::Unavailable(reason));
         }
         self.parameters.check_staleness(state_cache.staleness(), || {
-            let trouble = state_cache.last_contact().trouble.unwrap_or_else(|| "the servers are not responding".into());
+            let trouble =
+                state_cache.last_contact().last_error.unwrap_or_else(|| "the servers are not responding".into());
             format!("this agent has no contact with a server: {trouble}")
         })
     }

@@ -475,7 +475,7 @@ async fn admit_caller(
     if !may_be_new || parameters.consistency == Consistency::Stale {
         return Err(refusal);
     }
-    let _place = api_state.look_ups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
+    let _place = api_state.lookups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
     let deadline = Instant::now() + TOKEN_LOOKUP_TIMEOUT;
     match timeout_at(deadline, replica.read_linearizable(deadline)).await {
         Ok(Ok(applied)) => check(&applied),

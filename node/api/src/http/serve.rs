@@ -136,7 +136,7 @@ pub async fn serve_connection<S>(
     let service = tower::service_fn(move |mut request: Request<_>| {
         let (mut router, request_done) = (router.clone(), of_requests.begin());
         request.extensions_mut().insert(ConnectInfo(peer.address));
-        request.extensions_mut().insert(peer.place.clone());
+        request.extensions_mut().insert(peer.slot.clone());
         let request_id = new_request_id(&*entropy);
         request.extensions_mut().insert(RequestSource { id: request_id, address: Some(peer.address.ip()), via: None });
         let (stop, waits) = (of_waiting.clone(), is_blocking_query(&request));

@@ -56,7 +56,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(60);
 pub struct ApiState {
     pub(crate) context: Arc<ServerContext>,
     pub(crate) leaves: LeafCache,
-    pub(crate) look_ups: Semaphore,
+    pub(crate) lookups: Semaphore,
     pub(crate) anonymous_waiting: Semaphore,
     pub(crate) anonymous_reads: Semaphore,
     pub(crate) token_lists: TokenListCache,
@@ -68,11 +68,11 @@ pub struct ApiState {
 impl ApiState {
     pub fn new(context: Arc<ServerContext>) -> Arc<Self> {
         let leaves = LeafCache::new(Arc::new(LocalLeafSource::new(context.clone())), context.metrics.clone());
-        let look_ups = Semaphore::new(TOKEN_LOOKUPS_MAX);
+        let lookups = Semaphore::new(TOKEN_LOOKUPS_MAX);
         Arc::new(Self {
             context,
             leaves,
-            look_ups,
+            lookups,
             anonymous_waiting: Semaphore::new(ANONYMOUS_WAITING_MAX),
             anonymous_reads: Semaphore::new(ANONYMOUS_READS_MAX),
             problems_counted_at: Mutex::default(),

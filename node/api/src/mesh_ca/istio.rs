@@ -97,7 +97,7 @@ impl IstioCa {
 fn roots(state: &State) -> String {
     let mut roots = state.roots().mesh().bundle();
     roots.sort_by_key(|root| root.phase != RootPhase::Active);
-    pem::encode_certificates(roots.iter().map(|root| &root.made.certificate))
+    pem::encode_certificates(roots.iter().map(|root| &root.material.certificate))
 }
 
 /// Returns Istio's status code and message for an authentication failure.

@@ -231,7 +231,7 @@ impl Callers {
             let trouble = self
                 .state_cache
                 .last_contact()
-                .trouble
+                .last_error
                 .unwrap_or_else(|| "the agent has not tried to connect to a server yet".into());
             IdentityError::Unavailable(format!(
                 "the agent cannot log in the calling program because no server is reachable: {trouble}"

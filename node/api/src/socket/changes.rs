@@ -102,7 +102,7 @@ async fn current_trust(identities: &Identities) -> Result<Trust, Status> {
     Ok(Trust {
         bundles: federated.chain([own]).map(bundle).collect(),
         revoked_serials: revoked.iter().map(|serial| Bytes::copy_from_slice(&serial.0)).collect(),
-        revoked_issuers: held.told.revoked_issuers.all().map(|it| Bytes::copy_from_slice(&it.issuer.0)).collect(),
-        revoked_keys: held.told.revoked_keys.keys().map(|id| Bytes::copy_from_slice(&id.0)).collect(),
+        revoked_issuers: held.update.revoked_issuers.all().map(|it| Bytes::copy_from_slice(&it.issuer.0)).collect(),
+        revoked_keys: held.update.revoked_keys.keys().map(|id| Bytes::copy_from_slice(&id.0)).collect(),
     })
 }

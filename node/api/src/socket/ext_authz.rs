@@ -129,7 +129,7 @@ fn without_chain(client: &ClientId) -> OkHttpResponse {
 }
 
 fn check_response(
-    AuthorizationResult { is_allowed, ground, reason }: AuthorizationResult,
+    AuthorizationResult { is_allowed, basis: ground, reason }: AuthorizationResult,
     ok_response: Option<OkHttpResponse>,
 ) -> CheckResponse {
     let noted = Value { kind: Some(Kind::StringValue(reason.clone())) };

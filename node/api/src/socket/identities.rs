@@ -39,7 +39,7 @@ pub(super) struct Roots {
 impl Roots {
     /// Returns the name of the local trust domain.
     pub(super) fn trust_domain(&self) -> String {
-        self.held.told.trust_domain.to_string()
+        self.held.update.trust_domain.to_string()
     }
 
     /// Returns the root certificates of the local trust domain.
@@ -49,12 +49,12 @@ impl Roots {
 
     /// Returns the public keys that verify the local trust domain's JWT-SVIDs.
     pub(super) fn jwt_keys(&self) -> &[PublicKey] {
-        &self.held.told.jwt_keys
+        &self.held.update.jwt_keys
     }
 
     /// Returns the bundles of federated trust domains, in the SPIFFE bundle format.
     pub(super) fn federated(&self) -> impl Iterator<Item = (&TrustDomain, &str)> {
-        self.held.told.federated_bundles.iter().map(|(trust_domain, document)| (trust_domain, document.as_str()))
+        self.held.update.federated_bundles.iter().map(|(trust_domain, document)| (trust_domain, document.as_str()))
     }
 
     /// Returns the root certificates of each federated trust domain that has any.

@@ -31,7 +31,7 @@ const SIGNATURES_PER_SECOND: u32 = 4;
 const ANNOUNCEMENTS_PER_SECOND: u32 = 1;
 /// Rate limit for rotation progress reports. A datacenter reports each step of a root rotation, and each report becomes
 /// a Raft log entry here.
-const STANDINGS_PER_SECOND: u32 = 4;
+const PROGRESS_REPORTS_PER_SECOND: u32 = 4;
 /// Rate limit for status reports from one secondary datacenter. Its leader sends at most four per second, and a former
 /// leader may still be sending.
 const REPORTS_PER_SECOND: u32 = 8;
@@ -117,7 +117,7 @@ impl DatacenterQuota {
 
     /// Applies the rate limit for rotation progress reports.
     pub(crate) fn admit_rotation_progress(&self) -> Result<(), Status> {
-        let admitted = self.standing.try_acquire(STANDINGS_PER_SECOND, 1, Instant::now());
+        let admitted = self.standing.try_acquire(PROGRESS_REPORTS_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("rotation progress reports"))
     }
 }

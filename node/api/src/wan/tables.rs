@@ -20,9 +20,9 @@ pub(super) fn responses(
     let messages = heard.map(move |heard| {
         let _place = &place;
         let ReplicationMessage { change, to, is_all, primary_revision, digests } = heard.map_err(super::status)?;
-        let digest = digests.lasting.map(|digest| digest.0.to_vec().into()).unwrap_or_default();
+        let digest = digests.permanent.map(|digest| digest.0.to_vec().into()).unwrap_or_default();
         let (ending_after_ms, ending_digest) =
-            digests.ending.map(|(after, digest)| (after.0, digest.0.to_vec().into())).unwrap_or_default();
+            digests.expiring.map(|(after, digest)| (after.0, digest.0.to_vec().into())).unwrap_or_default();
         Ok(FollowResponse {
             digest,
             ending_digest,

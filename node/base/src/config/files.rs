@@ -99,8 +99,14 @@ impl FilesTableReader<'_> {
         let writes_crls = self.read("crl", "use true or false").unwrap_or_default();
         let access = FileAccess { owner, mode };
         let (service, telling) = (service?.0, command.or(signal));
-        let files =
-            LeafFileSettings { service, directory: directory?, access, telling, pkcs12_password_file, writes_crls };
+        let files = LeafFileSettings {
+            service,
+            directory: directory?,
+            access,
+            reload_hook: telling,
+            pkcs12_password_file,
+            writes_crls,
+        };
         if let Err(error) = files.check_file_names() {
             self.add_problem::<()>("crl", &error.to_string(), "remove crl, or rename the service");
         }
@@ -155,7 +161,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
 pub(super) fn to_toml_value(all: &[AgentFiles]) -> Option<Value> {
     let table = |AgentFiles { files, token_file }: &AgentFiles| {
         let path = |path: &PathBuf| path.display().to_string();
-        let (command, signal) = match &files.telling {
+        let (command, signal) = match &files.reload_hook {
             Some(telling @ ReloadHook::Run(_)) => (Some(telling.to_string()), None),
             Some(telling @ ReloadHook::Signal(_)) => (None, Some(telling.to_string())),
             None => (None, None),

@@ -13,7 +13,7 @@ pub struct Key {
     /// The default value. It is empty if there is no default or if the default is derived from other settings.
     pub default: &'static str,
     /// One line of help text.
-    pub about: &'static str,
+    pub help: &'static str,
 }
 
 /// The settings of one kind of process: server or agent.
@@ -125,7 +125,7 @@ pub const OTHER_VARIABLES: [&str; 12] = [
 macro_rules! keys {
     ($keys:ident: $($name:literal, $flag:literal, $form:expr, $default:literal: $about:literal;)*) => {
         const $keys: &[Key] =
-            &[$(Key { name: $name, flag: $flag, form: $form, default: $default, about: $about }),*];
+            &[$(Key { name: $name, flag: $flag, form: $form, default: $default, help: $about }),*];
     };
 }
 

@@ -125,7 +125,7 @@ mod tests {
             service: Name::parse_service("service", "web").unwrap(),
             directory: directory.into(),
             access: FileAccess::default(),
-            telling: None,
+            reload_hook: None,
             pkcs12_password_file: None,
             writes_crls: false,
         };

@@ -93,7 +93,7 @@ pub enum LeafFileUpdateError<E: Error + 'static> {
 pub struct LeafFileWriter {
     pub settings: LeafFileSettings,
     /// The shared list in which this writer records its errors, so that the process can report them in its status.
-    pub troubles: Arc<LeafFileProblems>,
+    pub problems: Arc<LeafFileProblems>,
     pub crls: CrlSubscriptions,
     pub programs: Programs,
     pub clock: Arc<dyn WallClock>,
@@ -200,7 +200,7 @@ impl LeafFileWriter {
                         "updated the certificate files of {service} in {place}; the certificate is valid until \
                          {not_after}"
                     );
-                    self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, None);
+                    self.problems.set(&self.settings.directory, LeafFileProblemKind::Files, None);
                     is_patient = true;
                     written_roots = WrittenRoots::new(&leaf, roots);
                     backoff.reset();
@@ -266,13 +266,13 @@ impl LeafFileWriter {
                 .await
                 .err()
                 .map(|error| format!("cannot update the CRLs in {}: {}", path.display(), format_chain(&error)));
-            self.troubles.set(&path, LeafFileProblemKind::Files, problem.clone());
+            self.problems.set(&path, LeafFileProblemKind::Files, problem.clone());
             match problem {
                 Some(problem) => {
                     log::warn!("{problem}; retrying");
                     sleep(backoff.next_delay()).await;
                     // A new certificate may have been written together with the CRLs in the meantime.
-                    self.troubles.set(&path, LeafFileProblemKind::Files, None);
+                    self.problems.set(&path, LeafFileProblemKind::Files, None);
                 }
                 None => backoff.reset(),
             }
@@ -310,7 +310,7 @@ impl LeafFileWriter {
             if let Some(message) = problem.as_ref().filter(|_| problem != last_problem) {
                 log::error!("{message}; retrying");
             }
-            self.troubles.set(&problem_path, LeafFileProblemKind::Files, problem.clone());
+            self.problems.set(&problem_path, LeafFileProblemKind::Files, problem.clone());
             last_problem = problem;
         }
     }
@@ -356,7 +356,7 @@ impl LeafFileWriter {
                 output.program.record_loaded(trust);
             }
 
-            if self.settings.telling.is_some() {
+            if self.settings.reload_hook.is_some() {
                 sleep(RELOAD_INTERVAL_MIN - RELOAD_DURATION).await;
             }
         }
@@ -364,10 +364,10 @@ impl LeafFileWriter {
 
     /// Runs the reload hook. Returns the time of the next attempt if it has failed.
     async fn run_reload_hook(&self, backoff: &mut Backoff) -> Option<Instant> {
-        let telling = self.settings.telling.as_ref()?;
+        let telling = self.settings.reload_hook.as_ref()?;
         let directory = &self.settings.directory;
         let Err(error) = telling.run().await else {
-            self.troubles.set(directory, LeafFileProblemKind::ReloadHook, None);
+            self.problems.set(directory, LeafFileProblemKind::ReloadHook, None);
             return None;
         };
         let pause = backoff.next_delay();
@@ -378,7 +378,7 @@ impl LeafFileWriter {
             format_chain(&error)
         );
         log::error!("{trouble}; retrying in {} s", pause.as_secs());
-        self.troubles.set(directory, LeafFileProblemKind::ReloadHook, Some(trouble));
+        self.problems.set(directory, LeafFileProblemKind::ReloadHook, Some(trouble));
         Some(Instant::now() + pause)
     }
 
@@ -398,7 +398,7 @@ impl LeafFileWriter {
 
         let problem = format!("cannot update the certificate files of {service}: {error}; {files_status}");
         log::warn!("{problem}; retrying within {} s", pause.as_secs());
-        self.troubles.set(&self.settings.directory, LeafFileProblemKind::Files, Some(problem));
+        self.problems.set(&self.settings.directory, LeafFileProblemKind::Files, Some(problem));
     }
 
     /// Reads the files that are on disk now.

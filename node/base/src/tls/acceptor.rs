@@ -349,7 +349,7 @@ impl AcceptorShared {
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
         let left = place.clone().wait_for_eviction();
-        let peer = PeerIdentity { place, ..PeerIdentity::unauthenticated(address) };
+        let peer = PeerIdentity { slot: place, ..PeerIdentity::unauthenticated(address) };
         match &self.security {
             ListenerSecurity::Plain => Ok((RevocableStream::new(Transport::Plain(stream), left, None), peer)),
             ListenerSecurity::Public(tls) => {
@@ -377,7 +377,7 @@ impl AcceptorShared {
                 let stream = self.handshake(tls, stream).await?;
                 let shown = PeerConnection::from_session(stream.get_ref().1, rule.clone(), PeerSide::Client, clock)?;
                 self.alarm_if_expired(&shown.server, clock.now());
-                peer.place.mark_authenticated();
+                peer.slot.mark_authenticated();
                 let server = Some(Arc::new(shown.server.id.clone()));
                 let tap = taps.as_ref().map(|taps| taps(self.port));
                 let stream = RevocableStream::new(Transport::Tls(Box::new(stream)), shown.wait_until_invalid(), tap);

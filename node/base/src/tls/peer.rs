@@ -27,13 +27,13 @@ pub struct PeerIdentity {
     pub binding: Option<ChannelBinding>,
     /// The connection's slot on its listener. A handler marks it as authenticated once a request identifies the client,
     /// which protects the connection from eviction.
-    pub place: ConnectionSlot,
+    pub slot: ConnectionSlot,
 }
 
 impl PeerIdentity {
     /// Returns the identity of an unauthenticated client.
     pub fn unauthenticated(address: SocketAddr) -> Self {
-        Self { address, server: None, agent_key: None, binding: None, place: ConnectionSlot::default() }
+        Self { address, server: None, agent_key: None, binding: None, slot: ConnectionSlot::default() }
     }
 }
 

@@ -78,7 +78,7 @@ pub enum KubernetesError {
 pub struct ReviewedIdentity {
     pub account: Account,
     /// The pod that the token is bound to.
-    pub place: BoundPod,
+    pub bound_pod: BoundPod,
     /// The service name from the service account's annotation.
     pub annotated: Option<String>,
 }
@@ -261,7 +261,7 @@ impl Reviewer {
                 "{account} was deleted and recreated after this credential was issued"
             )));
         }
-        Ok(ReviewedIdentity { account, place, annotated: found.annotated_name() })
+        Ok(ReviewedIdentity { account, bound_pod: place, annotated: found.annotated_name() })
     }
 
     async fn review(&self, shown: &str, audiences: &[String]) -> Result<(Account, BoundPod), KubernetesError> {

@@ -112,7 +112,8 @@ impl BuiltinProvider {
     ) -> Result<NewRoot, ProviderError> {
         let mut root = self.generate_server_root(cluster, datacenter, now, seal_to)?;
         let cross_cert = self.cross_sign_server_root(&self.open(former)?, &root, cluster, now)?;
-        let behind = [cross_cert, former.made.certificate.clone()].into_iter().chain(former.made.chain.iter().cloned());
+        let behind =
+            [cross_cert, former.material.certificate.clone()].into_iter().chain(former.material.chain.iter().cloned());
         root.chain = behind.take(ROOT_CHAIN_MAX).collect();
         Ok(root)
     }
@@ -202,8 +203,8 @@ impl BuiltinProvider {
     }
 
     fn unseal(&self, root: &Root) -> Result<SecretKey, ProviderError> {
-        let id = root.made.id;
-        let sealed = root.made.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(id))?;
+        let id = root.material.id;
+        let sealed = root.material.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(id))?;
         let identity = self.keys.sealing()?;
         let opened = self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity);
         let pem = opened.map_err(|source| ProviderError::Unseal { root: id, source })?;

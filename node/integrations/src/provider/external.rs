@@ -102,7 +102,7 @@ impl Settings {
 #[derive(Clone)]
 pub struct ExternalProviderPorts {
     /// The generator for private keys.
-    pub maker: Arc<dyn KeyFactory>,
+    pub key_factory: Arc<dyn KeyFactory>,
     pub entropy: Arc<dyn Entropy>,
     /// Threads for blocking calls.
     pub workers: Arc<dyn Workers>,
@@ -179,7 +179,7 @@ impl ExternalProviders {
         Ok(ExternalProvider {
             id,
             kind: settings.kind().into(),
-            place: settings.location(),
+            location: settings.location(),
             settings: self.builtin.seal_bytes(&text, seal_to)?,
             written_at: now,
             created,

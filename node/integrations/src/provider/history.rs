@@ -37,7 +37,7 @@ impl RootHistory {
     pub fn new(state: &State) -> Self {
         let cause = state.roots().rotation().map(|rotation| rotation.cause);
         Self {
-            active: state.roots().mesh().active().map(|root| root.made.clone()),
+            active: state.roots().mesh().active().map(|root| root.material.clone()),
             adoption: match cause {
                 None | Some(RotationCause::Operator | RotationCause::Configuration) => Adoption::Preferred,
                 Some(RotationCause::FollowsProvider) => Adoption::Required,

@@ -276,7 +276,7 @@ impl CaProvider for HsmProvider {
         wanted: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
+            let (key, root) = (certificate_public_key(&root.material.certificate)?, root.clone());
             self.with_key(key, move |signer| signing::issuer(&signing::authority(&root, signer)?, &wanted)).await
         }
         .boxed()
@@ -284,7 +284,7 @@ impl CaProvider for HsmProvider {
 
     fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
         async move {
-            let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
+            let (key, root) = (certificate_public_key(&root.material.certificate)?, root.clone());
             self.with_key(key, move |signer| Ok(signing::authority(&root, signer)?.sign_crl(&contents)?)).await
         }
         .boxed()
@@ -300,7 +300,7 @@ impl CaProvider for HsmProvider {
         wanted: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
-            let (key, root) = (certificate_public_key(&root.made.certificate)?, root.clone());
+            let (key, root) = (certificate_public_key(&root.material.certificate)?, root.clone());
             self.with_key(key, move |signer| signing::cross_cert(&signing::authority(&root, signer)?, &root, &wanted))
                 .await
         }
@@ -333,7 +333,7 @@ impl CaProvider for HsmProvider {
 
     fn holds_key<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
         async move {
-            let (key, id) = (certificate_public_key(&root.made.certificate)?, self.id.clone());
+            let (key, id) = (certificate_public_key(&root.material.certificate)?, self.id.clone());
             self.with_hsm(move |hsm| match hsm.find_by_public_key(&key) {
                 Ok(_) => Ok(true),
                 Err(HsmError::NoKey { .. }) => Ok(false),
@@ -350,7 +350,9 @@ impl CaProvider for HsmProvider {
     ) -> BoxFuture<'a, Result<super::ProviderCheck, ProviderError>> {
         async move {
             match active {
-                Some(active) => self.with_key(certificate_public_key(&active.made.certificate)?, |_| Ok(())).await?,
+                Some(active) => {
+                    self.with_key(certificate_public_key(&active.material.certificate)?, |_| Ok(())).await?
+                }
                 None => self.with_hsm(|_| Ok(())).await?,
             }
             Ok(super::ProviderCheck::default())
@@ -419,7 +421,7 @@ impl CaProvider for HsmProvider {
     ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
         async move {
             let (key, root, trust_domain) =
-                (certificate_public_key(&root.made.certificate)?, root.clone(), trust_domain.clone());
+                (certificate_public_key(&root.material.certificate)?, root.clone(), trust_domain.clone());
             let request = self.with_key(key, move |signer| signing::cross_sign_csr(&root, &trust_domain, &*signer));
             request.await.map(Some)
         }

@@ -69,10 +69,10 @@ impl Providers {
 
     /// Returns the provider that holds the key of a root.
     pub fn for_root(&self, state: &State, root: &Root) -> Result<Arc<dyn CaProvider>, ProviderError> {
-        if root.made.is_key_lost() {
-            return Err(ProviderError::KeyLost(root.made.id));
+        if root.material.is_key_lost() {
+            return Err(ProviderError::KeyLost(root.material.id));
         }
-        self.by_name(state, &root.made.provider)
+        self.by_name(state, &root.material.provider)
     }
 
     /// Returns the reason why the active root's provider cannot perform scheduled rotations. Returns `None` if it can,

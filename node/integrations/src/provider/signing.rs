@@ -29,7 +29,7 @@ use super::{CrossCertToSign, IssuerToSign, ProviderError, RootRequest, SuppliedR
 
 /// Combines a root's certificate with the signer for its key.
 pub fn authority(root: &Root, signer: Arc<dyn Signer>) -> Result<CertificateAuthority, ProviderError> {
-    CertificateAuthority::new(root.made.certificate.clone(), signer).map_err(certificate_error)
+    CertificateAuthority::new(root.material.certificate.clone(), signer).map_err(certificate_error)
 }
 
 /// Creates a self-signed root certificate.
@@ -77,12 +77,12 @@ pub fn cross_cert(
     let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
     let signed = sign_cross_cert(authority, &profile).map_err(certificate_error)?;
     let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;
-    Ok(CrossCert { certificate, signed_by: root.made.id, not_before, not_after })
+    Ok(CrossCert { certificate, signed_by: root.material.id, not_before, not_after })
 }
 
 /// Creates the CSR with which another root can cross-sign this root.
 pub fn cross_sign_csr(root: &Root, trust_domain: &TrustDomain, signer: &dyn Signer) -> Result<Der, ProviderError> {
-    let facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+    let facts = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
     build_cross_cert_csr(signer, &facts, trust_domain).map_err(certificate_error)
 }
 
@@ -96,7 +96,7 @@ pub fn import_signed_root(
     without_cross_signing: bool,
 ) -> Result<(SignedCertificate, Vec<Der>), ProviderError> {
     let bundle = request.bundle_facts().map_err(certificate_error)?;
-    let (leaf_ttl, intermediate_ttl) = request.lives_below;
+    let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
     let wanted = SuppliedRootRequirements {
         key: signer.public_key(),
         trust_domain: &request.trust_domain,

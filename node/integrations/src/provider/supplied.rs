@@ -125,7 +125,7 @@ impl BuiltinProvider {
             check_distinct_from_bundle(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
             (root, Vec::new())
         } else {
-            let request = RootRequest { lives_below: (leaf_ttl, intermediate_ttl), ..request.clone() };
+            let request = RootRequest { subordinate_ttls: (leaf_ttl, intermediate_ttl), ..request.clone() };
             let without_cross_signing = supplied.force_without_cross_signing;
             signing::import_signed_root(&signer, self.serial(), &supplied.root_cert, &request, without_cross_signing)?
         };

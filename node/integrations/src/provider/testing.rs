@@ -71,7 +71,7 @@ impl Fixture {
             ahead: Duration::ZERO,
             seal_to: self.seal_to.clone(),
             name: "carrack-test".into(),
-            lives_below: (DAY * 3, DAY * 365),
+            subordinate_ttls: (DAY * 3, DAY * 365),
             bundle: Vec::new(),
             needs_crl: false,
             is_named_by_sha1: false,
@@ -88,7 +88,15 @@ impl Fixture {
 /// A root as the state has it.
 pub(in crate::provider) fn published(made: NewRoot) -> Root {
     let (created, modified) = (Revision::default(), Revision::default());
-    Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since: NOW, created, modified }
+    Root {
+        material: made,
+        phase: RootPhase::Active,
+        activation: 1,
+        cross_cert: None,
+        phase_since: NOW,
+        created,
+        modified,
+    }
 }
 
 pub(in crate::provider) fn facts(der: &Der) -> CertificateFacts {
@@ -130,7 +138,7 @@ pub(in crate::provider) async fn below(fixture: &Fixture, root: &Root) -> Below 
         serial: serial(),
     };
     let issuer = fixture.provider.sign_issuer(root, wanted).await.unwrap();
-    let root_facts = facts(&root.made.certificate);
+    let root_facts = facts(&root.material.certificate);
     let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &root_facts, key, trust_domain(), name("dc1")).unwrap();
     let key = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap();
     let web = Identity::Spiffe(SpiffeId::service(trust_domain(), name("dc1"), name("web")));

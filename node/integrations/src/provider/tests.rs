@@ -15,7 +15,7 @@ use super::{
 const ROOT_TTL: Duration = Duration::from_secs(3650 * 86_400);
 
 async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Result<CrossCert, ProviderError> {
-    let next_root = new.made.certificate.clone();
+    let next_root = new.material.certificate.clone();
     let wanted = CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
     fixture.provider.cross_sign(old, wanted).await
 }
@@ -40,7 +40,7 @@ fn algorithm_of(kind: KeyKind) -> &'static str {
 
 fn expect_bridge(bridge: &CrossCert, old: &Root, new: &Root) {
     let (old_facts, new_facts, read) =
-        (facts(&old.made.certificate), facts(&new.made.certificate), facts(&bridge.certificate));
+        (facts(&old.material.certificate), facts(&new.material.certificate), facts(&bridge.certificate));
     assert_eq!(
         (&read.subject, &read.public_key, read.key_id),
         (&new_facts.subject, &new_facts.public_key, new_facts.key_id)
@@ -51,8 +51,8 @@ fn expect_bridge(bridge: &CrossCert, old: &Root, new: &Root) {
     assert_eq!((read.not_before, read.not_after), (bridge.not_before, bridge.not_after));
     assert_eq!(bridge.not_after, old_facts.not_after.min(new_facts.not_after), "as late as both roots allow");
     assert!(bridge.not_before >= old_facts.not_before.max(new_facts.not_before) && bridge.not_before <= NOW);
-    assert_eq!(bridge.signed_by, old.made.id);
-    assert_eq!(algorithm(&bridge.certificate), algorithm_of(old.made.key_kind), "the signing key's own algorithm");
+    assert_eq!(bridge.signed_by, old.material.id);
+    assert_eq!(algorithm(&bridge.certificate), algorithm_of(old.material.key_kind), "the signing key's own algorithm");
 }
 
 #[tokio::test]
@@ -71,9 +71,9 @@ async fn between_every_pair_of_kinds_of_keys_leaves_verify_by_both_roots() {
             let bridge = cross(&fixture, old, new).await.unwrap();
             expect_bridge(&bridge, old, new);
             let (leaf, issuer) = (&below.leaf.der, &below.issuer.der);
-            expect_verified(leaf, &[issuer, &bridge.certificate], &old.made.certificate);
-            expect_verified(leaf, &[issuer, &bridge.certificate], &new.made.certificate);
-            expect_verified(leaf, &[issuer], &new.made.certificate);
+            expect_verified(leaf, &[issuer, &bridge.certificate], &old.material.certificate);
+            expect_verified(leaf, &[issuer, &bridge.certificate], &new.material.certificate);
+            expect_verified(leaf, &[issuer], &new.material.certificate);
         }
     }
 }
@@ -85,7 +85,7 @@ async fn a_bridge_ends_with_the_root_that_ends_first_and_begins_with_the_younger
     for (old, new) in [(&short, &long), (&long, &short)] {
         let bridge = cross(&fixture, old, new).await.unwrap();
         expect_bridge(&bridge, old, new);
-        assert_eq!(bridge.not_after, short.made.not_after);
+        assert_eq!(bridge.not_after, short.material.not_after);
     }
 }
 
@@ -98,9 +98,9 @@ async fn a_root_is_not_crossed_with_itself_or_with_what_is_no_root() {
     let expected = "cannot sign certificates: the next root has the same subject as the current root";
     assert!(told.ends_with(expected), "{told}");
     let mut leaf = root.clone();
-    leaf.made.certificate = below(&fixture, &root).await.leaf.der;
+    leaf.material.certificate = below(&fixture, &root).await.leaf.der;
     assert!(cross(&fixture, &root, &leaf).await.is_err());
-    leaf.made.certificate = Der::from(vec![0x30, 0]);
+    leaf.material.certificate = Der::from(vec![0x30, 0]);
     assert!(cross(&fixture, &root, &leaf).await.is_err());
 }
 
@@ -109,8 +109,10 @@ async fn a_root_that_this_provider_has_not_made_signs_nothing() {
     let fixture = Fixture::new();
     let (mut root, next) =
         (fixture.root(KeyKind::EcP256, ROOT_TTL).await, fixture.root(KeyKind::EcP256, ROOT_TTL).await);
-    root.made.sealed_key = None;
-    assert!(matches!(cross(&fixture, &root, &next).await, Err(ProviderError::NoSealedKey(id)) if id == root.made.id));
+    root.material.sealed_key = None;
+    assert!(
+        matches!(cross(&fixture, &root, &next).await, Err(ProviderError::NoSealedKey(id)) if id == root.material.id)
+    );
     let elsewhere = Fixture::new().root(KeyKind::EcP256, ROOT_TTL).await;
     assert!(matches!(cross(&fixture, &elsewhere, &next).await, Err(ProviderError::Unseal { .. })));
     let own = fixture.provider.create_root(fixture.request(KeyKind::EcP256, ROOT_TTL)).await.unwrap();

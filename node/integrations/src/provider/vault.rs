@@ -243,7 +243,7 @@ impl VaultProvider {
 
     fn check_root(&self, found: &VaultIssuer, request: &RootRequest) -> Result<SuppliedCertificates, ProviderError> {
         let bundle = request.bundle_facts().map_err(certificate_error)?;
-        let (leaf_ttl, intermediate_ttl) = request.lives_below;
+        let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
         let wanted = SuppliedRootRequirements {
             key: &found.facts.public_key,
             trust_domain: &request.trust_domain,
@@ -304,7 +304,7 @@ impl VaultProvider {
     async fn reference(&self, root: &Root) -> Result<String, ProviderError> {
         let found = self.find(root).await?;
         found.ok_or_else(|| {
-            let (id, place) = (root.made.id, self.settings.location());
+            let (id, place) = (root.material.id, self.settings.location());
             self.refused(format!(
                 "the key of root {id} is no longer at {place}; restore the mount, or rotate with `carrack ca rotate \
                  --without-cross-signing`"
@@ -314,10 +314,10 @@ impl VaultProvider {
 
     /// Looks up the Vault issuer reference of a root. Returns `None` if the mount does not have the root and its key.
     async fn find(&self, root: &Root) -> Result<Option<String>, ProviderError> {
-        if let Some(known) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.made.id) {
+        if let Some(known) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
             return Ok(Some(known.clone()));
         }
-        let key = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?.public_key;
+        let key = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?.public_key;
         let mut found = self.issuer("default").await?.filter(|found| found.facts.public_key == key);
         if let Some(default) = &found
             && !self.has_key(default).await?
@@ -334,7 +334,7 @@ impl VaultProvider {
             }
         }
         let Some(VaultIssuer { reference, .. }) = found else { return Ok(None) };
-        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, reference.clone());
+        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(root.material.id, reference.clone());
         Ok(Some(reference))
     }
 
@@ -425,7 +425,7 @@ impl CaProvider for VaultProvider {
             let reference = self.reference(root).await?;
             let key = wanted.csr.public_key();
             let trust_domain = wanted.csr.trust_domain();
-            let left = root.made.not_after.since(wanted.now).saturating_sub(EXPIRY_MARGIN);
+            let left = root.material.not_after.since(wanted.now).saturating_sub(EXPIRY_MARGIN);
             let place = format!("{}/{}", wanted.datacenter, wanted.server);
             let body = json!({
                 "csr": pem::encode(pem::CERTIFICATE_REQUEST, wanted.csr.der()),
@@ -435,14 +435,14 @@ impl CaProvider for VaultProvider {
                 "exclude_cn_from_sans": true,
                 "max_path_length": 0,
                 "skid": key.id.to_string(),
-                "not_before_duration": backdating(root.made.not_before, wanted.now),
+                "not_before_duration": backdating(root.material.not_before, wanted.now),
                 "ttl": format!("{}s", wanted.ttl.min(left).as_secs()),
             });
             let path = self.mount(&format!("issuer/{reference}/sign-intermediate"));
             let answer =
                 self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
             let der = self.certificate_from_response(&answer)?;
-            let root_facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+            let root_facts = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
             // Vault's clock may be ahead of ours. The server that gets the issuer waits until the certificate is valid.
             let now =
                 CertificateFacts::read(der.as_bytes()).map_or(wanted.now, |facts| facts.not_before.max(wanted.now));
@@ -467,7 +467,7 @@ impl CaProvider for VaultProvider {
             });
 
             // Vault sets `thisUpdate` to its own time, and accepts `nextUpdate` only as a duration.
-            let lifetime = root.made.not_after.since(contents.this_update) + CLOCK_SKEW;
+            let lifetime = root.material.not_after.since(contents.this_update) + CLOCK_SKEW;
             let body = json!({
                 "crl_number": contents.number,
                 "next_update": format!("{}s", lifetime.as_secs()),
@@ -494,7 +494,7 @@ impl CaProvider for VaultProvider {
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
-            let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
+            let (old_root, new_root) = (read(&root.material.certificate)?, read(&wanted.next_root)?);
             let CrossCertToSign { trust_domain, now, serial, .. } = &wanted;
             let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
             let template = cross_cert_template(&old_root, &profile).map_err(certificate_error)?;
@@ -506,7 +506,7 @@ impl CaProvider for VaultProvider {
                 ))
             })?;
             let (not_before, not_after): (Timestamp, Timestamp) = (facts.not_before, facts.not_after);
-            Ok(CrossCert { certificate, signed_by: root.made.id, not_before, not_after })
+            Ok(CrossCert { certificate, signed_by: root.material.id, not_before, not_after })
         }
         .boxed()
     }
@@ -560,10 +560,11 @@ impl CaProvider for VaultProvider {
             self.reference(active).await?;
             self.recheck_permissions().await?;
             let found = self.issuer("default").await?;
-            let key = CertificateFacts::read(active.made.certificate.as_bytes()).map_err(certificate_error)?.public_key;
+            let key =
+                CertificateFacts::read(active.material.certificate.as_bytes()).map_err(certificate_error)?.public_key;
             let newer = found.filter(|found| {
                 !found.is_generated()
-                    && found.facts.not_before > active.made.not_before
+                    && found.facts.not_before > active.material.not_before
                     && found.facts.public_key != key
             });
             Ok(ProviderCheck { newer_root: newer.map(|found| root_id(&found.facts)), warning, credentials })

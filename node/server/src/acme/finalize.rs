@@ -6,7 +6,7 @@ use base64::Engine;
 use carrack_authority::{
     Command, State,
     acme::AcmeOrder,
-    issuance::Keeper,
+    issuance::HolderId,
     issuer::IssuerPhase,
     key::KeyKind,
     x509::{CertificateFacts, VerifiedCsr, csr::verify_stub, leaf_name::LeafName},
@@ -162,7 +162,7 @@ async fn issue(context: &ServerContext, state: &State, job: &FinalizeJob) -> Res
     let request = IssueRequest {
         subject: LeafSubject::AcmeOrder { csr, order: order.id },
         granted: IssuanceCredential::Token(token.clone()),
-        keeper: Keeper::Login(token.accessor),
+        holder: HolderId::Login(token.accessor),
         slot: Some(slot),
         ttl,
         dns_names: DnsNameSelection::Additional(additional.into_iter().cloned().collect()),

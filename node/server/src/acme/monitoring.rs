@@ -98,7 +98,7 @@ fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
 pub fn rotation_warning(state: &State) -> Option<Warning> {
     // A datacenter without the key has never had a credential, so its issuance log need not be scanned.
     let roots = state.access().acme().key().map(|_| state.roots().mesh().bundle())?;
-    let leaves = roots.iter().flat_map(|root| state.issuance().in_use_under(root.made.id));
+    let leaves = roots.iter().flat_map(|root| state.issuance().in_use_under(root.material.id));
     let count = leaves.filter(|leaf| leaf.issuance.acme_owner().is_some()).count();
     let message = format!(
         "ACME certificates in use in this datacenter: {count}. ACME delivers no roots, so update the trust bundle of \

@@ -60,7 +60,7 @@ pub(super) fn replaced_leaves(state: &State, order: &AcmeOrder, key: KeyKind) ->
         slots.push(order.slot());
     }
     let in_slots = slots.into_iter().filter_map(|slot| {
-        let holder = Holder { keeper: new.issuance.holder.keeper.clone(), slot: slot.into() };
+        let holder = Holder { id: new.issuance.holder.id.clone(), slot: slot.into() };
         log.current_of(&holder, &new.issuance.identity)
     });
 

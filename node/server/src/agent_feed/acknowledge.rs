@@ -93,14 +93,14 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
     let (agents, left) = context.agents.live(|key| state.cluster().agent_by_key(key).is_some());
     let agents = agents.into_iter().map(|agent| {
         let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
-        ObservedAgent { node: agent.node, has, known_for }
+        ObservedAgent { node: agent.node, bundle_revision: has, known_for }
     });
     let mut agents: Vec<ObservedAgent> = agents.collect();
     if awaits_all {
         let (has, known_for) = (Revision::default(), Duration::MAX);
-        agents.extend(missing.into_iter().map(|node| ObservedAgent { node, has, known_for }));
+        agents.extend(missing.into_iter().map(|node| ObservedAgent { node, bundle_revision: has, known_for }));
     }
-    agents.retain(|agent| agent.has >= newest || !is_dismissed(&state, &agent.node));
+    agents.retain(|agent| agent.bundle_revision >= newest || !is_dismissed(&state, &agent.node));
     agents.sort_by(|one, other| one.node.cmp(&other.node));
     agents.dedup_by(|later, earlier| later.node == earlier.node);
     let seen = AgentsView {

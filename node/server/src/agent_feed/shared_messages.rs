@@ -110,7 +110,7 @@ pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
     let stays = |member: &&Arc<Member>| !member.is_leaving;
     let bare = |root: &Arc<Root>| {
         let mut root = Root::clone(root);
-        root.made.sealed_key = None;
+        root.material.sealed_key = None;
         root
     };
     Some(BundleUpdate {

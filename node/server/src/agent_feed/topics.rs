@@ -19,7 +19,7 @@ use carrack_authority::{
     stable_text::PERMISSION_DENIED,
 };
 use carrack_proto::{
-    agent::{Heartbeat, Nothing, follow_response::Told},
+    agent::{Heartbeat, Nothing, follow_response::Update},
     convert::agent::{TokenPermissions, intentions_to_wire, permissions_to_wire, revoked_to_wire},
 };
 use carrack_raft::{Replica, StateChange};
@@ -57,14 +57,14 @@ pub struct TopicValue {
     /// The revision of the state that the value was computed from.
     pub revision: u64,
     /// The message for the subscribers.
-    pub told: Told,
+    pub update: Update,
 }
 
 impl TopicValue {
     /// Returns whether this value ends the subscription, because the token or agent does not exist or the data cannot
     /// be sent.
     pub fn is_terminal(&self) -> bool {
-        matches!(self.told, Told::NoToken(_) | Told::Refused(_) | Told::Unavailable(_))
+        matches!(self.update, Update::NoToken(_) | Update::Refused(_) | Update::Unavailable(_))
     }
 }
 
@@ -164,8 +164,8 @@ impl Topics {
         }
         feed.looked_at = state.index();
         let told = self.evaluate(&state, topic);
-        if told != feed.found.told {
-            feed.found = Arc::new(TopicValue { revision: state.index(), told });
+        if told != feed.found.update {
+            feed.found = Arc::new(TopicValue { revision: state.index(), update: told });
             feed.notify_subscribers();
         }
     }
@@ -181,38 +181,38 @@ impl Topics {
             Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
             Topic::Revoked => vec![WatchKey::Revocations],
         };
-        let found = Arc::new(TopicValue { revision: state.index(), told });
+        let found = Arc::new(TopicValue { revision: state.index(), update: told });
         Feed { found, looked_at: state.index(), keys, followers: BTreeMap::new() }
     }
 
     /// Computes the message for a topic from the given state.
-    fn evaluate(&self, state: &State, topic: &Topic) -> Told {
+    fn evaluate(&self, state: &State, topic: &Topic) -> Update {
         match topic {
-            Topic::Agent(key) if state.cluster().agent_by_key(key).is_some() => Told::Alive(Heartbeat::default()),
-            Topic::Agent(_) => Told::NoToken(Nothing {}),
+            Topic::Agent(key) if state.cluster().agent_by_key(key).is_some() => Update::Alive(Heartbeat::default()),
+            Topic::Agent(_) => Update::NoToken(Nothing {}),
             Topic::Token(secret) => self.evaluate_token(state, secret),
             Topic::Destination(name) => {
                 let intentions = state.access().intentions().matching_destination(name);
-                Told::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
+                Update::Intentions(intentions_to_wire(intentions.map(|intention| &**intention)))
             }
             Topic::DestinationAt(name, level) => {
                 let intentions = state.access().intentions().matching_destination(name).map(|intention| &**intention);
-                Told::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
+                Update::Intentions(intentions_to_wire(intentions.filter(|intention| is_readable(*intention, *level))))
             }
             Topic::Revoked => {
-                Told::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))
+                Update::Revoked(revoked_to_wire(state.revocation().revoked_leaves(), state.cluster().expiry_cutoff()))
             }
         }
     }
 
     /// Computes the message with a token's permissions from the given state.
-    fn evaluate_token(&self, state: &State, secret: &Digest) -> Told {
+    fn evaluate_token(&self, state: &State, secret: &Digest) -> Update {
         let now = self.replica.cluster_time();
-        let Some(token) = state.access().acl().token_by_secret(secret, now) else { return Told::NoToken(Nothing {}) };
+        let Some(token) = state.access().acl().token_by_secret(secret, now) else { return Update::NoToken(Nothing {}) };
         if state.is_stale(token, now, self.token_staleness_max) {
-            return Told::Refused(format!("{PERMISSION_DENIED}{}", crate::issuance::service::TOKEN_IS_STALE));
+            return Update::Refused(format!("{PERMISSION_DENIED}{}", crate::issuance::service::TOKEN_IS_STALE));
         }
-        Told::Rights(permissions_to_wire(&TokenPermissions {
+        Update::Permissions(permissions_to_wire(&TokenPermissions {
             accessor: token.accessor,
             expires_at: token.expires_at,
             modified: token.modified,
@@ -275,9 +275,9 @@ impl Feed {
 }
 
 /// Returns the accessor ID of the token in a permissions message.
-fn accessor_of(told: &Told) -> Option<AccessorId> {
+fn accessor_of(told: &Update) -> Option<AccessorId> {
     match told {
-        Told::Rights(rights) => Uuid::from_slice(&rights.accessor).ok().map(AccessorId),
+        Update::Permissions(rights) => Uuid::from_slice(&rights.accessor).ok().map(AccessorId),
         _ => None,
     }
 }

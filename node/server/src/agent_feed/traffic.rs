@@ -64,6 +64,6 @@ async fn record(context: &ServerContext) {
 
 fn is_due(state: &State, seen: &TrafficObservation, now: Timestamp) -> bool {
     let Some(known) = state.access().flows().find(&seen.destination, &seen.source) else { return true };
-    let is_changed = known.seen.is_allowed != seen.is_allowed || known.seen.decider != seen.decider;
+    let is_changed = known.observation.is_allowed != seen.is_allowed || known.observation.decider != seen.decider;
     now.since(known.last_at) >= if is_changed { CHANGED_FLOW_INTERVAL } else { UNCHANGED_FLOW_INTERVAL }
 }

@@ -141,7 +141,7 @@ fn main_target(changes: &[ChangeEntry], action: &str, command: &Command, after: 
         Command::ReplaceServerRoot { root, .. } => Some(root.id),
         Command::CommitRestore { .. } => return Some("backup".into()),
         Command::Import(_) => return Some("import".into()),
-        Command::FollowActivation { .. } => after.roots().mesh().active().map(|root| root.made.id),
+        Command::FollowActivation { .. } => after.roots().mesh().active().map(|root| root.material.id),
         _ => None,
     };
     let (root, kind) = (root.map(|root| format!("root/{root}")), action.split('.').next());

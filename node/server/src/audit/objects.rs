@@ -126,13 +126,13 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
             let value = json!({
                 "CA": if *ca == Ca::Mesh { "mesh" } else { "server" },
                 "Phase": it.phase.as_str(),
-                "Provider": it.made.provider,
-                "KeyType": it.made.key_kind.as_str(),
-                "NotAfter": it.made.not_after.to_string(),
-                "CrossSignedBy": it.bridge.as_ref().map(|cross_cert| cross_cert.signed_by.to_string()),
-                "SealedTo": recipients(it.made.sealed_key.as_ref()),
+                "Provider": it.material.provider,
+                "KeyType": it.material.key_kind.as_str(),
+                "NotAfter": it.material.not_after.to_string(),
+                "CrossSignedBy": it.cross_cert.as_ref().map(|cross_cert| cross_cert.signed_by.to_string()),
+                "SealedTo": recipients(it.material.sealed_key.as_ref()),
             });
-            (format!("root/{}", it.made.id), value)
+            (format!("root/{}", it.material.id), value)
         }
         StateRecord::TaintedRoot(it) => {
             (format!("root/{}/taint", it.root), json!({ "Reason": it.reason, "Compromised": it.is_compromised }))
@@ -154,7 +154,7 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
         }
         StateRecord::ExternalProvider(it) => {
             let value =
-                json!({ "Type": it.kind, "Location": it.place, "SettingsWrittenAt": it.written_at.to_string() });
+                json!({ "Type": it.kind, "Location": it.location, "SettingsWrittenAt": it.written_at.to_string() });
             (format!("provider/{}", it.id), value)
         }
         StateRecord::Issuer(it) => {

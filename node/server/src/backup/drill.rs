@@ -38,14 +38,15 @@ pub async fn issue_test_certificate(
     state: &State,
     key_factory: &dyn KeyFactory,
 ) -> Result<TestCertificate, StepError> {
-    let mesh_root = state.roots().mesh().active().filter(|root| root.made.provider == BUILTIN);
+    let mesh_root = state.roots().mesh().active().filter(|root| root.material.provider == BUILTIN);
     if let Some(root) = mesh_root.filter(|_| state.cluster().primary().is_none()) {
         return issue_leaf(server, state, root, key_factory).await;
     }
     let root = state.roots().server().active().ok_or("the server CA has no root")?;
     let own = state.cluster().member(server.identity.node).and_then(|member| member.certificate.as_ref());
     let own = &own.ok_or("the recovered server has no certificate")?.certificate;
-    let id = verify_server_chain(own.as_bytes(), &[], &[root.made.certificate.as_bytes()], server.now, Usage::Server)?;
+    let id =
+        verify_server_chain(own.as_bytes(), &[], &[root.material.certificate.as_bytes()], server.now, Usage::Server)?;
     Ok(TestCertificate { identity: id.to_string(), chain: vec![own.clone()], is_leaf: false })
 }
 
@@ -64,7 +65,7 @@ async fn issue_leaf(
     let to_sign = IssuerToSign { csr, datacenter: datacenter.clone(), server: own.name.clone(), now, ttl, serial };
     let issuer = server.builtin.sign_issuer(root, to_sign).await?.der;
 
-    let root = root.made.certificate.as_bytes();
+    let root = root.material.certificate.as_bytes();
     let facts = CertificateFacts::read(root)?;
     let leaf_issuer = LeafIssuer::new(issuer.clone(), &facts, issuer_key, own.trust_domain.clone(), datacenter)?;
     let id = format!("spiffe://{}/ns/default/dc/{}/svc/{SERVICE}", own.trust_domain, own.datacenter);

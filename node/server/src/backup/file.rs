@@ -79,7 +79,8 @@ impl<'a> Backup<'a> {
         let (state, head) = (State::from_records(records)?, &self.head);
         let is_same_cluster =
             state.cluster().identity().is_some_and(|it| it.id == head.cluster && it.datacenter == head.datacenter);
-        let is_same_signer = state.roots().server().active().is_some_and(|root| root.made.certificate == head.signer);
+        let is_same_signer =
+            state.roots().server().active().is_some_and(|root| root.material.certificate == head.signer);
         if !is_same_cluster || !is_same_signer || state.index() != head.index {
             return Err(BackupError::Damaged("its header does not match its records".into()));
         }

@@ -50,7 +50,7 @@ impl UnlockedBackup {
     /// Returns the decrypted private key of a root.
     pub fn root_key(&self, root: &NewRoot) -> Option<&[u8]> {
         let is_root =
-            |record: &SealedRecord| matches!(record, SealedRecord::Root(_, found) if found.made.id == root.id);
+            |record: &SealedRecord| matches!(record, SealedRecord::Root(_, found) if found.material.id == root.id);
         self.secrets.keys.iter().find(|(record, _)| is_root(record)).map(|(_, key)| key.as_slice())
     }
 
@@ -107,7 +107,7 @@ impl RecoveredServer<'_> {
         let succession =
             backup.state.roots().succession_key().map(|key| &**key).zip(backup.secrets.succession_key.as_deref());
         let succession = succession.map(|(root, key)| (root, key.as_slice()));
-        let former = backup.state.roots().server().active().map(|root| &root.made);
+        let former = backup.state.roots().server().active().map(|root| &root.material);
         let former = former.and_then(|root| Some((root, backup.root_key(root)?)));
         for (root, key) in succession.into_iter().chain(former).filter(|(root, _)| root.not_after > self.now) {
             let authority =

@@ -44,7 +44,7 @@ impl RecoveryData {
         let datacenters = state.federation().datacenters();
 
         Self {
-            roots: roots.map(|root| (root.made.id, root.phase)).collect(),
+            roots: roots.map(|root| (root.material.id, root.phase)).collect(),
             sealed_secrets: sealed_keys.map(|key| key.ciphertext).collect(),
             reviewer_tokens: auth_methods.filter_map(|method| settings_with_token(method)?.token).collect(),
             management_tokens: management_tokens(state),
@@ -72,5 +72,7 @@ fn management_tokens(state: &State) -> BTreeSet<Digest> {
 /// Returns whether the full sync of a table has finished. A reattachment resets the cursor, and starts another one.
 fn is_replicated(state: &State, table: Table) -> bool {
     let progress = state.federation().replication_progress(table);
-    progress.heard_at != Timestamp::EPOCH && progress.cursor != Cursor::default() && progress.cursor.reading.is_none()
+    progress.last_contact != Timestamp::EPOCH
+        && progress.cursor != Cursor::default()
+        && progress.cursor.reading.is_none()
 }

@@ -81,7 +81,7 @@ pub fn recover(
         recovered.keys.push((record, secret));
     }
     // A genuine backup always has the sealed key of its signer.
-    let has_signer = |(record, _): &(SealedRecord, _)| matches!(record, SealedRecord::Root(_, root) if root.made.certificate == backup.head.signer);
+    let has_signer = |(record, _): &(SealedRecord, _)| matches!(record, SealedRecord::Root(_, root) if root.material.certificate == backup.head.signer);
     if !recovered.keys.iter().any(has_signer) {
         return Err(BackupError::Forged { secret: "the key of the server CA".into() });
     }
@@ -100,7 +100,10 @@ pub fn recover(
 fn matches_certificate(record: &SealedRecord, secret: &[u8], key_factory: &dyn KeyFactory) -> bool {
     let SealedRecord::Root(_, root) = record else { return true };
     let signer = key_factory.import(&Zeroizing::new(String::from_utf8_lossy(secret).into_owned()));
-    match (signer.and_then(|key| key_factory.signer(&key)), CertificateFacts::read(root.made.certificate.as_bytes())) {
+    match (
+        signer.and_then(|key| key_factory.signer(&key)),
+        CertificateFacts::read(root.material.certificate.as_bytes()),
+    ) {
         (Ok(signer), Ok(certificate)) => *signer.public_key() == certificate.public_key,
         _ => false,
     }

@@ -54,7 +54,7 @@ impl ServerPresence {
         let leadership = &status.leadership;
         let state = &replica.state().state;
         let others = state.cluster().members().map(|member| member.node).filter(|node| *node != leadership.node);
-        let answered = |node: &NodeId| status.replication.get(node).and_then(|replication| replication.answered);
+        let answered = |node: &NodeId| status.replication.get(node).and_then(|replication| replication.since_last_ack);
         let absent: BTreeSet<_> = others.filter(|node| answered(node).is_none_or(|ago| ago >= ABSENT_AFTER)).collect();
         let voters = &leadership.membership.voters;
         let is_majority_there = voters.iter().filter(|voter| !absent.contains(voter)).count() > voters.len() / 2;

@@ -33,12 +33,12 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
         ));
     }
     let clocks = now.minus(ahead);
-    let root = state.roots().mesh().active().filter(|root| root.made.not_before > clocks)?;
+    let root = state.roots().mesh().active().filter(|root| root.material.not_before > clocks)?;
     Some(format!(
         "the active root is not valid before {}, but the servers' clocks show {clocks}, so leaves are not valid yet \
          either; the leader rotates to a root that is valid now, unless the active root is signed by your own CA, in \
          which case run `carrack ca rotate`",
-        root.made.not_before
+        root.material.not_before
     ))
 }
 

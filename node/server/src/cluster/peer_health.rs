@@ -57,7 +57,7 @@ pub async fn monitor_peers(context: Arc<ServerContext>, mut stopped: watch::Rece
         biased;
         _ = stopped.wait_for(|stopped| *stopped) => {}
         () = poll_voters(&context) => {}
-        () = context.silence.latency.run(&context.replica) => {}
+        () = context.peer_health.latency.run(&context.replica) => {}
     }
 }
 
@@ -74,12 +74,12 @@ async fn poll_voters(context: &ServerContext) {
         let asked_at = context.replica.cluster_time();
         let answering = context.replica.reachable_voters().await;
         let voters = context.replica.subscribe().borrow().membership.voters.clone();
-        context.silence.record_unreachable(voters.into_iter().filter(|voter| !answering.contains(voter)), asked_at);
+        context.peer_health.record_unreachable(voters.into_iter().filter(|voter| !answering.contains(voter)), asked_at);
         let wrong = context.replica.voter_clocks().await.skewed().collect();
-        *context.silence.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner) = wrong;
+        *context.peer_health.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner) = wrong;
         context
             .metrics
-            .set_unreachable_servers(context.silence.unreachable_servers(context.replica.cluster_time()).len());
+            .set_unreachable_servers(context.peer_health.unreachable_servers(context.replica.cluster_time()).len());
     }
 }
 

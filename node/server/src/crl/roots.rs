@@ -66,8 +66,8 @@ impl Task for RootCrlTask {
             self.discard_outdated(state);
 
             let mut failures = ItemFailures::default();
-            for root in state.roots().mesh().bundle().iter().filter(|root| !root.made.is_key_lost()) {
-                failures.check(format!("root {}", root.made.id), self.update(state, root).await);
+            for root in state.roots().mesh().bundle().iter().filter(|root| !root.material.is_key_lost()) {
+                failures.check(format!("root {}", root.material.id), self.update(state, root).await);
             }
 
             let delay = if lock(&self.unpublished).is_empty() { RECHECK_INTERVAL } else { POLL_INTERVAL };
@@ -104,14 +104,14 @@ impl RootCrlTask {
     /// Returns the root's next CRL. A later revocation does not replace an unpublished CRL, which would restart its
     /// wait.
     async fn next_signed(&self, state: &State, root: &Root) -> Result<Option<Arc<CrlRecord>>, StepError> {
-        if let Some(record) = lock(&self.unpublished).get(&root.made.id) {
+        if let Some(record) = lock(&self.unpublished).get(&root.material.id) {
             return Ok(Some(record.clone()));
         }
 
         let Some(contents) = next_root_crl(state, root, self.context.now())? else { return Ok(None) };
         let serials: Vec<_> = contents.entries.keys().copied().collect();
         let der = self.context.providers.for_root(state, root)?.sign_crl(root, contents).await?;
-        let record = Arc::new(CrlRecord::verify(&root.made, None, der)?);
+        let record = Arc::new(CrlRecord::verify(&root.material, None, der)?);
 
         // Publishing either kind of CRL would immediately require another one.
         if !record.serials.keys().eq(&serials) {
@@ -121,7 +121,7 @@ impl RootCrlTask {
             return Err("the CA provider has signed a CRL that is not valid yet; check the provider's clock".into());
         }
 
-        lock(&self.unpublished).insert(root.made.id, record.clone());
+        lock(&self.unpublished).insert(root.material.id, record.clone());
         Ok(Some(record))
     }
 }

@@ -86,7 +86,7 @@ impl IssuerCrlTask {
         let key = self.keys.held_issuer(issuer.id)?.ok_or("the issuer's key has been deleted")?;
         let root = state.roots().mesh().find(&issuer.root).ok_or("the issuer's root has left the trust bundle")?;
         let crl = contents.sign(&CertificateFacts::read(issuer.certificate.as_bytes())?, &*self.keys.signer(&key)?)?;
-        let record = CrlRecord::verify(&root.made, Some(issuer.certificate.clone()), crl)?;
+        let record = CrlRecord::verify(&root.material, Some(issuer.certificate.clone()), crl)?;
         commit(&self.context.replica, Command::Crl(CrlCommand::Publish(record.into()))).await
     }
 }

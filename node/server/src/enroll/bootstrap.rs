@@ -52,7 +52,7 @@ pub struct BootstrapSettings {
 /// before bootstrap, so no other server ever does this.
 pub struct BootstrapTask {
     pub identity: NodeIdentity,
-    pub beginning: Option<BootstrapSettings>,
+    pub settings: Option<BootstrapSettings>,
     pub replica: Replica,
     pub builtin: Arc<BuiltinProvider>,
     pub keys: Arc<ServerKeys>,
@@ -78,7 +78,7 @@ impl Task for BootstrapTask {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
             let bootstrap = Box::new(self.bootstrap()?);
-            let primary = self.beginning.as_ref().and_then(|beginning| beginning.primary.clone());
+            let primary = self.settings.as_ref().and_then(|beginning| beginning.primary.clone());
             let command = match primary.map(Box::new) {
                 Some(primary) => Command::BootstrapSecondary { bootstrap, primary },
                 None => Command::Bootstrap(bootstrap),
@@ -96,7 +96,7 @@ impl BootstrapTask {
     /// bootstrap command. A retry after a crash generates both again, which is safe because nothing was committed.
     fn bootstrap(&self) -> Result<Bootstrap, StepError> {
         let identity = &self.identity;
-        let beginning = self.beginning.as_ref().ok_or(
+        let beginning = self.settings.as_ref().ok_or(
             "the datacenter was never bootstrapped: start this server with `--recovery-recipient` or \
              `--without-recovery`",
         )?;
@@ -171,7 +171,7 @@ impl FirstServer<'_> {
         self.keys.activate_server(&chain_pem(&signed.der, &chain))?;
         let (not_before, not_after) = (signed.facts.not_before, signed.facts.not_after);
         let certificate =
-            ServerCertificate { certificate: signed.der, public_key, root: root.made.id, not_before, not_after };
+            ServerCertificate { certificate: signed.der, public_key, root: root.material.id, not_before, not_after };
         Ok(Member { certificate: Some(certificate), ..member })
     }
 }
@@ -190,7 +190,15 @@ fn initial_cluster(identity: &NodeIdentity, beginning: &BootstrapSettings) -> Cl
 /// Builds the record of a new, active root CA, as the bootstrap command will store it.
 fn initial_root(made: NewRoot, now: Timestamp) -> Root {
     let (created, modified) = (Revision::default(), Revision::default());
-    Root { made, phase: RootPhase::Active, activation: 1, bridge: None, phase_since: now, created, modified }
+    Root {
+        material: made,
+        phase: RootPhase::Active,
+        activation: 1,
+        cross_cert: None,
+        phase_since: now,
+        created,
+        modified,
+    }
 }
 
 /// Returns the server CA certificates to send after a server's own certificate. The cross-signed certificates from an
@@ -198,7 +206,8 @@ fn initial_root(made: NewRoot, now: Timestamp) -> Root {
 pub(crate) fn served_ca_chain(roots: &RootSet) -> Vec<Der> {
     let bundle = roots.bundle();
     let active = bundle.iter().filter(|root| root.phase == RootPhase::Active);
-    let certificates = active.flat_map(|root| &root.made.chain).chain(bundle.iter().map(|root| &root.made.certificate));
+    let certificates =
+        active.flat_map(|root| &root.material.chain).chain(bundle.iter().map(|root| &root.material.certificate));
     let mut served: Vec<Der> = Vec::new();
     for certificate in certificates {
         if !served.contains(certificate) {
@@ -212,5 +221,5 @@ pub(crate) fn served_ca_chain(roots: &RootSet) -> Vec<Der> {
 /// because a removed server may have their keys.
 pub(crate) fn peer_trust_roots(roots: &RootSet) -> Vec<Der> {
     let trusted = roots.bundle().into_iter().filter(|root: &Arc<Root>| root.phase != RootPhase::Retired);
-    trusted.map(|root| root.made.certificate.clone()).collect()
+    trusted.map(|root| root.material.certificate.clone()).collect()
 }

@@ -111,7 +111,7 @@ pub async fn authenticate(
         secret.map_err(|_| Status::permission_denied("the server cannot read its join secret; see its log"))?;
     let binding = peer.and_then(|peer| peer.binding).filter(|binding| secret.is_valid(REQUEST, *binding, &proof.mac));
     let binding = binding.ok_or_else(|| Status::permission_denied("the server has a different join secret"))?;
-    peer.inspect(|peer| peer.place.mark_authenticated());
+    peer.inspect(|peer| peer.slot.mark_authenticated());
     if proof.datacenter != datacenter.as_str() {
         let wanted = Redacted::new(&proof.datacenter);
         return Err(Status::permission_denied(format!("the server is in datacenter `{datacenter}`, not `{wanted}`")));

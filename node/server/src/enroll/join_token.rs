@@ -103,7 +103,7 @@ pub async fn create_join_token(
     let (secret, created) = (text.digest(), Revision::default());
     let token = JoinToken { secret, node_name, expires_at, consumed: None, created };
     let command = match maker.filter(|_| applied.state.cluster().supports(JOIN_TOKEN_CREATORS)) {
-        Some(maker) => Command::CreateJoinTokenBy { token, maker },
+        Some(maker) => Command::CreateJoinTokenBy { token, creator: maker },
         None => Command::CreateJoinToken(token),
     };
     commit(context, command, request).await?;

@@ -64,7 +64,7 @@ impl NewToken {
         context.entropy.fill(&mut *secret);
         Ok(Self {
             secret,
-            pin: root.made.certificate.digest(),
+            pin: root.material.certificate.digest(),
             addresses: state.cluster().members().map(|member| member.addresses.grpc.clone()).collect(),
             expires_at: context.replica.cluster_time().plus(ttl),
         })

@@ -74,7 +74,7 @@ mod tests {
             trust_domain: "a.example".parse().unwrap(),
             document: document.into(),
             endpoint: Some(BundleEndpoint { url: "https://a.example/bundle".into(), profile: BundleProfile::Web }),
-            came_at: Timestamp::EPOCH,
+            received_at: Timestamp::EPOCH,
             created: Revision(1),
             modified: Revision(1),
         };

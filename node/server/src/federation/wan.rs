@@ -18,7 +18,7 @@ use carrack_authority::{
     key::{Der, PublicKey},
     mesh::ProxyReport,
     root::Root,
-    rotation::Standing,
+    rotation::RotationProgress,
     spiffe::Name,
     time::Timestamp,
     x509::authority::SignedCertificate,
@@ -458,7 +458,7 @@ impl PrimaryPort for PrimaryWanClient {
                 let digest = |bytes: &[u8]| bytes.try_into().ok().map(Digest);
                 let ending =
                     digest(&response.ending_digest).map(|digest| (Timestamp(response.ending_after_ms), digest));
-                let digests = TableDigests { lasting: digest(&response.digest), ending };
+                let digests = TableDigests { permanent: digest(&response.digest), expiring: ending };
                 let (mut change, to, is_all, primary_revision) =
                     follow_response_from_wire(response).map_err(|error| unreadable(&error))?;
                 if let Change::DatacentersAndServers(all) | Change::DatacentersAndLimits(all, _) = &mut change
@@ -468,7 +468,7 @@ impl PrimaryPort for PrimaryWanClient {
                 }
                 Ok(ReplicationMessage { change, to, is_all, primary_revision, digests })
             });
-            Ok(ReplicationStream { server, heard: heard.boxed() })
+            Ok(ReplicationStream { server, messages: heard.boxed() })
         }
         .boxed()
     }
@@ -535,7 +535,7 @@ impl PrimaryPort for PrimaryWanClient {
     fn report_rotation_status<'a>(
         &'a self,
         primary: &'a Datacenter,
-        standing: Standing,
+        standing: RotationProgress,
         proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {

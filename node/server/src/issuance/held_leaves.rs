@@ -44,6 +44,6 @@ fn renewed_roots(context: &ServerContext, state: &State, leaves: &LeafCache) -> 
 
     let mut roots = leaves.roots();
     roots.extend(listeners.filter_map(|leaf| leaf.root(state)));
-    roots.extend(state.roots().mesh().active().map(|root| root.made.id));
+    roots.extend(state.roots().mesh().active().map(|root| root.material.id));
     roots
 }

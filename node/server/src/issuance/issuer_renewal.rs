@@ -146,7 +146,7 @@ impl PendingRequestTimer {
         let wait = KeyBackoff::after(*waiting, request.key, now);
         *waiting = Some(wait);
         let was_reachable = state.cluster().primary().is_none()
-            || state.federation().replication_progress(Table::Ca).heard_at > wait.since.plus(wait.patience / 2);
+            || state.federation().replication_progress(Table::Ca).last_contact > wait.since.plus(wait.patience / 2);
         (was_reachable && now >= wait.since.plus(wait.patience)).then_some(wait.key)
     }
 }
@@ -317,7 +317,8 @@ impl OwnIssuerTask {
     fn activate_newest_issuer(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
         let (active, now) = (state.roots().mesh().active(), self.replica.cluster_time());
         let newest = active.and_then(|root| {
-            let own = state.issuance().issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.made.id);
+            let own =
+                state.issuance().issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.material.id);
             // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
             // issuer was signed while the clocks were wrong.
             let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
@@ -337,7 +338,7 @@ impl OwnIssuerTask {
         let signer = self.keys.signer(&key)?;
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
-        let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
+        let root_facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
         let certificate = issuer.certificate.as_bytes();
         check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.cluster_time())?;
         // Self-test the key, so that invalid signatures are detected here instead of by every client.
@@ -351,7 +352,7 @@ impl OwnIssuerTask {
             return Err(StepError::from(format!("{text}: {error}")));
         }
         self.issuance_service.set_issuer(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
-        log::info!(issuer = %issuer.id, root = %root.made.id, until = %issuer.not_after, "activated this server's issuer");
+        log::info!(issuer = %issuer.id, root = %root.material.id, until = %issuer.not_after, "activated this server's issuer");
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use std::{
 use carrack_authority::{
     State, WatchKey,
     id::KeyId,
-    issuance::Keeper,
+    issuance::HolderId,
     key::KeyKind,
     plan::reissue::is_drained_and_retired,
     plan::renew::{RECHECK_INTERVAL, renew_at},
@@ -35,7 +35,7 @@ const ISSUER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The mesh certificate of one listener.
 pub struct ListenerLeaf {
     /// The TLS identity that the listener presents.
-    pub shown: Arc<ServerIdentity>,
+    pub tls_identity: Arc<ServerIdentity>,
     /// A label that distinguishes this leaf from the server's other leaves.
     slot: &'static str,
     /// The name of the renewal task in logs and in `carrack status`.
@@ -58,7 +58,7 @@ impl ListenerLeaf {
         about: &'static str,
         identity: fn(&ServerContext) -> Result<Identity, StepError>,
     ) -> Self {
-        Self { shown: Arc::default(), slot, about, identity, kept: Mutex::default() }
+        Self { tls_identity: Arc::default(), slot, about, identity, kept: Mutex::default() }
     }
 
     /// Returns the root of the current leaf.
@@ -119,17 +119,17 @@ impl ListenerLeafTask {
     async fn renew(&self) -> Result<Step, StepError> {
         let context = &self.context;
         let identity = (self.leaf.identity)(context)?;
-        let key = context.key_maker.generate(KeyKind::EcP256)?;
-        let signer = context.key_maker.signer(&key)?;
+        let key = context.key_factory.generate(KeyKind::EcP256)?;
+        let signer = context.key_factory.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
-        let (keeper, slot) = (Keeper::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
+        let (keeper, slot) = (HolderId::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
         let (granted, dns_names) = (IssuanceCredential::Server, DnsNameSelection::Requested);
         let issued = context
             .issuance_service
-            .issue(IssueRequest { subject: LeafSubject::Csr(csr), granted, keeper, slot, ttl: None, dns_names })
+            .issue(IssueRequest { subject: LeafSubject::Csr(csr), granted, holder: keeper, slot, ttl: None, dns_names })
             .await?;
         let chain_pem = chain_pem(&issued.certificate, &issued.chain);
-        self.leaf.shown.set_credential(&ServerCredential { key, chain_pem })?;
+        self.leaf.tls_identity.set_credential(&ServerCredential { key, chain_pem })?;
         let issuance = &issued.issuance;
         let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
         let kept = LeafRenewalSchedule { issuer: issuance.issuer, not_before: issuance.not_before, at };

@@ -9,7 +9,7 @@ use carrack_agent::{
 };
 use carrack_authority::{
     acl::{AccessorId, Token},
-    issuance::{Issuance, Keeper},
+    issuance::{HolderId, Issuance},
     key::KeyKind,
     plan::reissue::early_renewal_window,
     root::RootPhase,
@@ -39,8 +39,8 @@ impl LocalLeafSource {
         let own = &self.0.identity;
         let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         IssueRequest {
-            subject: LeafSubject::NewKey { factory: self.0.key_maker.clone(), kind: LEAF_KEY_KIND, id },
-            keeper: Keeper::Server(own.node),
+            subject: LeafSubject::NewKey { factory: self.0.key_factory.clone(), kind: LEAF_KEY_KIND, id },
+            holder: HolderId::Server(own.node),
             // A new leaf supersedes the previous one in the same slot, so each token gets its own slot.
             slot: Some(token.accessor.to_string()),
             granted: IssuanceCredential::Token(token),

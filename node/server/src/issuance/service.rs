@@ -25,7 +25,7 @@ use carrack_authority::{
     acme::{AcmeCommand, Finalization, is_acme_slot},
     error_text::variant_words,
     id::{KeyId, NodeId, Revision},
-    issuance::{Grant, Issuance, Keeper, Review, SLOT_BYTES_MAX, ServiceAccount},
+    issuance::{Grant, HolderId, Issuance, Review, SLOT_BYTES_MAX, ServiceAccount},
     issuer::Issuer,
     key::{Der, Signer},
     leaf::LeafIssuer,
@@ -94,7 +94,7 @@ pub struct IssueRequest {
     /// The credential that authorizes the request.
     pub granted: IssuanceCredential,
     /// The party that will hold the leaf.
-    pub keeper: Keeper,
+    pub holder: HolderId,
     /// A label that distinguishes several leaves that one holder has for the same identity. If `None`, the label is
     /// derived from the public key.
     pub slot: Option<String>,
@@ -149,10 +149,10 @@ impl ActiveIssuer {
         trust_domain: TrustDomain,
         datacenter: Name,
     ) -> Result<Self, StepError> {
-        let root_facts = CertificateFacts::read(root.made.certificate.as_bytes())?;
+        let root_facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
         let certificate = issuer.certificate.clone();
         let leaf_issuer = LeafIssuer::new(certificate, &root_facts, signer, trust_domain, datacenter)?;
-        Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::for_root(&root.made)? })
+        Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::for_root(&root.material)? })
     }
 
     /// Returns the certificates to send after a leaf that expires at `not_after`.
@@ -450,14 +450,14 @@ pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
         return "a new issuer, which waits until the CRL subscribers have loaded its CRL".into();
     }
     let what = "no valid issuer under the active root";
-    let has_ended = state.roots().mesh().active().is_some_and(|root| root.made.not_after <= state.now());
+    let has_ended = state.roots().mesh().active().is_some_and(|root| root.material.not_after <= state.now());
     match (has_ended, state.cluster().primary()) {
         (true, None) => format!("{what}, which has expired: replace it with `carrack ca rotate`"),
         (true, Some(primary)) => {
             format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
         }
         (false, Some(primary)) => format!("{what}, and only the primary datacenter `{primary}` can sign a new issuer"),
-        (false, None) if state.roots().mesh().active().is_some_and(|root| root.made.is_key_lost()) => {
+        (false, None) if state.roots().mesh().active().is_some_and(|root| root.material.is_key_lost()) => {
             format!("{what}, whose key is lost: `carrack ca status` shows the rotation that replaces it")
         }
         (false, None) => what.into(),

@@ -119,11 +119,11 @@ impl CompromiseTask {
 /// the new one.
 pub fn compromise_rotation(state: &State) -> Result<Command, StepError> {
     let active = state.roots().mesh().active().ok_or("there is no active root")?;
-    let (provider, key_kind) = (active.made.next_provider(), state.roots().ca_config().config.key_kind);
+    let (provider, key_kind) = (active.material.next_provider(), state.roots().ca_config().config.key_kind);
     Ok(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Compromise,
-        expected_active: active.made.id,
-        wanted: RootSource::Generated { provider, key_kind },
+        expected_active: active.material.id,
+        source: RootSource::Generated { provider, key_kind },
         is_cross_signed: false,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,

@@ -52,7 +52,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub struct FederatedBundlesTask {
     pub replica: Replica,
     pub clock: TlsClock,
-    pub troubles: Arc<BundleFetchStatus>,
+    pub fetch_status: Arc<BundleFetchStatus>,
 }
 
 impl Task for FederatedBundlesTask {
@@ -74,13 +74,13 @@ impl Task for FederatedBundlesTask {
             let (mut fetches, mut running) = (FuturesUnordered::new(), BTreeSet::new());
             loop {
                 let state = &observed.state;
-                self.troubles.forget_deleted(state);
+                self.fetch_status.forget_deleted(state);
                 let (has_leader, is_leader) = self.leadership();
                 let mut pause = RECHECK_INTERVAL;
                 for bundle in state.federation().federated_bundles().filter(|_| state.cluster().primary().is_none()) {
                     let Some(endpoint) = &bundle.endpoint else { continue };
                     pause = pause.min(CHECK_INTERVAL);
-                    let due_in = self.troubles.due_in(bundle, is_leader);
+                    let due_in = self.fetch_status.due_in(bundle, is_leader);
                     if !due_in.is_zero() {
                         pause = pause.min(due_in);
                     } else if has_leader && running.insert(bundle.trust_domain.clone()) {
@@ -133,13 +133,13 @@ impl FederatedBundlesTask {
         let (current, interval, error) = match result.await {
             Ok((current, interval)) => (current, interval, None),
             Err(error) => {
-                if self.troubles.last_error(&bundle).as_ref() != Some(&error) {
+                if self.fetch_status.last_error(&bundle).as_ref() != Some(&error) {
                     log::warn!(%trust_domain, url = endpoint.url, error, "a federated bundle cannot be refreshed");
                 }
                 (bundle.clone(), poll_interval(stored.refresh_hint).min(RETRY_INTERVAL_MAX), Some(error))
             }
         };
-        self.troubles.record(LastFetch {
+        self.fetch_status.record(LastFetch {
             bundle: current,
             was_leader: is_leader,
             next: Instant::now() + interval,
@@ -196,7 +196,7 @@ impl FederatedBundlesTask {
 /// (SPIFFE Federation section 5.2.2.4).
 fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, String> {
     if state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain) {
-        return Ok(state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect());
+        return Ok(state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect());
     }
     let bundle = state.federation().federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());
     bundle.map(|bundle| bundle.roots).filter(|roots| !roots.is_empty()).ok_or_else(|| {

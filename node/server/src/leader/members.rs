@@ -131,7 +131,7 @@ fn is_reachable(status: &Status, voter: NodeId) -> bool {
 /// Returns how many log entries a server is behind. Returns `None` if it has not responded recently or has not
 /// replicated any entry.
 fn known_lag(replication: &Replication) -> Option<u64> {
-    let is_there = replication.answered.is_some_and(|ago| ago <= LIVENESS_TIMEOUT);
+    let is_there = replication.since_last_ack.is_some_and(|ago| ago <= LIVENESS_TIMEOUT);
     (is_there && replication.matched.is_some()).then_some(replication.behind)
 }
 
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn of_a_server_that_never_answered_or_answers_no_more_nothing_is_known() {
         let known = |matched, answered: Option<u64>| {
-            known_lag(&Replication { matched, behind: 3, answered: answered.map(Duration::from_millis) })
+            known_lag(&Replication { matched, behind: 3, since_last_ack: answered.map(Duration::from_millis) })
         };
         assert_eq!(known(Some(7), Some(100)), Some(3));
         assert_eq!(known(None, Some(100)), None, "an empty log of thirteen entries is not one that has caught up");

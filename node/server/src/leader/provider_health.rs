@@ -53,7 +53,7 @@ impl Task for ProviderHealthTask {
         async move {
             let state = &observed.state;
             let active = state.roots().mesh().active();
-            let active = active.filter(|active| state.roots().external_provider(&active.made.provider).is_some());
+            let active = active.filter(|active| state.roots().external_provider(&active.material.provider).is_some());
             let others = standby_providers(state);
             if active.is_none() {
                 lock(&self.providers.credentials).clear();
@@ -124,19 +124,19 @@ impl ProviderHealthTask {
             .check_next_root(&next)
             .await
             .map_err(|error| format!("cannot rotate to the provider's new root {root}: {}", format_chain(&error)))?;
-        if !provider.can_cross_sign() || !can_cross_sign(&active.made) {
+        if !provider.can_cross_sign() || !can_cross_sign(&active.material) {
             return Err(format!(
                 "the CA provider `{}` has the new root {root}, but the active root cannot cross-sign it; run \
                  `carrack ca rotate --without-cross-signing` to rotate anyway",
-                active.made.provider
+                active.material.provider
             )
             .into());
         }
-        let (provider, key_kind) = (active.made.provider.clone(), state.roots().ca_config().config.key_kind);
+        let (provider, key_kind) = (active.material.provider.clone(), state.roots().ca_config().config.key_kind);
         let request = RotationRequest {
             cause: RotationCause::FollowsProvider,
-            expected_active: active.made.id,
-            wanted: RootSource::Generated { provider, key_kind },
+            expected_active: active.material.id,
+            source: RootSource::Generated { provider, key_kind },
             is_cross_signed: true,
             pauses_before_activation: false,
             ack_timeout: ACK_TIMEOUT,
@@ -151,19 +151,23 @@ impl ProviderHealthTask {
 /// of a rotation.
 fn standby_providers(state: &State) -> BTreeSet<&str> {
     let roots = state.roots().mesh();
-    let active = roots.active().map(|active| active.made.provider.as_str());
+    let active = roots.active().map(|active| active.material.provider.as_str());
     let bundle = roots.bundle();
-    let next =
-        state.roots().rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
-    let is_other =
-        |id: &&str| active != Some(*id) && (next == Some(*id) || bundle.iter().any(|root| root.made.provider == **id));
+    let next = state
+        .roots()
+        .rotation()
+        .and_then(|rotation| rotation.root_to_generate.as_ref())
+        .map(|(provider, _)| provider.as_str());
+    let is_other = |id: &&str| {
+        active != Some(*id) && (next == Some(*id) || bundle.iter().any(|root| root.material.provider == **id))
+    };
     state.roots().external_providers().map(|record| record.id.as_str()).filter(is_other).collect()
 }
 
 /// Returns the time until which every server of this datacenter can issue leaves without the CA provider.
 fn issues_until(state: &State, active: &Root) -> Timestamp {
     let is_live = |phase: IssuerPhase| phase == IssuerPhase::Live;
-    let live = state.issuance().issuers().filter(|issuer| is_live(issuer.phase) && issuer.root == active.made.id);
+    let live = state.issuance().issuers().filter(|issuer| is_live(issuer.phase) && issuer.root == active.material.id);
     live.map(|issuer| issuer.not_after).min().unwrap_or(state.now())
 }
 
@@ -174,5 +178,5 @@ fn should_rotate_to(state: &State, active: &Root, root: &KeyId) -> bool {
     let was_taken_back = state.roots().last_rolled_back().is_some_and(|taken| taken.rotation.root == Some(*root));
     let is_free =
         state.roots().check_may_rotate(state.cluster()).is_ok() && !state.cluster().clock().is_unreliable(state.now());
-    state.cluster().supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.made.id
+    state.cluster().supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.material.id
 }

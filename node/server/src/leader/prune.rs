@@ -34,7 +34,7 @@ impl PruneTask {
     /// Releases the provider's resources for a root. A provider failure does not prevent the root's removal from the
     /// trust bundle.
     async fn release_root(&self, state: &State, id: &KeyId) {
-        let Some(root) = state.roots().mesh().find(id).filter(|root| !root.made.is_key_lost()) else { return };
+        let Some(root) = state.roots().mesh().find(id).filter(|root| !root.material.is_key_lost()) else { return };
         let left = match self.providers.for_root(state, root) {
             Ok(provider) => provider.release_root(root).await,
             Err(error) => Err(error),

@@ -116,7 +116,7 @@ impl RotateTask {
         Err(format!(
             "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root; run `carrack ca \
              rotate --without-cross-signing` to rotate anyway, or change the schedule with `carrack ca schedule`",
-            active.made.provider
+            active.material.provider
         )
         .into())
     }
@@ -140,7 +140,7 @@ impl RotateTask {
                 }
                 Ok(())
             }
-            RotationStep::Abandon { rotation, begins_at } => {
+            RotationStep::Abandon { rotation, valid_from: begins_at } => {
                 propose(&self.replica, Command::RollBack { rotation }).await?;
                 log::warn!(
                     %rotation,
@@ -208,13 +208,13 @@ impl RotateTask {
         };
         let wanted = CrossCertToSign {
             request,
-            next_root: new.made.certificate.clone(),
+            next_root: new.material.certificate.clone(),
             trust_domain: cluster.trust_domain.clone(),
             now: self.replica.cluster_time(),
             serial: random_serial(&*self.entropy),
         };
         let bridge = Box::new(provider.cross_sign(former, wanted).await?);
-        propose(&self.replica, Command::CrossSignRoot { root, expected, bridge }).await?;
+        propose(&self.replica, Command::CrossSignRoot { root, expected, cross_cert: bridge }).await?;
         log::info!(%root, %signed_by, "the active root has cross-signed the new root");
         Ok(())
     }

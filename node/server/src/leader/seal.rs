@@ -78,7 +78,7 @@ impl SealTask {
 pub(crate) fn reseal_command(record: SealedRecord, anew: SealedKey) -> Command {
     match record {
         SealedRecord::Root(ca, root) => {
-            Command::ResealRoot { ca, root: root.made.id, expected: root.modified, sealed: anew }
+            Command::ResealRoot { ca, root: root.material.id, expected: root.modified, sealed: anew }
         }
         SealedRecord::TokenSecretKey(key) => {
             let resealed = TokenSecretKey { sealed: anew, ..*key };

@@ -103,5 +103,5 @@ pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Times
     } else {
         builtin.generate_next_server_root(&cluster.id, &cluster.datacenter, now, &seal_to, former)?
     };
-    Ok(Command::ReplaceServerRoot { expected_active: former.made.id, root: Box::new(root) })
+    Ok(Command::ReplaceServerRoot { expected_active: former.material.id, root: Box::new(root) })
 }

@@ -86,7 +86,7 @@ impl SignTask {
         let certificate = ServerCertificate {
             certificate: signed.der,
             public_key: wanted.request.public_key,
-            root: wanted.root.made.id,
+            root: wanted.root.material.id,
             not_before: signed.facts.not_before,
             not_after: signed.facts.not_after,
         };

@@ -16,7 +16,7 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The leader task that removes lost servers. It runs only after an operator has started the server as the sole
 /// survivor, and only until the other servers are removed.
 pub struct SurvivorTask {
-    pub me: NodeId,
+    pub own_id: NodeId,
     pub replica: Replica,
     pub data: Arc<DataDirectory>,
 }
@@ -39,7 +39,7 @@ impl Task for SurvivorTask {
             if !self.data.is_recovery_requested()? {
                 return Ok(Step::Idle(IDLE_INTERVAL));
             }
-            let mut others = observed.state.cluster().members().filter(|member| member.node != self.me && !member.is_leaving);
+            let mut others = observed.state.cluster().members().filter(|member| member.node != self.own_id && !member.is_leaving);
             let Some(other) = others.next() else {
                 // New servers may join from now on, and must not be mistaken for lost ones after a restart.
                 self.data.clear_recovery_request()?;

@@ -50,7 +50,7 @@ pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAler
     let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.cluster_time()));
     let bundle = state.roots().mesh().bundle();
     let alerts = bundle.iter().filter_map(|root| {
-        let id = root.made.id;
+        let id = root.material.id;
         let problem = match state.cluster().primary() {
             None => root_problem(state, root)?,
             Some(primary) => {
@@ -65,7 +65,7 @@ pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAler
 }
 
 fn root_problem(state: &State, root: &Root) -> Option<String> {
-    let id = root.made.id;
+    let id = root.material.id;
     let server =
         state.revocation().compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
     let is_being_replaced =
@@ -112,7 +112,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
 
 /// Describes a root that is not compromised itself, but makes verifiers accept the root `revoked`.
 fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
-    let id = root.made.id;
+    let id = root.material.id;
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     let next = match root.phase {
         RootPhase::Retired => format!(
@@ -126,7 +126,7 @@ fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
             format!("{}; the leader then removes the root", replacement_step(state, None, None))
         }
         _ if replaces_cross_signer(state, root) => "The leader rotates the root, and then removes it".into(),
-        _ if is_generated(&root.made) => "Run `carrack ca rotate`; the leader then removes the root".into(),
+        _ if is_generated(&root.material) => "Run `carrack ca rotate`; the leader then removes the root".into(),
         _ => {
             "carrack never replaces a root that an operator has supplied for this reason. Rotate to a root with a new \
               key, for example with `carrack ca csr` and `carrack ca import`; the leader then removes this one"
@@ -168,7 +168,7 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
         (_, Some(CompromiseStep::Wait(CompromiseBlocker::BundleFull))) => {
             let bundle = state.roots().mesh().bundle();
             if let Some(oldest) = bundle.iter().find(|root| root.phase == RootPhase::Retired) {
-                let id = oldest.made.id;
+                let id = oldest.material.id;
                 return format!(
                     "The trust bundle is full: make room for a new root with `carrack ca revoke --root {id} --force`"
                 );
@@ -209,7 +209,7 @@ pub fn remote_removal_advice(datacenter: &Name, node: NodeId) -> String {
 /// Returns a problem if an agent of this server knows of a revocation that this datacenter has lost.
 pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String> {
     let (agent, root) = context.agents.disputed_root(|id| state.roots().mesh().find(id).is_some())?;
-    let is_active = state.roots().mesh().active().is_some_and(|active| active.made.id == root);
+    let is_active = state.roots().mesh().active().is_some_and(|active| active.material.id == root);
     let rotate = if is_active { "`carrack ca rotate --without-cross-signing`, and then " } else { "" };
     Some(format!(
         "the agent `{agent}` reports that root {root} or one of its issuers was revoked, but this datacenter has \
@@ -223,7 +223,8 @@ pub fn lost_revocation(context: &ServerContext, state: &State) -> Option<String>
 /// such time does not count towards a stall.
 pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (RotationPlan, Timestamp) {
     let now = context.replica.cluster_time();
-    let absent: BTreeSet<NodeId> = context.silence.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
+    let absent: BTreeSet<NodeId> =
+        context.peer_health.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
     let next = rotate(state, now, &Presence { absent_servers: absent, ..context.wait_presence() });
     let mut held_at = lock(&context.reports().rotation_held_at);
     if is_waiting_intentionally(&next.waits) {
@@ -246,16 +247,16 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
         let problem = context.reports().current(primary, now)?.stalled_rotation?;
         return Some(format!("in the primary datacenter {}, {problem}", primary.name));
     }
-    let error = match context.replica.status().heard_leader {
+    let error = match context.replica.status().reachable_leader {
         Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
-        _ => context.troubles.error_for(ROTATE),
+        _ => context.task_errors.error_for(ROTATE),
     };
     let Some(rotation) = state.roots().rotation() else {
         return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));
     };
     let (next, held_at) = observe_rotation(context, state);
     let published_at = rotation.root.and_then(|id| state.roots().mesh().find(&id)).map(|root| root.phase_since);
-    let progress_at = rotation.began_at.max(published_at.unwrap_or_default()).max(held_at);
+    let progress_at = rotation.started_at.max(published_at.unwrap_or_default()).max(held_at);
     // A stolen issuer key stays usable while the rotation waits for a mesh.
     let has_revoked_issuer = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
     for blocker in next.waits.iter().filter(|_| has_revoked_issuer) {
@@ -329,13 +330,13 @@ mod tests {
             id: Revision(7),
             cause: RotationCause::Operator,
             former: KeyId([1; 20]),
-            to_make: None,
+            root_to_generate: None,
             root: None,
             is_cross_signed: true,
             is_paused: false,
             is_forced: false,
             ack_timeout: ACK_TIMEOUT,
-            began_at: Timestamp::EPOCH,
+            started_at: Timestamp::EPOCH,
             activated_at: None,
             modified: Revision(7),
         };
@@ -351,7 +352,8 @@ mod tests {
     #[test]
     fn a_rotation_is_stalled_by_a_failing_step_or_a_long_wait_but_not_by_a_deliberate_wait() {
         let name = Name::parse("datacenter", "dc2").unwrap();
-        let detail = Detail::Datacenter { name, last_report: None, lacks: RemotePrerequisite::Root, has_active: true };
+        let detail =
+            Detail::Datacenter { name, last_report: None, missing: RemotePrerequisite::Root, has_active: true };
         let behind = [wait(WaitKind::SecondaryReady, WaitState::Blocking, detail.clone())];
         let overdue = || wait(WaitKind::SecondaryReady, WaitState::NeedsDecision, detail.clone());
         let blocking = |kind| wait(kind, WaitState::Blocking, Detail::None);

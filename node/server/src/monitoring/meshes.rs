@@ -120,7 +120,7 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
             restart_steps(MeshKind::Linkerd)
         ));
     }
-    let post_quantum = state.roots().mesh().active().map(|it| it.made.key_kind).filter(|it| it.is_post_quantum());
+    let post_quantum = state.roots().mesh().active().map(|it| it.material.key_kind).filter(|it| it.is_post_quantum());
     for mesh in [MeshKind::Linkerd, MeshKind::Istio]
         .into_iter()
         .filter(|mesh| state.roots().has_mesh(state.issuance(), *mesh, now))

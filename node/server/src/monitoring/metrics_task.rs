@@ -98,7 +98,7 @@ fn federation_reading(context: &ServerContext) -> FederationReading {
         TableReading {
             name: table.as_str(),
             revision: progress.cursor.revision.0,
-            silent_seconds: now.since(progress.heard_at).as_secs(),
+            silent_seconds: now.since(progress.last_contact).as_secs(),
             stream: stream.map(|stream| StreamReading { is_open: stream.is_open, lag: stream.lag }),
         }
     };
@@ -118,10 +118,10 @@ pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
         let in_use = roots.iter().filter(|root| root.phase != RootPhase::Retired);
         watched.extend(in_use.map(|root| WatchedCertificate {
             kind,
-            id: root.made.id.to_string(),
+            id: root.material.id.to_string(),
             server: None,
-            not_before: root.made.not_before,
-            not_after: root.made.not_after,
+            not_before: root.material.not_before,
+            not_after: root.material.not_after,
         }));
     }
     let signing = state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live);

@@ -156,7 +156,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
     let reports = context.reports();
     ReportResponse {
         settings: reports.own_settings.get().cloned().unwrap_or_default(),
-        rotation_error: context.troubles.error_for(ROTATE),
+        rotation_error: context.task_errors.error_for(ROTATE),
         datacenters: lock(&reports.datacenters).values().cloned().collect(),
         backup_problem: context.backups.schedule.problem(context.replica.cluster_time()),
         audit_problem: context.audit.as_ref().and_then(|audit| audit.problem()),
@@ -237,7 +237,7 @@ pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<St
 
 fn issuing_problem(context: &ServerContext) -> Option<String> {
     let (state, leader) = (&context.replica.state().state, context.replica.subscribe().borrow().leader);
-    let unreachable = context.silence.unreachable_servers(context.replica.cluster_time());
+    let unreachable = context.peer_health.unreachable_servers(context.replica.cluster_time());
     let leader = leader.filter(|leader| unreachable.iter().any(|(node, _)| node == leader));
     let problem = match leader.and_then(|leader| state.cluster().member(leader)) {
         Some(leader) => Some(format!(

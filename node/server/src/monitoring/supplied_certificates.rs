@@ -47,8 +47,8 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
     };
     let mut watched = Vec::new();
     for root in state.roots().mesh().bundle().iter().filter(|root| root.phase != RootPhase::Retired) {
-        let first = sorted(&root.made.chain).first().copied();
-        watched.extend(first.map(|it| WatchedCertificate::new(CertificateKind::RootChain, root.made.id, it)));
+        let first = sorted(&root.material.chain).first().copied();
+        watched.extend(first.map(|it| WatchedCertificate::new(CertificateKind::RootChain, root.material.id, it)));
     }
     for bundle in state.federation().federated_bundles() {
         let last = document::read(&bundle.document).ok().and_then(|bundle| sorted(&bundle.roots).pop());

@@ -138,7 +138,7 @@ pub async fn write_update(
     let mut rotation = root.map(|root| rotation_to(session, view.state(), root, wanted)).transpose()?.map(Box::new);
     let mut warnings = wanted.warnings.clone();
     if let Some(rotation) = &rotation {
-        warnings.extend(review_next_root(session, view.state(), &rotation.wanted, rotation.is_cross_signed, mode)?);
+        warnings.extend(review_next_root(session, view.state(), &rotation.source, rotation.is_cross_signed, mode)?);
     }
     // New settings for the active provider are not stored yet, and its old ones may no longer work.
     let is_external = chosen.record.is_none()
@@ -163,7 +163,7 @@ pub async fn write_update(
     if let Some((expected, provider)) = chosen.record {
         log::warn!(
             id = provider.id,
-            place = provider.place,
+            place = provider.location,
             accessor = view.accessor.map(log::display),
             "an operator is writing the settings of a CA provider"
         );
@@ -197,8 +197,11 @@ async fn restore_lost_key(
     state: &State,
     wanted: &CaConfigUpdate,
 ) -> Result<Option<Vec<Command>>, ServiceError> {
-    let root =
-        state.roots().mesh().active().filter(|it| it.made.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
+    let root = state
+        .roots()
+        .mesh()
+        .active()
+        .filter(|it| it.material.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
     let key = wanted.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
     let Some((root, source)) = root.zip(key.or(wanted.outside.as_ref().map(KeySource::Provider))) else {
         return Ok(None);
@@ -237,7 +240,7 @@ fn next_root(session: &dyn Session, state: &State, wanted: &CaConfigUpdate) -> R
     Ok(RootRequest {
         key_kind: wanted.key(state.roots().ca_config().config.key_kind)?.kind(),
         ttl: wanted.config.root_ttl,
-        lives_below: (wanted.config.leaf_ttl, wanted.config.intermediate_ttl),
+        subordinate_ttls: (wanted.config.leaf_ttl, wanted.config.intermediate_ttl),
         ..RootRequest::new(state, cluster, session.now(), format!("next-{}", state.index()))
     })
 }
@@ -305,11 +308,11 @@ fn import(
         }
         Err(ProviderError::Supplied(refused)) => match same_root_in_bundle(&refused, root_cert, state) {
             Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
-            Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.made.key_kind)),
-            Some(root) if root.made.is_key_lost() => Err(ServiceError::Conflict(format!(
+            Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.material.key_kind)),
+            Some(root) if root.material.is_key_lost() => Err(ServiceError::Conflict(format!(
                 "{refused}; the imported root is retired, and its key is lost. To reactivate it, run `carrack ca \
                  restore-key --root {} --private-key FILE`, and then `carrack ca rollback`",
-                root.made.id
+                root.material.id
             ))),
             Some(_) => Err(ServiceError::Conflict(format!(
                 "{refused}; the imported root is retired but still in the trust bundle: `carrack ca rollback` \
@@ -338,18 +341,18 @@ fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: 
         return None;
     };
     let root = state.roots().mesh().find(other)?;
-    (root_cert.trim().is_empty() || is_same_root(root_cert, &root.made, state.now())).then_some(root)
+    (root_cert.trim().is_empty() || is_same_root(root_cert, &root.material, state.now())).then_some(root)
 }
 
 /// Handles an import of the already active root. This is a no-op, or an error if a rotation is replacing that root.
 fn reimport_active_root(state: &State, root: &Root) -> Result<ImportedRoot, ServiceError> {
     match state.roots().rotation() {
-        Some(rotation) if rotation.former == root.made.id => Err(ServiceError::Conflict(format!(
+        Some(rotation) if rotation.former == root.material.id => Err(ServiceError::Conflict(format!(
             "the imported root is already active, but rotation {} is replacing it: cancel the rotation with \
              `carrack ca rollback`",
             rotation.id
         ))),
-        _ => Ok(ImportedRoot::Active(root.made.key_kind)),
+        _ => Ok(ImportedRoot::Active(root.material.key_kind)),
     }
 }
 
@@ -358,7 +361,7 @@ fn provider_generated_root(
     state: &State,
     key_kind: KeyKind,
 ) -> Result<RootSource, ServiceError> {
-    let provider = active_root(state)?.made.next_provider();
+    let provider = active_root(state)?.material.next_provider();
     session
         .server()
         .providers
@@ -388,8 +391,8 @@ fn rotation_to(
             )?;
     Ok(RotationRequest {
         cause: RotationCause::Configuration,
-        expected_active: active.made.id,
-        wanted: root,
+        expected_active: active.material.id,
+        source: root,
         is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,

@@ -9,7 +9,7 @@ use carrack_authority::{
     State,
     compromise::CompromisedServer,
     id::KeyId,
-    issuance::{Grant, Issuance, Keeper},
+    issuance::{Grant, HolderId, Issuance},
     member::Member,
     mesh::{MeshKind, OutdatedMesh},
     party::PartyId,
@@ -18,7 +18,7 @@ use carrack_authority::{
         waits::{Presence, Renewal, Waits, waits},
     },
     root::{Root, RootPhase},
-    rotation::{LastRotation, Rotation, RotationCause, Standing},
+    rotation::{LastRotation, Rotation, RotationCause, RotationProgress},
     spiffe::Name,
     time::{Timestamp, format_go_duration},
 };
@@ -56,7 +56,7 @@ pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceEr
     let now = server.now();
     let mut status = status(state, now, &server.wait_presence())?;
     // Only the leader knows why a rotation step is failing.
-    if let (Some(rotation), Some(message)) = (&mut status.rotation, server.troubles.error_for(ROTATE)) {
+    if let (Some(rotation), Some(message)) = (&mut status.rotation, server.task_errors.error_for(ROTATE)) {
         rotation.waits.push(message.clone());
         rotation.wait_details.push(RotationWait { kind: WaitKind::StepFailed, message, ..RotationWait::default() });
     }
@@ -82,12 +82,12 @@ pub fn remote_leader_name(server: &ServerContext, state: &State) -> Option<Strin
 
 fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus, ServiceError> {
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
-    let own = (cluster.datacenter.clone(), state.own_standing(|node| presence.absent_servers.contains(&node)));
+    let own = (cluster.datacenter.clone(), state.own_progress(|node| presence.absent_servers.contains(&node)));
     let others = state
         .federation()
         .datacenters()
-        .filter_map(|other| Some((other.name.clone(), state.roots().standing_of(&other.name)?.standing.clone())));
-    let reports: Vec<(Name, Standing)> = std::iter::once(own).chain(others).collect();
+        .filter_map(|other| Some((other.name.clone(), state.roots().progress_of(&other.name)?.progress.clone())));
+    let reports: Vec<(Name, RotationProgress)> = std::iter::once(own).chain(others).collect();
     Ok(CaStatus {
         datacenter: cluster.datacenter.to_string(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).to_string(),
@@ -141,11 +141,11 @@ fn compromised_entry(state: &State, server: &CompromisedServer) -> CompromisedEn
 }
 
 fn server_root(state: &State, root: &Root) -> ServerRootEntry {
-    let shows = |member: &&Arc<Member>| member.certificate.as_ref().is_some_and(|shown| shown.root == root.made.id);
+    let shows = |member: &&Arc<Member>| member.certificate.as_ref().is_some_and(|shown| shown.root == root.material.id);
     ServerRootEntry {
-        id: root.made.id.to_string(),
+        id: root.material.id.to_string(),
         phase: root.phase.as_str().into(),
-        not_after: root.made.not_after.to_string(),
+        not_after: root.material.not_after.to_string(),
         servers: state.cluster().members().filter(shows).map(|member| member.name.to_string()).collect(),
     }
 }
@@ -198,7 +198,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         is_cross_signed: rotation.is_cross_signed,
         paused: rotation.is_paused,
         forced: rotation.is_forced,
-        began_at: rotation.began_at.to_string(),
+        began_at: rotation.started_at.to_string(),
         activated_at: rotation.activated_at.map(|at| at.to_string()),
         rolls_back: rotation.cause == RotationCause::RollBack,
         irreversible: rotation.cause == RotationCause::Compromise
@@ -208,8 +208,14 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
     }
 }
 
-fn root_entry(state: &State, root: &Root, now: Timestamp, presence: &Presence, reports: &[(Name, Standing)]) -> CaRoot {
-    let id = root.made.id;
+fn root_entry(
+    state: &State,
+    root: &Root,
+    now: Timestamp,
+    presence: &Presence,
+    reports: &[(Name, RotationProgress)],
+) -> CaRoot {
+    let id = root.material.id;
     let leaves = reports.iter().filter_map(|(name, report)| {
         let left = report.for_root(&id)?;
         let last = Some(left.last_not_after).filter(|last| *last > Timestamp::EPOCH);
@@ -236,11 +242,11 @@ fn root_entry(state: &State, root: &Root, now: Timestamp, presence: &Presence, r
         phase: root.phase.as_str().into(),
         since: root.phase_since.to_string(),
         activation: root.activation,
-        key_type: root.made.key_kind.to_string(),
-        provider: root.made.provider.clone(),
-        not_before: root.made.not_before.to_string(),
-        not_after: root.made.not_after.to_string(),
-        cross_cert: root.bridge.as_ref().map(|cross_cert| CrossCertEntry {
+        key_type: root.material.key_kind.to_string(),
+        provider: root.material.provider.clone(),
+        not_before: root.material.not_before.to_string(),
+        not_after: root.material.not_after.to_string(),
+        cross_cert: root.cross_cert.as_ref().map(|cross_cert| CrossCertEntry {
             signed_by: cross_cert.signed_by.to_string(),
             not_after: cross_cert.not_after.to_string(),
         }),
@@ -264,7 +270,7 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
     }
     let pods = state
         .issuance()
-        .in_use_under(root.made.id)
+        .in_use_under(root.material.id)
         .filter(|record| matches!(*record.issuance.grant, Grant::ServiceAccount(_)));
     pods.fold((0, None), |(count, last), record| (count + 1, last.max(Some(record.issuance.pod_refresh_at()))))
 }
@@ -293,9 +299,9 @@ fn remaining_leaves(waits: &Waits<'_>, root: KeyId) -> RemainingLeaves {
 }
 
 fn unattended_entry(leaf: &Issuance, renewal: &Renewal) -> UnattendedEntry {
-    let removed_holder = match (renewal, &leaf.holder.keeper) {
-        (Renewal::HolderRemoved, Keeper::Agent(node)) => Some(format!("agent {node}")),
-        (Renewal::HolderRemoved, Keeper::Server(node)) => Some(format!("server {node}")),
+    let removed_holder = match (renewal, &leaf.holder.id) {
+        (Renewal::HolderRemoved, HolderId::Agent(node)) => Some(format!("agent {node}")),
+        (Renewal::HolderRemoved, HolderId::Server(node)) => Some(format!("server {node}")),
         _ => None,
     };
 
@@ -315,14 +321,14 @@ fn holder_name(holder: &PartyId) -> String {
     holder.to_string().replacen('/', " ", 1)
 }
 
-fn datacenters(state: &State, reports: &[(Name, Standing)], now: Timestamp) -> Vec<DatacenterProgress> {
+fn datacenters(state: &State, reports: &[(Name, RotationProgress)], now: Timestamp) -> Vec<DatacenterProgress> {
     let reported = reports.iter().map(|(name, report)| DatacenterProgress {
         name: name.to_string(),
         activation: report.activation,
         halted: report.is_halted,
         absent_servers: report.absent,
         lagging_agents: report.lagging,
-        reported_at: Some(state.roots().standing_of(name).map_or(now, |last| last.heard_at).to_string()),
+        reported_at: Some(state.roots().progress_of(name).map_or(now, |last| last.received_at).to_string()),
     });
     let has_no_report =
         |name: &Name| state.cluster().primary().is_none() && reports.iter().all(|(other, _)| other != name);

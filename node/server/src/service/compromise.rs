@@ -163,7 +163,7 @@ async fn start_compromise_rotation(session: &dyn Session, state: &State) -> Resu
 /// Returns the id of the rotation, started because of a compromise, that replaces the root that was active in the
 /// earlier state `before`. The rotation may already have finished.
 fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
-    let former = before.roots().mesh().active()?.made.id;
+    let former = before.roots().mesh().active()?.material.id;
     let last = now.roots().last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
     let mut rotations = now.roots().rotation().map(|rotation| &**rotation).into_iter().chain(last);
     rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)

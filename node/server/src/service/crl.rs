@@ -149,7 +149,7 @@ pub(super) fn issuer_advice(state: &State, issuer: impl Display) -> String {
 
 /// Describes the revoked and withdrawn issuers that the CRL of `root` does not list.
 fn incomplete_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<String> {
-    let id = root.made.id;
+    let id = root.material.id;
     let unlisted = unlisted_issuers(state, &id);
     let (issuer, _) = unlisted.iter().find(|(_, (_, revoked_at))| now.since(*revoked_at) >= SIGNING_GRACE)?;
 
@@ -157,7 +157,7 @@ fn incomplete_root_crl(state: &State, root: &Root, now: Timestamp) -> Option<Str
         "`carrack status` in the primary datacenter shows the reason".into()
     } else if state.require_issuer_withdrawals().is_err() {
         "Run `carrack upgrade finish` in every datacenter".into()
-    } else if root.made.is_key_lost() {
+    } else if root.material.is_key_lost() {
         format!("The root's key is lost: run `carrack ca restore-key`, or `carrack ca revoke --root {id}`")
     } else {
         "The CA provider must be available to sign it. A CRL from Vault is published 5 minutes later".into()

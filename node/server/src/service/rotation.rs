@@ -60,7 +60,7 @@ pub async fn start(
     let (partner_wait, skips_wait) = (wanted.partner_wait(session, view.state())?, wanted.skips_partner_wait);
     let allows_self_signed = wanted.allows_self_signed;
     let request = wanted.request(view.state(), &session.server().providers, session.now())?;
-    let warnings = review_next_root(session, view.state(), &request.wanted, request.is_cross_signed, mode)?.into();
+    let warnings = review_next_root(session, view.state(), &request.source, request.is_cross_signed, mode)?.into();
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
         view.state().roots().check_may_rotate(view.state().cluster())?;
@@ -122,7 +122,7 @@ pub(super) fn review_next_root(
 
     let mut warnings = post_quantum::review(session, state, next, is_cross_signed, mode)?;
     warnings.extend(crl_warning.or_else(|| company_crl_sign_warning(next)));
-    let active = &active_root(state)?.made;
+    let active = &active_root(state)?.material;
     warnings.extend(Warning::for_root_key(next.key_kind()).filter(|_| active.key_kind != next.key_kind()));
     let meshes = rotation_warnings(state, active.id, next, is_cross_signed, session.now());
     warnings.extend(meshes.into_iter().map(|message| Warning::new(WarningCode::MeshTrustAnchors, message)));
@@ -160,7 +160,7 @@ fn require_skippable_wait(state: &State) -> Result<(), ServiceError> {
 
 fn ensure_no_rotation(state: &State) -> Result<(), ServiceError> {
     let Some(rotation) = state.roots().rotation() else { return Ok(()) };
-    let (id, began_at) = (rotation.id, rotation.began_at);
+    let (id, began_at) = (rotation.id, rotation.started_at);
     Err(ServiceError::Conflict(format!(
         "rotation {id}, started at {began_at}, is still in progress: see `carrack ca status`, or cancel it with \
          `carrack ca rollback {id}`"
@@ -179,7 +179,7 @@ pub async fn plan(
     state.roots().check_may_rotate(state.cluster())?;
     let (partner_wait, allows_self_signed) = (wanted.partner_wait(session, state)?, wanted.allows_self_signed);
     let request = wanted.request(state, &session.server().providers, session.now())?;
-    let warnings = review_next_root(session, state, &request.wanted, request.is_cross_signed, Mode::Plan)?.into();
+    let warnings = review_next_root(session, state, &request.source, request.is_cross_signed, Mode::Plan)?.into();
     let next_root = check_providers(session, state, &request, allows_self_signed).await?;
 
     let cross_signer = request.is_cross_signed.then_some(request.expected_active);
@@ -191,7 +191,7 @@ pub async fn plan(
         is_cross_signed: request.is_cross_signed,
         partner_wait,
         next_root: next_root.filter(|_| involves_external_provider(state, &request)),
-        former_root_company_signed: has_parent_ca(&active_root(state)?.made),
+        former_root_company_signed: has_parent_ca(&active_root(state)?.material),
         renewals_per_second: Some(session.server().renewals_per_second),
         warnings,
     })
@@ -200,8 +200,8 @@ pub async fn plan(
 /// Returns whether an external provider holds the active root or the next one.
 pub fn involves_external_provider(state: &State, request: &RotationRequest) -> bool {
     let is_external = |provider: &str| state.roots().external_provider(provider).is_some();
-    state.roots().mesh().active().is_some_and(|active| is_external(&active.made.provider))
-        || matches!(&request.wanted, RootSource::Generated { provider, .. } if is_external(provider))
+    state.roots().mesh().active().is_some_and(|active| is_external(&active.material.provider))
+        || matches!(&request.source, RootSource::Generated { provider, .. } if is_external(provider))
 }
 
 /// Fails if a provider would stall the rotation. Returns a description of the next root.
@@ -211,7 +211,7 @@ async fn check_providers(
     request: &RotationRequest,
     allows_self_signed: bool,
 ) -> Result<Option<String>, ServiceError> {
-    let RootSource::Generated { provider, key_kind } = &request.wanted else { return Ok(None) };
+    let RootSource::Generated { provider, key_kind } = &request.source else { return Ok(None) };
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let name = format!("next-{}", state.index());
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, session.now(), name) };
@@ -282,15 +282,15 @@ impl ValidatedOptions {
             WITHOUT_CROSS_SIGNING_OPTION,
         )? && self.is_cross_signed;
         let key_kind = self.key_kind.unwrap_or(state.roots().ca_config().config.key_kind);
-        let provider = self.provider.unwrap_or_else(|| active.made.next_provider());
+        let provider = self.provider.unwrap_or_else(|| active.material.next_provider());
         providers.by_name(state, &provider).map_err(|error| ServiceError::Invalid(format!("Provider: {error}")))?;
         let wanted = RootSource::Generated { provider, key_kind };
         let is_cross_signed = is_cross_signed
             && provider_accepts_next_root(state, active, &wanted, providers, false, WITHOUT_CROSS_SIGNING_OPTION)?;
         Ok(RotationRequest {
             cause: RotationCause::Operator,
-            expected_active: active.made.id,
-            wanted,
+            expected_active: active.material.id,
+            source: wanted,
             is_cross_signed,
             pauses_before_activation: self.pauses_before_activation,
             ack_timeout: self.ack_timeout,

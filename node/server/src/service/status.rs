@@ -78,7 +78,7 @@ fn bundle(state: &State) -> BundleStatus {
         BundleAcknowledgementEntry {
             node_name: member.name.to_string(),
             acknowledged: report.map(|report| report.bundle.0),
-            acknowledged_at: report.map(|report| report.told_at.to_string()),
+            acknowledged_at: report.map(|report| report.reported_at.to_string()),
             lagging_count: report.map_or(0, |report| report.lagging.count),
             lagging: report
                 .map(|report| report.lagging.named.iter().map(ToString::to_string).collect())
@@ -95,7 +95,7 @@ fn ca(state: &State, last_error: Option<String>) -> CaSummary {
     let roots = state.roots().mesh();
     CaSummary {
         initialized: roots.active().is_some(),
-        active_root_id: roots.active().map(|root| root.made.id.to_string()),
+        active_root_id: roots.active().map(|root| root.material.id.to_string()),
         roots: roots.bundle().iter().map(|root| root_entry(root)).collect(),
         issuers: state.issuance().issuers().map(|issuer| issuer_entry(state, issuer)).collect(),
         last_error,
@@ -104,9 +104,9 @@ fn ca(state: &State, last_error: Option<String>) -> CaSummary {
 
 fn root_entry(root: &Root) -> RootSummary {
     RootSummary {
-        id: root.made.id.to_string(),
+        id: root.material.id.to_string(),
         phase: root.phase.as_str().into(),
-        not_after: root.made.not_after.to_string(),
+        not_after: root.material.not_after.to_string(),
     }
 }
 

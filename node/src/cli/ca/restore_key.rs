@@ -75,8 +75,8 @@ async fn roots_without_key(client: &Client) -> Result<Vec<String>, CliError> {
 
 /// Returns the root with this ID in the backup's trust bundle.
 fn find_root(backup: &UnlockedBackup, id: &str) -> Option<NewRoot> {
-    let root = backup.state.roots().mesh().bundle().into_iter().find(|root| root.made.id.to_string() == id);
-    root.map(|root| root.made.clone())
+    let root = backup.state.roots().mesh().bundle().into_iter().find(|root| root.material.id.to_string() == id);
+    root.map(|root| root.material.clone())
 }
 
 /// Returns the request that restores the key of root `id`, or `None` if the backup does not show where that key is.

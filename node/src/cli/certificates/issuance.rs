@@ -5,7 +5,7 @@ use std::time::Duration;
 use carrack_authority::{
     acl::AccessorId,
     id::{Digest, NodeId},
-    issuance::{EMPTY_HEAD, Grant, Holder, Issuance, Keeper, Review, ServiceAccount, link},
+    issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, Review, ServiceAccount, link},
     spiffe::{Identity, Name},
     time::Timestamp,
     x509::leaf_name::LeafName,
@@ -237,13 +237,13 @@ fn grant(text: &str) -> Option<Grant> {
 fn holder(text: &str) -> Option<Holder> {
     let (keeper, slot) = text.split_once(" slot ")?;
     let keeper = match keeper.split_once(' ')? {
-        ("agent", node) => Keeper::Agent(Name::parse("node", node).ok()?),
-        ("pod", pod) => Keeper::Pod(pod.into()),
-        ("login", accessor) => Keeper::Login(accessor_id(accessor)?),
-        ("server", node) => Keeper::Server(NodeId(node.parse().ok()?)),
+        ("agent", node) => HolderId::Agent(Name::parse("node", node).ok()?),
+        ("pod", pod) => HolderId::Pod(pod.into()),
+        ("login", accessor) => HolderId::Login(accessor_id(accessor)?),
+        ("server", node) => HolderId::Server(NodeId(node.parse().ok()?)),
         _ => return None,
     };
-    Some(Holder { keeper, slot: slot.into() })
+    Some(Holder { id: keeper, slot: slot.into() })
 }
 
 fn accessor_id(text: &str) -> Option<AccessorId> {

@@ -105,7 +105,7 @@ impl Dev {
                     .cluster()
                     .member(context.identity.node)
                     .is_some_and(|member| member.addresses == advertised_addresses(server.config()));
-                context.removal_reason().is_some() || (status.heard_leader.is_some() && can_issue && is_current)
+                context.removal_reason().is_some() || (status.reachable_leader.is_some() && can_issue && is_current)
             };
             wait_briefly(&format!("datacenter {name}"), || servers.iter().all(is_settled), progress).await;
         }
@@ -230,7 +230,7 @@ fn describe_unready(servers: &[Server], count: usize) -> String {
         let context: &Arc<carrack_server::context::ServerContext> = server.context();
         let status = context.replica.status();
         let troubles: Vec<String> =
-            context.troubles.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
+            context.task_errors.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
         let issues = if context.issuance_service.issuer().is_some() {
             "has an issuer certificate"
         } else {

@@ -283,7 +283,7 @@ async fn wait_for_bootstrap(server: &Server) {
         }
     };
     if timeout(BOOTSTRAP_TIMEOUT, begun).await.is_err() {
-        for (task, trouble) in context.troubles.list() {
+        for (task, trouble) in context.task_errors.list() {
             tracing::error!(task, trouble, "the datacenter has not finished initializing");
         }
     }

@@ -103,7 +103,7 @@ fn augment(command: Command, keys: impl Iterator<Item = (&'static Schema, &'stat
         };
         let argument = Arg::new(key.name)
             .long(key.flag)
-            .help(format!("{} [env: {}{default}]", key.about, schema.variable(key)))
+            .help(format!("{} [env: {}{default}]", key.help, schema.variable(key)))
             .help_heading("Settings");
         let action = if key.is_list() { ArgAction::Append } else { ArgAction::Set };
         command.arg(match key.is_switch() {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use carrack_authority::{
     mesh::{ProxyCount, ProxyReport, RootProxies},
     root::ROOTS_MAX,
-    rotation::{RootStanding, Standing, TaintedRoot},
+    rotation::{RootProgress, RotationProgress, TaintedRoot},
     time::Timestamp,
 };
 
@@ -23,8 +23,8 @@ pub(super) fn tainted_from_wire(tainted: &wan::TaintedRoot) -> Result<TaintedRoo
 }
 
 /// Converts a datacenter's report of its root rotation progress to its protobuf form.
-pub fn rotation_progress_to_wire(standing: &Standing) -> wan::StandRequest {
-    let roots = standing.roots.iter().map(|root| wan::RootStanding {
+pub fn rotation_progress_to_wire(standing: &RotationProgress) -> wan::StandRequest {
+    let roots = standing.roots.iter().map(|root| wan::RootProgress {
         root: Bytes::copy_from_slice(&root.root.0),
         is_acknowledged: root.is_acknowledged,
         has_issuers: root.has_issuers,
@@ -87,10 +87,10 @@ fn check_root_count(field: &'static str, count: usize) -> Result<(), MalformedMe
 }
 
 /// Parses a datacenter's report of its root rotation progress.
-pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<Standing, MalformedMessage> {
+pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<RotationProgress, MalformedMessage> {
     check_root_count("root rotation progress", request.roots.len())?;
     let roots = request.roots.into_iter().map(|root| {
-        Ok(RootStanding {
+        Ok(RootProgress {
             root: key_id_from_wire("root", &root.root)?,
             is_acknowledged: root.is_acknowledged,
             has_issuers: root.has_issuers,
@@ -99,7 +99,7 @@ pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<Standin
             last_not_after: Timestamp(root.last_not_after_ms),
         })
     });
-    Ok(Standing {
+    Ok(RotationProgress {
         activation: request.activation,
         is_halted: request.is_halted,
         roots: roots.collect::<Result<_, MalformedMessage>>()?,

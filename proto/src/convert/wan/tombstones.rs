@@ -46,7 +46,7 @@ fn tombstone_to_wire(tombstone: &Tombstone) -> wan::Tombstone {
         Withdrawn::JwtKey(id) => Subject::JwtKey(id.0.to_vec().into()),
         Withdrawn::RootKey(id) => Subject::RootKey(id.0.to_vec().into()),
         Withdrawn::Root(id) => Subject::Root(id.0.to_vec().into()),
-        Withdrawn::Partner { trust_domain, came_at } => {
+        Withdrawn::Partner { trust_domain, received_at: came_at } => {
             Subject::Partner(wan::DeletedPartner { trust_domain: trust_domain.to_string(), stored_at_ms: came_at.0 })
         }
         Withdrawn::Revisions { cluster, after, before } => {
@@ -78,7 +78,7 @@ fn tombstone_from_wire(tombstone: wan::Tombstone) -> Result<Tombstone, Malformed
         Subject::Root(id) => Withdrawn::Root(key_id_from_wire("revoked root", &id)?),
         Subject::Partner(partner) => Withdrawn::Partner {
             trust_domain: partner.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?,
-            came_at: Timestamp(partner.stored_at_ms),
+            received_at: Timestamp(partner.stored_at_ms),
         },
         Subject::Revisions(lost) => Withdrawn::Revisions {
             cluster: uuid_from_wire("cluster", &lost.cluster)?,

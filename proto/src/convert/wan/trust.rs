@@ -46,7 +46,7 @@ pub(super) fn bundle_to_wire(bundle: &FederatedBundle) -> wan::FederatedBundle {
         document: bundle.document.clone(),
         url: endpoint.map(|endpoint| endpoint.url.clone()).unwrap_or_default(),
         endpoint_id: endpoint_id.unwrap_or_default(),
-        came_at_ms: bundle.came_at.0,
+        came_at_ms: bundle.received_at.0,
     }
 }
 
@@ -59,7 +59,7 @@ pub(super) fn bundle_from_wire(bundle: &wan::FederatedBundle) -> Result<Federate
         trust_domain: bundle.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?,
         document: bundle.document.clone(),
         endpoint: (!bundle.url.is_empty()).then(|| BundleEndpoint { url: bundle.url.clone(), profile }),
-        came_at: Timestamp(bundle.came_at_ms),
+        received_at: Timestamp(bundle.came_at_ms),
         created: Revision(0),
         modified: Revision(0),
     })

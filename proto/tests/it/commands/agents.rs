@@ -70,7 +70,7 @@ pub(crate) fn acknowledgement() -> Command {
 
 pub(crate) fn acknowledgement_records() -> [StateRecord; 2] {
     let (node, bundle, told_at) = (NodeId(195), Revision(196), Timestamp(197));
-    let told = Acknowledgement { node, bundle, lagging: lagging(), told_at, modified: Revision(198) };
+    let told = Acknowledgement { node, bundle, lagging: lagging(), reported_at: told_at, modified: Revision(198) };
     [StateRecord::Acknowledgement(told), StateRecord::Modified(WatchKey::Acknowledgements, Revision(199))]
 }
 

@@ -7,7 +7,9 @@ use carrack_proto::stored::{Kind, Schema, decode, encode};
 use serde::{Serialize, de::DeserializeOwned};
 
 /// Variants that were renamed after their release. The golden files never change, so they keep the serde name.
-const SERDE_NAMES: [(&str, &str); 6] = [
+const SERDE_NAMES: [(&str, &str); 8] = [
+    ("AnnounceProgress", "AnnounceStanding"),
+    ("RotationProgress", "Standing"),
     ("CrossSignRoot", "BridgeRoot"),
     ("ExternalProvider", "OutsideProvider"),
     ("PendingActivation", "HeardActivation"),

@@ -118,7 +118,7 @@ fn provider() -> ExternalProvider {
     ExternalProvider {
         id: "vault-1".into(),
         kind: "vault".into(),
-        place: "https://vault:8200 pki".into(),
+        location: "https://vault:8200 pki".into(),
         settings: sealed(),
         written_at: Timestamp(36),
         created: Revision(37),
@@ -158,7 +158,7 @@ fn bundles() -> [FederatedBundle; 2] {
         trust_domain: "other.org".parse().unwrap(),
         document: "{}".into(),
         endpoint: Some(BundleEndpoint { url: "https://other.org".into(), profile }),
-        came_at: Timestamp(49),
+        received_at: Timestamp(49),
         created: Revision(50),
         modified: Revision(51),
     })
@@ -206,7 +206,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::PruneServerRoot { root: KeyId([1; 20]), expected: Revision(2) },
         Command::ReportCompromise { datacenter: name("dc2"), node: NodeId(3), reason: "stolen".into() },
         Command::CloseCompromise { datacenter: name("dc2"), node: NodeId(4) },
-        Command::CreateJoinTokenBy { token: join_token(), maker: AccessorId(Uuid::from_u128(8)) },
+        Command::CreateJoinTokenBy { token: join_token(), creator: AccessorId(Uuid::from_u128(8)) },
         Command::PutRole { expected: Revision(13), role: Box::new(role()) },
         Command::DeleteRole { role: role().id },
         followed_roles(),
@@ -296,7 +296,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::JwtKey(Arc::new(jwt_key())),
         StateRecord::FederatedBundle(Arc::new(bundles()[1].clone())),
         StateRecord::BundleVersion(BundleVersion { content: Digest([57; 32]), sequence: 58 }),
-        StateRecord::Flow(Arc::new(Flow { seen: seen(), first_at: Timestamp(59), last_at: Timestamp(60) })),
+        StateRecord::Flow(Arc::new(Flow { observation: seen(), first_at: Timestamp(59), last_at: Timestamp(60) })),
         StateRecord::RemovedBy(NodeId(61), Revision(62)),
         StateRecord::BannedRootKey(KeyId([72; 20])),
         StateRecord::PartnerPolling(Arc::new(PartnerPolling {

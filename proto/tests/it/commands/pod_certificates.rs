@@ -4,7 +4,7 @@ use carrack_authority::{
     Command,
     acl::AccessorId,
     id::{KeyId, Revision, Serial},
-    issuance::{Grant, Keeper, ServedPod, ServiceAccount},
+    issuance::{Grant, HolderId, ServedPod, ServiceAccount},
     login::PodBundle,
     spiffe::SpiffePath,
     state::StateRecord,
@@ -31,7 +31,7 @@ pub(crate) fn commands() -> Vec<Command> {
             expected: Revision(1),
             roots: Some([KeyId([2; 20])].into()),
         }),
-        Command::RecordIssuance(issuance(path, grant, Keeper::Pod("shop/web-1".into()))),
+        Command::RecordIssuance(issuance(path, grant, HolderId::Pod("shop/web-1".into()))),
         Command::RecordPodLeaf(issuances()[0].clone(), ["web.internal".parse().unwrap()].into(), served_pod().into()),
         Command::Release { logins: vec![AccessorId(uuid::Uuid::from_u128(3))], leaves: vec![Serial([4; 20])] },
     ]

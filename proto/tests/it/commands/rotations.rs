@@ -9,8 +9,8 @@ use carrack_authority::{
     key::KeyKind,
     root::CrossCert,
     rotation::{
-        Fence, LastRotation, PendingActivation, ReportedStanding, RootSource, RootStanding, Rotation, RotationCause,
-        RotationControl, RotationEnd, RotationRequest, Standing, TaintedRoot,
+        Fence, LastRotation, PendingActivation, ReportedProgress, RootProgress, RootSource, Rotation, RotationCause,
+        RotationControl, RotationEnd, RotationProgress, RotationRequest, TaintedRoot,
     },
     state::StateRecord,
     time::Timestamp,
@@ -34,7 +34,7 @@ pub(crate) fn request(cause: RotationCause, wanted: RootSource) -> RotationReque
     RotationRequest {
         cause,
         expected_active: KeyId([206; 20]),
-        wanted,
+        source: wanted,
         is_cross_signed: true,
         pauses_before_activation: false,
         ack_timeout: Duration::from_secs(207),
@@ -49,8 +49,8 @@ pub(crate) fn made() -> RootSource {
     RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::Ed25519 }
 }
 
-fn standing() -> Standing {
-    let root = RootStanding {
+fn standing() -> RotationProgress {
+    let root = RootProgress {
         root: KeyId([208; 20]),
         is_acknowledged: true,
         has_issuers: false,
@@ -58,7 +58,7 @@ fn standing() -> Standing {
         unexpired: 210,
         last_not_after: Timestamp(211),
     };
-    Standing { activation: 212, is_halted: true, roots: vec![root], absent: 213, lagging: 214 }
+    RotationProgress { activation: 212, is_halted: true, roots: vec![root], absent: 213, lagging: 214 }
 }
 
 fn tainted() -> TaintedRoot {
@@ -74,7 +74,7 @@ pub(crate) fn commands() -> Vec<Command> {
     commands.push(start(RotationCause::Operator, RootSource::Supplied(Box::new(new_root()))));
     commands.extend([
         Command::PublishRotationRoot { rotation, expected, root: Box::new(new_root()) },
-        Command::CrossSignRoot { root, expected, bridge: Box::new(bridge) },
+        Command::CrossSignRoot { root, expected, cross_cert: Box::new(bridge) },
         Command::RollBack { rotation },
         Command::FinishRotation { rotation, expected },
         Command::PruneRoot { root, expected },
@@ -82,10 +82,10 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::RevokeRoot { root, reason: reason(), is_forced: true },
         Command::FollowActivation { activation: 223 },
         Command::SetRotationPeriod { period: Some(Duration::from_secs(224)) },
-        Command::AnnounceStanding {
+        Command::AnnounceProgress {
             datacenter: name("dc2"),
             cluster: Uuid::from_u128(225),
-            standing: Box::new(standing()),
+            progress: Box::new(standing()),
         },
     ]);
     let controls = [RotationControl::Pause, RotationControl::Resume, RotationControl::Force];
@@ -104,13 +104,13 @@ fn rotation() -> Rotation {
         id: Revision(228),
         cause: RotationCause::Operator,
         former: KeyId([229; 20]),
-        to_make: Some(("builtin".into(), KeyKind::EcP384)),
+        root_to_generate: Some(("builtin".into(), KeyKind::EcP384)),
         root: Some(KeyId([230; 20])),
         is_cross_signed: true,
         is_paused: false,
         is_forced: true,
         ack_timeout: Duration::from_secs(231),
-        began_at: Timestamp(232),
+        started_at: Timestamp(232),
         activated_at: Some(Timestamp(233)),
         modified: Revision(234),
     }
@@ -119,13 +119,13 @@ fn rotation() -> Rotation {
 pub(crate) fn records() -> Vec<StateRecord> {
     let ends = [RotationEnd::Finished, RotationEnd::Abandoned, RotationEnd::RolledBack];
     let last = ends.map(|end| LastRotation { rotation: rotation(), end, ended_at: Timestamp(235) });
-    let heard = ReportedStanding { standing: standing(), heard_at: Timestamp(236) };
+    let heard = ReportedProgress { progress: standing(), received_at: Timestamp(236) };
     let mut records = vec![StateRecord::Rotation(Arc::new(rotation()))];
     records.extend(last.map(|last| StateRecord::LastRotation(Arc::new(last))));
     records.extend([
         StateRecord::Fence(Fence { root: KeyId([237; 20]), activation: 238, last_not_after: Timestamp(239) }),
         StateRecord::TaintedRoot(tainted()),
-        StateRecord::Standing(name("dc2"), Arc::new(heard)),
+        StateRecord::RotationProgress(name("dc2"), Arc::new(heard)),
         StateRecord::PendingActivation(PendingActivation { activation: 240, root: KeyId([241; 20]) }),
         StateRecord::PrimaryHalted(true),
         StateRecord::RotationPeriod(Duration::from_secs(242)),

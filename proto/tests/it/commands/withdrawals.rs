@@ -130,7 +130,10 @@ pub(crate) fn tombstones() -> Vec<Tombstone> {
     let subjects = [
         Withdrawn::Token { accessor: ACCESSOR, secret: Digest([26; 32]), created_at: Timestamp(27) },
         Withdrawn::JwtKey(KeyId([28; 20])),
-        Withdrawn::Partner { trust_domain: "partner.example".parse().expect("it is valid"), came_at: Timestamp(29) },
+        Withdrawn::Partner {
+            trust_domain: "partner.example".parse().expect("it is valid"),
+            received_at: Timestamp(29),
+        },
         Withdrawn::RootKey(KeyId([30; 20])),
         Withdrawn::Root(ROOT),
         Withdrawn::Revisions { cluster: Uuid::from_u128(31), after: Revision(32), before: Revision(33) },

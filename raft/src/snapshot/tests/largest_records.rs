@@ -116,7 +116,15 @@ fn root(ca: Ca, number: u32) -> StateRecord {
     let (signed_by, not_before, not_after) = (key(0), Timestamp(0), Timestamp(1));
     let bridge = Some(CrossCert { certificate: certificate(), signed_by, not_before, not_after });
     let (phase, phase_since) = (RootPhase::Retired, Timestamp(0));
-    let root = Root { made, phase, activation: 1, bridge, phase_since, created: Revision(1), modified: Revision(1) };
+    let root = Root {
+        material: made,
+        phase,
+        activation: 1,
+        cross_cert: bridge,
+        phase_since,
+        created: Revision(1),
+        modified: Revision(1),
+    };
     StateRecord::Root(ca, Arc::new(root))
 }
 
@@ -356,7 +364,7 @@ fn bytes_max(record: &StateRecord) -> usize {
         | StateRecord::HandbackHold
         | StateRecord::MeshTrust(..)
         | StateRecord::ProxyReport(..)
-        | StateRecord::Standing(..)
+        | StateRecord::RotationProgress(..)
         | StateRecord::PendingActivation(..)
         | StateRecord::PrimaryHalted(..)
         | StateRecord::RotationPeriod(..)

@@ -86,7 +86,7 @@ fn a_damaged_record_is_an_error() {
     sync(&mut engine);
     assert!(disk.once(DiskFault::FlipBitInSlot(Slot::Identity)));
     let error = engine.get(Slot::Identity).unwrap_err();
-    assert!(matches!(&error, EngineError::Damaged { place, .. } if place == "identity"), "{error}");
+    assert!(matches!(&error, EngineError::Damaged { location: place, .. } if place == "identity"), "{error}");
 }
 
 #[test]

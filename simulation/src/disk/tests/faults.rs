@@ -28,7 +28,9 @@ fn recovery_detects_every_kind_of_log_damage() {
             let error = opened(&disk).recover(Some(10)).unwrap_err();
             match fault {
                 DiskFault::LostWrite => assert!(matches!(error, EngineError::Gap { .. }), "{fault:?}: {error}"),
-                _ => assert!(matches!(&error, EngineError::Damaged { place, .. } if place.starts_with("entry "))),
+                _ => assert!(
+                    matches!(&error, EngineError::Damaged { location: place, .. } if place.starts_with("entry "))
+                ),
             }
             disk.crash();
             assert!(opened(&disk).recover(Some(10)).is_err(), "expected the log to remain damaged after a crash");

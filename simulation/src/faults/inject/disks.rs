@@ -89,7 +89,7 @@ impl FaultInjector {
             let known = starts(&self.shared.servers[&other]).and_then(|starts| starts.others.get(&node.0).copied());
             known.is_some_and(|known| known.start == own.own)
         };
-        let is_older = image.starts().is_some_and(|copied| copied.own.number < own.own.number && copied.is_told);
+        let is_older = image.starts().is_some_and(|copied| copied.own.number < own.own.number && copied.is_announced);
         if !is_older || !self.may_lose_one(server.datacenter) || !others.into_iter().all(is_known) {
             return;
         }

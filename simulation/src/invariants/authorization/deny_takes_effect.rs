@@ -62,13 +62,13 @@ impl Invariant for DenyTakesEffect {
 
     fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
         match event {
-            ClientEvent::Authorized { host, question, is_allowed, reason, asked_at, .. } => {
+            ClientEvent::Authorized { host, question, is_allowed, reason, requested_at: asked_at, .. } => {
                 self.check_decision(context, host, question, (*is_allowed, reason), *asked_at);
             }
             ClientEvent::UpstreamReached { host, serial, sent_at, .. } => {
                 self.check_upstream(context, host, serial, *sent_at)
             }
-            ClientEvent::AgentResponded { agent, what, token, asked_at, .. } => {
+            ClientEvent::AgentResponded { agent, what, token, requested_at: asked_at, .. } => {
                 let agent = &context.shared.agents[agent];
                 if *asked_at >= agent.woke_at() && !agent.has_connected_since_wake() {
                     let text = format!(
@@ -252,7 +252,8 @@ mod tests {
         let fixture = InvariantFixture::new();
         let question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: None };
         let (host, reason) = ("a".into(), String::new());
-        let event = ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, asked_at };
+        let event =
+            ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, requested_at: asked_at };
         invariant().on_client_event(&fixture.context(), &event);
         fixture
     }

@@ -32,10 +32,10 @@ fn check(login: &Login) -> Result<(), String> {
     }
     // A deletion at the same time as the login request counts as earlier, because a client may delete a service account
     // and then log in within one simulation step.
-    if truth.deleted_at.is_some_and(|at| at <= login.asked_at) {
+    if truth.deleted_at.is_some_and(|at| at <= login.requested_at) {
         return Err("the account was deleted before the login request".into());
     }
-    if truth.reviewed_at.is_none_or(|at| at < login.asked_at) {
+    if truth.reviewed_at.is_none_or(|at| at < login.requested_at) {
         return Err("the server did not send a TokenReview to Kubernetes for this login".into());
     }
     if login.granted != [login.service.clone()] {
@@ -56,7 +56,7 @@ mod tests {
             deleted_at: None,
             reviewed_at: Some(20),
         };
-        let mut login = Login { service: "web".into(), granted: vec!["web".into()], truth: None, asked_at: 10 };
+        let mut login = Login { service: "web".into(), granted: vec!["web".into()], truth: None, requested_at: 10 };
         change(&mut login, &mut truth);
         login.truth = Some(truth);
         let fixture = InvariantFixture::new();

@@ -115,10 +115,10 @@ impl Invariant for NoIssueAfterDelete {
                         let now = context.shared.clock.micros();
                         let is_late = |accessor| self.deleted.get(accessor).is_some_and(|at| at + LATE_MICROS < now);
                         if deleted.iter().any(is_late) {
-                            context.shared.mark(CoveragePoint::DeletionHeardLate);
+                            context.shared.mark(CoveragePoint::DeletionReceivedLate);
                         }
                         if replicated.from.revision > Revision(0) && page.is_some_and(|page| page.after.is_none()) {
-                            context.shared.mark(CoveragePoint::ReadAnew);
+                            context.shared.mark(CoveragePoint::TableReread);
                         }
                     }
                 }
@@ -227,7 +227,7 @@ fn check_staleness(
     if context.datacenter == PRIMARY || token.is_local {
         return Ok(());
     }
-    let heard_at = applied.before.federation().replication_progress(Table::Tokens).heard_at;
+    let heard_at = applied.before.federation().replication_progress(Table::Tokens).last_contact;
     if now <= heard_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }

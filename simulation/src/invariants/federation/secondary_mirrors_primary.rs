@@ -156,11 +156,11 @@ impl SecondaryMirrorsPrimary {
 
     fn check_roots(&self, ca: &CaTable) -> Result<(), String> {
         for root in &ca.roots {
-            if !self.roots.contains(&root.made.certificate.digest()) {
-                return Err(format!("the replicated root {} was never published by the primary", root.made.id));
+            if !self.roots.contains(&root.material.certificate.digest()) {
+                return Err(format!("the replicated root {} was never published by the primary", root.material.id));
             }
-            if root.made.sealed_key.is_some() {
-                return Err(format!("the sealed key of root {} was replicated to a secondary", root.made.id));
+            if root.material.sealed_key.is_some() {
+                return Err(format!("the sealed key of root {} was replicated to a secondary", root.material.id));
             }
         }
         Ok(())
@@ -285,7 +285,15 @@ mod tests {
     fn replicate(root: NewRoot) -> Command {
         let (activation, bridge, phase_since) = (1, None, Timestamp(0));
         let (created, modified) = (Revision(1), Revision(1));
-        let root = Root { made: root, phase: RootPhase::Active, activation, bridge, phase_since, created, modified };
+        let root = Root {
+            material: root,
+            phase: RootPhase::Active,
+            activation,
+            cross_cert: bridge,
+            phase_since,
+            created,
+            modified,
+        };
         let (trust_domain, roots) = ("x.example".parse().unwrap(), vec![root]);
         let config = crate::scenario::Scenario::derive(1).ca;
         let change = Change::Ca(Box::new(CaTable { trust_domain, config, roots, activation }));

@@ -19,7 +19,7 @@ pub(crate) fn check_states(shared: &RunContext, states: &BTreeMap<usize, State>)
     }
 
     let active_roots: Vec<_> = states.values().filter_map(|state| state.roots().mesh().active()).collect();
-    if !active_roots.is_empty() && active_roots.iter().all(|root| root.made.sealed_key.is_none()) {
+    if !active_roots.is_empty() && active_roots.iter().all(|root| root.material.sealed_key.is_none()) {
         shared.violate(NAME, "no datacenter has the key of the active root".to_owned());
     }
 }

@@ -57,7 +57,7 @@ impl CertificatesMatchProfile {
             }
             Command::PublishRoot { root, .. } => self.root(&root.certificate),
             Command::PublishRotationRoot { root, .. } => self.root(&root.certificate),
-            Command::CrossSignRoot { root, bridge, .. } => {
+            Command::CrossSignRoot { root, cross_cert: bridge, .. } => {
                 let roots = before.roots().mesh();
                 let (Some(root), Some(former)) = (roots.find(root), roots.find(&bridge.signed_by)) else {
                     return violation(format!(
@@ -170,13 +170,13 @@ impl CertificatesMatchProfile {
 /// Checks that a cross-signed certificate has the new root's subject and key, is signed by the previous root, and has a
 /// path length that allows an issuer below it.
 fn check_cross_cert(certificate: &Der, root: &Root, former: &Root) -> CheckResult {
-    let (facts, new) = (read(certificate)?, read(&root.made.certificate)?);
+    let (facts, new) = (read(certificate)?, read(&root.material.certificate)?);
     let is_the_root = facts.subject == new.subject && facts.public_key == new.public_key && facts.key_id == new.key_id;
     if !is_the_root || !facts.is_ca || facts.path_length != Some(CROSS_CERT_PATH_LENGTH) {
         return violation(format!(
             "expected a cross-signed CA certificate with the subject and key of root {} and path length \
              {CROSS_CERT_PATH_LENGTH}, got {facts:?}",
-            root.made.id
+            root.material.id
         ));
     }
     signed_by(certificate, &facts, former)
@@ -198,11 +198,11 @@ fn check_server_certificate(certificate: &Der, root: &Root) -> CheckResult {
 }
 
 fn signed_by(certificate: &Der, facts: &CertificateFacts, root: &Root) -> CheckResult {
-    let parent = read(&root.made.certificate)?;
+    let parent = read(&root.material.certificate)?;
     if facts.issuer != parent.subject || facts.authority_key_id != parent.key_id || facts.authority_key_id.is_none() {
         return violation(format!(
             "the issuer name or authority key identifier of certificate {} does not match its root {}",
-            facts.public_key.id, root.made.id
+            facts.public_key.id, root.material.id
         ));
     }
     if let Err(error) = CertificateFacts::read_signed_by(certificate.as_bytes(), &parent.public_key) {
@@ -311,7 +311,7 @@ mod tests {
             let facts = read(&dated(number, number, year..2040)).unwrap();
             let mut record = roots::root(facts.key_id.unwrap(), phase, u64::from(number), 1);
             if let StateRecord::Root(_, root) = &mut record {
-                Arc::make_mut(root).made.not_before = facts.not_before;
+                Arc::make_mut(root).material.not_before = facts.not_before;
             }
             record
         });

@@ -91,7 +91,7 @@ impl Invariant for NoIssuanceWhileHalted {
                 datacenter.acknowledged_at = is_halted.then(|| context.shared.clock.micros());
             }
             ClientEvent::ResumeRequested { .. } => datacenter.acknowledged_at = None,
-            ClientEvent::LeafReceived { identity, asked_at, .. }
+            ClientEvent::LeafReceived { identity, requested_at: asked_at, .. }
                 if datacenter.acknowledged_at.is_some_and(|at| at < *asked_at) =>
             {
                 let text =
@@ -170,7 +170,7 @@ impl NoIssuanceWhileHalted {
             let mut newly_replicated =
                 self.halts.range(..=update.to.revision).filter(|(at, _)| **at > expected.replicated_revision);
             if newly_replicated.any(|(_, halt)| halt.micros + PARTITIONED_MICROS < micros) {
-                context.shared.mark(CoveragePoint::HaltHeardLate);
+                context.shared.mark(CoveragePoint::HaltReceivedLate);
             }
         }
         expected.replicated_revision = update.to.revision;

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use carrack_authority::{
     Command, Outcome, State,
     id::{KeyId, NodeId, Serial},
-    issuance::{Holder, Issuance, Keeper},
+    issuance::{Holder, HolderId, Issuance},
     root::RootPhase,
     spiffe::Name,
     time::Timestamp,
@@ -90,7 +90,7 @@ impl NoReissueStorm {
             return Ok(());
         }
         let identity = issuance.identity.to_string();
-        if let Keeper::Agent(node) = &issuance.holder.keeper {
+        if let HolderId::Agent(node) = &issuance.holder.id {
             return self.count_agent_leaf(context, node, issuance, after);
         }
         let requested = self.requested.get(&identity).copied().unwrap_or(0);
@@ -127,7 +127,8 @@ impl NoReissueStorm {
             let root = after.issuance().issuer(id).and_then(|issuer| after.roots().mesh().find(&issuer.root));
             root.is_some_and(|root| root.phase == RootPhase::Active)
         };
-        let phased_out = bundle.map_or(0, |bundle| bundle.told.leaving.keys().filter(|id| is_under_active(id)).count());
+        let phased_out =
+            bundle.map_or(0, |bundle| bundle.update.leaving.keys().filter(|id| is_under_active(id)).count());
         let lost = usize::try_from(agent.starts() + agent.all_connections()).unwrap_or(usize::MAX);
         let rotations = usize::try_from(after.roots().mesh().activation()).unwrap_or(usize::MAX).saturating_sub(1);
         let renamed = service_of(issuance).and_then(|service| self.renamed.get(service)).copied().unwrap_or_default();

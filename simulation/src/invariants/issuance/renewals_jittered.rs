@@ -74,9 +74,9 @@ fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     let Some(caches) = agent.knows() else { return Vec::new() };
     let bundle = caches.followed.bundle();
     let is_leaving =
-        |leaf: &CachedLeafInfo| bundle.as_ref().is_some_and(|it| it.told.leaving.contains_key(&leaf.leaf.issuer));
+        |leaf: &CachedLeafInfo| bundle.as_ref().is_some_and(|it| it.update.leaving.contains_key(&leaf.leaf.issuer));
     let leaves = caches.leaves.list();
-    let planned = leaves.iter().filter(|leaf| leaf.failures == 0 && !leaf.is_told && !is_leaving(leaf));
+    let planned = leaves.iter().filter(|leaf| leaf.failures == 0 && !leaf.is_renewal_requested && !is_leaving(leaf));
     let fraction = |listed: &CachedLeafInfo| {
         let lifetime = listed.leaf.not_before..listed.leaf.not_after;
         let recorded_at = context.shared.book().recorded_at.get(&listed.leaf.serial).copied();

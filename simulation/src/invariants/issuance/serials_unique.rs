@@ -37,7 +37,7 @@ impl Invariant for SerialsUnique {
                 (Command::RecordServerCertificate { certificate, .. }, Outcome::Done) => read(&certificate.certificate),
                 (Command::PublishRoot { root, .. }, Outcome::Done) => read(&root.certificate),
                 (Command::PublishRotationRoot { root, .. }, Outcome::Done) => read(&root.certificate),
-                (Command::CrossSignRoot { bridge, .. }, Outcome::Done) => read(&bridge.certificate),
+                (Command::CrossSignRoot { cross_cert: bridge, .. }, Outcome::Done) => read(&bridge.certificate),
                 (Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. }, Outcome::Done) => {
                     read(&bootstrap.server_root.certificate)
                 }

@@ -22,7 +22,7 @@ pub(crate) struct VoteMonotonic {
 
 impl Invariant for VoteMonotonic {
     fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
-        if !matches!(event, DiskEvent::FileReplaced { name, is_told: true, .. } if name == "high-water") {
+        if !matches!(event, DiskEvent::FileReplaced { name, reported_success: true, .. } if name == "high-water") {
             return;
         }
         let Some(node) = context.stores.for_host(host).and_then(|store| store.node) else { return };

@@ -61,11 +61,13 @@ impl Invariant for CompromisedKeysRetired {
 fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
     let mut mesh = state.roots().mesh().bundle();
     mesh.retain(|root| {
-        root.phase != RootPhase::Retired || !state.roots().tainted(&root.made.id).is_some_and(|it| it.is_compromised)
+        root.phase != RootPhase::Retired
+            || !state.roots().tainted(&root.material.id).is_some_and(|it| it.is_compromised)
     });
     // The servers of a secondary datacenter hold no private keys of mesh roots.
     mesh.retain(|_| state.cluster().primary().is_none());
-    let roots = mesh.iter().map(|root| root.made.id).chain(state.roots().server().active().map(|root| root.made.id));
+    let roots =
+        mesh.iter().map(|root| root.material.id).chain(state.roots().server().active().map(|root| root.material.id));
     roots.chain(state.roots().requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
 }
 

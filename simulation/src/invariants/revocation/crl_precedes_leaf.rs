@@ -96,7 +96,7 @@ pub(in crate::invariants) fn record_urgency(
 /// Returns whether the server of a pending issuer cannot sign, and is not a follower that has just joined.
 fn interrupts_issuance(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {
     let state = &applied.before;
-    let Some(root) = state.roots().mesh().active().filter(|root| root.made.id == new.root) else { return false };
+    let Some(root) = state.roots().mesh().active().filter(|root| root.material.id == new.root) else { return false };
 
     let is_leader =
         running_server(shared, history.datacenter, new.node).is_some_and(|server| *server.host == *applied.host);
@@ -114,7 +114,7 @@ pub(in crate::invariants) fn record_exemptions(
     is_detached: bool,
 ) {
     let (before, after) = (&applied.before, &applied.after);
-    let [was_active, active] = [before, after].map(|state| state.roots().mesh().active().map(|root| root.made.id));
+    let [was_active, active] = [before, after].map(|state| state.roots().mesh().active().map(|root| root.material.id));
     let is_enforced = model.verifiers.values().any(Verifier::is_protected);
     let activated = active.filter(|_| active != was_active && after.cluster().primary().is_none());
     if let Some(root) = activated.and_then(|id| before.roots().mesh().find(&id)) {
@@ -122,10 +122,10 @@ pub(in crate::invariants) fn record_exemptions(
         if is_enforced && must_wait {
             shared.mark(CoveragePoint::RotationWaitedForCrls);
         } else {
-            model.exempt_roots.insert(root.made.id);
+            model.exempt_roots.insert(root.material.id);
         }
         // An issuer that was released early signs only from this activation on, so it shares the root's exemption.
-        for issuer in model.issuers.values_mut().filter(|issuer| issuer.root == root.made.id) {
+        for issuer in model.issuers.values_mut().filter(|issuer| issuer.root == root.material.id) {
             issuer.is_exempt |= issuer.missed_subscribers && !must_wait;
         }
     }
@@ -141,7 +141,7 @@ pub(in crate::invariants) fn record_exemptions(
             // A recovered secondary gets its first issuer before it replicates an activation that its backup lacks.
             let mut active_roots = model.states.values().filter_map(|state| state.roots().mesh().active());
             let is_first = !before.issuance().issuers().any(|old| may_sign(before, old));
-            (is_first && active_roots.any(|root| root.made.id == issuer.root))
+            (is_first && active_roots.any(|root| root.material.id == issuer.root))
                 || (active == Some(issuer.root) && model.exempt_roots.contains(&issuer.root))
         };
         // A verifier that subscribes later must start with a complete set.
@@ -170,7 +170,7 @@ fn may_sign(state: &State, issuer: &Issuer) -> bool {
 fn must_rotation_wait(state: &State, new: &Root, now: Timestamp) -> bool {
     let Some((rotation, old)) = state.roots().rotation().zip(state.roots().mesh().active()) else { return false };
     let wait = if is_emergency(state, now) { EMERGENCY_WAIT } else { rotation.ack_timeout };
-    !state.overrides_meshes(rotation) && now < old.made.not_after && now < new.phase_since.plus(wait)
+    !state.overrides_meshes(rotation) && now < old.material.not_after && now < new.phase_since.plus(wait)
 }
 
 fn must_issuer_wait(shared: &RunContext, applied: &AppliedEntry, new: &Issuer, history: &IssuerHistory) -> bool {

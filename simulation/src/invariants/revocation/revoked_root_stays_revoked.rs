@@ -34,9 +34,9 @@ impl Invariant for RevokedRootStaysRevoked {
         }
         let bundle = applied.after.roots().mesh().bundle();
         if let Some(root) =
-            bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.made.id))
+            bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.material.id))
         {
-            let (index, id, phase) = (applied.index, root.made.id, root.phase.as_str());
+            let (index, id, phase) = (applied.index, root.material.id, root.phase.as_str());
             context.shared.violate(NAME, format!("after entry {index}, the revoked or tainted root {id} is {phase}"));
         }
     }

@@ -72,7 +72,8 @@ impl Invariant for StatusReportsRevokedTrust {
                 *unreported_for += READ_INTERVAL;
             }
 
-            let is_current = BTreeSet::from_iter(bundle.roots().iter().map(|root| root.made.id.to_string())) == roots;
+            let is_current =
+                BTreeSet::from_iter(bundle.roots().iter().map(|root| root.material.id.to_string())) == roots;
             if is_current || *unreported_for > UNREPORTED_MAX {
                 let text = format!(
                     "the leader's status at index {index} reports no problem, but a leaf that is forged with \

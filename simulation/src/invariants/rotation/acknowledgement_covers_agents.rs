@@ -36,7 +36,7 @@ impl Invariant for AcknowledgementCoversAgents {
             let server = host_name(context.datacenter, member.name.as_str());
             for agent in agents() {
                 let Some(before) = self.connections.get(&agent.host).filter(|it| it.server == server) else { continue };
-                let silence = Duration::from_micros(shared.clock.micros() - before.heard_at);
+                let silence = Duration::from_micros(shared.clock.micros() - before.last_contact);
                 let is_live = agent.connection().is_some_and(|current| current.since == before.since)
                     && silence < Parameters::current().disconnected_agent_grace
                     && applied.after.cluster().agents().any(|known| known.node.as_str() == agent.name);

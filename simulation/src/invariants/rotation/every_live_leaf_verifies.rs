@@ -85,7 +85,7 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     let chain: Vec<&[u8]> = leaf.chain.iter().map(|der| der.as_bytes()).collect();
     let mut verified: BTreeSet<Vec<&[u8]>> = BTreeSet::new();
     for (host, bundle) in &bundles {
-        let anchors: Vec<&[u8]> = bundle.iter().map(|root| root.made.certificate.as_bytes()).collect();
+        let anchors: Vec<&[u8]> = bundle.iter().map(|root| root.material.certificate.as_bytes()).collect();
         // A server that has just joined may still have an empty state. Identical bundles are verified only once.
         if anchors.is_empty() || !verified.insert(anchors.clone()) {
             continue;

@@ -23,7 +23,7 @@ impl Invariant for ExactlyOneActiveRoot {
             }
             let bundle = applied.after.roots().for_ca(ca).bundle();
             let after = active(bundle.iter().map(|root| &**root));
-            let before = applied.before.roots().for_ca(ca).active().map(|root| root.made.id);
+            let before = applied.before.roots().for_ca(ca).active().map(|root| root.material.id);
             if let Err(text) = check(before, &after, &activations(applied, ca)) {
                 context.shared.violate(NAME, format!("entry {}, {ca:?}: {text}", applied.index));
             }
@@ -32,7 +32,7 @@ impl Invariant for ExactlyOneActiveRoot {
 }
 
 fn active<'a>(roots: impl Iterator<Item = &'a Root>) -> Vec<KeyId> {
-    roots.filter(|root| root.phase == RootPhase::Active).map(|root| root.made.id).collect()
+    roots.filter(|root| root.phase == RootPhase::Active).map(|root| root.material.id).collect()
 }
 
 /// The root that an activation command expects to replace.
@@ -46,7 +46,7 @@ enum ExpectedActiveRoot {
 
 /// Returns the roots that the entry's accepted commands activated.
 fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot)> {
-    let after = applied.after.roots().for_ca(ca).active().map(|root| root.made.id);
+    let after = applied.after.roots().for_ca(ca).active().map(|root| root.material.id);
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
     let accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
     let made = accepted.filter_map(|(proposal, _)| match &proposal.command {

@@ -37,7 +37,7 @@ impl Invariant for PartnerWaitObserved {
         let (wait, state, now) = (hint * 3, &applied.after, applied.after.now());
         let roots = state.roots().mesh();
         let Some(prepared) = roots.bundle().into_iter().find(|root| root.phase == RootPhase::Prepared) else {
-            let is_active = |it: &Publication| roots.active().is_some_and(|root| root.made.id == it.root);
+            let is_active = |it: &Publication| roots.active().is_some_and(|root| root.material.id == it.root);
             let Some(activated) = self.0.take().filter(|it| is_active(it) && !it.is_exempt) else { return };
             let published_for = now.since(activated.at);
             if published_for + ESTIMATE_ERROR_MAX < wait {
@@ -54,7 +54,7 @@ impl Invariant for PartnerWaitObserved {
             }
             return;
         };
-        let root = prepared.made.id;
+        let root = prepared.material.id;
         let mut publication =
             self.0.take().filter(|it| it.root == root).unwrap_or(Publication { root, at: now, is_exempt: false });
         // The primary knows that a federated trust domain polls a secondary's trust bundle only after that secondary
@@ -71,7 +71,7 @@ fn is_exempt(state: &State, wait: Duration) -> bool {
     matches!(rotation.cause, RotationCause::Compromise | RotationCause::RollBack | RotationCause::NotYetValid)
         || rotation.is_forced
         || is_emergency(state, state.now())
-        || active.made.not_after < state.now().plus(wait * 2)
+        || active.material.not_after < state.now().plus(wait * 2)
 }
 
 #[cfg(test)]
@@ -97,13 +97,13 @@ mod tests {
             id: Revision(2),
             cause,
             former: FORMER,
-            to_make: None,
+            root_to_generate: None,
             root: Some(NEW),
             is_cross_signed: false,
             is_paused: false,
             is_forced: false,
             ack_timeout: Duration::from_secs(60),
-            began_at: Timestamp(0),
+            started_at: Timestamp(0),
             activated_at: None,
             modified: Revision(2),
         }));

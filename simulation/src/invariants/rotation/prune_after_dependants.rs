@@ -44,17 +44,17 @@ impl Invariant for PruneAfterDependants {
             }
         }
         let mut removed = applied.before.roots().mesh().bundle();
-        removed.retain(|root| applied.after.roots().mesh().find(&root.made.id).is_none());
+        removed.retain(|root| applied.after.roots().mesh().find(&root.material.id).is_none());
         // A secondary also removes a root when it replicates the primary's revocation of it.
-        removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.made.id));
+        removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.material.id));
         let is_revoked_leaf = |serial: &Serial| {
             self.newest.values().any(|it| it.revocation().revoked_leaves().find_by_serial(serial).is_some())
         };
-        for root in removed.iter().filter(|root| !is_revoked(applied, &root.made.id)) {
-            if let Some(text) = find_unexpired_leaf(context, &root.made.id, &is_revoked_leaf) {
+        for root in removed.iter().filter(|root| !is_revoked(applied, &root.material.id)) {
+            if let Some(text) = find_unexpired_leaf(context, &root.material.id, &is_revoked_leaf) {
                 context
                     .shared
-                    .violate(NAME, format!("entry {} removed root {}, but {text}", applied.index, root.made.id));
+                    .violate(NAME, format!("entry {} removed root {}, but {text}", applied.index, root.material.id));
             }
         }
     }
@@ -73,7 +73,7 @@ fn pruned(applied: &AppliedEntry) -> Vec<KeyId> {
 
 /// Returns whether the root is still active in a datacenter and has a live, unexpired issuer there.
 fn may_issue_under(state: &State, root: &KeyId, now: Timestamp) -> bool {
-    let is_active = state.roots().mesh().active().is_some_and(|active| active.made.id == *root);
+    let is_active = state.roots().mesh().active().is_some_and(|active| active.material.id == *root);
     let signs = |phase: IssuerPhase, not_after: Timestamp| phase == IssuerPhase::Live && not_after > now;
     is_active && state.issuance().issuers().any(|it| it.root == *root && signs(it.phase, it.not_after))
 }

@@ -20,7 +20,7 @@ pub(crate) struct PublishedBeforeUsed;
 
 impl Invariant for PublishedBeforeUsed {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let active = |state: &carrack_authority::State| state.roots().mesh().active().map(|root| root.made.id);
+        let active = |state: &carrack_authority::State| state.roots().mesh().active().map(|root| root.material.id);
         let (Some(former), Some(new)) = (active(&applied.before), active(&applied.after)) else { return };
         let Some(root) = applied.before.roots().mesh().find(&new).filter(|_| former != new) else { return };
         // A secondary activates the new root without waiting if it was disconnected until all certificates under the
@@ -56,14 +56,14 @@ impl Invariant for PublishedBeforeUsed {
 
 fn check_connected_agents(context: &InvariantContext<'_>, applied: &AppliedEntry, root: &Root) {
     let shared = context.shared;
-    let id = root.made.id;
+    let id = root.material.id;
     let threshold = shared.clock.micros().saturating_sub(CONNECTION_MICROS);
 
     for agent in shared.agents_of(context.datacenter).filter(|agent| agent.last_trusted_at(&id).is_none()) {
         let is_connected = agent.connection().is_some_and(|connection| {
             let server = context.views.get(&connection.server);
             let has_root = server.is_some_and(|server| server.applied >= root.created.0);
-            has_root && connection.since.max(agent.disturbed_at()) < threshold && connection.heard_at > threshold
+            has_root && connection.since.max(agent.disturbed_at()) < threshold && connection.last_contact > threshold
         });
 
         if is_connected {
@@ -109,7 +109,7 @@ mod tests {
     fn acknowledgement() -> StateRecord {
         let (bundle, lagging) = (Revision(3), LaggingAgents::default());
         let (told_at, modified) = (Timestamp(0), Revision(4));
-        StateRecord::Acknowledgement(Acknowledgement { node: NODE, bundle, lagging, told_at, modified })
+        StateRecord::Acknowledgement(Acknowledgement { node: NODE, bundle, lagging, reported_at: told_at, modified })
     }
 
     #[test]

@@ -102,9 +102,14 @@ impl RotationSnapshot {
         Self {
             rotation: state.roots().rotation().map(|rotation| Rotation::clone(rotation)),
             last: state.roots().last_rotation().map(|last| LastRotation::clone(last)),
-            active: roots.active().map(|root| root.made.id),
-            bundle: roots.bundle().iter().map(|root| root.made.id).collect(),
-            cross_signed: roots.bundle().iter().filter(|root| root.bridge.is_some()).map(|root| root.made.id).collect(),
+            active: roots.active().map(|root| root.material.id),
+            bundle: roots.bundle().iter().map(|root| root.material.id).collect(),
+            cross_signed: roots
+                .bundle()
+                .iter()
+                .filter(|root| root.cross_cert.is_some())
+                .map(|root| root.material.id)
+                .collect(),
         }
     }
 }
@@ -214,13 +219,13 @@ mod tests {
             id: Revision(id),
             cause: RotationCause::Operator,
             former: ONE,
-            to_make: None,
+            root_to_generate: None,
             root,
             is_cross_signed: true,
             is_paused: false,
             is_forced: false,
             ack_timeout: Duration::from_secs(60),
-            began_at: Timestamp(1),
+            started_at: Timestamp(1),
             activated_at: activated_at.map(Timestamp),
             modified: Revision(id),
         }

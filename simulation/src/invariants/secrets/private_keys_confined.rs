@@ -104,7 +104,7 @@ mod tests {
             area: "snapshots".into(),
             name: "snapshot-1".into(),
             bytes: bytes.into(),
-            is_told: true,
+            reported_success: true,
         }
     }
 

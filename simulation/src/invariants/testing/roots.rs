@@ -33,7 +33,7 @@ pub(in crate::invariants) fn root(id: KeyId, phase: RootPhase, activation: u64, 
     let (created, modified, phase_since) = (Revision(created), Revision(created), Timestamp(0));
     StateRecord::Root(
         Ca::Mesh,
-        Arc::new(Root { made, phase, activation, bridge: None, phase_since, created, modified }),
+        Arc::new(Root { material: made, phase, activation, cross_cert: None, phase_since, created, modified }),
     )
 }
 

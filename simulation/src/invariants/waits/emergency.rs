@@ -11,11 +11,11 @@ pub(crate) const EMERGENCY_WAIT: Duration = Duration::from_secs(29);
 pub(crate) fn is_emergency(state: &State, now: Timestamp) -> bool {
     let roots = state.roots();
     let Some(active) = roots.mesh().active() else { return false };
-    let id = active.made.id;
+    let id = active.material.id;
     let cause = roots.rotation().filter(|rotation| rotation.former == id).map(|rotation| rotation.cause);
 
     matches!(cause, Some(RotationCause::Compromise | RotationCause::NotYetValid))
-        || active.made.not_after <= now
+        || active.material.not_after <= now
         || state.is_root_compromised(active)
         || roots.tainted(&id).is_some()
         || roots.revoked_root_behind(state.cluster(), &id).is_some()

@@ -49,8 +49,10 @@ pub(crate) fn has_reconnected(shared: &RunContext, agent: &AgentHost) -> bool {
     let primary = state_of(shared, PRIMARY);
     let Some((caches, primary)) = agent.knows().zip(primary) else { return false };
     let bundle = caches.followed.bundle();
-    let held = bundle.map(|bundle| bundle.roots().iter().map(|root| (root.made.id, root.phase)).collect::<Vec<_>>());
-    let in_primary: Vec<_> = primary.roots().mesh().bundle().iter().map(|root| (root.made.id, root.phase)).collect();
+    let held =
+        bundle.map(|bundle| bundle.roots().iter().map(|root| (root.material.id, root.phase)).collect::<Vec<_>>());
+    let in_primary: Vec<_> =
+        primary.roots().mesh().bundle().iter().map(|root| (root.material.id, root.phase)).collect();
     agent.connection().is_some() && held == Some(in_primary)
 }
 
@@ -62,7 +64,7 @@ fn state_of(shared: &RunContext, datacenter: usize) -> Option<State> {
 async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
     let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
     if !has_reconnected(&shared, &agent) {
-        let error = agent.knows().and_then(|caches| caches.followed.last_contact().trouble);
+        let error = agent.knows().and_then(|caches| caches.followed.last_contact().last_error);
         return Err(format!("the agent is disconnected or lacks the primary's trust bundle: {error:?}"));
     }
     let roots = worker.fetch("/v1/agent/connect/ca/roots").await;

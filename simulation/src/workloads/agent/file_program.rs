@@ -77,7 +77,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
         token_file: TOKEN_FILE.into(),
         state_cache: caches.followed,
         leaves: caches.leaves,
-        given: None,
+        last_returned: None,
     };
 
     tokio::join!(

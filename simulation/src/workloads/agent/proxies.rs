@@ -162,7 +162,7 @@ async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection:
                 question,
                 is_allowed: true,
                 reason: "the proxy kept the connection open".into(),
-                asked_at: asked_at.saturating_sub(REAUTHORIZE_MICROS),
+                requested_at: asked_at.saturating_sub(REAUTHORIZE_MICROS),
             }));
         }
         if !worker.should_continue().await {

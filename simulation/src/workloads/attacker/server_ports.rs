@@ -79,7 +79,7 @@ impl Attacker {
         let target = self.worker.shared.servers[&host].context()?;
         let state = target.replica.state().state.clone();
         let active = state.roots().server().active()?.clone();
-        let is_former = active.made.id != stolen.root.made.id;
+        let is_former = active.material.id != stolen.root.material.id;
         if !is_former || state.now().since(active.phase_since) < FORMER_ROOT_GRACE {
             return None;
         }
@@ -95,7 +95,7 @@ impl Attacker {
             serial: Serial::from_random([8; 20]),
         };
         let certificate = key_holder.builtin.sign_server(&root, &to_sign).ok()?;
-        let presented = certified_key([&certificate.der, &root.made.certificate], &LeafKey(key));
+        let presented = certified_key([&certificate.der, &root.material.certificate], &LeafKey(key));
         let result = timeout(GRPC_TIMEOUT, self.call(ServerPort::Raft, &host, Some(presented))).await;
         let outcome = match result {
             Ok(Ok(call)) => {

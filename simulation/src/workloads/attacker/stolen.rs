@@ -157,10 +157,10 @@ impl StolenMaterial {
 
     fn collect_certificates(&mut self, state: &State, own: &Name) {
         for root in state.roots().mesh().bundle() {
-            let id = root.made.id;
-            self.roots.insert(id, root.made.certificate.clone());
-            self.valid_from = self.valid_from.max(root.made.not_before);
-            if let Some(cross_cert) = &root.bridge {
+            let id = root.material.id;
+            self.roots.insert(id, root.material.certificate.clone());
+            self.valid_from = self.valid_from.max(root.material.not_before);
+            if let Some(cross_cert) = &root.cross_cert {
                 let (known, signed) = (self.cross_certs.entry(id).or_default(), &cross_cert.certificate);
                 if known.iter().all(|(_, certificate)| certificate != signed) {
                     known.push((cross_cert.signed_by, signed.clone()));

@@ -119,7 +119,7 @@ impl LivenessChecker {
             return true;
         }
         let Some(staleness_max) = self.shared.scenario.federation.token_staleness_max else { return false };
-        let is_stale = state.federation().replication_progress(Table::Tokens).heard_at.plus(staleness_max)
+        let is_stale = state.federation().replication_progress(Table::Tokens).last_contact.plus(staleness_max)
             < context.replica.cluster_time();
         response.status == 403 && is_stale && response.text().contains("acl.token_staleness_max")
     }
@@ -128,7 +128,7 @@ impl LivenessChecker {
     /// longer than `halt_staleness_max`.
     fn is_halt_unknown(&self, state: &State, now: Timestamp, response: &ApiResponse) -> bool {
         let Some(staleness_max) = self.shared.scenario.federation.halt_staleness_max else { return false };
-        let is_stale = state.federation().replication_progress(Table::Ca).heard_at.plus(staleness_max) < now;
+        let is_stale = state.federation().replication_progress(Table::Ca).last_contact.plus(staleness_max) < now;
         is_stale && response.code == "halt_unknown"
     }
 

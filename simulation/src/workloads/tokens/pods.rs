@@ -84,7 +84,7 @@ async fn log_in(worker: &mut Worker, service: &str, bearer_token: &str) -> Optio
     let granted = token["ServiceIdentities"].as_array().into_iter().flatten();
     let granted = granted.filter_map(|identity| identity["ServiceName"].as_str()).map(Into::into).collect();
     let truth = shared.kubernetes.truth(worker.datacenter, bearer_token);
-    let login = Login { service: service.into(), granted, truth, asked_at };
+    let login = Login { service: service.into(), granted, truth, requested_at: asked_at };
     shared.saw(Observation::Client(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
     Some(secret)
 }

@@ -6,7 +6,7 @@ use carrack_authority::{
     time::Timestamp,
 };
 use carrack_proto::{
-    agent::{CrlAdmission, CrlSubscriber, FollowResponse, Nothing, follow_response::Told},
+    agent::{CrlAdmission, CrlSubscriber, FollowResponse, Nothing, follow_response::Update},
     convert::crl::crl_to_wire,
 };
 use carrack_server::{
@@ -52,9 +52,9 @@ impl CrlCursor {
             return Vec::new();
         };
         self.sent = Some(shared.crl_revision);
-        let changed = shared.crls.modified_after(sent).map(|crl| Told::Crl(crl_to_wire(crl)));
-        let message = |payload| FollowResponse { number: 0, revision: shared.crl_revision.0, told: Some(payload) };
-        changed.chain([Told::CrlsComplete(Nothing {})]).map(message).collect()
+        let changed = shared.crls.modified_after(sent).map(|crl| Update::Crl(crl_to_wire(crl)));
+        let message = |payload| FollowResponse { number: 0, revision: shared.crl_revision.0, update: Some(payload) };
+        changed.chain([Update::CrlsComplete(Nothing {})]).map(message).collect()
     }
 }
 

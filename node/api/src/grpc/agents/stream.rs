@@ -48,12 +48,12 @@ const AGENT_SUBSCRIPTION: u32 = 0;
 /// The error message that agents get from a server that is being removed.
 const SERVER_LEAVING: &str = "this server is being removed: use another server";
 
-type UpdatePayload = follow_response::Told;
+type UpdatePayload = follow_response::Update;
 
 /// The server side of an agent's stream.
 pub(super) struct AgentStream {
     context: Arc<ServerContext>,
-    look_ups: Arc<Semaphore>,
+    lookups: Arc<Semaphore>,
     large_updates: Arc<LargeUpdates>,
     agent: Arc<Agent>,
     presence: AgentPresence,
@@ -64,11 +64,11 @@ pub(super) struct AgentStream {
 impl AgentStream {
     pub(super) fn new(
         context: Arc<ServerContext>,
-        (look_ups, large_updates): (Arc<Semaphore>, Arc<LargeUpdates>),
+        (lookups, large_updates): (Arc<Semaphore>, Arc<LargeUpdates>),
         (agent, presence): (Arc<Agent>, AgentPresence),
         reads: FeatureLevel,
     ) -> Self {
-        Self { context, look_ups, large_updates, agent, presence, reads }
+        Self { context, lookups, large_updates, agent, presence, reads }
     }
 
     fn heartbeat(&self) -> Heartbeat {
@@ -84,13 +84,13 @@ impl AgentStream {
         mut asked: Streaming<FollowRequest>,
     ) -> impl Stream<Item = Result<FollowResponse, Status>> + Send + 'static {
         stream! {
-            let mut to_all = self.context.told.clone();
+            let mut to_all = self.context.shared_messages.clone();
             let mut stopped = self.context.stopped.clone();
             let mut bundle = BundleSubscription::default();
             let mut crls = CrlCursor::default();
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
             let mut following = self.context.topics.register_stream();
-            let mut look_ups = TokenLookups::new(self.look_ups.clone());
+            let mut lookups = TokenLookups::new(self.lookups.clone());
             let mut readable = ReadableDestinations::default();
             if let Err(status) = self.subscribe_to_agent(&mut following) {
                 yield Err(status);
@@ -107,47 +107,47 @@ impl AgentStream {
                             log::debug!(agent = %self.agent.node, status = %carrack_ports::error_chain::describe(&status), "an agent's stream failed");
                             return;
                         }
-                        Some(Ok(FollowRequest { ask: None })) => {}
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasBundle(revision)) })) => {
+                        Some(Ok(FollowRequest { payload: None })) => {}
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::HasBundle(revision)) })) => {
                             let newest = self.context.replica.state().state.revisions().bundle_revision();
                             self.presence.record_bundle(Revision(revision), newest);
                             if self.reads < LOADED_TRUST {
                                 reporter.report_receipt(Revision(revision));
                             }
                         }
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::LoadedTrust(trust)) })) => {
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::LoadedTrust(trust)) })) => {
                             let Some(trust) = loaded_trust_from_wire(&trust) else {
                                 yield Err(Status::invalid_argument("the agent reported invalid root IDs, or too many"));
                                 return;
                             };
                             reporter.report(trust);
                         }
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::DisputedRoots(disputed)) })) => {
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::DisputedRoots(disputed)) })) => {
                             self.presence.record_disputed_roots(&disputed.roots);
                         }
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::HasFileProblems(has_problems)) })) => {
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::HasFileProblems(has_problems)) })) => {
                             self.presence.record_file_problems(has_problems);
                         }
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::WantsCrls(Nothing {})) })) => {
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::WantsCrls(Nothing {})) })) => {
                             if let Err(status) = crls.start(&self.context).await {
                                 yield Err(status);
                                 return;
                             }
                             to_all.mark_changed();
                         }
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Leave(number)) })) => {
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Leave(number)) })) => {
                             bundle.unsubscribe(number);
-                            look_ups.cancel(number);
+                            lookups.cancel(number);
                             if number != AGENT_SUBSCRIPTION {
                                 following.unsubscribe(number);
                             }
                             readable.remove(number);
-                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &look_ups) {
+                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &lookups) {
                                 yield Ok(response);
                             }
                         }
-                        Some(Ok(FollowRequest { ask: Some(follow_request::Ask::Subscribe(subscribe)) })) => {
-                            let followed = (&mut bundle, &mut following, &mut look_ups, &mut readable);
+                        Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Subscribe(subscribe)) })) => {
+                            let followed = (&mut bundle, &mut following, &mut lookups, &mut readable);
                             match self.subscribe(followed, &mut to_all, subscribe) {
                                 Ok(Some(response)) => yield Ok(response),
                                 Ok(None) => {}
@@ -160,9 +160,9 @@ impl AgentStream {
                     },
                     (number, found) = following.changed() => {
                         if number != AGENT_SUBSCRIPTION {
-                            self.large_updates.wait_for_turn(found.told.encoded_len()).await;
+                            self.large_updates.wait_for_turn(found.update.encoded_len()).await;
                             yield Ok(response(number, &found));
-                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &look_ups) {
+                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &lookups) {
                                 yield Ok(response);
                             }
                         } else if found.is_terminal() {
@@ -170,9 +170,9 @@ impl AgentStream {
                             return;
                         }
                     }
-                    looked_up = look_ups.next() => {
+                    looked_up = lookups.next() => {
                         yield Ok(self.finish_lookup(&mut following, looked_up));
-                        for response in self.cancel_unauthorized(&mut readable, None, &mut following, &look_ups) {
+                        for response in self.cancel_unauthorized(&mut readable, None, &mut following, &lookups) {
                             yield Ok(response);
                         }
                     }
@@ -190,7 +190,7 @@ impl AgentStream {
                             yield Ok(response);
                         }
                         for response in crls.next(&now) {
-                            let bytes = response.told.as_ref().map_or(0, UpdatePayload::encoded_len);
+                            let bytes = response.update.as_ref().map_or(0, UpdatePayload::encoded_len);
                             self.large_updates.wait_for_turn(bytes).await;
                             yield Ok(response);
                         }
@@ -225,7 +225,7 @@ impl AgentStream {
 
     fn subscribe(
         &self,
-        (bundle, following, look_ups, readable): (
+        (bundle, following, lookups, readable): (
             &mut BundleSubscription,
             &mut Subscriptions,
             &mut TokenLookups,
@@ -234,7 +234,7 @@ impl AgentStream {
         to_all: &mut watch::Receiver<Arc<SharedMessages>>,
         Subscribe { number, what, by }: Subscribe,
     ) -> Result<Option<FollowResponse>, Status> {
-        let is_in_use = bundle.number == Some(number) || following.is_in_use(number) || look_ups.is_in_use(number);
+        let is_in_use = bundle.number == Some(number) || following.is_in_use(number) || lookups.is_in_use(number);
         if number == 0 || is_in_use {
             return Err(Status::invalid_argument(format!(
                 "the agent's subscription ID {number} is zero or is already in use on this stream"
@@ -253,12 +253,12 @@ impl AgentStream {
                 let Ok(secret) = Uuid::from_slice(&secret) else {
                     return Err(Status::invalid_argument("a token secret must be 16 bytes long"));
                 };
-                Ok(self.subscribe_to_token(following, look_ups, number, secret_digest(&secret)))
+                Ok(self.subscribe_to_token(following, lookups, number, secret_digest(&secret)))
             }
             Some(subscribe::What::Destination(name)) => {
                 let name = Name::parse_service("destination", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                if !self.with_permissions(look_ups, |rights| readable.try_add(number, &name, by, following, rights)) {
+                if !self.with_permissions(lookups, |rights| readable.try_add(number, &name, by, following, rights)) {
                     return Ok(Some(self.unavailable(number, NOT_READABLE.into())));
                 }
                 let followed = self.subscribe_to_topic(following, number, self.destination(name));
@@ -273,9 +273,9 @@ impl AgentStream {
         }
     }
 
-    fn with_permissions<T>(&self, look_ups: &TokenLookups, ask: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
+    fn with_permissions<T>(&self, lookups: &TokenLookups, ask: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
         let (applied, now) = (self.context.replica.state(), self.context.replica.cluster_time());
-        ask(&PermissionCheck { state: &applied.state, now, is_any_looked_for: look_ups.has_pending() })
+        ask(&PermissionCheck { state: &applied.state, now, is_any_looked_for: lookups.has_pending() })
     }
 
     /// Cancels the subscriptions that none of the agent's tokens authorizes any longer, and returns a notification for
@@ -285,9 +285,9 @@ impl AgentStream {
         readable: &mut ReadableDestinations,
         changed: Option<u32>,
         following: &mut Subscriptions,
-        look_ups: &TokenLookups,
+        lookups: &TokenLookups,
     ) -> Vec<FollowResponse> {
-        let lost = self.with_permissions(look_ups, |rights| readable.remove_unauthorized(changed, following, rights));
+        let lost = self.with_permissions(lookups, |rights| readable.remove_unauthorized(changed, following, rights));
         lost.iter().for_each(|number| following.unsubscribe(*number));
         lost.into_iter().map(|number| self.unavailable(number, NOT_READABLE.into())).collect()
     }
@@ -305,16 +305,16 @@ impl AgentStream {
     fn subscribe_to_token(
         &self,
         following: &mut Subscriptions,
-        look_ups: &mut TokenLookups,
+        lookups: &mut TokenLookups,
         number: u32,
         secret: Digest,
     ) -> Option<FollowResponse> {
         let known = self.subscribe_to_topic(following, number, Topic::Token(secret));
-        if !matches!(known.told, Some(UpdatePayload::NoToken(_))) {
+        if !matches!(known.update, Some(UpdatePayload::NoToken(_))) {
             return Some(known);
         }
         // A new token must work at every agent immediately, but it may be committed and not yet applied on this server.
-        if look_ups.try_start(self.context.replica.clone(), number, secret) {
+        if lookups.try_start(self.context.replica.clone(), number, secret) {
             return None;
         }
         Some(self.unavailable(number, "too many lookups of unknown tokens are pending at the leader: try again".into()))
@@ -343,12 +343,12 @@ impl AgentStream {
     }
 
     fn current_response(&self, number: u32, told: UpdatePayload) -> FollowResponse {
-        FollowResponse { number, revision: self.context.replica.state().state.index(), told: Some(told) }
+        FollowResponse { number, revision: self.context.replica.state().state.index(), update: Some(told) }
     }
 }
 
 fn response(number: u32, found: &TopicValue) -> FollowResponse {
-    FollowResponse { number, revision: found.revision, told: Some(found.told.clone()) }
+    FollowResponse { number, revision: found.revision, update: Some(found.update.clone()) }
 }
 
 /// Waits until the server stops. A closed channel means that the server was dropped, which also counts as a stop.
@@ -379,6 +379,6 @@ impl BundleSubscription {
         }
         self.told = Some(*revision);
         let told = Some(UpdatePayload::Bundle(carrack_proto::agent::Bundle::clone(bundle)));
-        Some(FollowResponse { number, revision: revision.0, told })
+        Some(FollowResponse { number, revision: revision.0, update: told })
     }
 }

@@ -55,7 +55,7 @@ pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -
 /// Checks that the client is on this machine, or presents the secret that the first server wrote to its data directory.
 /// A request that a proxy forwarded does not count as local.
 fn require_operator(request: &RequestContext) -> Result<(), HttpError> {
-    if request.peer.is_some_and(is_loopback) && !request.parameters.is_passed_on {
+    if request.peer.is_some_and(is_loopback) && !request.parameters.is_proxied {
         return Ok(());
     }
     let stored = request.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;

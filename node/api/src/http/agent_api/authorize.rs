@@ -67,35 +67,35 @@ impl AgentApiState {
             created: Revision(0),
             modified: Revision(0),
         });
-        let revoked_issuers = &bundle.told.revoked_issuers;
+        let revoked_issuers = &bundle.update.revoked_issuers;
         // The servers send the issuers only while TLS verifiers accept a revoked issuer or root.
-        let is_any_revoked = revoked_issuers.count() > 0 || !bundle.told.issuers.is_empty();
+        let is_any_revoked = revoked_issuers.count() > 0 || !bundle.update.issuers.is_empty();
         let roots = match &question.client {
             ClientId::Foreign(id) => {
-                federated_roots(bundle.told.federated_bundles.get(id.trust_domain()).map(String::as_str))
+                federated_roots(bundle.update.federated_bundles.get(id.trust_domain()).map(String::as_str))
             }
             ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
-                bundle.told.roots.iter().map(|root| root.made.certificate.clone()).collect()
+                bundle.update.roots.iter().map(|root| root.material.certificate.clone()).collect()
             }
             ClientId::Local(_) => Vec::new(),
         };
         let known = AuthorizationContext {
             trust_domain: &self.identity.trust_domain,
-            default: bundle.told.default_policy,
+            default: bundle.update.default_policy,
             revocation: revocation.as_ref(),
             revoked_issuers,
-            revoked_keys: &bundle.told.revoked_keys,
+            revoked_keys: &bundle.update.revoked_keys,
             requires_known_issuer: is_any_revoked,
             deleted_namespace: question.deleted_namespace(|name| {
-                bundle.told.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
+                bundle.update.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
             }),
             roots: &roots,
-            issuers: &question.issuers(|| bundle.told.issuers.iter().map(|(id, certificate)| (*id, certificate))),
+            issuers: &question.issuers(|| bundle.update.issuers.iter().map(|(id, certificate)| (*id, certificate))),
             now: self.state_cache.now(),
         };
         let about = question.client.source().into_iter().flat_map(|source| told.intentions.matching(&source));
         let answered = authorize(about, &question.connection(request), &known);
-        self.metrics.count_decision(answered.is_allowed, answered.ground);
+        self.metrics.count_decision(answered.is_allowed, answered.basis);
         Some(answered)
     }
 }
@@ -117,7 +117,7 @@ pub(super) async fn handle(request: AgentRequestContext) -> Result<Response, Htt
                 .api_state
                 .state_cache
                 .bundle()
-                .is_some_and(|bundle| bundle.told.federated_bundles.contains_key(partner))
+                .is_some_and(|bundle| bundle.update.federated_bundles.contains_key(partner))
     })?;
     let answered = request.api_state.decide(&question, &told, None);
     let answered = answered.ok_or_else(|| {

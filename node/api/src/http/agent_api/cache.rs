@@ -22,12 +22,12 @@ pub(super) async fn about(request: AgentRequestContext) -> Result<Response, Http
             ResponseBuilder::json(&datacenter_only(&own.datacenter), request.parameters.is_pretty)?.into_response()
         );
     }
-    let primary = request.api_state.state_cache.bundle().map(|bundle| bundle.told.primary.to_string());
+    let primary = request.api_state.state_cache.bundle().map(|bundle| bundle.update.primary.to_string());
 
     let (address, datacenter) = (request.api_state.address.to_string(), own.datacenter.as_str());
     let mut member = gossip_member(&own.node, &address, "node", datacenter, MemberStatus::Alive);
     member.tags.insert("build".into(), VERSION.into());
-    let servers = request.api_state.state_cache.bundle().map_or(0, |bundle| bundle.told.servers.len());
+    let servers = request.api_state.state_cache.bundle().map_or(0, |bundle| bundle.update.servers.len());
     let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
     let about = describe(&own.datacenter, primary.unwrap_or_default(), None, member, [("consul", consul)]);
     Ok(ResponseBuilder::json(&about, request.parameters.is_pretty)?.into_response())
@@ -61,7 +61,7 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
         datacenter: api_state.identity.datacenter.to_string(),
         server: contact.server,
         last_contact_seconds_ago: contact.at.map(|at| at.elapsed().as_secs()),
-        error: contact.trouble,
+        error: contact.last_error,
         leaves: if not_serving.is_none() { leaves.collect() } else { Vec::new() },
         not_serving,
         staleness_max_seconds: api_state.staleness_max.map(|most| most.as_secs()),

@@ -31,7 +31,8 @@ pub(crate) async fn send_to_server(
 ) -> Result<ForwardedResponse, HttpError> {
     let is_write = request.method != Method::GET;
     let channel = link.channel(CONNECTION_TIMEOUT).await.ok_or_else(|| {
-        let trouble = state_cache.last_contact().trouble.unwrap_or_else(|| "no server has been contacted yet".into());
+        let trouble =
+            state_cache.last_contact().last_error.unwrap_or_else(|| "no server has been contacted yet".into());
         HttpError::NoServerReachable(trouble)
     })?;
     let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);

@@ -50,14 +50,14 @@ pub(super) async fn agent_metrics(request: AgentRequestContext) -> Result<Respon
 /// Updates the metrics that are computed only at scrape time.
 fn update_gauges(api_state: &AgentApiState) {
     let (heard, bundle) = (api_state.state_cache.last_contact(), api_state.state_cache.bundle());
-    let servers = bundle.as_ref().map(|bundle| bundle.told.servers.as_slice()).unwrap_or_default();
+    let servers = bundle.as_ref().map(|bundle| bundle.update.servers.as_slice()).unwrap_or_default();
     let server = heard.server.and_then(|server| servers.iter().position(|one| *one == server));
     let since = |at: tokio::time::Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
     let heard_at = heard.at.map(|at| Timestamp(api_state.state_cache.now().0.saturating_sub(since(at))));
     api_state.metrics.set_agent_status(&AgentReading {
         server: server.map_or(0, |position| position + 1),
-        heard_at,
-        followed: api_state.state_cache.topic_counts(),
+        last_contact: heard_at,
+        subscriptions: api_state.state_cache.topic_counts(),
     });
     api_state.metrics.set_file_problems(api_state.state_cache.file_errors());
     api_state.metrics.watch_certificates(Vec::from_iter(api_state.link.certificate()));

@@ -17,8 +17,8 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
             HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
         })?;
         let bundle = AgentBundle {
-            trust_domain: held.told.trust_domain.to_string(),
-            cluster: held.told.cluster.to_string(),
+            trust_domain: held.update.trust_domain.to_string(),
+            cluster: held.update.cluster.to_string(),
             roots: held.roots().iter().collect(),
             index: held.revision.0,
             freshness: request.freshness(),

@@ -17,7 +17,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
     let state = view.state();
     state.cluster().require_primary("the root key")?;
     let active = state.roots().mesh().active();
-    let stored = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.made;
+    let stored = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.material;
     let Some(sealed) = &stored.sealed_key else {
         let text = format!(
             "the root key is held by the CA provider `{}`, so carrack has no copy to export: back it up in that \

@@ -83,7 +83,7 @@ impl AgentBundle<'_> {
         let response = match parameters.flag("pem")? {
             true => ResponseBuilder::new(
                 PEM_CHAIN,
-                pem::encode_certificates(self.roots.iter().map(|root| &root.made.certificate)),
+                pem::encode_certificates(self.roots.iter().map(|root| &root.material.certificate)),
             ),
             false => ResponseBuilder::json(&roots, parameters.is_pretty)?,
         };
@@ -100,7 +100,7 @@ pub(crate) fn bundle_pem(state: &State) -> Result<String, HttpError> {
     if roots.is_empty() {
         return Err(no_root());
     }
-    Ok(pem::encode_certificates(roots.iter().map(|root| &root.made.certificate)))
+    Ok(pem::encode_certificates(roots.iter().map(|root| &root.material.certificate)))
 }
 
 /// Fails while a recovered datacenter waits for later revocations, so that verifiers keep the trust bundle they have.
@@ -134,17 +134,17 @@ fn roots_response<'a>(
 ) -> Result<RootsResponse, HttpError> {
     let active = roots.clone().find(|root| root.phase == RootPhase::Active);
     Ok(RootsResponse {
-        active_root_id: active.map(|root| root.made.id.to_string()).unwrap_or_default(),
+        active_root_id: active.map(|root| root.material.id.to_string()).unwrap_or_default(),
         trust_domain,
         roots: roots.map(|root| entry(cluster, root)).collect::<Result<_, _>>()?,
     })
 }
 
 fn entry(cluster: &str, root: &Root) -> Result<RootEntry, HttpError> {
-    let stored = &root.made;
+    let stored = &root.material;
     let facts = CertificateFacts::read(stored.certificate.as_bytes());
     let facts = facts.map_err(|error| HttpError::Internal(format!("root {} cannot be read: {error}", stored.id)))?;
-    let cross_certs = root.bridge.as_ref().map(|it| vec![pem::encode(pem::CERTIFICATE, &it.certificate)]);
+    let cross_certs = root.cross_cert.as_ref().map(|it| vec![pem::encode(pem::CERTIFICATE, &it.certificate)]);
     Ok(RootEntry {
         id: stored.id.to_string(),
         name: "carrack CA root".into(),

@@ -2,7 +2,7 @@
 
 use carrack_authority::{
     Command, State,
-    issuance::Keeper,
+    issuance::HolderId,
     key::Der,
     x509::{csr::CSR_BYTES_MAX, pem},
 };
@@ -30,11 +30,11 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
     let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
     let token = request.local_view()?.token()?.clone();
-    let holder = Keeper::Login(token.accessor);
+    let holder = HolderId::Login(token.accessor);
     let issue_request = IssueRequest {
         subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token),
-        keeper: holder,
+        holder,
         slot: body.slot,
         ttl: body.ttl.non_zero(),
         dns_names: DnsNameSelection::All,

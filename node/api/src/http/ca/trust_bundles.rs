@@ -33,7 +33,7 @@ pub(crate) async fn read_own(request: RequestContext) -> Reply<Value> {
 
 fn own_document(state: &State, refresh_hint: Duration) -> Value {
     let roots = state.roots().mesh().bundle();
-    let roots = roots.iter().map(|root| &root.made.certificate);
+    let roots = roots.iter().map(|root| &root.material.certificate);
     document::write(
         roots,
         state.issuance().jwt_keys().map(|key| &key.public_key),
@@ -56,8 +56,8 @@ fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBund
         jwt_keys: read.keys.len(),
         url: endpoint.map(|endpoint| endpoint.url.clone()),
         spiffe_id,
-        stored_at: (!bundle.document.is_empty() && bundle.came_at > Timestamp::EPOCH)
-            .then(|| bundle.came_at.to_string()),
+        stored_at: (!bundle.document.is_empty() && bundle.received_at > Timestamp::EPOCH)
+            .then(|| bundle.received_at.to_string()),
         fetch_error,
         ignored: Vec::new(),
         create_index: bundle.created.0,
@@ -169,7 +169,7 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
         trust_domain: trust_domain.clone(),
         document,
         endpoint,
-        came_at: Timestamp::EPOCH,
+        received_at: Timestamp::EPOCH,
         created: Revision::default(),
         modified: Revision::default(),
     };

@@ -113,13 +113,15 @@ impl AuthorizeRequest {
     /// Returns whether the decision depends on the issuer of the client's certificate, and not only on the
     /// certificate's contents.
     pub(crate) fn depends_on_issuer(&self, is_any_revoked: bool) -> bool {
-        self.certificate.as_ref().is_some_and(|shown| is_any_revoked || !shown.above.is_empty())
+        self.certificate.as_ref().is_some_and(|shown| is_any_revoked || !shown.intermediates.is_empty())
     }
 
     /// Returns the known issuers that match the client certificate's authority key identifier. Returns nothing if the
     /// client presented its own CA chain.
     pub(crate) fn issuers<'a, I: Iterator<Item = (KeyId, &'a Der)>>(&self, all: impl Fn() -> I) -> Vec<Der> {
-        let Some(shown) = self.certificate.as_ref().filter(|shown| shown.above.is_empty()) else { return Vec::new() };
+        let Some(shown) = self.certificate.as_ref().filter(|shown| shown.intermediates.is_empty()) else {
+            return Vec::new();
+        };
         let named = shown.facts.authority_key_id;
         let found: Vec<Der> = all().filter(|(id, _)| Some(*id) == named).map(|(_, der)| der.clone()).collect();
         if !found.is_empty() {
@@ -165,7 +167,7 @@ fn presented_certificate(chain: Vec<Der>) -> Option<PresentedCertificate> {
     let mut chain = chain.into_iter();
     let der = chain.next()?;
     let facts = CertificateFacts::read(der.as_bytes()).ok()?;
-    Some(PresentedCertificate { der, facts, above: chain.collect(), is_whole_chain: false })
+    Some(PresentedCertificate { der, facts, intermediates: chain.collect(), is_whole_chain: false })
 }
 
 /// How long a newly started server waits to catch up with the Raft log before it makes an authorization decision.
@@ -186,7 +188,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     let roots = match &question.client {
         ClientId::Foreign(id) => partner_roots(state, id.trust_domain()),
         ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
-            state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect()
+            state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect()
         }
         ClientId::Local(_) => Vec::new(),
     };
@@ -211,7 +213,7 @@ pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> 
     };
     question.check_client_path(|partner| !rows.is_empty() || state.federation().federated_bundle(partner).is_some())?;
     let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
-    request.api_state.context.metrics.count_decision(answered.is_allowed, answered.ground);
+    request.api_state.context.metrics.count_decision(answered.is_allowed, answered.basis);
     Ok(request.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness))
 }
 

@@ -17,7 +17,7 @@ use crate::http::{
 };
 
 fn traffic_edge(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> TrafficEdge {
-    let seen = &flow.seen;
+    let seen = &flow.observation;
     let client = ClientId::new(seen.source.clone(), ours);
     // No intention can allow a client whose trust domain has no trusted root.
     let is_trusted =
@@ -65,8 +65,8 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
     let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
         let all = view.state().access().flows().all().filter(|flow| {
-            flow.seen.namespaces(ours).all(|name| view.state().access().has_namespace(name))
-                && flow.seen.namespaces(ours).any(|name| request.parameters.covers_namespace(name))
+            flow.observation.namespaces(ours).all(|name| view.state().access().has_namespace(name))
+                && flow.observation.namespaces(ours).any(|name| request.parameters.covers_namespace(name))
         });
         Ok(all.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), ours, default)).collect::<Vec<_>>())
     };

@@ -35,7 +35,7 @@ fn entry(state: &State, now: Timestamp, clocks: &VoterClocks) -> ClockStatus {
         ahead_seconds: state.cluster().clock().ahead.as_secs(),
         measured_ahead_seconds: measured.map(|ahead| if ahead > AHEAD_MIN { ahead.as_secs() } else { 0 }),
         voters: clocks.voters,
-        responding: clocks.answered,
+        responding: clocks.responding,
         is_issuing_stopped: state.cluster().clock().is_too_far_ahead(),
         servers: clocks.read.iter().map(|(node, clock)| server(state, clocks, *node, *clock)).collect(),
     }
@@ -56,7 +56,7 @@ pub(crate) async fn set_back(request: RequestContext, _: EmptyRequest) -> Reply<
             "cannot set the cluster time back: the clocks of a majority of the {} voters must agree within 5 s, \
              but no such majority was found ({} voters responded); check the servers' clocks (`timedatectl`), \
              then try again",
-            clocks.voters, clocks.answered
+            clocks.voters, clocks.responding
         )));
     };
     // The leader compares the clocks every few seconds. The command is rejected until the leader has recorded the

@@ -57,17 +57,17 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
         conflict => HttpError::Conflict(conflict.to_string()),
     })?;
     let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
-    let root_key = root_key.map(|sealed| (root.made.id, sealed));
+    let root_key = root_key.map(|sealed| (root.material.id, sealed));
     let paused = requests_pause && root_key.is_none();
 
     if is_plan {
         let replicated_until =
-            Table::ALL.iter().map(|table| state.federation().replication_progress(*table).heard_at).min();
+            Table::ALL.iter().map(|table| state.federation().replication_progress(*table).last_contact).min();
         let others = state.federation().datacenters().filter(|other| !other.is_primary);
         let warnings = if paused || root_key.is_some() {
             Warnings::default()
         } else {
-            plan_warnings(state, &primary.name, &root.made)
+            plan_warnings(state, &primary.name, &root.material)
         };
 
         let plan = PromotionResponse {
@@ -78,7 +78,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
             replicated_until: replicated_until.map(|time| time.floor_to_second().to_string()),
             last_contact: last_contact(context, state, &primary).map(|time| time.floor_to_second().to_string()),
             primary_reachable,
-            root_id: root.made.id.to_string(),
+            root_id: root.material.id.to_string(),
             has_root_key: root_key.is_some(),
             rotation: None,
             reattach: others.map(|other| other.name.to_string()).collect(),
@@ -113,7 +113,7 @@ pub(crate) async fn step_switchover(request: RequestContext, body: TargetStepReq
 
 /// Accepts a stale global token only on the server's own machine. A lost or fenced primary cannot confirm any token.
 fn check_token_staleness(request: &RequestContext, view: &StateView) -> Result<(), HttpError> {
-    let is_local = request.peer.is_some_and(is_loopback) && !request.parameters.is_passed_on;
+    let is_local = request.peer.is_some_and(is_loopback) && !request.parameters.is_proxied;
     let staleness_max = request.api_state.context.token_staleness_max;
 
     if !is_local && view.state().is_stale(view.token()?, request.now(), staleness_max) {
@@ -126,7 +126,7 @@ fn check_token_staleness(request: &RequestContext, view: &StateView) -> Result<(
 fn promoted(request: &RequestContext, state: &State) -> Option<PromotionResponse> {
     let latest = state.recovery().takeovers().next().filter(|_| state.cluster().primary().is_none())?;
     let LostServers::Primary(former_primary, cluster) = &latest.lost else { return None };
-    let root = &state.roots().mesh().active()?.made;
+    let root = &state.roots().mesh().active()?.material;
     let own = &request.api_state.context.identity.datacenter;
 
     Some(PromotionResponse {

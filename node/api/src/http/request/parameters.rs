@@ -142,7 +142,7 @@ pub struct Parameters {
     /// The secret that authorizes ACL bootstrap from a remote machine.
     pub bootstrap_secret: Option<PresentedSecret>,
     /// Whether a proxy forwarded the request. If so, the peer address does not identify the client's machine.
-    pub is_passed_on: bool,
+    pub is_proxied: bool,
     /// The request's namespace. `None` means the namespace of the caller's token, which is filled in once the caller is
     /// authenticated.
     pub namespace: Option<Name>,
@@ -192,7 +192,7 @@ impl Parameters {
         read.metrics_form = MetricsFormat::negotiate(headers);
         read.secret = read.take_secret(headers);
         read.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret::Text(secret_text(value)));
-        read.is_passed_on = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
+        read.is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
         Ok(read)
     }
 

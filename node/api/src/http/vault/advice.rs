@@ -14,11 +14,11 @@ use super::super::{embedded_agent::map_issue_error, error::HttpError};
 pub(super) fn map_issue_error_with_advice(error: IssueError, id: &SpiffeId) -> HttpError {
     let advice = match &error {
         IssueError::CsrRefused(refusal) => csr_advice(refusal, id),
-        IssueError::IdentityMismatch { asked: Identity::LinkerdDns(_), .. } => uri_advice(id),
+        IssueError::IdentityMismatch { requested: Identity::LinkerdDns(_), .. } => uri_advice(id),
         IssueError::ForeignDnsName(_) => {
             "or, if the DNS name is not needed, leave it out of `dnsNames` in the Certificate".into()
         }
-        IssueError::IdentityMismatch { asked: Identity::Spiffe(_), .. } => format!(
+        IssueError::IdentityMismatch { requested: Identity::Spiffe(_), .. } => format!(
             "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that \
              the Certificate is for"
         ),

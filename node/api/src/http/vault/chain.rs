@@ -13,8 +13,9 @@ use carrack_authority::{
 /// While a cross-signed certificate leads to the previous root, the chain ends in that root. cert-manager writes it to
 /// `ca.crt`, where it verifies certificates issued both before and after the rotation.
 pub(super) fn chain_to_root(served: &[Der], bundle: &[impl AsRef<Root>]) -> Result<Option<Vec<Der>>, CertificateError> {
-    let read =
-        |root: &Root| Ok((CertificateFacts::read(root.made.certificate.as_bytes())?, root.made.certificate.clone()));
+    let read = |root: &Root| {
+        Ok((CertificateFacts::read(root.material.certificate.as_bytes())?, root.material.certificate.clone()))
+    };
     let roots = bundle.iter().map(|root| read(root.as_ref())).collect::<Result<Vec<_>, CertificateError>>()?;
     let mut line = None;
     for (position, certificate) in served.iter().enumerate() {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
-    issuance::Keeper,
+    issuance::HolderId,
     key::{Der, KeyKind},
     redacted::Redacted,
     spiffe::{Identity, SpiffeId},
@@ -156,7 +156,7 @@ pub(crate) async fn issue(request: RequestContext, mut body: VaultSignRequest) -
         error => map_issue_error(error),
     };
     let subject =
-        LeafSubject::NewKey { factory: request.api_state.context.key_maker.clone(), kind: KeyKind::EcP256, id };
+        LeafSubject::NewKey { factory: request.api_state.context.key_factory.clone(), kind: KeyKind::EcP256, id };
     certify(&request, &options, subject, selection, explain).await
 }
 
@@ -176,7 +176,7 @@ async fn certify(
     let token = request.local_view()?.token()?.clone();
     let issuance = IssueRequest {
         subject,
-        keeper: Keeper::Login(token.accessor),
+        holder: HolderId::Login(token.accessor),
         granted: IssuanceCredential::TokenFor(token, Identity::Spiffe(service_id(request)?)),
         slot: None,
         ttl: options.ttl,

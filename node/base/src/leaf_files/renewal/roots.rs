@@ -95,7 +95,8 @@ impl LeafFileWriter {
         let has_changed = self.update_roots_until(deadline, output, feed, written.as_mut()).await;
 
         // The reload for an update during an earlier retry may still be pending.
-        if let Some(hook) = self.settings.telling.as_ref().filter(|_| has_changed || output.program.written().is_some())
+        if let Some(hook) =
+            self.settings.reload_hook.as_ref().filter(|_| has_changed || output.program.written().is_some())
             && let Err(error) = hook.run().await
         {
             log::error!(error = %format_chain(&error), "the reload hook for the new roots failed");

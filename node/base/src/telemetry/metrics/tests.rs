@@ -144,8 +144,8 @@ fn fill(metrics: &Metrics) {
     metrics.connections(Port::Http).set(0);
     metrics.set_agent_status(&AgentReading {
         server: 0,
-        heard_at: None,
-        followed: [TopicKind::Token, TopicKind::Destination, TopicKind::Revoked].map(|kind| (kind, 0)),
+        last_contact: None,
+        subscriptions: [TopicKind::Token, TopicKind::Destination, TopicKind::Revoked].map(|kind| (kind, 0)),
     });
 }
 

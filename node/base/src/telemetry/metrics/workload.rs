@@ -156,9 +156,9 @@ pub struct AgentReading {
     /// The 1-based position in the server list of the server that the agent streams from, or 0 if there is none.
     pub server: usize,
     /// The time of the last message from any server.
-    pub heard_at: Option<Timestamp>,
+    pub last_contact: Option<Timestamp>,
     /// The number of topics of each kind, such as a service's intentions, for which the agent subscribes to updates.
-    pub followed: [(TopicKind, usize); 3],
+    pub subscriptions: [(TopicKind, usize); 3],
 }
 
 impl super::Metrics {
@@ -242,8 +242,8 @@ impl super::Metrics {
     /// Updates the gauges for this agent's update stream.
     pub fn set_agent_status(&self, reading: &AgentReading) {
         self.agent.server.set(count(reading.server));
-        self.agent.heard.set(reading.heard_at.map_or(0, |at| signed(at.seconds())));
-        for (kind, followed) in reading.followed {
+        self.agent.heard.set(reading.last_contact.map_or(0, |at| signed(at.seconds())));
+        for (kind, followed) in reading.subscriptions {
             self.agent.followed.get_or_create(&TopicKindLabels { kind }).set(count(followed));
         }
     }

@@ -118,7 +118,7 @@ impl Kubernetes {
         let identity = found.and_then(|found| {
             let account = Account::new(&key.namespace, &name, &found.metadata.uid)?;
             let place = BoundPod { pod: key.name.clone(), pod_uid: key.uid.clone(), node: node.into() };
-            Some(ReviewedIdentity { account, place, annotated: found.annotated_name() })
+            Some(ReviewedIdentity { account, bound_pod: place, annotated: found.annotated_name() })
         });
         identity.ok_or_else(|| {
             refused(format!("the service account of the pod {}/{} does not exist", key.namespace, key.name))

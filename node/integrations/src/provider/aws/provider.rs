@@ -75,7 +75,7 @@ impl AwsProvider {
 
     /// Checks that the CA can be the next root, and can sign issuers with the configured lifetime.
     async fn adopt(&self, arn: &str, request: &RootRequest) -> Result<NewRoot, ProviderError> {
-        let (_, intermediate_ttl) = request.lives_below;
+        let (_, intermediate_ttl) = request.subordinate_ttls;
         if intermediate_ttl > SHORT_LIVED_TTL_MAX && self.is_short_lived(arn).await? {
             return Err(self.refused(format!(
                 "the CA {arn} is in short-lived certificate mode, which limits certificates to 7 days, but \
@@ -147,10 +147,10 @@ impl AwsProvider {
 
     /// Returns the ARN of a root's CA.
     async fn arn(&self, root: &Root) -> Result<String, ProviderError> {
-        if let Some(known) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.made.id) {
+        if let Some(known) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
             return Ok(known.clone());
         }
-        let facts = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+        let facts = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
         let mut found = None;
         if let Some(arn) = &self.settings.existing_arn {
             let is_it = self.first_certificate(&self.certificate(arn).await?.pem)?.facts.public_key == facts.public_key;
@@ -160,16 +160,16 @@ impl AwsProvider {
             let name = carrack_authority::x509::common_name(&facts.subject).unwrap_or_default();
             found = self.client().await?.find_by_common_name(&name).await.map_err(|error| self.failed(&error))?;
         }
-        let arn =
-            found.ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.made.id)))?;
-        self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.made.id, arn.clone());
+        let arn = found
+            .ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.material.id)))?;
+        self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.material.id, arn.clone());
         Ok(arn)
     }
 
     fn check(&self, certificate: &Certificate, request: &RootRequest) -> Result<NewRoot, ProviderError> {
         let (own, bundle) =
             (self.first_certificate(&certificate.pem)?, request.bundle_facts().map_err(certificate_error)?);
-        let (leaf_ttl, intermediate_ttl) = request.lives_below;
+        let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
         let wanted = SuppliedRootRequirements {
             key: &own.facts.public_key,
             trust_domain: &request.trust_domain,
@@ -243,9 +243,9 @@ impl CaProvider for AwsProvider {
         wanted: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            let ends = wanted.now.plus(wanted.ttl).min(root.made.not_after.minus(EXPIRY_MARGIN));
+            let ends = wanted.now.plus(wanted.ttl).min(root.material.not_after.minus(EXPIRY_MARGIN));
             let der = self.sign(root, wanted.csr.der(), PathLength::Zero, (None, ends)).await?;
-            let root = CertificateFacts::read(root.made.certificate.as_bytes()).map_err(certificate_error)?;
+            let root = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
             let checked =
                 check_issuer(der.as_bytes(), wanted.csr.public_key(), &root, wanted.csr.trust_domain(), wanted.now);
             let facts = checked.map_err(|error| {
@@ -271,7 +271,7 @@ impl CaProvider for AwsProvider {
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
-            let (old_root, new_root) = (read(&root.made.certificate)?, read(&wanted.next_root)?);
+            let (old_root, new_root) = (read(&root.material.certificate)?, read(&wanted.next_root)?);
             let request = wanted.request.ok_or_else(|| {
                 self.refused(
                     "AWS can cross-sign the new root only if that root's CA provider can create a CSR; run \
@@ -288,7 +288,7 @@ impl CaProvider for AwsProvider {
             })?;
             Ok(CrossCert {
                 certificate,
-                signed_by: root.made.id,
+                signed_by: root.material.id,
                 not_before: facts.not_before,
                 not_after: facts.not_after,
             })

@@ -100,13 +100,13 @@ async fn a_companys_intermediate_of_each_kind_becomes_a_root_and_is_crossed_both
         assert_eq!(sealed.slots, fixture.seal_to.slots);
 
         let root = published(made);
-        let (mesh, top) = (&root.made.chain[0], &company.root());
+        let (mesh, top) = (&root.material.chain[0], &company.root());
         let under = below(&fixture, &root).await;
-        expect_verified(&under.leaf.der, &[&under.issuer.der], &root.made.certificate);
-        expect_verified(&under.leaf.der, &[&under.issuer.der, mesh], &root.made.certificate);
+        expect_verified(&under.leaf.der, &[&under.issuer.der], &root.material.certificate);
+        expect_verified(&under.leaf.der, &[&under.issuer.der, mesh], &root.material.certificate);
         expect_verified(&under.leaf.der, &[&under.issuer.der, mesh], top);
         let to_supplied = cross(&fixture, &own, &root).await;
-        expect_verified(&under.leaf.der, &[&under.issuer.der, &to_supplied, mesh], &own.made.certificate);
+        expect_verified(&under.leaf.der, &[&under.issuer.der, &to_supplied, mesh], &own.material.certificate);
         expect_verified(&under.leaf.der, &[&under.issuer.der, &to_supplied, mesh], top);
         let from_supplied = cross(&fixture, &root, &own).await;
         expect_verified(&under_own.leaf.der, &[&under_own.issuer.der, &from_supplied], mesh);
@@ -115,7 +115,7 @@ async fn a_companys_intermediate_of_each_kind_becomes_a_root_and_is_crossed_both
 }
 
 async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Der {
-    let next_root = new.made.certificate.clone();
+    let next_root = new.material.certificate.clone();
     let wanted = CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
     fixture.provider.cross_sign(old, wanted).await.unwrap().certificate
 }
@@ -132,7 +132,7 @@ async fn a_key_alone_gets_a_self_signed_root() {
         assert_eq!((&read.public_key, made.id, made.key_kind), (&public_key, public_key.id, kind));
         let root = published(made);
         let under = below(&fixture, &root).await;
-        expect_verified(&under.leaf.der, &[&under.issuer.der], &root.made.certificate);
+        expect_verified(&under.leaf.der, &[&under.issuer.der], &root.material.certificate);
     }
     let mut short = supplied(&make(KeyKind::EcP256).to_pem(), "");
     short.intermediate_ttl = DAY * 3650;

@@ -196,7 +196,7 @@ impl VaultProvider {
         // TTL.
         let Ok(mount) = self.request(Method::GET, &path, None).await else { return Ok(()) };
         let longest = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
-        let (leaf_ttl, intermediate_ttl) = request.lives_below;
+        let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
         let needed = leaf_ttl.saturating_add(intermediate_ttl);
         if longest.is_none_or(|longest| Duration::from_secs(longest) >= needed) {
             return Ok(());

@@ -87,7 +87,7 @@ impl Fake {
         VaultProvider::new(
             "vault",
             settings,
-            &ExternalProviderPorts { maker, entropy, workers: Arc::new(NamedThreads) },
+            &ExternalProviderPorts { key_factory: maker, entropy, workers: Arc::new(NamedThreads) },
         )
     }
 }
@@ -95,7 +95,7 @@ impl Fake {
 async fn root() -> (Fixture, Root, Fake) {
     let fixture = Fixture::new();
     let root = fixture.root(KeyKind::EcP256, DAY * 3650).await;
-    let certificate = pem::encode(pem::CERTIFICATE, &root.made.certificate);
+    let certificate = pem::encode(pem::CERTIFICATE, &root.material.certificate);
     (fixture, root, Fake { certificate, ..Fake::default() })
 }
 
@@ -156,11 +156,11 @@ async fn the_default_issuer_is_adopted_only_if_it_is_newer_than_the_active_root(
     let (fixture, root, fake) = root().await;
     let provider = fake.provider("good").await;
     for (active_since, is_adopted) in
-        [(root.made.not_before.minus(DAY), true), (root.made.not_before, false), (NOW, false)]
+        [(root.material.not_before.minus(DAY), true), (root.material.not_before, false), (NOW, false)]
     {
         // The trust bundle does not contain the default issuer, as after pruning.
         let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
-        let other = fixture.root(KeyKind::EcP256, DAY * 3650).await.made;
+        let other = fixture.root(KeyKind::EcP256, DAY * 3650).await.material;
         request.history.active = Some(NewRoot { provider: "vault".into(), not_before: active_since, ..other });
         let next = provider.check_next_root(&request).await.unwrap();
         assert_eq!(next.starts_with("the root `"), is_adopted, "{next}");
@@ -199,7 +199,7 @@ async fn the_provider_and_the_wrapping_key_send_each_rejected_secret_id_once() {
     let login = Login::Method { kind: "approle".into(), mount: "approle".into(), parameters: parameters.into() };
     let settings = VaultSettings { address, root_path: "roots".into(), login, ..VaultSettings::default() };
     let ports = ExternalProviderPorts {
-        maker: Arc::new(AwsLcKeyFactory),
+        key_factory: Arc::new(AwsLcKeyFactory),
         entropy: Arc::new(SystemEntropy),
         workers: Arc::new(NamedThreads),
     };

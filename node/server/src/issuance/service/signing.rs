@@ -101,7 +101,7 @@ pub(super) fn sign_leaf(
 
     let public_key = csr.public_key().digest();
     let slot = request.slot.filter(|slot| !slot.is_empty()).unwrap_or_else(|| default_slot(&public_key));
-    let holder = Holder { keeper: request.keeper, slot: slot.into() };
+    let holder = Holder { id: request.holder, slot: slot.into() };
     if matches!(grant, Grant::Token(_)) {
         limit.check(state, csr.identity(), &holder, now)?;
     }
@@ -172,7 +172,7 @@ fn check_grant(
             };
         }
         IssuanceCredential::TokenFor(_, named) if identity != named => {
-            return Err(IssueError::IdentityMismatch { asked: identity.clone(), named: named.clone() });
+            return Err(IssueError::IdentityMismatch { requested: identity.clone(), named: named.clone() });
         }
         IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) => token,
     };

@@ -44,8 +44,10 @@ impl PodSigner {
         if roots.is_empty() || applied.state.handback_hold().is_some() {
             return Ok(());
         }
-        self.client.publish_bundle(&pem::encode_certificates(roots.iter().map(|root| &root.made.certificate))).await?;
-        record(&self.context, &self.method, Some(roots.iter().map(|root| root.made.id).collect())).await
+        self.client
+            .publish_bundle(&pem::encode_certificates(roots.iter().map(|root| &root.material.certificate)))
+            .await?;
+        record(&self.context, &self.method, Some(roots.iter().map(|root| root.material.id).collect())).await
     }
 }
 

@@ -5,7 +5,7 @@ use std::{iter, sync::Arc, time::Duration};
 
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
-    issuance::{Keeper, ServiceAccount},
+    issuance::{HolderId, ServiceAccount},
     key::PublicKey,
     spiffe::SpiffeId,
     x509::pem,
@@ -105,7 +105,7 @@ impl PodSigner {
         let request = IssueRequest {
             subject: LeafSubject::PodKey { key, id, lifetime_max },
             granted: IssuanceCredential::ServiceAccount(Arc::new(account)),
-            keeper: Keeper::Pod(qualified(&request.pod.pod).into()),
+            holder: HolderId::Pod(qualified(&request.pod.pod).into()),
             slot: Some(slot),
             ttl: None,
             dns_names: DnsNameSelection::All,

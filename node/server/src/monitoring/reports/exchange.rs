@@ -133,7 +133,7 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
 /// Returns whether this datacenter has joined the primary, but this server sees no sign that it is still connected.
 fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter) -> bool {
     let (now, heard_at) =
-        (context.replica.cluster_time(), state.federation().replication_progress(Table::Datacenters).heard_at);
+        (context.replica.cluster_time(), state.federation().replication_progress(Table::Datacenters).last_contact);
     if heard_at == Timestamp::EPOCH {
         return false;
     }

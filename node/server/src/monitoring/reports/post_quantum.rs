@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use carrack_authority::{
     State,
-    issuance::{Grant, Issuance, Keeper},
+    issuance::{Grant, HolderId, Issuance},
     levels::{POST_QUANTUM, readers::Reader},
     spiffe::{Identity, SpiffeId, SpiffePath},
 };
@@ -48,13 +48,13 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
 fn consumer_kind(state: &State, issuance: &Issuance) -> &'static str {
     let is_login =
         |accessor| state.access().acl().token(accessor, state.now()).is_some_and(|token| token.auth_method.is_some());
-    match (&issuance.holder.keeper, &*issuance.grant) {
-        (Keeper::Pod(_), _) => "pods that read certificate files from the kubelet",
-        (Keeper::Login(_), _) => "file consumers without an agent, such as nginx or users of cert-manager",
-        (Keeper::Agent(_), Grant::Token(accessor)) if is_login(*accessor) => {
+    match (&issuance.holder.id, &*issuance.grant) {
+        (HolderId::Pod(_), _) => "pods that read certificate files from the kubelet",
+        (HolderId::Login(_), _) => "file consumers without an agent, such as nginx or users of cert-manager",
+        (HolderId::Agent(_), Grant::Token(accessor)) if is_login(*accessor) => {
             "workloads that log in at an agent, such as Envoy and SPIFFE libraries"
         }
-        (Keeper::Agent(_) | Keeper::Server(_), _) => "clients of an agent's HTTP API or files",
+        (HolderId::Agent(_) | HolderId::Server(_), _) => "clients of an agent's HTTP API or files",
     }
 }
 

@@ -15,10 +15,10 @@ use crate::monitoring::meshes;
 
 pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
     match &wait.detail {
-        Detail::Datacenter { name, last_report: Some(at), lacks, .. } => {
+        Detail::Datacenter { name, last_report: Some(at), missing: lacks, .. } => {
             format!("datacenter {name} {lacks} (last report {} ago)", format_short_duration(now.since(*at)))
         }
-        Detail::Datacenter { name, last_report: None, lacks, .. } => format!(
+        Detail::Datacenter { name, last_report: None, missing: lacks, .. } => format!(
             "datacenter {name} {lacks} (it has never reported its status; it may need to be reattached after a \
              promotion, or its servers may run a release that does not support root rotation)"
         ),

@@ -45,9 +45,12 @@ pub struct ProviderChoice {
 /// Returns the external provider that holds the root that a rotation is moving to, or else the active root. Returns
 /// `None` for the built-in provider.
 pub(super) fn configured_provider(state: &State) -> Option<&ExternalProvider> {
-    let to_make =
-        state.roots().rotation().and_then(|rotation| rotation.to_make.as_ref()).map(|(provider, _)| provider.as_str());
-    let provider = to_make.or_else(|| configured_root(state).map(|root| root.made.provider.as_str()))?;
+    let to_make = state
+        .roots()
+        .rotation()
+        .and_then(|rotation| rotation.root_to_generate.as_ref())
+        .map(|(provider, _)| provider.as_str());
+    let provider = to_make.or_else(|| configured_root(state).map(|root| root.material.provider.as_str()))?;
     state.roots().external_provider(provider).map(|provider| &**provider)
 }
 
@@ -56,7 +59,7 @@ pub(super) fn configured_provider(state: &State) -> Option<&ExternalProvider> {
 fn configured_root(state: &State) -> Option<&Root> {
     let roots = state.roots().mesh();
     let next = match state.roots().rotation() {
-        Some(rotation) if rotation.to_make.is_some() => return None,
+        Some(rotation) if rotation.root_to_generate.is_some() => return None,
         Some(rotation) => rotation.root.and_then(|id| roots.find(&id)),
         None => None,
     };
@@ -109,8 +112,10 @@ impl ProviderChoice {
         settings: &Settings,
     ) -> Option<&'a ExternalProvider> {
         let active = state.roots().mesh().active()?;
-        let record =
-            state.roots().external_provider(&active.made.provider).filter(|record| record.kind == settings.kind())?;
+        let record = state
+            .roots()
+            .external_provider(&active.material.provider)
+            .filter(|record| record.kind == settings.kind())?;
         if provider_at_location(state, settings).is_some() || settings.check().is_err() {
             return None;
         }
@@ -181,7 +186,7 @@ pub fn provider_command(
 /// Returns the record of the provider at the same location as `settings`.
 fn provider_at_location<'a>(state: &'a State, settings: &Settings) -> Option<&'a ExternalProvider> {
     let mut records = state.roots().external_providers().map(|record| &**record);
-    records.find(|it| it.kind == settings.kind() && it.place == settings.location())
+    records.find(|it| it.kind == settings.kind() && it.location == settings.location())
 }
 
 /// The id of a provider record, and the write that stores the record.

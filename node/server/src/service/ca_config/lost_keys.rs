@@ -85,7 +85,7 @@ pub async fn restore_key(session: &dyn Session, key: &SuppliedKey) -> Result<(),
     let id = key.root;
     let root = state.roots().mesh().find(&id);
     let root = root.ok_or_else(|| ServiceError::NotFound(format!("root {id} is not in the trust bundle")))?;
-    if root.made.is_key_lost() {
+    if root.material.is_key_lost() {
         state.cluster().require(TAKEOVER_REPAIRS)?;
         commit(session, commands(session, state, root, key.source()).await?).await?;
     }
@@ -99,7 +99,7 @@ pub async fn commands(
     root: &Root,
     source: KeySource<'_>,
 ) -> Result<Vec<Command>, ServiceError> {
-    let restore = |key| Command::RestoreRootKey { root: root.made.id, key };
+    let restore = |key| Command::RestoreRootKey { root: root.material.id, key };
     let settings = match source {
         KeySource::PrivateKey(pem) => {
             return Ok(vec![restore(RootKeyLocation::Sealed(seal_key(session, state, root, pem)?))]);
@@ -113,7 +113,7 @@ pub async fn commands(
     provider.check_health(Some(root)).await.map_err(|error: ProviderError| {
         ServiceError::Invalid(format!(
             "the CA provider cannot sign with root {}: {}",
-            root.made.id,
+            root.material.id,
             format_chain(&error)
         ))
     })?;
@@ -132,8 +132,8 @@ pub async fn commit(session: &dyn Session, commands: Vec<Command>) -> Result<(),
 
 /// Checks that `pem` is the private key of `root`, and seals it to the servers.
 pub fn seal_key(session: &dyn Session, state: &State, root: &Root, pem: &str) -> Result<SealedKey, ServiceError> {
-    let (builtin, id) = (&session.server().builtin, root.made.id);
-    builtin.signer_from_pem(&root.made, pem.as_bytes()).map_err(|error| {
+    let (builtin, id) = (&session.server().builtin, root.material.id);
+    builtin.signer_from_pem(&root.material, pem.as_bytes()).map_err(|error| {
         ServiceError::Invalid(format!("PrivateKey is not the key of root {id}: {}", format_chain(&error)))
     })?;
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());

@@ -80,7 +80,7 @@ pub(super) fn describe_forced_impact(wait: &Wait, rotation: &Rotation) -> Option
     let parties = &wait.parties;
 
     match (&wait.detail, wait.kind) {
-        (Detail::Datacenter { lacks: RemotePrerequisite::Activation | RemotePrerequisite::Issuers, .. }, _) => None,
+        (Detail::Datacenter { missing: RemotePrerequisite::Activation | RemotePrerequisite::Issuers, .. }, _) => None,
         (Detail::Datacenter { has_active: true, .. }, _) if rotation.is_cross_signed => None,
         (Detail::Datacenter { name, has_active: true, .. }, _) => Some(format!(
             "agents in datacenter {name} that lack the new root cannot verify services of another datacenter until \

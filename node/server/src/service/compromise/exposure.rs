@@ -59,7 +59,7 @@ pub fn problems(state: &State) -> Vec<Problem> {
             "a compromise response replaced the company-signed root with the self-signed root {0}, so verifiers that \
              trust only the company's CA reject new certificates. {RESTORE_COMPANY_ROOT}. To keep the self-signed \
              root, run `carrack ca dismiss --root {0}`",
-            root.made.id
+            root.material.id
         )
     });
     let pending = trusted_removed_datacenters(state).filter(|removed| removed.decision == RemovalDecision::Pending);
@@ -79,7 +79,7 @@ fn needs_upgrade(state: &State) -> &'static str {
 }
 
 fn unknown_cross_signatures(state: &State, root: &Root) -> String {
-    let id = root.made.id;
+    let id = root.material.id;
     let rotate = if root.phase == RootPhase::Retired { "" } else { "`carrack ca rotate` and then " };
     format!(
         "root {id} may have cross-signed a root that was revoked later, and verifiers would then still accept the \
@@ -106,7 +106,7 @@ fn removed_datacenter_trusted(state: &State, removed: &RemovedDatacenter) -> Str
 
 /// Explains what a compromise response does to the active root, if a company's CA has signed that root.
 pub fn company_root_warning(state: &State) -> Option<String> {
-    let id = state.roots().mesh().active().filter(|root| has_parent_ca(&root.made))?.made.id;
+    let id = state.roots().mesh().active().filter(|root| has_parent_ca(&root.material))?.material.id;
     Some(format!(
         "your company's CA signed the active root {id}. If the compromised keys can sign under that root, the response \
          replaces it with a self-signed root, and verifiers that trust only the company's CA reject new certificates. \
@@ -193,7 +193,7 @@ fn datacenter_name(text: &str) -> Result<Name, ServiceError> {
 /// Explains the consequences of a revoked issuer under `root`, and the remaining steps. Returns `None` if there is
 /// no such issuer.
 pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
-    let id = root.made.id;
+    let id = root.material.id;
     state.revocation().revoked_issuers().all().find(|revoked| revoked.root == id)?;
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     let is_being_replaced = state.roots().rotation().is_some_and(|rotation| rotation.former == id);

@@ -12,7 +12,7 @@ pub(super) fn warning(state: &State, node: NodeId) -> Option<String> {
         "the compromised server had credentials for the CA provider at {}. Until you revoke them there, they can sign \
          under every root in that provider, including a new one. `carrack status` in the primary lists the remaining \
          steps",
-        exposed.provider.place
+        exposed.provider.location
     ))
 }
 
@@ -21,7 +21,7 @@ pub(super) fn problems(state: &State) -> impl Iterator<Item = String> {
 }
 
 fn describe(state: &State, exposed: &ExposedProvider) -> String {
-    let roots: Vec<_> = exposed.roots.iter().map(|root| root.made.id.to_string()).collect();
+    let roots: Vec<_> = exposed.roots.iter().map(|root| root.material.id.to_string()).collect();
     let servers: Vec<_> = exposed.servers.iter().map(|node| format!("server {node}")).collect();
     let servers = if servers.is_empty() { "in the old primary".to_owned() } else { servers.join(", ") };
 
@@ -29,7 +29,7 @@ fn describe(state: &State, exposed: &ExposedProvider) -> String {
         "a revoked server ({servers}) had credentials for the CA provider at {}, with which an attacker may have \
          signed under these roots: {}. Remaining steps: {}. carrack cannot detect every replacement of credentials; \
          if you have completed these steps, run `carrack ca dismiss --provider-credentials`",
-        exposed.provider.place,
+        exposed.provider.location,
         roots.join(", "),
         remaining_steps(state, exposed).join("; "),
     )

@@ -117,7 +117,8 @@ impl RootPlan {
         let read_all = || read_used_settings(provider, wanted, report);
         if let Some(root) = state.roots().root_with_key(&key) {
             // With an external provider, carrack may have other credentials than Consul.
-            let is_built_in = provider == "consul" && state.roots().external_provider(&root.made.provider).is_none();
+            let is_built_in =
+                provider == "consul" && state.roots().external_provider(&root.material.provider).is_none();
             self.written = (is_built_in && root.phase == RootPhase::Active).then(read_all).transpose()?;
             return Ok(());
         }
@@ -134,7 +135,8 @@ impl RootPlan {
         if let Some(vault) = &update.outside {
             // Without this check, a mount that lacks Consul's root would get a new one.
             let active = active_root(state)?;
-            let root = Root { made: NewRoot { id: key, certificate, ..active.made.clone() }, ..Root::clone(active) };
+            let root =
+                Root { material: NewRoot { id: key, certificate, ..active.material.clone() }, ..Root::clone(active) };
             vault.check().map_err(|reason| ServiceError::Invalid(reason.to_string()))?;
             let found = session.server().providers.with_settings(vault.kind(), vault).holds_key(&root).await;
             if !matches!(found, Ok(true)) {

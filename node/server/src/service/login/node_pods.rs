@@ -6,7 +6,7 @@ use carrack_authority::{
     acl::AccessorId,
     agent::{Agent, ProvenNode},
     audit::Actor,
-    issuance::{Grant, Issuance, Keeper, ServedPod},
+    issuance::{Grant, HolderId, Issuance, ServedPod},
     levels::{RELEASED_LEAVES, SOCKET_WORKLOADS},
     login::AuthMethod,
 };
@@ -97,7 +97,7 @@ pub fn attested_pod(state: &State, token: AccessorId) -> Option<(String, PodKey)
 
 /// Returns the pod to record with a leaf, if a node's agent has requested the leaf with that pod's login.
 pub fn served_pod(state: &State, issuance: &Issuance) -> Option<ServedPod> {
-    let (Keeper::Agent(_), Grant::Token(accessor)) = (&issuance.holder.keeper, &*issuance.grant) else { return None };
+    let (HolderId::Agent(_), Grant::Token(accessor)) = (&issuance.holder.id, &*issuance.grant) else { return None };
     if !state.cluster().supports(RELEASED_LEAVES) {
         return None;
     }

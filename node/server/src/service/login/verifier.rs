@@ -150,7 +150,7 @@ impl Platform {
 
 impl VerifiedIdentity {
     pub(super) fn from_kubernetes(reviewed: ReviewedIdentity, settings: &Settings) -> Self {
-        let ReviewedIdentity { account, place: pod, annotated } = reviewed;
+        let ReviewedIdentity { account, bound_pod: pod, annotated } = reviewed;
         let (name, note) = match annotated {
             Some(name) if settings.allows_annotation => (name, None),
             Some(name) => {

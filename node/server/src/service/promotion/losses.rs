@@ -45,7 +45,7 @@ pub fn of_primary(state: &State) -> Vec<String> {
 
     let bundle = state.roots().mesh().bundle();
     for provider in state.roots().external_providers() {
-        if bundle.iter().all(|root| root.made.provider != provider.id) {
+        if bundle.iter().all(|root| root.material.provider != provider.id) {
             losses.push(format!(
                 "the settings and credentials of the CA provider `{}`, which holds no root",
                 provider.id

@@ -26,38 +26,38 @@ pub fn will_cross_sign(
     may_be_without: bool,
     flag: &str,
 ) -> Result<bool, ServiceError> {
-    let has_expired = active.made.not_after <= now;
+    let has_expired = active.material.not_after <= now;
     let signs = providers.for_root(state, active).is_ok_and(|provider| provider.can_cross_sign());
     if !signs && !has_expired && !may_be_without {
         return Err(ServiceError::Invalid(format!(
             "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: \
              verifiers without an agent that trust only the active root would fail when the next one is activated; \
              use {flag} to rotate anyway",
-            active.made.provider, active.made.id
+            active.material.provider, active.material.id
         )));
     }
     // A cross-signed certificate expires with the root that signs it, and is never served with a leaf that outlives it.
-    let is_late = active.made.not_after < now.plus(leaf_ttl);
+    let is_late = active.material.not_after < now.plus(leaf_ttl);
     if is_late && !has_expired && !may_be_without {
         return Err(ServiceError::Invalid(format!(
             "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no \
              cross-signed certificate could be served with those leaves, so verifiers without an agent that trust \
              only the active root would fail when the next one is activated; lower LeafCertTTL first, or use {flag} \
              to rotate anyway",
-            active.made.id,
-            active.made.not_after,
+            active.material.id,
+            active.material.not_after,
             format_go_duration(leaf_ttl)
         )));
     }
     let is_able = |root| signs && !is_late && can_cross_sign(root);
-    if has_expired || is_able(&active.made) || may_be_without {
-        return Ok(!has_expired && is_able(&active.made));
+    if has_expired || is_able(&active.material) || may_be_without {
+        return Ok(!has_expired && is_able(&active.material));
     }
     Err(ServiceError::Invalid(format!(
         "the active root {} cannot cross-sign the next root because of its path length constraint: verifiers \
          without an agent that trust only the active root would fail when the next one is activated; use {flag} to \
          rotate anyway",
-        active.made.id
+        active.material.id
     )))
 }
 
@@ -73,7 +73,7 @@ pub fn provider_accepts_next_root(
     flag: &str,
 ) -> Result<bool, ServiceError> {
     // An HSM signs any bytes, but the other external CAs parse the key that they certify.
-    let parser = state.roots().external_provider(&active.made.provider).filter(|provider| provider.kind != HSM);
+    let parser = state.roots().external_provider(&active.material.provider).filter(|provider| provider.kind != HSM);
     if let Some(provider) = parser.filter(|_| next.key_kind().is_post_quantum()) {
         return may_be_without.then_some(false).ok_or_else(|| {
             ServiceError::Invalid(format!(
@@ -102,7 +102,7 @@ pub fn provider_accepts_next_root(
         "the CA provider `{}` of the active root can cross-sign only from a CSR, which the next root cannot \
          provide: verifiers without an agent that trust only the active root would fail; rotate to the provider \
          `consul` first, or use {flag} to rotate anyway",
-        active.made.provider
+        active.material.provider
     )))
 }
 
@@ -125,7 +125,7 @@ pub async fn probe_cross_signing(
         Err(error) => Err(ServiceError::Invalid(format!(
             "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation \
              would stall (use {flag} to rotate without cross-signing; verifiers without an agent then fail): {}",
-            active.made.id,
+            active.material.id,
             format_chain(&error)
         ))),
     }

@@ -41,7 +41,8 @@ pub async fn confirm(
     }
     let index = session.propose(Command::ConfirmMesh(confirmation)).await?.index;
     let after = session.latest_state_after(index).await;
-    let roots = anchors.unwrap_or_else(|| after.state.roots().mesh().bundle().iter().map(|it| it.made.id).collect());
+    let roots =
+        anchors.unwrap_or_else(|| after.state.roots().mesh().bundle().iter().map(|it| it.material.id).collect());
     Ok(MeshConfirmationResponse { roots: roots.iter().map(KeyId::to_string).collect() })
 }
 
@@ -53,8 +54,8 @@ fn root_ids(state: &State, text: &str) -> Result<BTreeSet<KeyId>, ServiceError> 
     let bundle = state.roots().mesh().bundle();
     let certificates = pem::decode_certificates(text).map_err(|error| invalid(&error))?;
     let ids = certificates.iter().map(|certificate| {
-        if let Some(root) = bundle.iter().find(|root| root.made.certificate == *certificate) {
-            return Ok(root.made.id);
+        if let Some(root) = bundle.iter().find(|root| root.material.certificate == *certificate) {
+            return Ok(root.material.id);
         }
         let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| invalid(&error))?;
         if !facts.is_ca {

@@ -71,7 +71,7 @@ pub(super) fn review(
             key_kind.is_post_quantum()
         }
     };
-    let active = &active_root(state)?.made;
+    let active = &active_root(state)?.material;
     if !is_post_quantum || has_ml_dsa(active) {
         return Ok(Vec::from_iter(cross_signing_warning(active, next, is_cross_signed)));
     }

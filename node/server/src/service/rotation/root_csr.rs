@@ -120,14 +120,14 @@ fn key_location(state: &State, requested: &RequestedRoot) -> String {
     state
         .roots()
         .external_provider(&requested.provider)
-        .map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.place.clone())
+        .map_or_else(|| ON_SERVERS.to_owned(), |provider| provider.location.clone())
 }
 
 /// Returns whether a root with the CSR's key is in the trust bundle, which means that the CSR is no longer pending.
 fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
     let facts = |certificate: &carrack_authority::key::Der| CertificateFacts::read(certificate.as_bytes());
     let bundle = state.roots().mesh().bundle();
-    bundle.iter().any(|root| facts(&root.made.certificate).is_ok_and(|facts| facts.public_key.id == requested.key))
+    bundle.iter().any(|root| facts(&root.material.certificate).is_ok_and(|facts| facts.public_key.id == requested.key))
 }
 
 /// Discards the pending CSR and its key.
@@ -179,8 +179,8 @@ pub async fn import(
     }
     let request = RotationRequest {
         cause: RotationCause::Operator,
-        expected_active: active.made.id,
-        wanted,
+        expected_active: active.material.id,
+        source: wanted,
         is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
@@ -200,7 +200,11 @@ pub async fn import(
 /// Rewords a validation error for `carrack ca import`. The checks are those for `RootCert` in the CA configuration, but
 /// here the certificates come from files and the key from the CSR.
 fn import_error_message(error: &ProviderError) -> String {
-    if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::KeyMismatch { place, .. })) = error {
+    if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::KeyMismatch {
+        certificate: place,
+        ..
+    })) = error
+    {
         let text = "does not match the key of the pending CSR: include the certificate that was issued for that key";
         return format!("the certificate with subject `{}` {text}", place.subject);
     }

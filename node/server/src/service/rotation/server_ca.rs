@@ -69,7 +69,7 @@ pub async fn rotate(
 }
 
 fn active_root_id(state: &State) -> Result<String, ServiceError> {
-    let active = state.roots().server().active().map(|root| root.made.id.to_string());
+    let active = state.roots().server().active().map(|root| root.material.id.to_string());
     active.ok_or_else(ServiceError::uninitialized)
 }
 

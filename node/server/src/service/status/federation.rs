@@ -41,7 +41,7 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
     let recorded = if other.is_primary {
         Table::ALL
             .iter()
-            .map(|table| state.federation().replication_progress(*table).heard_at)
+            .map(|table| state.federation().replication_progress(*table).last_contact)
             .max()
             .filter(|at| *at != Timestamp::EPOCH)
     } else {
@@ -87,7 +87,7 @@ pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntr
     let expiry = live.map(|issuer| issuer.not_after).max();
     let halt_staleness_max = context.halt_staleness_max;
     let may_until =
-        halt_staleness_max.map(|most| state.federation().replication_progress(Table::Ca).heard_at.plus(most));
+        halt_staleness_max.map(|most| state.federation().replication_progress(Table::Ca).last_contact.plus(most));
     let until = expiry.map(|end| may_until.map_or(end, |may| may.min(end)));
     let known = context.secondary.borrow().clone();
     let known = known.as_ref();
@@ -126,17 +126,17 @@ fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
 fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
     let progress = state.federation().replication_progress(table);
     let stream = known.and_then(|known| known.streams.get(&table));
-    let had_contact = progress.heard_at != Timestamp::EPOCH;
-    let error = stream.and_then(|stream| stream.trouble.as_ref());
+    let had_contact = progress.last_contact != Timestamp::EPOCH;
+    let error = stream.and_then(|stream| stream.last_error.as_ref());
     StreamEntry {
         table: table.as_str().into(),
         revision: progress.cursor.revision.0,
         reading: progress.cursor.reading.is_some(),
-        last_contact: had_contact.then(|| progress.heard_at.to_string()),
+        last_contact: had_contact.then(|| progress.last_contact.to_string()),
         open: known.map(|_| stream.is_some_and(|stream| stream.is_open)),
         // The lag is unknown while the stream is closed.
         lag: stream.filter(|stream| stream.is_open).map(|stream| stream.lag),
-        last_contact_seconds_ago: stream.and_then(|stream| stream.heard).map(|at| at.elapsed().as_secs()),
+        last_contact_seconds_ago: stream.and_then(|stream| stream.last_contact).map(|at| at.elapsed().as_secs()),
         error: error.map(ToString::to_string),
         error_kind: error_kind(error),
     }
@@ -164,7 +164,7 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     }
     let contact_at = Table::ALL
         .iter()
-        .map(|table| state.federation().replication_progress(*table).heard_at)
+        .map(|table| state.federation().replication_progress(*table).last_contact)
         .min()
         .unwrap_or_default();
     let mut no_contact = primary_contact_problem(context.now(), contact_at, &entry.primary, entry.leader.as_deref());
@@ -228,7 +228,7 @@ fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
 
 /// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
 fn last_report_at(state: &State, other: &Datacenter) -> Timestamp {
-    state.roots().standing_of(&other.name).map_or(other.joined_at, |report| report.heard_at)
+    state.roots().progress_of(&other.name).map_or(other.joined_at, |report| report.received_at)
 }
 
 /// Returns, in the primary, each secondary and the time since its last status report.

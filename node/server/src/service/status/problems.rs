@@ -44,7 +44,7 @@ const OVERDUE_AGENTS_LISTED_MAX: usize = 5;
 
 /// Returns the name and the error of each failing background task.
 pub fn task_errors(context: &ServerContext, summary: &ReplicaSummary) -> Vec<(&'static str, String)> {
-    let mut errors = context.troubles.list();
+    let mut errors = context.task_errors.list();
     // Drop a stale "no leader" error. The task retries only after a pause, and a leader may have been elected since.
     errors.retain(|(task, _)| *task != leaderless::NAME || summary.leader.is_none());
 
@@ -102,10 +102,10 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     if clock_problems::not_yet_valid_problem(state, context.now(), &replica_status).is_none() {
         problems.extend(Code::ClusterTimeAhead.each(clock_problems::skew_warning(state, &replica_status)));
     }
-    for (node, ahead) in context.silence.wrong_clocks().iter() {
+    for (node, ahead) in context.peer_health.wrong_clocks().iter() {
         problems.push(Code::ClockWrong.with(clock_problems::server_clock_problem(&server_name(state, *node), *ahead)));
     }
-    problems.extend(Code::LinkSlow.each(context.silence.latency.problem(state)));
+    problems.extend(Code::LinkSlow.each(context.peer_health.latency.problem(state)));
     problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, summary.leader.is_some())));
     problems.extend(federation::problems(context, state));
     problems.extend(Code::RemovalPending.each(pending_removals(&summary, state)));
@@ -168,7 +168,7 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
 /// Returns one problem for each server that does not respond to this server. Removal is suggested only if there is a
 /// leader. Without one, no server can be removed, and the cluster may need the unreachable server's data.
 fn unreachable_servers(context: &ServerContext, state: &State, has_leader: bool) -> Vec<String> {
-    let unreachable = context.silence.unreachable_servers(context.now()).into_iter();
+    let unreachable = context.peer_health.unreachable_servers(context.now()).into_iter();
     let describe = |(node, since)| {
         let name = &state.cluster().member(node)?.name;
         if let Some(not_after) = context.outdated_certificate_expiry(node) {
@@ -261,7 +261,7 @@ fn low_disk_servers(context: &ServerContext, state: &State) -> Vec<String> {
     }
     let lacking =
         replica.disk_shortages().into_iter().filter_map(|(node, lack)| Some((state.cluster().member(node)?, lack)));
-    let unreachable = context.silence.unreachable_servers(context.now());
+    let unreachable = context.peer_health.unreachable_servers(context.now());
     let describe = |(member, lack): (&Arc<Member>, String)| {
         if let Some((_, since)) = unreachable.iter().find(|(node, _)| *node == member.node) {
             return format!(
@@ -326,7 +326,7 @@ fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Opt
          {}{more}; check their logs, and run `carrack agent cache` on their hosts",
         member.name,
         state.revisions().bundle_revision(),
-        format_short_duration(now.since(report.told_at)),
+        format_short_duration(now.since(report.reported_at)),
         named.join(", "),
     ))
 }

@@ -25,7 +25,7 @@ const SHARED_CONDITIONS: [Code; 6] = [
 pub fn is_shared(code: Code, state: &State) -> bool {
     let active = state.roots().mesh().active();
     let has_issuer =
-        |node| active.is_some_and(|root| state.issuance().has_issuer(state.cluster(), node, &root.made.id));
+        |node| active.is_some_and(|root| state.issuance().has_issuer(state.cluster(), node, &root.material.id));
     let can_any_server_sign = state.cluster().members().any(|member| has_issuer(member.node));
     SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
 }

@@ -58,7 +58,7 @@ impl ReplicaSummary {
             node: leadership.node,
             role: leadership.role,
             term: leadership.term,
-            leader: status.heard_leader,
+            leader: status.reachable_leader,
             voters: leadership.membership.voters,
             learners: leadership.membership.learners,
             addresses: leadership.membership.addresses,
@@ -70,7 +70,7 @@ impl ReplicaSummary {
             last_responses: status
                 .replication
                 .iter()
-                .map(|(node, replication)| (*node, replication.answered))
+                .map(|(node, replication)| (*node, replication.since_last_ack))
                 .collect(),
             sending: status.sending,
             receiving: status.receiving,

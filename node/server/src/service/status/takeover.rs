@@ -34,7 +34,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
              remove {name}`"
         )
     });
-    let keyless = state.roots().mesh().active().filter(|root| root.made.is_key_lost());
+    let keyless = state.roots().mesh().active().filter(|root| root.material.is_key_lost());
     // During a switchover, the old primary keeps the key until this datacenter has stored it.
     let switchover = state.recovery().switchover_in(SwitchoverPhase::Promoted);
     let keyless = keyless.filter(|_| switchover.is_none_or(|id| !state.recovery().awaits_handback(&id.from)));
@@ -44,7 +44,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
                 "the key of the active root {} is lost, so no server can get a new issuer. If a backup or a CA \
              provider has the key, run `carrack ca restore-key` or configure that provider. Otherwise run `carrack ca \
              rotate --without-cross-signing`, or configure a CA provider or import a root without cross-signing",
-                root.made.id
+                root.material.id
             )
         });
     let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
@@ -79,7 +79,7 @@ pub(super) fn missing_agents_problem(state: &State, now: Timestamp) -> Option<St
 
 fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
     let roots =
-        Vec::from_iter(state.recovery().roots_of_lost_servers(state.roots()).map(|root| root.made.id.to_string()));
+        Vec::from_iter(state.recovery().roots_of_lost_servers(state.roots()).map(|root| root.material.id.to_string()));
     let servers = match &takeover.lost {
         LostServers::Own(_) => "a server from before this datacenter's recovery".to_owned(),
         LostServers::Primary(name, _) => format!("a server of the former primary `{name}`"),

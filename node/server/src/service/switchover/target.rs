@@ -89,7 +89,7 @@ async fn verify(
         )));
     };
 
-    let Some(root) = state.roots().mesh().active().filter(|root| Some(root.made.id) == report.active_root) else {
+    let Some(root) = state.roots().mesh().active().filter(|root| Some(root.material.id) == report.active_root) else {
         return Err(ServiceError::Unavailable(format!(
             "this datacenter has not activated the root of `{primary}` yet"
         )));
@@ -99,7 +99,7 @@ async fn verify(
     match key_of(root, keys)? {
         KeySource::PrivateKey(pem) => {
             let sealed_key = Some(lost_keys::seal_key(session, state, root, pem)?);
-            let with_key = Root { made: NewRoot { sealed_key, ..root.made.clone() }, ..Root::clone(root) };
+            let with_key = Root { material: NewRoot { sealed_key, ..root.material.clone() }, ..Root::clone(root) };
             check_signature(session, state, &*session.server().builtin, &with_key).await?;
         }
         KeySource::Provider(settings) => {
@@ -129,7 +129,7 @@ async fn promote(
 
     let root = state.root_after_promotion()?;
     let root_key = match key_of(&root, keys)? {
-        KeySource::PrivateKey(pem) => Some((root.made.id, lost_keys::seal_key(session, state, &root, pem)?)),
+        KeySource::PrivateKey(pem) => Some((root.material.id, lost_keys::seal_key(session, state, &root, pem)?)),
         KeySource::Provider(_) => None,
     };
 
@@ -161,7 +161,7 @@ async fn store_keys(session: &dyn Session, state: &State, keys: &[SuppliedKey]) 
     let mut warnings = Vec::new();
 
     for root in state.roots().mesh().bundle() {
-        let Some(key) = keys.iter().find(|key| key.root == root.made.id) else { continue };
+        let Some(key) = keys.iter().find(|key| key.root == root.material.id) else { continue };
 
         match lost_keys::restore_key(session, key).await {
             // The provider of a retired root may have been shut down.
@@ -179,7 +179,7 @@ async fn store_keys(session: &dyn Session, state: &State, keys: &[SuppliedKey]) 
 }
 
 fn key_of<'a>(root: &Root, keys: &'a [SuppliedKey]) -> Result<KeySource<'a>, ServiceError> {
-    let id = root.made.id;
+    let id = root.material.id;
 
     keys.iter().find(|key| key.root == id).map(SuppliedKey::source).ok_or_else(|| {
         ServiceError::Conflict(format!(
@@ -197,7 +197,7 @@ async fn check_signature(
     sign_test_issuer(session, state, provider, root).await.map_err(|error| {
         ServiceError::Unavailable(format!(
             "this datacenter cannot sign with root {}: {}",
-            root.made.id,
+            root.material.id,
             format_chain(&*error)
         ))
     })
@@ -213,8 +213,8 @@ async fn sign_test_issuer(
     let context = session.server();
     let own = &context.identity;
 
-    let key = context.key_maker.generate(KeyKind::EcP256)?;
-    let request = build_csr(&*context.key_maker.signer(&key)?, &RequestedName::Issuer(&own.trust_domain))?;
+    let key = context.key_factory.generate(KeyKind::EcP256)?;
+    let request = build_csr(&*context.key_factory.signer(&key)?, &RequestedName::Issuer(&own.trust_domain))?;
     let csr = VerifiedIssuerCsr::verify(request.as_bytes(), &CsrLimits::default())?;
 
     let (now, ttl) =
@@ -229,7 +229,7 @@ async fn sign_test_issuer(
     };
     let certificate = provider.sign_issuer(root, issuer).await?.der;
 
-    let root = CertificateFacts::read(root.made.certificate.as_bytes())?;
+    let root = CertificateFacts::read(root.material.certificate.as_bytes())?;
     check_issuer(certificate.as_bytes(), csr.public_key(), &root, &own.trust_domain, session.now())?;
     Ok(())
 }

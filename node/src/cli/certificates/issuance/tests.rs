@@ -15,7 +15,7 @@ fn example() -> (Issuance, Timestamp) {
         not_before: Timestamp::from_seconds(1_800_000_000),
         not_after: Timestamp::from_seconds(1_800_003_600),
         issuer: "22".repeat(20).parse().expect("a key id"),
-        holder: Holder { keeper: Keeper::Server(NodeId(3)), slot: "a slot".into() }.into(),
+        holder: Holder { id: HolderId::Server(NodeId(3)), slot: "a slot".into() }.into(),
         deadline: Timestamp(1_800_000_010_250),
     };
     (issuance, Timestamp(1_800_000_000_125))

@@ -32,7 +32,7 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration
 
 /// Supplies `writer` with CRLs until the future is dropped.
 pub(super) async fn run(writer: &LeafFileWriter, arguments: &LeafGetArgs, client: &Client) {
-    let reports = writer.crls.report(&writer.troubles, |report| async {
+    let reports = writer.crls.report(&writer.problems, |report| async {
         send_report(report, arguments, client).await.map_err(|error| match error {
             CliError::Refused { status: 400..429, .. } => ReportError::Refused(format_chain(&error)),
             _ => ReportError::Unavailable(format_chain(&error)),

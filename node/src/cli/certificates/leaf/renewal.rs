@@ -82,7 +82,7 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
         service: arguments.service.unresolved().clone(),
         directory: arguments.out.clone(),
         access: arguments.access(),
-        telling: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
+        reload_hook: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
         pkcs12_password_file: arguments.pkcs12_password_file.clone(),
         writes_crls: wanted.crl,
     };
@@ -90,7 +90,7 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
     let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
     let kept = LeafFileWriter {
         settings,
-        troubles: problems.clone(),
+        problems: problems.clone(),
         crls: CrlSubscriptions::default(),
         programs: Programs::default(),
         clock,

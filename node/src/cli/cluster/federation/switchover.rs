@@ -219,7 +219,7 @@ impl Steps<'_> {
 
     fn in_target(&self, step: TargetStep) -> Request<SwitchoverStepResponse> {
         let roots = self.backup.state.roots().mesh().bundle();
-        let keys = roots.iter().filter_map(|root| restore_key::request(&self.backup, &root.made.id.to_string()));
+        let keys = roots.iter().filter_map(|root| restore_key::request(&self.backup, &root.material.id.to_string()));
 
         STEP_SWITCHOVER_TARGET.with_body(&TargetStepRequest { step, root_keys: keys.collect() })
     }

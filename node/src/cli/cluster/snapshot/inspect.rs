@@ -103,10 +103,10 @@ pub(super) fn succession_warning(state: &State) -> Option<String> {
 fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSecrets>) -> Summary {
     let (head, acl) = (&backup.head, state.access().acl());
     let roots = state.roots().mesh().bundle().into_iter().map(|root| RootSummary {
-        id: root.made.id.to_string(),
+        id: root.material.id.to_string(),
         phase: root.phase.as_str(),
-        provider: root.made.provider.clone(),
-        not_after: root.made.not_after.to_string(),
+        provider: root.material.provider.clone(),
+        not_after: root.material.not_after.to_string(),
     });
     let counts = [
         ("Servers", state.cluster().members().count()),

@@ -231,7 +231,7 @@ fn print_recovery(
 ) -> Result<(), CliError> {
     let (state, identity, taken_at) = (&backup.state, &recovered.identity, backup.head.taken_at.floor_to_second());
     let age = SystemClock.now().since(taken_at).as_secs();
-    let root = state.roots().mesh().active().map(|root| root.made.id.to_string());
+    let root = state.roots().mesh().active().map(|root| root.material.id.to_string());
     let lost = losses(backup);
 
     let mut warnings = warnings(backup);

@@ -13,7 +13,7 @@ use carrack_authority::{
     federation::{DATACENTERS_MAX, FEDERATION_TOKENS_MAX, FederationToken, KnownServers, ReplicationProgress},
     id::{FeatureLevel, StoreId},
     intention::bounds::SERVICE_INTENTIONS_BYTES_MAX,
-    issuance::{EMPTY_HEAD, Grant, Holder, Issuance, IssuanceRecord, Keeper, Review, SLOT_BYTES_MAX, link},
+    issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, IssuanceRecord, Review, SLOT_BYTES_MAX, link},
     issuer::IssuerRequest,
     key::{PublicKey, REQUEST_BYTES_MAX},
     levels::readers,
@@ -28,8 +28,8 @@ use carrack_authority::{
     revocation::{REVOKED_ISSUERS_MAX, RevokedIssuer},
     root::{BANNED_ROOT_KEYS_MAX, PROVIDER_BYTES_MAX},
     rotation::{
-        Fence, LastRotation, PendingActivation, ReportedStanding, RootStanding, Rotation, RotationCause, RotationEnd,
-        Standing, TaintedRoot,
+        Fence, LastRotation, PendingActivation, ReportedProgress, RootProgress, Rotation, RotationCause, RotationEnd,
+        RotationProgress, TaintedRoot,
     },
     service_names::{NAMES_MAX, RELEASED_MAX, ServiceNames},
     spiffe::{Identity, NAMESPACE_BYTES_MAX, SPIFFE_ID_BYTES_MAX, SpiffeId, TRUST_DOMAIN_BYTES_MAX, TrustDomain},
@@ -124,7 +124,13 @@ fn server(number: u32) -> [StateRecord; 4] {
     [
         StateRecord::Member(Arc::new(member)),
         StateRecord::IssuerRequest(Arc::new(request)),
-        StateRecord::Acknowledgement(Acknowledgement { node, bundle: FIRST, lagging, told_at: AT, modified: FIRST }),
+        StateRecord::Acknowledgement(Acknowledgement {
+            node,
+            bundle: FIRST,
+            lagging,
+            reported_at: AT,
+            modified: FIRST,
+        }),
         StateRecord::AdmittedBy(node, AccessorId(id(number))),
     ]
 }
@@ -169,7 +175,7 @@ fn federation_token(number: u32) -> StateRecord {
 }
 
 fn known_datacenter(number: u32) -> [StateRecord; 3] {
-    let roots = numbers(ROOTS_MAX).map(|root| RootStanding {
+    let roots = numbers(ROOTS_MAX).map(|root| RootProgress {
         root: key(root),
         is_acknowledged: true,
         has_issuers: true,
@@ -177,12 +183,15 @@ fn known_datacenter(number: u32) -> [StateRecord; 3] {
         unexpired: u64::MAX,
         last_not_after: AT,
     });
-    let standing = Standing { roots: roots.collect(), ..Standing::default() };
+    let standing = RotationProgress { roots: roots.collect(), ..RotationProgress::default() };
     let servers = KnownServers { present: numbers(MEMBERS_MAX).map(node).collect(), next: node(EACH) };
     [
         datacenter(number),
         StateRecord::ServersOf(longest_name(number), servers),
-        StateRecord::Standing(longest_name(number), Arc::new(ReportedStanding { standing, heard_at: AT })),
+        StateRecord::RotationProgress(
+            longest_name(number),
+            Arc::new(ReportedProgress { progress: standing, received_at: AT }),
+        ),
     ]
 }
 
@@ -219,7 +228,7 @@ fn flow(number: u32) -> StateRecord {
     let (source, destination, decider) = (spiffe_id(number), service(number), text(number, DECIDER_BYTES_MAX));
     let seen =
         TrafficObservation { source, destination, allowed: u64::MAX, denied: u64::MAX, is_allowed: true, decider };
-    StateRecord::Flow(Arc::new(Flow { seen, first_at: AT, last_at: AT }))
+    StateRecord::Flow(Arc::new(Flow { observation: seen, first_at: AT, last_at: AT }))
 }
 
 fn jwt_key(number: u32) -> StateRecord {
@@ -241,7 +250,7 @@ fn federated_bundle(number: u32) -> StateRecord {
         trust_domain: trust_domain(number),
         document: text(number, BUNDLE_BYTES_MAX),
         endpoint: Some(BundleEndpoint { url: text(number, URL_BYTES_MAX), profile }),
-        came_at: AT,
+        received_at: AT,
         created: FIRST,
         modified: FIRST,
     }))
@@ -251,7 +260,7 @@ fn outside_provider(number: u32) -> StateRecord {
     StateRecord::ExternalProvider(Arc::new(ExternalProvider {
         id: text(number, PROVIDER_BYTES_MAX),
         kind: text(number, PROVIDER_BYTES_MAX),
-        place: text(number, LOCATION_BYTES_MAX),
+        location: text(number, LOCATION_BYTES_MAX),
         settings: sealed(),
         written_at: AT,
         created: FIRST,
@@ -290,13 +299,13 @@ fn rotations() -> [StateRecord; 3] {
         id: FIRST,
         cause: RotationCause::Operator,
         former: key(1),
-        to_make: Some((text(1, PROVIDER_BYTES_MAX), KeyKind::EcP256)),
+        root_to_generate: Some((text(1, PROVIDER_BYTES_MAX), KeyKind::EcP256)),
         root: Some(key(2)),
         is_cross_signed: true,
         is_paused: true,
         is_forced: true,
         ack_timeout: Duration::from_secs(60),
-        began_at: AT,
+        started_at: AT,
         activated_at: Some(AT),
         modified: FIRST,
     };
@@ -314,7 +323,7 @@ fn issuance(number: u32) -> Issuance {
         not_before: AT,
         not_after: Timestamp(99),
         issuer: key(0),
-        holder: Arc::new(Holder { keeper: Keeper::Agent(longest_name(number)), slot: text(0, SLOT_BYTES_MAX).into() }),
+        holder: Arc::new(Holder { id: HolderId::Agent(longest_name(number)), slot: text(0, SLOT_BYTES_MAX).into() }),
         deadline: AT,
     }
 }

@@ -114,7 +114,7 @@ impl ScriptedOperator {
         self.rotate(false).await?;
         let roots = state_of(&self.shared, self.primary)?.roots().mesh().bundle();
         for root in roots.iter().filter(|root| root.phase == RootPhase::Retired) {
-            self.withdraw(self.primary, Subject::Root(root.made.id)).await?;
+            self.withdraw(self.primary, Subject::Root(root.material.id)).await?;
         }
         Ok(())
     }

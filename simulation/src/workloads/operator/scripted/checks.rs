@@ -186,7 +186,7 @@ impl ScriptedOperator {
             return Ok(Err(format!("the status still reports the problems {}", Value::from(problems))));
         }
         let roots = state_of(&self.shared, self.primary)?.roots().mesh().bundle();
-        let anchors = Vec::from_iter(roots.iter().map(|root| &root.made.certificate));
+        let anchors = Vec::from_iter(roots.iter().map(|root| &root.material.certificate));
         let owed = self.shared.book().takeover.owed();
         if let Some(subject) = owed.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {
             let text = format!("the status reports no problem, but a leaf that is forged with {subject:?} verifies");

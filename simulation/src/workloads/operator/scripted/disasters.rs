@@ -128,7 +128,7 @@ impl ScriptedOperator {
         let backups = self.backups.remove(&former).unwrap_or_default();
         self.backups.remove(&successor);
         let root = state_of(&self.shared, successor)?.root_after_promotion()?;
-        let key = backups.iter().find_map(|backup| backup.root_key(&root.made)).map(String::from_utf8_lossy);
+        let key = backups.iter().find_map(|backup| backup.root_key(&root.material)).map(String::from_utf8_lossy);
         let (key, is_late) = (key.filter(|_| !self.chance(3)), self.chance(3));
         let body = json!({"PrivateKey": key.as_ref().filter(|_| !is_late)});
         self.request(successor, "PUT", PROMOTION, Some(body)).await?;
@@ -136,7 +136,7 @@ impl ScriptedOperator {
         let promoted = state_of(&self.shared, successor)?;
         if let Some(key) = key.filter(|_| is_late) {
             self.pause(5).await;
-            let body = json!({"RootID": root.made.id.to_string(), "PrivateKey": key});
+            let body = json!({"RootID": root.material.id.to_string(), "PrivateKey": key});
             self.request(successor, "PUT", "/v1/carrack/ca/root-key", Some(body)).await?;
         }
         for other in self.secondaries() {

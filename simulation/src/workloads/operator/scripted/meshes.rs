@@ -34,7 +34,7 @@ const PODS_PER_MESH: usize = 2;
 const ISTIO_PATIENCE: Duration = Duration::from_secs(60);
 
 fn bundle(state: &State) -> Vec<Der> {
-    state.roots().mesh().bundle().iter().map(|root| root.made.certificate.clone()).collect()
+    state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect()
 }
 
 impl ScriptedOperator {

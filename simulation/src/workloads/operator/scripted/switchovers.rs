@@ -80,10 +80,10 @@ impl ScriptedOperator {
 
         let mut root_keys = Vec::new();
         for root in backup.state.roots().mesh().bundle() {
-            let Some(key) = backup.root_key(&root.made) else {
-                return Err(violation(format!("the primary has lost the key of root {}", root.made.id)));
+            let Some(key) = backup.root_key(&root.material) else {
+                return Err(violation(format!("the primary has lost the key of root {}", root.material.id)));
             };
-            root_keys.push(json!({"RootID": root.made.id.to_string(), "PrivateKey": String::from_utf8_lossy(key)}));
+            root_keys.push(json!({"RootID": root.material.id.to_string(), "PrivateKey": String::from_utf8_lossy(key)}));
         }
 
         Ok(Attempt { from: self.primary, to, root_keys, accessors: Vec::new() })

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use carrack_authority::{
     State,
     id::{KeyId, NodeId, Serial},
-    issuance::{Grant, IssuanceRecord, Keeper},
+    issuance::{Grant, HolderId, IssuanceRecord},
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     time::Timestamp,
 };
@@ -133,10 +133,10 @@ impl LeafFilter {
             && self.service.as_deref().is_none_or(|wanted| service().is_some_and(|it| it.as_str() == wanted))
             && self.namespace.as_deref().is_none_or(|wanted| service().is_some_and(|it| it.namespace() == wanted))
             && self.token.is_none_or(|wanted| wanted.is_some() && wanted == token)
-            && self.node.as_deref().is_none_or(|wanted| match &issuance.holder.keeper {
-                Keeper::Agent(node) => node.as_str() == wanted,
-                Keeper::Server(node) => Some(*node) == server,
-                Keeper::Login(_) | Keeper::Pod(_) => false,
+            && self.node.as_deref().is_none_or(|wanted| match &issuance.holder.id {
+                HolderId::Agent(node) => node.as_str() == wanted,
+                HolderId::Server(node) => Some(*node) == server,
+                HolderId::Login(_) | HolderId::Pod(_) => false,
             })
     }
 }
@@ -150,7 +150,7 @@ impl Usage {
                 let lifetime = issuance.not_after.since(issuance.not_before);
                 now.since(issuance.not_before) * 100 > lifetime * RENEWED_BY_PERCENT
             }
-            Self::Unrenewed => matches!(issuance.holder.keeper, Keeper::Login(_)),
+            Self::Unrenewed => matches!(issuance.holder.id, HolderId::Login(_)),
         }
     }
 }

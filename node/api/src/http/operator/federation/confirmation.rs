@@ -7,7 +7,7 @@ use carrack_authority::{
     State,
     federation::{Cursor, Datacenter, Table, next_update},
     id::Revision,
-    rotation::STANDING_REPORT_INTERVAL,
+    rotation::PROGRESS_REPORT_INTERVAL,
 };
 use carrack_client::federation::{ConfirmationResponse, UnconfirmedDatacenter};
 use carrack_server::{
@@ -92,12 +92,12 @@ fn confirmed_halt_state(
     other: &Datacenter,
     subject: Subject,
 ) -> Option<bool> {
-    let status = now.roots().standing_of(&other.name);
+    let status = now.roots().progress_of(&other.name);
     let Some(report) = request.api_state.context.reports().current(other, request.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
         let status =
-            status.filter(|status| request.now().since(status.heard_at) <= STANDING_REPORT_INTERVAL + WAIT_MAX)?;
-        let is_halted = status.standing.is_halted;
+            status.filter(|status| request.now().since(status.received_at) <= PROGRESS_REPORT_INTERVAL + WAIT_MAX)?;
+        let is_halted = status.progress.is_halted;
         return (subject == Subject::Halt && is_halted == target.cluster().is_halted()).then_some(is_halted);
     };
     let (table, revision) = match subject {
@@ -109,6 +109,6 @@ fn confirmed_halt_state(
     let is_replicated = next_update(target, table, &cursor).is_none();
     // A secondary keeps a revoked root for as long as it still issues certificates under that root.
     let has_no_revoked_root =
-        || status.is_some_and(|it| it.standing.roots.iter().all(|root| now.roots().mesh().find(&root.root).is_some()));
+        || status.is_some_and(|it| it.progress.roots.iter().all(|root| now.roots().mesh().find(&root.root).is_some()));
     (is_replicated && (subject != Subject::Roots || has_no_revoked_root())).then_some(report.is_halted)
 }

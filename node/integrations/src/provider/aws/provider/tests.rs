@@ -41,7 +41,7 @@ async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 
         serial: serial(),
     };
     let issuer = provider.sign_issuer(root, wanted).await.unwrap();
-    let facts = CertificateFacts::read(root.made.certificate.as_bytes()).unwrap();
+    let facts = CertificateFacts::read(root.material.certificate.as_bytes()).unwrap();
     let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1")).unwrap();
     let web = Identity::Spiffe(SpiffeId::service(trust_domain(), name("dc1"), name("web")));
     let csr = build_csr(&*new_key(), &RequestedName::Leaf(&web)).unwrap();
@@ -56,7 +56,7 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
     alone::alone(own, &[], async || {
         let (service, fixture, now) = (service::Service::start(), Fixture::new(), SystemClock.now());
         let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
-        let ports = ExternalProviderPorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let ports = ExternalProviderPorts { key_factory: maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
         let settings = service.settings();
         let settings = AwsSettings {
             endpoint: settings.endpoint,
@@ -72,11 +72,11 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
         let again = AwsProvider::new("aws-pca-1", settings, &ports);
         assert_eq!(
             again.create_root(request.clone()).await.unwrap(),
-            old.made,
+            old.material,
             "asked again, it finds what it has made"
         );
         let [issuer, leaf] = below(&again, &old, now).await;
-        let anchor = old.made.certificate.clone();
+        let anchor = old.material.certificate.clone();
         let verify = |leaf: &Der, above: &[&[u8]]| {
             verify_chain(leaf.as_bytes(), above, &[anchor.as_bytes()], now, Usage::Server).map(drop)
         };
@@ -86,7 +86,7 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
         let next = published(fixture.provider.create_root(next).await.unwrap());
         let request = fixture.provider.create_cross_sign_csr(&next, &trust_domain()).await.unwrap();
         let wanted = |request| CrossCertToSign {
-            next_root: next.made.certificate.clone(),
+            next_root: next.material.certificate.clone(),
             request,
             trust_domain: trust_domain(),
             now: now.plus(Duration::from_secs(1)),
@@ -109,7 +109,7 @@ fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
     alone::alone(own, &[], async || {
         let (service, now) = (service::Service::start(), SystemClock.now());
         let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
-        let ports = ExternalProviderPorts { maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+        let ports = ExternalProviderPorts { key_factory: maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
         let provider = |existing_arn| {
             let Settings { endpoint, region, .. } = service.settings();
             AwsProvider::new(
@@ -119,7 +119,7 @@ fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
             )
         };
         let request = Fixture::new().request(KeyKind::EcP256, DAY * 3650);
-        let request = RootRequest { now, lives_below: (DAY, DAY * 365), ..request };
+        let request = RootRequest { now, subordinate_ttls: (DAY, DAY * 365), ..request };
 
         service.fail("ListCertificateAuthorities", service::Fault::Denied);
         let denied = provider(None).check_next_root(&request).await.unwrap_err().to_string();
@@ -142,6 +142,6 @@ fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
         ] {
             assert!(refused.to_string().contains("short-lived certificate mode"), "{refused}");
         }
-        existing.check_next_root(&RootRequest { lives_below: (DAY, DAY * 6), ..request }).await.unwrap();
+        existing.check_next_root(&RootRequest { subordinate_ttls: (DAY, DAY * 6), ..request }).await.unwrap();
     });
 }

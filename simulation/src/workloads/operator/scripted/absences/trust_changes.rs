@@ -73,7 +73,7 @@ impl ScriptedOperator {
             return Ok(status);
         }
 
-        self.shared.mark(CoveragePoint::OperatorAsked);
+        self.shared.mark(CoveragePoint::OperatorPrompted);
         self.control_rotation("force").await?;
         waits_end::watch(&mut self.status, |_| true).await
     }
