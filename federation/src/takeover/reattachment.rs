@@ -98,7 +98,11 @@ impl Reattachment<'_> {
             }
         };
 
-        if state.is_joining_primary() {
+        // The original primary may have been replaced before the first join could finish.
+        let original = state.cluster().primary().and_then(|name| state.federation().datacenter(name));
+        let is_original_replaced = original
+            .is_some_and(|original| Some(original.cluster) == replaced || superseded.contains(&original.cluster));
+        if state.is_joining_primary() && !is_original_replaced {
             return self.resume_first_join(state, primary).await;
         }
 
