@@ -90,12 +90,15 @@ impl CrlSubscriptions {
         let admission = if is_enforcing { Admission::From(Revision::default()) } else { Admission::Undecided };
         let verifier =
             Verifier { name: escape_name(name), admission, acknowledged: Revision::default(), expires_at: None };
+
         let mut key = 0;
         self.0.send_modify(|registry| {
-            (key, registry.next_key) = (registry.next_key, registry.next_key + 1);
+            key = registry.next_key;
+            registry.next_key += 1;
             registry.verifiers.insert(key, verifier);
         });
-        CrlSubscription { all: self.clone(), key }
+
+        CrlSubscription { subscriptions: self.clone(), key }
     }
 
     /// Waits until a verifier needs CRLs.
@@ -114,10 +117,12 @@ impl CrlSubscriptions {
                     registry.crls.insert(new.signer, new);
                 }
             }
+
             let revoked = registry.crls.values().filter(|crl| trusted.revoked_issuers.contains(&crl.signer));
             registry.revoked_issuers.extend(revoked.map(|crl| (crl.signer, crl.not_after)));
             registry.revoked_issuers.retain(|_, not_after| *not_after >= trusted.expiry_cutoff);
             registry.crls.retain(|signer, crl| trusted.includes(crl) && !registry.revoked_issuers.contains_key(signer));
+
             let set = CrlSet { revision, pem: encode_crls(registry.crls.values()) };
             let is_new = !set.pem.is_empty() && registry.set.as_deref() != Some(&set);
             if is_new {
@@ -134,34 +139,47 @@ impl CrlSubscriptions {
         F: Future<Output = Result<Revision, ReportError>>,
     {
         let mut attempts = BTreeMap::<String, Attempt>::new();
-        let (mut changes, mut last_admission) = (self.0.subscribe(), Admission::Undecided);
+        let mut changes = self.0.subscribe();
+        let mut last_admission = Admission::Undecided;
+
         loop {
             let subscribers = changes.borrow_and_update().subscribers();
             for (name, _) in attempts.extract_if(.., |name, _| !subscribers.contains_key(name)) {
                 problems.set(Path::new(&name), LeafFileProblemKind::Files, None);
             }
+
             for (name, subscriber) in subscribers {
                 let previous = attempts.get(&name);
-                if previous.is_some_and(|it| it.subscriber == subscriber && Instant::now() < it.repeat_at) {
+                if previous
+                    .is_some_and(|attempt| attempt.subscriber == subscriber && Instant::now() < attempt.repeat_at)
+                {
                     continue;
                 }
-                let result = send(subscriber.0.clone()).await;
+
+                let (report, verifier_keys) = &subscriber;
+                let result = send(report.clone()).await;
                 // While the servers are unreachable, a restarted verifier gets the same decision as the previous one.
                 last_admission = match &result {
                     Ok(revision) => Admission::From(*revision),
                     Err(ReportError::Refused(_)) => Admission::Refused,
                     Err(ReportError::Unavailable(_)) => last_admission,
                 };
-                self.decide(&subscriber.1, last_admission);
+                self.decide(verifier_keys, last_admission);
+
                 let problem = result.err().map(|error| format!("the CRL subscriber {name} is not recorded: {error}"));
-                if let Some(problem) = problem.as_ref().filter(|_| previous.is_none_or(|it| it.problem != problem)) {
+                if let Some(problem) =
+                    problem.as_ref().filter(|_| previous.is_none_or(|attempt| attempt.problem != problem))
+                {
                     log::warn!("{problem}; retrying");
                 }
                 problems.set(Path::new(&name), LeafFileProblemKind::Files, problem.clone());
-                let mut backoff = previous.filter(|_| problem.is_some()).map_or(RETRY_BACKOFF, |it| it.backoff);
+
+                let mut backoff =
+                    previous.filter(|_| problem.is_some()).map_or(RETRY_BACKOFF, |attempt| attempt.backoff);
                 let delay = if problem.is_some() { backoff.next_delay() } else { REPORT_INTERVAL_MAX };
                 attempts.insert(name, Attempt { subscriber, problem, backoff, repeat_at: Instant::now() + delay });
             }
+
             sleep(REPORT_INTERVAL_MIN).await;
             let repeat_at = attempts.values().map(|attempt| attempt.repeat_at).min();
             // The next round follows both a change and a timeout.
@@ -174,7 +192,7 @@ impl CrlSubscriptions {
     fn decide(&self, keys: &[u64], admission: Admission) {
         self.0.send_modify(|registry| {
             let selected = registry.verifiers.iter_mut().filter(|(key, _)| keys.contains(key));
-            for (_, verifier) in selected.filter(|(_, it)| !matches!(it.admission, Admission::From(_))) {
+            for (_, verifier) in selected.filter(|(_, verifier)| !matches!(verifier.admission, Admission::From(_))) {
                 verifier.admission = admission;
             }
         });
@@ -205,16 +223,16 @@ struct Attempt {
 impl Registry {
     /// Groups the verifiers by name. A subscriber has loaded a set once all of its verifiers have.
     fn subscribers(&self) -> BTreeMap<String, SubscriberState> {
-        let mut all = BTreeMap::new();
+        let mut subscribers = BTreeMap::new();
         for (key, verifier) in &self.verifiers {
             let Verifier { name, acknowledged, expires_at: Some(expires_at), .. } = verifier else { continue };
-            let own = SubscriberReport { name: name.clone(), acknowledged: *acknowledged, expires_at: *expires_at };
-            let (report, keys) = all.entry(name.clone()).or_insert((own, Vec::new()));
+            let initial = SubscriberReport { name: name.clone(), acknowledged: *acknowledged, expires_at: *expires_at };
+            let (report, keys) = subscribers.entry(name.clone()).or_insert((initial, Vec::new()));
             report.acknowledged = report.acknowledged.min(*acknowledged);
             report.expires_at = report.expires_at.max(*expires_at);
             keys.push(*key);
         }
-        all
+        subscribers
     }
 
     fn set_for(&self, key: u64) -> Option<Arc<CrlSet>> {
@@ -228,7 +246,7 @@ impl Registry {
 /// One verifier's access to the CRLs. Dropping it stops the reports, and the servers keep waiting for the subscriber
 /// until its certificate expires.
 pub struct CrlSubscription {
-    all: CrlSubscriptions,
+    subscriptions: CrlSubscriptions,
     key: u64,
 }
 
@@ -245,12 +263,12 @@ impl CrlSubscription {
 
     /// Returns the set that the verifier should enforce, or `None` if it must not enforce CRLs yet.
     pub fn current(&self) -> Option<Arc<CrlSet>> {
-        self.all.0.borrow().set_for(self.key)
+        self.subscriptions.0.borrow().set_for(self.key)
     }
 
     /// Waits briefly until there is a set or the servers have refused the subscriber. Returns `false` on a timeout.
     pub async fn wait_for_decision(&self) -> bool {
-        let decided = self.all.wait_for(|registry| {
+        let decided = self.subscriptions.wait_for(|registry| {
             let is_refused = registry.verifiers.get(&self.key)?.admission == Admission::Refused;
             (is_refused || registry.set_for(self.key).is_some()).then_some(())
         });
@@ -259,11 +277,11 @@ impl CrlSubscription {
 
     /// Waits for a set that differs from `known`. This method is cancel safe.
     pub async fn next(&self, known: Option<&Arc<CrlSet>>) -> Arc<CrlSet> {
-        self.all.wait_for(|registry| registry.set_for(self.key).filter(|set| known != Some(set))).await
+        self.subscriptions.wait_for(|registry| registry.set_for(self.key).filter(|set| known != Some(set))).await
     }
 
     fn modify(&self, change: impl FnOnce(&mut Verifier)) {
-        self.all
+        self.subscriptions
             .0
             .send_modify(|registry| change(registry.verifiers.get_mut(&self.key).expect("only `drop` removes it")));
     }
@@ -271,7 +289,7 @@ impl CrlSubscription {
 
 impl Drop for CrlSubscription {
     fn drop(&mut self) {
-        self.all.0.send_modify(|registry| drop(registry.verifiers.remove(&self.key)));
+        self.subscriptions.0.send_modify(|registry| drop(registry.verifiers.remove(&self.key)));
     }
 }
 

@@ -99,7 +99,7 @@ pub(crate) fn listens_on_ipv6(root: &Path) -> bool {
 /// An open data directory.
 pub struct DataDirectory {
     root: PathBuf,
-    place: Arc<dyn StorageBackend>,
+    backend: Arc<dyn StorageBackend>,
     files: Arc<dyn Files>,
 }
 
@@ -200,10 +200,10 @@ pub enum DataDirectoryError {
 }
 
 impl DataDirectory {
-    /// Creates a handle for the data directory at `root`, backed by the storage `place`.
-    pub fn new(root: &Path, place: Arc<dyn StorageBackend>) -> Self {
-        let files = place.files();
-        Self { root: root.into(), place, files }
+    /// Creates a handle for the data directory at `root`, stored in `backend`.
+    pub fn new(root: &Path, backend: Arc<dyn StorageBackend>) -> Self {
+        let files = backend.files();
+        Self { root: root.into(), backend, files }
     }
 
     /// Returns the directory's path.
@@ -213,27 +213,27 @@ impl DataDirectory {
 
     /// Opens the key store.
     pub fn keys(&self) -> Result<Arc<dyn KeyStore>, KeyStoreError> {
-        self.place.keys()
+        self.backend.keys()
     }
 
     /// Returns a function that opens the Raft log's storage engine.
     pub fn log(&self) -> OpenEngine {
-        self.place.log()
+        self.backend.log()
     }
 
     /// Opens the snapshot directory, which also holds the high-water file.
     pub fn snapshots(&self) -> Result<Arc<dyn Files>, DataDirectoryError> {
-        self.place.snapshots().map_err(|source| io_error("open", &self.root.join(SNAPSHOTS), source))
+        self.backend.snapshots().map_err(|source| io_error("open", &self.root.join(SNAPSHOTS), source))
     }
 
     /// Returns the files of the audit log, and the storage for its checkpoint.
     pub fn audit(&self) -> (Arc<dyn AuditFiles>, Arc<dyn Files>) {
-        (self.place.audit(), self.files.clone())
+        (self.backend.audit(), self.files.clone())
     }
 
     /// Returns the free and total disk space, or `None` if the storage has no size limit.
     pub fn disk_space(&self) -> Result<Option<DiskSpace>, DataDirectoryError> {
-        self.place.disk_space().map_err(|source| io_error("measure the free space of", &self.root, source))
+        self.backend.disk_space().map_err(|source| io_error("measure the free space of", &self.root, source))
     }
 
     /// Returns the directory's initialization state. The identity file is written last, so its presence means that a
@@ -247,12 +247,15 @@ impl DataDirectory {
                 DirectoryState::PartiallyInitialized { found }
             });
         };
+
         for part in [KEYS, LOG] {
             if !self.has_entries(part)? {
-                let (path, name) = (self.root.clone(), identity.name.to_string());
+                let path = self.root.clone();
+                let name = identity.name.to_string();
                 return Err(DataDirectoryError::PartMissing { path, name, node: identity.node.0, part });
             }
         }
+
         Ok(DirectoryState::Initialised(Box::new(identity)))
     }
 
@@ -269,9 +272,9 @@ impl DataDirectory {
         }
     }
 
-    /// Returns the store ID for a bootstrap or join, generating it with `draw` and persisting it on the first attempt.
+    /// Returns the store ID for a bootstrap or join. The first attempt calls `generate` and persists the ID.
     /// A retry reuses the ID, because it must open the log that the interrupted attempt created.
-    pub fn load_or_create_store_id(&self, draw: impl FnOnce() -> StoreId) -> Result<StoreId, DataDirectoryError> {
+    pub fn load_or_create_store_id(&self, generate: impl FnOnce() -> StoreId) -> Result<StoreId, DataDirectoryError> {
         let path = self.root.join(STORE);
         match self.read(STORE) {
             Ok(text) => match text.trim().parse() {
@@ -281,8 +284,9 @@ impl DataDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(source) => return Err(io_error("read", &path, source)),
         }
-        let store = draw();
-        self.put(STORE, &format!("{store}\n"))?;
+
+        let store = generate();
+        self.write_file(STORE, &format!("{store}\n"))?;
         Ok(store)
     }
 
@@ -303,7 +307,9 @@ impl DataDirectory {
         let Some(Commitment { founder, servers }) = commitment else {
             return self.files.remove(FOUNDER).map_err(|source| io_error("delete", &self.root.join(FOUNDER), source));
         };
-        self.put(FOUNDER, &String::from_iter([founder].into_iter().chain(servers).map(|store| format!("{store}\n"))))
+
+        let lines: String = [founder].into_iter().chain(servers).map(|store| format!("{store}\n")).collect();
+        self.write_file(FOUNDER, &lines)
     }
 
     /// Writes the identity file, which is the last step of a bootstrap or join. Idempotent.
@@ -313,7 +319,7 @@ impl DataDirectory {
             Some(_) => return Err(DataDirectoryError::AlreadyInitialised { path: self.root.clone() }),
             None => {}
         }
-        self.put_identity(identity, false)
+        self.write_identity_file(identity, false)
     }
 
     /// Returns whether the identity file marks the keys as encrypted, or `None` if there is no identity file.
@@ -326,33 +332,35 @@ impl DataDirectory {
         match self.identity()? {
             // The plaintext mark is always written. An earlier write may not be durable, and the caller is about to
             // delete the encrypted keys.
-            Some((identity, is_marked)) if !(is_marked && are_encrypted) => self.put_identity(&identity, are_encrypted),
+            Some((identity, is_marked)) if !(is_marked && are_encrypted) => {
+                self.write_identity_file(&identity, are_encrypted)
+            }
             _ => Ok(()),
         }
     }
 
-    fn put_identity(&self, identity: &NodeIdentity, are_keys_encrypted: bool) -> Result<(), DataDirectoryError> {
+    fn write_identity_file(&self, identity: &NodeIdentity, are_keys_encrypted: bool) -> Result<(), DataDirectoryError> {
         let text = identity.to_text(are_keys_encrypted);
-        self.put(IDENTITY, &text.map_err(|source| identity_error(&self.root.join(IDENTITY), source))?)
+        self.write_file(IDENTITY, &text.map_err(|source| identity_error(&self.root.join(IDENTITY), source))?)
     }
 
     /// Writes the server CA's root certificates to `server-ca.pem`, which clients can use as `CARRACK_CACERT`.
     pub fn write_server_ca(&self, roots_pem: &str) -> Result<(), DataDirectoryError> {
-        if self.read(SERVER_CA).is_ok_and(|found| found == roots_pem) {
+        if self.read(SERVER_CA).is_ok_and(|stored| stored == roots_pem) {
             return Ok(());
         }
-        self.put(SERVER_CA, roots_pem)
+        self.write_file(SERVER_CA, roots_pem)
     }
 
     /// Stores the detected advertised address for later startups.
     pub fn remember_address(&self, address: &str) -> Result<(), DataDirectoryError> {
         let text = format!("{address}\n");
-        if self.read(ADDRESS).is_ok_and(|found| found == text) { Ok(()) } else { self.put(ADDRESS, &text) }
+        if self.read(ADDRESS).is_ok_and(|stored| stored == text) { Ok(()) } else { self.write_file(ADDRESS, &text) }
     }
 
     /// Makes `::` the default of `listen.address` for later starts of a new server.
     pub fn remember_ipv6(&self) -> Result<(), DataDirectoryError> {
-        self.put(IPV6, "")
+        self.write_file(IPV6, "")
     }
 
     /// Deletes the stored advertised address. Call it once the operator has configured an address.
@@ -367,7 +375,7 @@ impl DataDirectory {
     pub fn write_bootstrap_secret(&self, secret: &Uuid) -> Result<(), DataDirectoryError> {
         match self.bootstrap_secret()? {
             Some(_) => Ok(()),
-            None => self.put(BOOTSTRAP_SECRET, &format!("{secret}\n")),
+            None => self.write_file(BOOTSTRAP_SECRET, &format!("{secret}\n")),
         }
     }
 
@@ -398,7 +406,7 @@ impl DataDirectory {
     }
 
     pub fn write_recovery_note(&self, note: &str) -> Result<(), DataDirectoryError> {
-        self.put(RECOVERED_FROM, note)
+        self.write_file(RECOVERED_FROM, note)
     }
 
     /// Returns `true` if the operator has requested single-server recovery with the `go-on-alone` file.
@@ -421,9 +429,8 @@ impl DataDirectory {
         }
     }
 
-    fn put(&self, name: &str, text: &str) -> Result<(), DataDirectoryError> {
-        let put = self.files.replace(name, text.as_bytes());
-        put.map_err(|source| io_error("write", &self.root.join(name), source))
+    fn write_file(&self, name: &str, text: &str) -> Result<(), DataDirectoryError> {
+        self.files.replace(name, text.as_bytes()).map_err(|source| io_error("write", &self.root.join(name), source))
     }
 
     fn read(&self, name: &str) -> io::Result<String> {
@@ -454,7 +461,7 @@ impl DataDirectory {
     }
 
     fn has_entries(&self, part: &str) -> Result<bool, DataDirectoryError> {
-        self.place.has_entries(part).map_err(|source| io_error("list", &self.root.join(part), source))
+        self.backend.has_entries(part).map_err(|source| io_error("list", &self.root.join(part), source))
     }
 }
 

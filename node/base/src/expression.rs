@@ -12,10 +12,10 @@ use self::parser::ExpressionOrigin;
 
 /// An error from parsing an expression, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{what} at character {place}")]
+#[error("{what} at character {position}")]
 pub struct ParseExpressionError {
     what: String,
-    place: usize,
+    position: usize,
 }
 
 /// A parsed expression, with its regular expressions compiled.
@@ -30,11 +30,11 @@ enum Node {
     And(Vec<Self>),
     Or(Vec<Self>),
     Not(Box<Self>),
-    /// A comparison on one field. `wants` is `false` if the comparison is negated.
+    /// A comparison on one field. `expected` is `false` if the comparison is negated.
     Test {
         selector: Selector,
         test: Comparison,
-        wants: bool,
+        expected: bool,
     },
 }
 
@@ -101,6 +101,7 @@ impl Node {
                 (!results.contains(&None)).then_some(!decisive)
             }
         };
+
         match self {
             Self::And(operands) => combine(operands, false),
             Self::Or(operands) => combine(operands, true),
@@ -116,10 +117,10 @@ impl Node {
             Self::And(operands) => operands.iter().all(|operand| operand.evaluate(record, absent, is_list)),
             Self::Or(operands) => operands.iter().any(|operand| operand.evaluate(record, absent, is_list)),
             Self::Not(inner) => !inner.evaluate(record, absent, is_list),
-            Self::Test { selector, test, wants } => match selector.as_slice() {
+            Self::Test { selector, test, expected } => match selector.as_slice() {
                 [first, _, ..] if record.get(first).is_none() && is_list(first) => false,
                 names => matches_at_path(record, names, &|value| {
-                    test.evaluate(if value.is_null() { absent } else { value }) == *wants
+                    test.evaluate(if value.is_null() { absent } else { value }) == *expected
                 }),
             },
         }
@@ -147,12 +148,12 @@ fn matches_at_path(value: &Value, names: &[String], test: &dyn Fn(&Value) -> boo
 impl Comparison {
     fn evaluate(&self, value: &Value) -> bool {
         match (self, value) {
-            (Self::Equals(wanted), value) => scalar_text(value).is_some_and(|text| text == *wanted),
-            (Self::Contains(wanted), Value::Array(values)) => {
-                values.iter().any(|value| scalar_text(value).is_some_and(|text| text == *wanted))
+            (Self::Equals(operand), value) => scalar_text(value).is_some_and(|text| text == *operand),
+            (Self::Contains(operand), Value::Array(values)) => {
+                values.iter().any(|value| scalar_text(value).is_some_and(|text| text == *operand))
             }
-            (Self::Contains(wanted), Value::Object(fields)) => fields.contains_key(wanted),
-            (Self::Contains(wanted), value) => scalar_text(value).is_some_and(|text| text.contains(wanted)),
+            (Self::Contains(operand), Value::Object(fields)) => fields.contains_key(operand),
+            (Self::Contains(operand), value) => scalar_text(value).is_some_and(|text| text.contains(operand)),
             (Self::Matches(pattern), value) => scalar_text(value).is_some_and(|text| pattern.is_match(&text)),
             (Self::Empty, Value::Array(values)) => values.is_empty(),
             (Self::Empty, Value::Object(fields)) => fields.is_empty(),

@@ -47,8 +47,9 @@ where
 {
     let mut request = Request::new(message);
     request.set_timeout(duration);
+
     match timeout(duration, call(request)).await {
-        Ok(answered) => answered.map(Response::into_inner),
+        Ok(result) => result.map(Response::into_inner),
         Err(_) => Err(Status::deadline_exceeded(format!("no response within {}", format_short_duration(duration)))),
     }
 }
@@ -64,16 +65,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_ends_whatever_becomes_of_its_connection() {
-        let never = |request: Request<()>| {
-            assert!(request.metadata().contains_key("grpc-timeout"), "the server is told");
+    async fn request_times_out_without_a_response() {
+        let never_responds = |request: Request<()>| {
+            assert!(request.metadata().contains_key("grpc-timeout"), "the timeout must be sent to the server");
             std::future::pending::<Result<Response<()>, Status>>()
         };
-        let ended = call_with_timeout(Duration::from_secs(7), (), never).await.unwrap_err();
-        assert_eq!((ended.code(), ended.message()), (tonic::Code::DeadlineExceeded, "no response within 7s"));
-        let answered = call_with_timeout(Duration::from_secs(7), 3, |request| async move {
+        let status = call_with_timeout(Duration::from_secs(7), (), never_responds).await.unwrap_err();
+        assert_eq!((status.code(), status.message()), (tonic::Code::DeadlineExceeded, "no response within 7s"));
+
+        let result = call_with_timeout(Duration::from_secs(7), 3, |request| async move {
             Ok(Response::new(request.into_inner() + 1))
         });
-        assert_eq!(answered.await.unwrap(), 4);
+        assert_eq!(result.await.unwrap(), 4);
     }
 }

@@ -16,7 +16,8 @@ pub fn write(time: Timestamp) -> Option<String> {
 
 /// Parses an HTTP date.
 pub fn read(text: &str) -> Option<Timestamp> {
-    Some(Timestamp::from_seconds(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs()))
+    let since_epoch = httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?;
+    Some(Timestamp::from_seconds(since_epoch.as_secs()))
 }
 
 #[cfg(test)]
@@ -24,8 +25,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_date_is_written_as_in_http_and_read_again() {
-        let (time, text) = (Timestamp::from_seconds(784_111_777), "Sun, 06 Nov 1994 08:49:37 GMT");
+    fn http_date_round_trips() {
+        let time = Timestamp::from_seconds(784_111_777);
+        let text = "Sun, 06 Nov 1994 08:49:37 GMT";
+
         assert_eq!((write(time).as_deref(), read(text)), (Some(text), Some(time)));
         assert_eq!((read("now"), write(Timestamp::from_seconds(SECONDS_MAX))), (None, None));
     }

@@ -37,11 +37,13 @@ fn select_proxy(url: &Url, read_variable: impl Fn(&str) -> Option<String>) -> Op
         let value = read_variable(name).or_else(|| read_variable(&name.to_lowercase()));
         value.map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
     };
+
     let host = url.host_str()?;
     let exceptions = read("NO_PROXY").unwrap_or_default();
     if is_loopback_host(host) || exceptions.split(',').any(|entry| matches_exception(host, entry.trim())) {
         return None;
     }
+
     let proxy =
         read(if url.scheme() == "https" { "HTTPS_PROXY" } else { "HTTP_PROXY" }).or_else(|| read("ALL_PROXY"))?;
     Some(with_scheme(&proxy))
@@ -102,8 +104,10 @@ fn matches_exception(host: &str, entry: &str) -> bool {
     if entry == "*" {
         return true;
     }
+
     let Some(address) = parse_address(host) else { return is_in_domain(host, entry.trim_start_matches(['*', '.'])) };
     let Some((network, prefix)) = entry.split_once('/') else { return parse_address(entry) == Some(address) };
+
     let (difference, width) = match (address, parse_address(network)) {
         (IpAddr::V4(address), Some(IpAddr::V4(network))) => ((address.to_bits() ^ network.to_bits()).into(), 32_u32),
         (IpAddr::V6(address), Some(IpAddr::V6(network))) => (address.to_bits() ^ network.to_bits(), 128),
@@ -160,11 +164,13 @@ mod tests {
     fn loopback_is_never_proxied() {
         let variables = [("HTTP_PROXY", "p:1"), ("HTTPS_PROXY", "p:2"), ("ALL_PROXY", "p:3")];
         let local = ["127.0.0.1", "127.9.8.7", "127.1", "[::1]", "[::ffff:127.0.0.2]", "LocalHost.", "a.localhost"];
+
         for host in local {
             for scheme in ["http", "https"] {
                 assert_eq!(select(&format!("{scheme}://{host}:8200"), &variables), None, "{host}");
             }
         }
+
         for host in ["128.0.0.1", "[::2]", "localhost.example", "notlocalhost"] {
             assert_eq!(select(&format!("http://{host}"), &variables).unwrap(), "http://p:1");
             assert_eq!(select(&format!("https://{host}"), &variables).unwrap(), "http://p:2");

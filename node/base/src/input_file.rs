@@ -45,7 +45,9 @@ fn too_large(bytes_max: usize) -> io::Error {
 
 /// Reads `source` to its end. Fails with [`ErrorKind::FileTooLarge`] if it has more than `bytes_max` bytes.
 pub fn read_bytes_from(mut source: impl Read, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
-    let (mut bytes, mut chunk) = (Zeroizing::new(Vec::new()), Zeroizing::new(vec![0; CHUNK_BYTES]));
+    let mut bytes = Zeroizing::new(Vec::new());
+    let mut chunk = Zeroizing::new(vec![0; CHUNK_BYTES]);
+
     loop {
         match source.read(&mut chunk) {
             Ok(0) => return Ok(bytes),
@@ -61,12 +63,14 @@ fn append(bytes: &mut Zeroizing<Vec<u8>>, chunk: &[u8], bytes_max: usize) -> io:
     if length > bytes_max {
         return Err(too_large(bytes_max));
     }
+
     // A `Vec` that reallocates frees its old buffer without zeroizing it.
     if length > bytes.capacity() {
         let mut larger = Zeroizing::new(Vec::with_capacity(length.next_power_of_two()));
         larger.extend_from_slice(bytes);
         *bytes = larger;
     }
+
     bytes.extend_from_slice(chunk);
     Ok(())
 }
@@ -95,6 +99,7 @@ fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<Zeroizing<S
 fn normalize(characters: impl Iterator<Item = Option<char>>, capacity: usize) -> Option<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::with_capacity(capacity));
     let mut follows_cr = false;
+
     for character in characters {
         match character? {
             '\0' => return None,
@@ -106,6 +111,7 @@ fn normalize(characters: impl Iterator<Item = Option<char>>, capacity: usize) ->
         }
         follows_cr = character == Some('\r');
     }
+
     Some(text)
 }
 
@@ -137,6 +143,7 @@ mod tests {
                 }
             }
         }
+
         assert_eq!(*decode(b"").unwrap(), "");
         assert_eq!(*decode("\u{feff}a\r\n\u{feff}b\rc\n".as_bytes()).unwrap(), "a\nb\nc\n");
         assert_eq!(*decode(b"\xff\xfea\0\n").unwrap(), "a");
@@ -152,12 +159,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_file_over_the_bound_is_an_error() {
+    async fn file_over_the_size_limit_is_rejected() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let text = "secret".repeat(CHUNK_BYTES);
         std::fs::write(&file, &text).unwrap();
+
         assert_eq!(*read_text(file.path(), text.len()).await.unwrap(), text);
         assert_eq!(*read_text_blocking(file.path(), text.len()).unwrap(), text);
+
         let too_few = text.len() - 1;
         for result in [read_text(file.path(), too_few).await, read_text_blocking(file.path(), too_few)] {
             let error = result.unwrap_err();

@@ -32,7 +32,8 @@ pub enum BodyError {
 pub fn parse(body: &[u8]) -> Result<Value, BodyError> {
     let text = input_file::decode(body).ok();
     serde_json::from_slice(text.as_ref().map_or(body, |text| text.as_bytes())).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         BodyError::Malformed(format!("the body is not JSON (line {line}, column {column})"))
     })
 }
@@ -68,12 +69,14 @@ impl Object {
             Value::Null => serde_json::Map::new(),
             _ => return Err(Failure::expected("an object")),
         };
+
         let mut remaining = BTreeMap::new();
         for (name, value) in fields {
             if let Some((name, _)) = remaining.insert(normalize_name(&name), (name, value)) {
                 return Err(Failure::duplicate(Redacted::new(&name).to_string()));
             }
         }
+
         Ok(Self { name: "", remaining, known: Vec::new() })
     }
 

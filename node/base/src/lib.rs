@@ -1,5 +1,13 @@
 //! Host-level building blocks for every carrack process: configuration, the data directory, keys, TLS, sockets, logging
 //! and metrics.
+//!
+//! A server loads its settings with [`config`], locks its [`data_directory`], and reads its private keys through
+//! [`keys`]. Its connections go through [`network`] and [`tls`], and it reports through [`telemetry`]. Start reading at
+//! [`config`] and [`tls`].
+//!
+//! The agent and `carrack leaf get --renew` share [`leaf_files`], [`crl_subscriptions`] and [`loaded_trust`], which
+//! deliver certificates and CRLs to other programs. Untrusted input is parsed by [`input_file`], [`json_body`], [`jwt`]
+//! and [`expression`].
 
 pub mod address;
 pub mod cgroup;

@@ -59,7 +59,7 @@ impl Programs {
             registry.next_key += 1;
             registry.programs.insert(key, Versions { is_assumed: on_disk.is_some(), loaded: on_disk, written: None });
         });
-        Program { all: self.clone(), key }
+        Program { programs: self.clone(), key }
     }
 
     /// Combines the trust of all programs with the process's `own`. Returns `None` if neither exists.
@@ -104,7 +104,7 @@ fn extend_bounded<'a>(set: &mut BTreeSet<KeyId>, roots: impl IntoIterator<Item =
 
 /// One program's entry in [`Programs`].
 pub struct Program {
-    all: Programs,
+    programs: Programs,
     key: u64,
 }
 
@@ -126,11 +126,11 @@ impl Program {
 
     /// Returns the version that a reload would load now.
     pub fn written(&self) -> Option<ProgramTrust> {
-        self.all.0.borrow().programs.get(&self.key)?.written.clone()
+        self.programs.0.borrow().programs.get(&self.key)?.written.clone()
     }
 
     fn modify(&self, change: impl FnOnce(&mut Versions)) {
-        self.all
+        self.programs
             .0
             .send_modify(|registry| change(registry.programs.get_mut(&self.key).expect("only `drop` removes it")));
     }
@@ -138,7 +138,7 @@ impl Program {
 
 impl Drop for Program {
     fn drop(&mut self) {
-        self.all.0.send_modify(|registry| {
+        self.programs.0.send_modify(|registry| {
             registry.programs.remove(&self.key);
         });
     }

@@ -111,10 +111,12 @@ impl UnixSocketListener {
     fn identify(&self, peer: &UCred) -> Option<Caller> {
         let path = peer.pid().and_then(os::executable_path);
         let path = path.and_then(|path| path.into_os_string().into_string().ok()).unwrap_or_default();
+
         let workload = match &self.inspector {
             Some(inspector) => inspector.workload(peer.pid(), peer.uid(), self.woke_at)?,
             None => Workload::Process,
         };
+
         Some(Caller { uid: peer.uid(), gid: peer.gid(), path, workload })
     }
 }
@@ -123,12 +125,14 @@ impl LocalSockets for UnixSockets {
     fn listen(&self, path: &Path, inspection: Inspection) -> io::Result<Box<dyn LocalListener>> {
         let inspector = (inspection != Inspection::default()).then(|| Inspector::new(inspection)).transpose()?;
         let listener = bind(path)?;
+
         if cfg!(not(target_os = "linux")) {
             log::warn!(
                 "cannot identify the executable of a Unix socket client on this operating system; `unix.path` is \
                  always empty"
             );
         }
+
         Ok(Box::new(UnixSocketListener { listener, path: path.to_owned(), inspector, woke_at: os::ticks_since_boot() }))
     }
 
@@ -185,14 +189,15 @@ async fn wait_for_deletion(path: &Path) {
 
 /// Removes a stale socket file left by a process that has exited. Fails if the path is not a socket or is still in use.
 fn remove_stale_socket(path: &Path) -> io::Result<()> {
-    let found = match fs::symlink_metadata(path) {
-        Ok(found) => found,
+    let metadata = match fs::symlink_metadata(path) {
+        Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(error),
     };
-    if !found.file_type().is_socket() {
+    if !metadata.file_type().is_socket() {
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "the path already exists and is not a socket"));
     }
+
     match std::os::unix::net::UnixStream::connect(path) {
         Ok(_) => Err(io::Error::new(io::ErrorKind::AddrInUse, "another process is listening on this socket")),
         Err(_) => fs::remove_file(path),
@@ -204,17 +209,20 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_socket_takes_the_place_of_one_that_is_left_and_of_nothing_else() {
+    async fn listener_replaces_a_stale_socket_but_no_live_socket_or_regular_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("run/agent.sock");
+
         let first = UnixSockets.listen(&path, Inspection::default()).unwrap();
         let busy = UnixSockets.listen(&path, Inspection::default()).map(drop).unwrap_err();
         assert_eq!(busy.to_string(), "another process is listening on this socket");
         drop(first);
         assert!(!path.exists());
+
         drop(std::os::unix::net::UnixListener::bind(&path).unwrap());
-        assert!(path.exists(), "whoever was killed leaves it");
+        assert!(path.exists(), "a killed process leaves its socket file behind");
         drop(UnixSockets.listen(&path, Inspection::default()).unwrap());
+
         fs::write(&path, "text").unwrap();
         assert!(UnixSockets.listen(&path, Inspection::default()).is_err());
         assert_eq!(fs::read(&path).unwrap(), b"text");

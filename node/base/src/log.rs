@@ -38,11 +38,11 @@ impl Target {
     pub const fn for_module(module: &str) -> Self {
         let mut row = 0;
         loop {
-            let (of_module, of_target) = TARGET_PREFIXES[row];
-            if let Some((beginning, rest)) = module.split_at_checked(of_module.len())
-                && beginning.eq_ignore_ascii_case(of_module)
+            let (module_prefix, target_prefix) = TARGET_PREFIXES[row];
+            if let Some((start, rest)) = module.split_at_checked(module_prefix.len())
+                && start.eq_ignore_ascii_case(module_prefix)
             {
-                return Self { bytes: [0; TARGET_BYTES_MAX], length: 0 }.append(of_target).append(rest);
+                return Self { bytes: [0; TARGET_BYTES_MAX], length: 0 }.append(target_prefix).append(rest);
             }
             row += 1;
         }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_those_that_released_filters_name() {
+    fn log_targets_stay_compatible_with_released_versions() {
         assert_eq!(Target::for_module("carrack_base::tls::acceptor").as_str(), "carrack::tls::acceptor");
         assert_eq!(Target::for_module("carrack_server::leader::rotate").as_str(), "carrack::leader::rotate");
         assert_eq!(Target::for_module("carrack_server::crl::sync").as_str(), "carrack::server::crl::sync");

@@ -20,10 +20,13 @@ impl LogLimiter {
     /// Returns `None` if the line must be suppressed, or else the number of lines suppressed since the previous one.
     pub fn admit(&self, reason: &'static str) -> Option<u64> {
         let mut reasons = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, suppressed)) = reasons.get_mut(reason).filter(|(at, _)| at.elapsed() < LOG_INTERVAL) {
+        if let Some((_, suppressed)) =
+            reasons.get_mut(reason).filter(|(logged_at, _)| logged_at.elapsed() < LOG_INTERVAL)
+        {
             *suppressed += 1;
             return None;
         }
+
         Some(reasons.insert(reason, (Instant::now(), 0)).map_or(0, |(_, suppressed)| suppressed))
     }
 }
@@ -36,6 +39,7 @@ mod tests {
     async fn each_reason_is_logged_once_per_interval_with_the_suppressed_count() {
         let limiter = LogLimiter::default();
         assert_eq!(["a", "a", "b", "a"].map(|reason| limiter.admit(reason)), [Some(0), None, Some(0), None]);
+
         tokio::time::advance(LOG_INTERVAL).await;
         assert_eq!(["a", "a", "b"].map(|reason| limiter.admit(reason)), [Some(2), None, Some(0)]);
     }

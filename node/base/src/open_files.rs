@@ -32,8 +32,8 @@ pub struct OpenFileLimit(Option<usize>);
 /// The file descriptor quota of one listener: a guaranteed number, plus any that are free in a shared pool.
 #[derive(Clone, Debug)]
 pub struct FdQuota {
-    own: usize,
-    common: Arc<AtomicUsize>,
+    guaranteed: usize,
+    shared_pool: Arc<AtomicUsize>,
 }
 
 /// The file descriptor quotas of a server's listeners.
@@ -59,11 +59,12 @@ impl OpenFileLimit {
         {
             warn!(current, maximum, %error, "cannot raise the soft limit on open files");
         }
-        if let Self(Some(most)) = Self::for_process()
-            && most < RECOMMENDED_LIMIT
+
+        if let Self(Some(limit)) = Self::for_process()
+            && limit < RECOMMENDED_LIMIT
         {
             info!(
-                most,
+                most = limit,
                 "the open file limit is low and may restrict the number of client connections; to serve more \
                  clients, raise it (LimitNOFILE= in a systemd unit, or `ulimit -n` in a shell)"
             );
@@ -72,13 +73,13 @@ impl OpenFileLimit {
 
     /// Returns this process's current soft limit on open files.
     pub fn for_process() -> Self {
-        let most = getrlimit(Resource::Nofile).current;
-        Self(most.map(|most| usize::try_from(most).unwrap_or(usize::MAX)))
+        let limit = getrlimit(Resource::Nofile).current;
+        Self(limit.map(|limit| usize::try_from(limit).unwrap_or(usize::MAX)))
     }
 
     /// Divides the limit evenly among `count` nodes that run in the same process.
     pub fn divide_by(self, count: usize) -> Self {
-        Self(self.0.map(|most| most / count.max(1)))
+        Self(self.0.map(|limit| limit / count.max(1)))
     }
 
     /// Returns `count`, or the limit if that is lower.
@@ -88,46 +89,51 @@ impl OpenFileLimit {
 
     /// Returns the quota for a process that has only one listener.
     pub fn for_one_port(self) -> FdQuota {
-        let own = self.0.map_or(usize::MAX, |most| most - reserved(most));
-        FdQuota { own, common: Arc::default() }
+        let guaranteed = self.0.map_or(usize::MAX, |limit| limit - reserved(limit));
+        FdQuota { guaranteed, shared_pool: Arc::default() }
     }
 
     /// Returns the quotas for a server with a Raft listener and `others` additional listeners.
     pub fn for_ports(self, others: usize) -> ListenerFdQuotas {
-        let Some(most) = self.0 else {
+        let Some(limit) = self.0 else {
             return ListenerFdQuotas { raft: FdQuota::unlimited(), other: FdQuota::unlimited() };
         };
-        let raft = reserved(most);
-        let left = most - reserved(most) - raft;
-        let own = left / 2 / others.max(1);
-        let common = Arc::new(AtomicUsize::new(left - own * others));
-        ListenerFdQuotas { raft: FdQuota { own: raft, common: Arc::default() }, other: FdQuota { own, common } }
+
+        let raft = reserved(limit);
+        let remaining = limit - reserved(limit) - raft;
+        let guaranteed = remaining / 2 / others.max(1);
+        let shared_pool = Arc::new(AtomicUsize::new(remaining - guaranteed * others));
+
+        ListenerFdQuotas {
+            raft: FdQuota { guaranteed: raft, shared_pool: Arc::default() },
+            other: FdQuota { guaranteed, shared_pool },
+        }
     }
 }
 
 impl FdQuota {
     pub fn unlimited() -> Self {
-        Self { own: usize::MAX, common: Arc::default() }
+        Self { guaranteed: usize::MAX, shared_pool: Arc::default() }
     }
 
     /// Tries to acquire a descriptor for a listener that has `open` connections. Returns `false` if the quota is
     /// exhausted.
     pub fn try_acquire(&self, open: usize) -> bool {
-        let one_less = |left: usize| left.checked_sub(1);
-        open < self.own || self.common.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_less).is_ok()
+        let decrement = |remaining: usize| remaining.checked_sub(1);
+        open < self.guaranteed || self.shared_pool.fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement).is_ok()
     }
 
     /// Releases the descriptor of a closed connection. `open` is the listener's connection count, including that
     /// connection.
     pub fn release(&self, open: usize) {
-        if open > self.own {
-            self.common.fetch_add(1, Ordering::Relaxed);
+        if open > self.guaranteed {
+            self.shared_pool.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-fn reserved(most: usize) -> usize {
-    RESERVED.min(most / RESERVE_DIVISOR)
+fn reserved(limit: usize) -> usize {
+    RESERVED.min(limit / RESERVE_DIVISOR)
 }
 
 #[cfg(test)]
@@ -136,32 +142,37 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn as_many_files_may_be_open_as_the_system_allows() {
+    fn soft_limit_is_raised_to_the_hard_limit() {
         OpenFileLimit::raise();
+
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         assert_eq!(current, maximum);
     }
 
     #[test]
-    fn no_port_takes_what_is_kept_for_files_and_for_the_other_ports() {
-        for most in [0, 7, 64, 1024, 4096, 1_000_000] {
-            let ListenerFdQuotas { raft, other } = OpenFileLimit(Some(most)).for_ports(5);
+    fn listeners_cannot_use_the_reserve_or_starve_each_other() {
+        for limit in [0, 7, 64, 1024, 4096, 1_000_000] {
+            let ListenerFdQuotas { raft, other } = OpenFileLimit(Some(limit)).for_ports(5);
             let ports: Vec<FdQuota> = std::iter::once(raft).chain(std::iter::repeat_n(other, 5)).collect();
+
             // The first listeners to get connections take as much of the shared pool as they can.
             let open: Vec<usize> =
                 ports.iter().map(|port| (0..).take_while(|open| port.try_acquire(*open)).count()).collect();
-            let all: usize = open.iter().sum();
-            assert_eq!(all, most - reserved(most), "{open:?} of {most}");
-            assert!(open.iter().skip(2).all(|taken| *taken >= most / 25), "{open:?} of {most}");
+
+            let total: usize = open.iter().sum();
+            assert_eq!(total, limit - reserved(limit), "{open:?} of {limit}");
+            assert!(open.iter().skip(2).all(|taken| *taken >= limit / 25), "{open:?} of {limit}");
         }
     }
 
     #[test]
-    fn what_a_port_had_of_the_common_part_comes_back() {
+    fn released_descriptors_return_to_the_shared_pool() {
         let ListenerFdQuotas { other, .. } = OpenFileLimit(Some(64)).for_ports(2);
         let fill = || (0..).take_while(|open| other.try_acquire(*open)).count();
         let first = fill();
+
         (1..=first).rev().for_each(|open| other.release(open));
+
         assert_eq!(fill(), first);
         assert!(FdQuota::unlimited().try_acquire(usize::MAX - 1));
     }

@@ -19,7 +19,8 @@ mod linux {
 
     /// Returns the current time in the unit of a process's start time in `/proc/PID/stat`.
     pub(crate) fn ticks_since_boot() -> u64 {
-        let (now, rate) = (clock_gettime(ClockId::Boottime), clock_ticks_per_second());
+        let now = clock_gettime(ClockId::Boottime);
+        let rate = clock_ticks_per_second();
         now.tv_sec.unsigned_abs() * rate + now.tv_nsec.unsigned_abs() * rate / 1_000_000_000
     }
 

@@ -27,6 +27,7 @@ pub(crate) fn restrict_key(path: &Path, permissions: &Permissions) -> io::Result
     if mode & GROUP_WRITE == 0 || mode & OTHERS != 0 {
         return Ok(Some(mode));
     }
+
     remove_access(path, mode).map(|()| None)
 }
 
@@ -36,10 +37,12 @@ pub(crate) fn restrict_data_directory(path: &Path) -> io::Result<Option<u32>> {
     if mode & GROUP_AND_OTHERS == 0 {
         return Ok(None);
     }
+
     let is_shared_temporary = mode & (STICKY | SET_GROUP_ID) == STICKY;
     if mode & GROUP_WRITE == 0 || is_shared_temporary {
         return Ok(Some(mode));
     }
+
     match remove_access(path, mode) {
         // The top directory of a volume belongs to root.
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => log::warn!(

@@ -12,7 +12,9 @@ const FLAG_TAGS_MAX: usize = 8;
 
 /// Yields each character of `text` with a flag that says whether it is safe to print.
 fn classify(text: &str) -> impl Iterator<Item = (char, bool)> {
-    let (mut may_join, mut tags_left) = (false, 0);
+    let mut may_join = false;
+    let mut tags_left = 0;
+
     text.chars().map(move |character| {
         let is_tag = matches!(character, '\u{e0020}'..='\u{e007f}');
         let is_safe = match character {
@@ -22,12 +24,14 @@ fn classify(text: &str) -> impl Iterator<Item = (char, bool)> {
             _ if is_tag => tags_left > 0,
             _ => !character.is_control() && !is_invisible(character),
         };
+
         may_join = is_safe && !character.is_ascii();
         tags_left = match character {
             BLACK_FLAG => FLAG_TAGS_MAX,
             _ if is_tag => tags_left.saturating_sub(1),
             _ => 0,
         };
+
         (character, is_safe)
     })
 }
@@ -103,6 +107,7 @@ pub fn escape_json(json: &str) -> String {
             escaped.push(character);
             continue;
         }
+
         for unit in character.encode_utf16(&mut [0; 2]) {
             // Writing to a string cannot fail.
             let _ = write!(escaped, "\\u{unit:04x}");
@@ -126,12 +131,15 @@ pub fn toml_string(text: &str) -> String {
 pub fn shell_quote(text: &str) -> String {
     let is_plain = |character: char| character.is_alphanumeric() || "/._-+:@%,=".contains(character);
     if is_printable(text) {
-        // zsh expands a word that starts with `=`. fish treats a backslash in single quotes as an escape.
-        return match !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
-            true => text.to_owned(),
-            false => format!("'{}'", text.replace('\\', "\0").replace('\'', r"'\''").replace('\0', r"'\\'")),
-        };
+        // zsh expands a word that starts with `=`.
+        if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
+            return text.to_owned();
+        }
+
+        // fish treats a backslash in single quotes as an escape.
+        return format!("'{}'", text.replace('\\', "\0").replace('\'', r"'\''").replace('\0', r"'\\'"));
     }
+
     // Octal escapes do not depend on the locale. A shell without `$'...'` reads the word as harmless quoted text.
     let escape = |byte: u8| match byte {
         b' '..=b'~' if !br"'\!".contains(&byte) => char::from(byte).to_string(),
@@ -160,6 +168,7 @@ mod tests {
             let text = format!("a{character}b");
             assert_eq!([single_line(&text), multi_line(&text)], ["a?b", "a?b"], "{character:?}");
         }
+
         assert_eq!(single_line("a\r\n\tb"), r"a\r\n\tb");
         assert_eq!(multi_line("a\r\n\tb\rc"), "a\n\tb?c");
         assert_eq!(with_continuation_marks("a\nerror: b\n"), "a\n  | error: b");
@@ -198,6 +207,7 @@ mod tests {
         let mut bash = Command::new("setsid");
         bash.args(["bash", "--norc", "-i"]).envs([("LC_ALL", "C.UTF-8"), ("HISTFILE", ""), ("INPUTRC", "/dev/null")]);
         let mut bash = bash.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+
         writeln!(bash.stdin.take().unwrap(), "{line}").unwrap();
         bash.wait_with_output().unwrap().stdout
     }

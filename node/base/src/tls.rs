@@ -2,6 +2,9 @@
 //! datacenter or, on the WAN port, of another trusted datacenter. Ordinary clients verify the server and present no
 //! certificate. Certificates and trust bundles are replaced without restarting listeners.
 //!
+//! Start reading at [`acceptor`] for incoming connections, and at [`dialer`] or [`client`] for outgoing ones. A server
+//! presents its [`identity`], and verifies its peers against [`trust`] or [`wan_trust`].
+//!
 //! Architecture Invariant: rustls types do not leave this module, and no setting disables verification.
 
 pub mod acceptor;

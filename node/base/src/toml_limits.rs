@@ -54,6 +54,7 @@ fn check_depth(text: &str) -> Result<(), TomlLimitError> {
     let mut depth = 0;
     // The number of dots since the last separator. The dot in a float is counted too, which is harmless.
     let mut dots = 0;
+
     for token in Source::new(text).lex() {
         match token.kind() {
             TokenKind::Dot => dots += 1,
@@ -67,15 +68,18 @@ fn check_depth(text: &str) -> Result<(), TomlLimitError> {
             }
             kind @ (TokenKind::RightSquareBracket | TokenKind::RightCurlyBracket) => {
                 open.pop_if(|(closer, _)| *closer == kind);
-                (depth, dots) = (open.last().map_or(0, |(_, depth)| *depth), 0);
+                depth = open.last().map_or(0, |(_, depth)| *depth);
+                dots = 0;
             }
             TokenKind::Comma | TokenKind::Newline => dots = 0,
             _ => {}
         }
+
         if depth + dots > DEPTH_MAX {
             return Err(TomlLimitError::TooDeep { offset: token.span().start() });
         }
     }
+
     Ok(())
 }
 
@@ -104,6 +108,7 @@ mod tests {
         let siblings = "{ a.b = 1.5 }, ".repeat(100);
         let section = format!("[[files]] # {noise}\nname = \"{noise}\"\npath = '''\n{noise}'''\nlist = [{siblings}]\n");
         let text = section.repeat(100);
+
         assert!(text.parse::<toml::Table>().is_ok());
         assert_eq!(check_depth(&text), Ok(()));
     }

@@ -8,14 +8,14 @@ use crate::terminal_text::{is_printable, toml_string};
 impl Config {
     /// Returns the TOML value of each setting. Unset settings are omitted.
     pub fn values(&self) -> Vec<(&'static str, toml::Value)> {
-        let found = SERVER.keys.iter().map(|key| (key.name, self.value(key.name)));
-        found.filter_map(|(name, value)| Some((name, value?))).collect()
+        let values = SERVER.keys.iter().map(|key| (key.name, self.value(key.name)));
+        values.filter_map(|(name, value)| Some((name, value?))).collect()
     }
 
     fn value(&self, name: &str) -> Option<toml::Value> {
         let text = |text: &dyn ToString| Some(toml::Value::String(text.to_string()));
         let span = |span| Some(toml::Value::String(duration::format(span)));
-        let bound = |most| Some(duration_limit(most));
+        let bound = |limit| Some(duration_limit(limit));
         let number = |number: u64| i64::try_from(number).ok().map(toml::Value::Integer);
         let listener = |address: &Option<std::net::SocketAddr>| match address {
             Some(address) => text(address),
@@ -23,7 +23,9 @@ impl Config {
         };
         let advertised = |address: &HostPort| text(address).filter(|_| !address.is_unspecified());
         let file = |path: Option<&PathBuf>| text(&path?.display());
-        let (formation, https) = (&self.formation, &self.https);
+
+        let formation = &self.formation;
+        let https = &self.https;
         match name {
             "bootstrap_expect" => number(formation.expected_servers? as u64),
             "bootstrap_marker_file" => file(formation.marker_file.as_ref()),
@@ -113,14 +115,14 @@ impl Config {
 }
 
 /// Converts a connection limit to its TOML value. `None` becomes `auto`.
-pub(super) fn connections(most: Option<usize>) -> Option<toml::Value> {
-    let number = most.and_then(|most| i64::try_from(most).ok());
+pub(super) fn connections(limit: Option<usize>) -> Option<toml::Value> {
+    let number = limit.and_then(|limit| i64::try_from(limit).ok());
     Some(number.map_or_else(|| toml::Value::String(AUTO.to_owned()), toml::Value::Integer))
 }
 
 /// Converts a duration limit to its TOML value. `None` becomes `unlimited`.
-pub(super) fn duration_limit(most: Option<std::time::Duration>) -> toml::Value {
-    toml::Value::String(most.map_or_else(|| UNLIMITED.to_owned(), duration::format))
+pub(super) fn duration_limit(limit: Option<std::time::Duration>) -> toml::Value {
+    toml::Value::String(limit.map_or_else(|| UNLIMITED.to_owned(), duration::format))
 }
 
 /// Converts host names to a TOML array. Returns `None` for an empty list.
@@ -151,19 +153,22 @@ impl<C> LoadedConfig<C> {
     /// Formats the configuration as a TOML file with comments. Loading that file yields the same configuration.
     pub fn to_toml(&self) -> String {
         let mut text = String::new();
-        let mut table = "";
+        let mut current_table = "";
+
         for (name, value) in &self.values {
-            let (of, key) = name.split_once('.').unwrap_or(("", name));
-            if of != table {
-                text.push_str(&format!("\n[{of}]\n"));
-                table = of;
+            let (table_name, key) = name.split_once('.').unwrap_or(("", name));
+            if table_name != current_table {
+                text.push_str(&format!("\n[{table_name}]\n"));
+                current_table = table_name;
             }
+
             let line = format!("{key} = {}", inline_toml(value));
             match self.source(name) {
                 Source::Default => text.push_str(&format!("{line}\n")),
                 source => text.push_str(&format!("{line:<44} # {source}\n")),
             }
         }
+
         text
     }
 
@@ -175,8 +180,8 @@ impl<C> LoadedConfig<C> {
                 None => {
                     root.insert(name.into(), value);
                 }
-                Some((of, key)) => {
-                    let table = root.entry(of).or_insert_with(|| toml::Value::Table(toml::Table::new()));
+                Some((table_name, key)) => {
+                    let table = root.entry(table_name).or_insert_with(|| toml::Value::Table(toml::Table::new()));
                     table.as_table_mut().map(|table| table.insert(key.into(), value));
                 }
             }

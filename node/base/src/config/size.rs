@@ -10,16 +10,19 @@ const UNITS: [(&str, u64); 4] = [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 <
 
 /// Parses a whole number with a unit into bytes.
 pub(crate) fn parse(text: &str) -> Result<u64, ParseSizeError> {
-    let unit = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, bytes)));
-    let (number, bytes) =
-        unit.filter(|(number, _)| number.bytes().all(|byte| byte.is_ascii_digit())).ok_or(ParseSizeError)?;
+    let split = UNITS.iter().find_map(|(unit, bytes)| Some((text.strip_suffix(unit)?, bytes)));
+    let (number, bytes) = split.ok_or(ParseSizeError)?;
+    if !number.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err(ParseSizeError);
+    }
+
     number.parse::<u64>().ok().and_then(|number| number.checked_mul(*bytes)).ok_or(ParseSizeError)
 }
 
 /// Formats a size for `parse`, in the largest unit that represents it exactly. Fractions of a KiB are dropped.
 pub(crate) fn format(bytes: u64) -> String {
-    let whole = UNITS.iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit));
-    whole.map_or_else(|| format!("{}KiB", bytes >> 10), |(name, unit)| format!("{}{name}", bytes / unit))
+    let exact_unit = UNITS.iter().find(|(_, unit)| bytes >= *unit && bytes.is_multiple_of(*unit));
+    exact_unit.map_or_else(|| format!("{}KiB", bytes >> 10), |(name, unit)| format!("{}{name}", bytes / unit))
 }
 
 #[cfg(test)]
@@ -27,18 +30,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_read_and_written_alike() {
+    fn sizes_round_trip() {
         for (text, bytes) in
             [("512MiB", 512 << 20), ("2GiB", 2 << 30), ("1536MiB", 3 << 29), ("1TiB", 1 << 40), ("0KiB", 0)]
         {
             assert_eq!((parse(text), format(bytes)), (Ok(bytes), text.to_owned()));
         }
+
         assert_eq!(parse("0MiB"), Ok(0));
         assert_eq!(format(1500), "1KiB");
     }
 
     #[test]
-    fn what_is_no_amount_is_refused() {
+    fn invalid_sizes_are_rejected() {
         for text in [
             "",
             "5",

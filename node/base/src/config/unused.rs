@@ -18,9 +18,11 @@ pub(super) fn server_warnings(loaded: &LoadedConfig, layers: &Layers) -> Vec<Str
         ("linkerd.auth_method", "listen.linkerd", listen.linkerd),
         ("istio.auth_method", "listen.istio", listen.istio),
     ];
-    let off = dependent.into_iter().filter(|(_, _, address)| address.is_none());
-    let off = off.filter_map(|(name, listener, _)| loaded.no_effect_warning(name, &format!("{listener} is off")));
-    off.chain(misplaced_variables(layers, (&SERVER, "a server"), (&AGENT, "an agent"), &["CARRACK_AGENT_TOKEN"]))
+
+    let unused = dependent.into_iter().filter(|(_, _, address)| address.is_none());
+    let unused = unused.filter_map(|(name, listener, _)| loaded.no_effect_warning(name, &format!("{listener} is off")));
+    unused
+        .chain(misplaced_variables(layers, (&SERVER, "a server"), (&AGENT, "an agent"), &["CARRACK_AGENT_TOKEN"]))
         .collect()
 }
 
@@ -33,10 +35,11 @@ pub(super) fn agent_warnings(loaded: &LoadedConfig<AgentConfig>, layers: &Layers
         "socket.allowed_cgroups",
     ]
     .into_iter();
-    let off = dependent.filter(|_| loaded.config.socket.is_none());
-    let off = off.filter_map(|name| loaded.no_effect_warning(name, "listen.socket is off"));
+    let unused = dependent.filter(|_| loaded.config.socket.is_none());
+    let unused = unused.filter_map(|name| loaded.no_effect_warning(name, "listen.socket is off"));
+
     let tokens = ["CARRACK_JOIN_TOKEN", "CARRACK_JOIN_PRIMARY_TOKEN"];
-    off.chain(misplaced_variables(layers, (&AGENT, "an agent"), (&SERVER, "a server"), &tokens)).collect()
+    unused.chain(misplaced_variables(layers, (&AGENT, "an agent"), (&SERVER, "a server"), &tokens)).collect()
 }
 
 /// Returns warnings for agent environment variables that are set for a server, or the reverse. `tokens` lists the other
@@ -50,9 +53,10 @@ fn misplaced_variables(
     let settings = other.keys.iter().map(|key| (other.variable(key), own.find(key.name)));
     let variables = settings.chain(tokens.iter().map(|name| ((*name).to_owned(), None)));
     let set = variables.filter(|(name, _)| layers.environment.contains_key(name));
+
     set.map(|(name, counterpart)| {
-        let instead = counterpart.map(|key| format!("; {own_kind} reads {}", own.variable(key))).unwrap_or_default();
-        format!("{name} has no effect: it configures {other_kind}{instead}")
+        let hint = counterpart.map(|key| format!("; {own_kind} reads {}", own.variable(key))).unwrap_or_default();
+        format!("{name} has no effect: it configures {other_kind}{hint}")
     })
     .collect()
 }
@@ -75,6 +79,7 @@ mod tests {
             "CARRACK_AGENT_TOKEN has no effect: it configures an agent",
         ];
         assert_eq!(server.warnings, expected);
+
         let agent = load_agent(&layers("CARRACK_DATA_DIR", ("socket.auth_method", "unix"))).unwrap();
         let expected = [
             "socket.auth_method (--socket-auth-method) has no effect: listen.socket is off",

@@ -64,39 +64,53 @@ pub const UNLIMITED: &str = "unlimited";
 pub(super) fn config(reader: &mut Reader, purpose: Purpose) -> Option<Config> {
     let data_dir = data_dir(reader);
     let disk_reserve = disk_reserve(reader);
-    let kept = data_dir.as_deref().and_then(read_node_identity);
-    let datacenter = match &kept {
-        Some(kept) if !reader.is_explicitly_set("datacenter") => Some(kept.datacenter.clone()),
+
+    let identity = data_dir.as_deref().and_then(read_node_identity);
+    let datacenter = match &identity {
+        Some(identity) if !reader.is_explicitly_set("datacenter") => Some(identity.datacenter.clone()),
         _ => reader.read("datacenter", "use a short name such as dc1", |text| Name::parse("datacenter", text)),
     };
+
     // Do not fall back to the recorded address if it was auto-detected. It equals the detected address, which the
     // machine may have lost.
-    let is_recorded = kept.is_some() && !data_dir.as_deref().is_some_and(has_detected_address);
-    let (formation, https) = (FormationSettings::read(reader), HttpsSettings::read(reader));
-    let purpose = if formation.expected_servers.is_some() && kept.is_none() { Purpose::Bootstrap } else { purpose };
-    let stored_ipv6 = data_dir.as_deref().filter(|_| kept.is_some()).map(listens_on_ipv6);
-    let node_name = node_name(reader, kept.map(|kept| kept.name));
+    let is_recorded = identity.is_some() && !data_dir.as_deref().is_some_and(has_detected_address);
+    let formation = FormationSettings::read(reader);
+    let https = HttpsSettings::read(reader);
+    let purpose = if formation.expected_servers.is_some() && identity.is_none() { Purpose::Bootstrap } else { purpose };
+    let stored_ipv6 = data_dir.as_deref().filter(|_| identity.is_some()).map(listens_on_ipv6);
+    let node_name = node_name(reader, identity.map(|identity| identity.name));
     let remembered = data_dir.as_deref().and_then(remembered_address);
+
     let trust_domain = reader.read("trust_domain", "use a name such as example.org", str::parse::<TrustDomain>);
     let recovery = recovery(reader, purpose);
     let server_addresses = server_addresses(reader);
+
     // Servers that share one configuration cannot have their own address in it.
-    let detects = formation.join_secret_file.is_some() && !reader.is_explicitly_set("advertise.address");
-    let peers = server_addresses.iter().flatten().filter(|_| detects).map(ToString::to_string);
+    let should_detect_address = formation.join_secret_file.is_some() && !reader.is_explicitly_set("advertise.address");
+    let peers = server_addresses.iter().flatten().filter(|_| should_detect_address).map(ToString::to_string);
     let detected = remembered.or_else(|| local_address_for(peers));
     let listeners = Listeners::read(reader, detected, stored_ipv6);
     let advertise = listeners.advertise(reader, detected, is_recorded);
-    let (ca, raft, log) = (ca(reader), raft(reader), log(reader));
+
+    let ca = ca(reader);
+    let raft = raft(reader);
+    let log = log(reader);
     let renewals_per_second = reader.number("ca.renewals_per_second", 1, CSR_LIMIT_MAX.into());
     let client_renewals_per_hour = reader.number("ca.client_renewals_per_hour", 0, CLIENT_RENEWALS_MAX);
     let halt_staleness_max = staleness_max(reader, "ca.halt_staleness_max");
     let agent_remove_after = optional_limit(reader, "agent.remove_after", "an agent needs time to restart");
     let token_staleness_max = staleness_max(reader, "acl.token_staleness_max");
     let default_intention_policy = default_intention_policy(reader);
-    let (linkerd, istio_auth_method) = (linkerd(reader), auth_method(reader, "istio.auth_method"));
-    let (bundle, jwt, backup) = (bundle(reader), jwt(reader), backup(reader));
-    let (audit, is_ui_disabled) = (AuditSettings::read(reader), reader.switch("ui.disabled"));
+
+    let linkerd = linkerd(reader);
+    let istio_auth_method = auth_method(reader, "istio.auth_method");
+    let bundle = bundle(reader);
+    let jwt = jwt(reader);
+    let backup = backup(reader);
+    let audit = AuditSettings::read(reader);
+    let is_ui_disabled = reader.switch("ui.disabled");
     let key_encryption = KeyEncryptionSettings::read(reader, data_dir.as_deref());
+
     Some(Config {
         data_dir: data_dir?,
         disk_reserve: disk_reserve?,
@@ -147,6 +161,7 @@ fn directory(text: &str) -> Result<PathBuf, &'static str> {
 
 fn backup(reader: &mut Reader) -> Option<BackupSettings> {
     let directory = reader.read("backup.directory", "set it to a directory, such as /var/backups/carrack", directory);
+
     let remedy = format!("use a duration from 1s to {}, such as 1h", duration::format(BACKUP_INTERVAL_MAX));
     let interval = reader.read("backup.interval", &remedy, |text| match duration::parse(text) {
         Err(error) => Err(error.to_string()),
@@ -154,6 +169,7 @@ fn backup(reader: &mut Reader) -> Option<BackupSettings> {
         Ok(_) => Err("the interval is out of range".into()),
     });
     let retain = reader.number("backup.retain", 1, BACKUPS_RETAINED_MAX);
+
     Some(BackupSettings { directory, interval: interval?, retain: retain? })
 }
 
@@ -185,6 +201,7 @@ pub(super) fn http_names(reader: &mut Reader) -> Option<Vec<String>> {
     if reader.text(NAME).is_none() {
         return Some(Vec::new());
     }
+
     reader.read(NAME, "use a host name without a port, such as consul.example.org", |text| {
         let names = text.split(SEPARATOR).map(str::trim).filter(|text| !text.is_empty());
         let names = names.map(parse_host_name).collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
@@ -205,14 +222,15 @@ pub(super) fn agent_staleness_max(reader: &mut Reader) -> Option<Option<Duration
 }
 
 /// Returns the configured node name. Falls back to the name in the data directory, then to the host name.
-fn node_name(reader: &mut Reader, kept: Option<Name>) -> Option<Name> {
+fn node_name(reader: &mut Reader, stored_name: Option<Name>) -> Option<Name> {
     let remedy = "give this server a name, for example --node-name a";
-    if kept.is_some() && !reader.is_explicitly_set("node_name") {
-        return kept;
+    if stored_name.is_some() && !reader.is_explicitly_set("node_name") {
+        return stored_name;
     }
     if reader.text("node_name").is_some() {
         return reader.read("node_name", remedy, |text| Name::parse("node name", text));
     }
+
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let name = Name::parse("host name", &host);
     name.map_err(|error| {
@@ -236,25 +254,27 @@ fn recovery(reader: &mut Reader, purpose: Purpose) -> Option<Recovery> {
             count => Err(format!("{count} recipients are listed, but the limit is {RECOVERY_RECIPIENTS_MAX}")),
         }
     });
-    let is_given = reader.text(NAME).is_some();
-    let is_without = reader.switch("without_recovery")?;
-    match (is_given, is_without) {
+
+    let is_set = reader.text(NAME).is_some();
+    let is_without_recovery = reader.switch("without_recovery")?;
+    match (is_set, is_without_recovery) {
         (true, true) => reader.add_problem(
             NAME,
             "this setting conflicts with without_recovery = true",
             "remove either recovery_recipient or without_recovery",
         ),
         (false, false) if purpose == Purpose::Bootstrap => {
-            let why = "bootstrap requires a recovery key, which can decrypt the root key if every server is lost";
+            let problem = "bootstrap requires a recovery key, which can decrypt the root key if every server is lost";
             reader.add_problem(
                 NAME,
-                why,
+                problem,
                 &format!("{remedy}; or pass --without-recovery to accept the risk of losing the root key"),
             );
         }
         _ => {}
     }
-    recipient.map(Recovery::Recipient).or(is_without.then_some(Recovery::Without))
+
+    recipient.map(Recovery::Recipient).or(is_without_recovery.then_some(Recovery::Without))
 }
 
 fn bundle(reader: &mut Reader) -> Option<BundleSettings> {
@@ -266,21 +286,23 @@ fn bundle(reader: &mut Reader) -> Option<BundleSettings> {
         Ok(hint) if hint.is_zero() || hint > REFRESH_HINT_MAX => Err("the duration is out of range".into()),
         Ok(hint) => Ok(hint),
     });
+
     Some(BundleSettings { is_polled: is_polled?, refresh_hint: refresh_hint? })
 }
 
 fn jwt(reader: &mut Reader) -> Option<JwtSettings> {
     const ISSUER: &str = "jwt.issuer";
-    let is_given = reader.text(ISSUER).is_some();
+    let is_set = reader.text(ISSUER).is_some();
     let issuer = reader.read(ISSUER, "use a URL such as https://id.example.org, without a query", |text| {
         let url = reqwest::Url::parse(text).map_err(|error| error.to_string())?;
-        let is_whole = url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
-        if is_whole {
+        let is_valid = url.scheme() == "https" && url.query().is_none() && url.fragment().is_none();
+        if is_valid {
             Ok(text.trim_end_matches('/').to_owned())
         } else {
             Err("the URL must begin with https:// and have no query or fragment".to_owned())
         }
     });
+
     let key_kind =
         reader.read("jwt.key_type", "use ec-p256, or rsa-2048 for verifiers that only support RSA", |text| {
             let kind = text.parse::<KeyKind>().map_err(|error| error.to_string())?;
@@ -290,7 +312,8 @@ fn jwt(reader: &mut Reader) -> Option<JwtSettings> {
                 Err(format!("SPIFFE does not allow JWT-SVIDs signed by {kind} keys"))
             }
         });
-    if is_given && issuer.is_none() {
+
+    if is_set && issuer.is_none() {
         return None;
     }
     Some(JwtSettings { issuer, key_kind: key_kind? })
@@ -303,6 +326,7 @@ fn ca(reader: &mut Reader) -> Option<CaConfig> {
     let key_kind = key_kind(reader);
     let csr_max_per_second = reader.rate("ca.csr_max_per_second", CSR_LIMIT_MAX);
     let csr_max_concurrent = reader.number("ca.csr_max_concurrent", 0, u64::from(CSR_LIMIT_MAX));
+
     let config = CaConfig {
         leaf_ttl: leaf_ttl?,
         intermediate_ttl: intermediate_ttl?,
@@ -311,6 +335,7 @@ fn ca(reader: &mut Reader) -> Option<CaConfig> {
         csr_max_per_second: csr_max_per_second?,
         csr_max_concurrent: u32::try_from(csr_max_concurrent?).ok()?,
     };
+
     check_ca_config(reader, config);
     Some(config)
 }
@@ -349,6 +374,7 @@ fn check_ca_config(reader: &mut Reader, mut config: CaConfig) {
                 ("ca.csr_max_per_second", "use 0 to derive the limit from the CPU")
             }
         };
+
         reader.add_problem(name, &error.to_string(), remedy);
     }
 }
@@ -359,6 +385,7 @@ pub(super) fn server_addresses(reader: &mut Reader) -> Option<Vec<HostPort>> {
     if reader.text(NAME).is_none() {
         return Some(Vec::new());
     }
+
     let remedy = format!("use a host name or IP address, and add a port if it is not {GRPC_PORT}");
     let read = |text: &str| {
         let addresses = text.split(SEPARATOR).map(str::trim).filter(|text| !text.is_empty());
@@ -386,13 +413,15 @@ fn optional_limit(reader: &mut Reader, name: &'static str, reason: &str) -> Opti
     if reader.text(name).is_none_or(|text| text == UNLIMITED) {
         return Some(None);
     }
-    let most = reader.duration(name)?;
-    if most < STALENESS_MIN {
-        let why = format!("the duration is too short, because {reason}");
+
+    let limit = reader.duration(name)?;
+    if limit < STALENESS_MIN {
+        let problem = format!("the duration is too short, because {reason}");
         let remedy = format!("use at least {}, or {UNLIMITED}", duration::format(STALENESS_MIN));
-        reader.add_problem(name, &why, &remedy);
+        reader.add_problem(name, &problem, &remedy);
     }
-    Some(Some(most))
+
+    Some(Some(limit))
 }
 
 /// Reads `default_intention_policy`. Returns `None` if it is invalid, or if it is unset, in which case the ACL default
@@ -430,38 +459,54 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
     let election_timeout_max = reader.duration("raft.election_timeout_max");
     let snapshot_threshold = reader.number("raft.snapshot_threshold", SNAPSHOT_THRESHOLD_MIN, SNAPSHOT_THRESHOLD_MAX);
     let trailing_logs = reader.number("raft.trailing_logs", 0, SNAPSHOT_THRESHOLD_MAX);
-    let (heartbeat, least, most) = (heartbeat_interval?, election_timeout_min?, election_timeout_max?);
-    let shown = duration::format;
+
+    let heartbeat = heartbeat_interval?;
+    let timeout_min = election_timeout_min?;
+    let timeout_max = election_timeout_max?;
+    let format_duration = duration::format;
+
     if heartbeat < HEARTBEAT_MIN {
-        let remedy = format!("use at least {}", shown(HEARTBEAT_MIN));
+        let remedy = format!("use at least {}", format_duration(HEARTBEAT_MIN));
         reader.add_problem(
             "raft.heartbeat_interval",
             "heartbeats this frequent would leave no CPU time for issuing certificates",
             &remedy,
         );
     }
-    if least < heartbeat * 3 {
-        let why = format!(
+
+    if timeout_min < heartbeat * 3 {
+        let problem = format!(
             "the election timeout must be at least three heartbeat intervals ({} each), so that one lost \
              heartbeat does not trigger an election",
-            shown(heartbeat)
+            format_duration(heartbeat)
         );
-        reader.add_problem("raft.election_timeout_min", &why, &format!("use at least {}", shown(heartbeat * 3)));
+        reader.add_problem(
+            "raft.election_timeout_min",
+            &problem,
+            &format!("use at least {}", format_duration(heartbeat * 3)),
+        );
     }
-    if most <= least || most > ELECTION_TIMEOUT_MAX {
-        let why = format!(
+
+    if timeout_max <= timeout_min || timeout_max > ELECTION_TIMEOUT_MAX {
+        let problem = format!(
             "the maximum election timeout is out of range: it must be longer than raft.election_timeout_min ({}) \
              to avoid split votes, and must not exceed the upper limit",
-            shown(least)
+            format_duration(timeout_min)
         );
-        let remedy = format!("use a value such as {}; the limit is {}", shown(least * 2), shown(ELECTION_TIMEOUT_MAX));
-        reader.add_problem("raft.election_timeout_max", &why, &remedy);
+        let remedy = format!(
+            "use a value such as {}; the limit is {}",
+            format_duration(timeout_min * 2),
+            format_duration(ELECTION_TIMEOUT_MAX)
+        );
+        reader.add_problem("raft.election_timeout_max", &problem, &remedy);
     }
-    let (snapshot_threshold, trailing_logs) = (snapshot_threshold?, trailing_logs?);
+
+    let snapshot_threshold = snapshot_threshold?;
+    let trailing_logs = trailing_logs?;
     Some(RaftSettings {
         heartbeat_interval: heartbeat,
-        election_timeout_min: least,
-        election_timeout_max: most,
+        election_timeout_min: timeout_min,
+        election_timeout_max: timeout_max,
         snapshot_threshold,
         trailing_logs,
     })
@@ -472,7 +517,7 @@ fn raft(reader: &mut Reader) -> Option<RaftSettings> {
 /// Returns `None` for any other word. `tracing` would treat that word as a target name, and nothing would be logged.
 pub fn level(text: &str) -> Option<String> {
     let word = text.trim().to_lowercase();
-    let known = match &*word {
+    let normalized = match &*word {
         "error" | "warn" | "info" | "debug" | "trace" | "off" => &word,
         // The numeric levels are those that `tracing` accepts.
         "err" | "fatal" | "critical" | "1" => "error",
@@ -484,7 +529,7 @@ pub fn level(text: &str) -> Option<String> {
         _ if text.contains(['=', ',', ':', '[']) || word.starts_with("carrack") => return Some(text.to_owned()),
         _ => return None,
     };
-    Some(known.to_owned())
+    Some(normalized.to_owned())
 }
 
 pub(super) fn log(reader: &mut Reader) -> Option<LogSettings> {
@@ -494,10 +539,12 @@ pub(super) fn log(reader: &mut Reader) -> Option<LogSettings> {
         "json" => Ok(LogFormat::Json),
         _ => Err("unknown log format"),
     });
+
     let level = reader.read("log.level", "use error, warn, info, debug or trace", |text| {
         let level = level(text).ok_or("unknown log level")?;
         let parsed = tracing_subscriber::EnvFilter::builder().parse(&level);
         parsed.map(|_| level).map_err(|_| "the value is not a valid log filter")
     });
+
     Some(LogSettings { format: format?, level: level? })
 }

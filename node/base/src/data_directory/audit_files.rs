@@ -32,6 +32,7 @@ impl AuditFiles for AuditDirectory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
             entries => entries?,
         };
+
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
             Ok((entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.len()))
@@ -40,8 +41,10 @@ impl AuditFiles for AuditDirectory {
     }
 
     fn read(&self, name: &str, offset: u64, length: u64) -> io::Result<Vec<u8>> {
-        let (mut file, mut bytes) = (File::open(self.0.join(name))?, Vec::new());
+        let mut file = File::open(self.0.join(name))?;
         file.seek(SeekFrom::Start(offset))?;
+
+        let mut bytes = Vec::new();
         file.take(length).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
@@ -52,6 +55,7 @@ impl AuditFiles for AuditDirectory {
         if file.metadata()?.len() == 0 {
             File::open(&self.0)?.sync_all()?;
         }
+
         file.write_all(bytes)?;
         file.sync_data()
     }

@@ -102,6 +102,7 @@ impl NodeIdentity {
             sha256: String::new(),
         };
         file.sha256 = file.checksum().to_string();
+
         let fields = toml::to_string(&file).map_err(IdentityError::Unwritable)?;
         Ok(format!(
             "# Which server this data directory belongs to. Written by carrack; never edit or copy it.\n{fields}"
@@ -115,10 +116,12 @@ impl NodeIdentity {
         if ![PLAINTEXT_FORMAT, ENCRYPTED_FORMAT].contains(&file.format) {
             return Err(IdentityError::Format { found: file.format });
         }
+
         let computed = file.checksum();
         if file.sha256 != computed.to_string() {
             return Err(IdentityError::Checksum { found: file.sha256, computed });
         }
+
         let identity = Self {
             cluster: file.cluster_id,
             datacenter: Name::parse("datacenter", &file.datacenter)?,

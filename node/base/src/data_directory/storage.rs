@@ -82,9 +82,10 @@ pub struct LocalDirectory {
 impl LocalDirectory {
     /// Opens the directory, creating it if needed, and locks it against other processes.
     pub fn open(root: &Path) -> Result<Self, DataDirectoryError> {
-        let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(root);
-        made.map_err(|source| io_error("create", root, source))?;
+        let created = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(root);
+        created.map_err(|source| io_error("create", root, source))?;
         require_owner_only(root)?;
+
         let lock = lock(root)?;
         let files = Directory::open(root).map_err(|source| io_error("open", root, source))?;
         Ok(Self { root: root.into(), files, _lock: lock })
@@ -123,15 +124,17 @@ impl StorageBackend for LocalDirectory {
 
     fn disk_space(&self) -> io::Result<Option<DiskSpace>> {
         let StatVfs { f_bavail, f_blocks, f_frsize, .. } = statvfs(&self.root)?;
-        let (free, total) = (f_bavail.saturating_mul(f_frsize), f_blocks.saturating_mul(f_frsize));
+        let free = f_bavail.saturating_mul(f_frsize);
+        let total = f_blocks.saturating_mul(f_frsize);
+
         // Some file systems report no size, such as a tmpfs without a limit and some network file systems.
         Ok(Some(DiskSpace { free, total }).filter(|space| space.total > 0))
     }
 }
 
 fn require_owner_only(path: &Path) -> Result<(), DataDirectoryError> {
-    let refused = restrict_data_directory(path).map_err(|source| io_error("restrict access to", path, source))?;
-    refused.map_or(Ok(()), |mode| Err(DataDirectoryError::Exposed { path: path.into(), mode }))
+    let exposed_mode = restrict_data_directory(path).map_err(|source| io_error("restrict access to", path, source))?;
+    exposed_mode.map_or(Ok(()), |mode| Err(DataDirectoryError::Exposed { path: path.into(), mode }))
 }
 
 /// Acquires the directory's lock. Writes this process's ID to the lock file, so that another process can name it in its
@@ -141,6 +144,7 @@ fn lock(root: &Path) -> Result<File, DataDirectoryError> {
     let mut options = OpenOptions::new();
     let opened = options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE).open(&path);
     let file = opened.map_err(|source| io_error("open", &path, source))?;
+
     match lock_with_retries(&file, root) {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
@@ -149,11 +153,13 @@ fn lock(root: &Path) -> Result<File, DataDirectoryError> {
         }
         Err(TryLockError::Error(source)) => return Err(io_error("lock", &path, source)),
     }
+
     file.set_len(0).map_err(|source| io_error("empty", &path, source))?;
     // The lock works without the process ID. If the disk is full, a later essential write reports that.
     if let Err(error) = io::Write::write_all(&mut &file, std::process::id().to_string().as_bytes()) {
         log::warn!(path = %path.display(), %error, "cannot write the process ID to the data directory's lock file");
     }
+
     Ok(file)
 }
 
@@ -163,10 +169,12 @@ fn lock_with_retries(file: &File, root: &Path) -> Result<(), TryLockError> {
             Err(TryLockError::WouldBlock) => {}
             result => return result,
         }
+
         if retry == 0 {
             log::info!(path = %root.display(), "waiting for another process to release the data directory");
         }
         std::thread::sleep(LOCK_RETRY_INTERVAL);
     }
+
     file.try_lock()
 }

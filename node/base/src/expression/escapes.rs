@@ -3,7 +3,9 @@
 /// Decodes Go's string escapes. An unknown escape is an error unless `keeps_unknown` is set. In that case it keeps its
 /// backslash, so that `\d` reaches the regular expression.
 pub(super) fn decode(raw: &str, keeps_unknown: bool) -> Result<String, String> {
-    let (mut bytes, mut rest) = (Vec::with_capacity(raw.len()), raw);
+    let mut bytes = Vec::with_capacity(raw.len());
+    let mut rest = raw;
+
     while let Some((before, after)) = rest.split_once('\\') {
         bytes.extend_from_slice(before.as_bytes());
         let escaped = after.chars().next().ok_or("a string ends with a backslash")?;
@@ -22,6 +24,7 @@ pub(super) fn decode(raw: &str, keeps_unknown: bool) -> Result<String, String> {
         };
         rest = &after[length..];
     }
+
     bytes.extend_from_slice(rest.as_bytes());
     String::from_utf8(bytes).map_err(|_| "the escapes in a string do not form valid UTF-8".into())
 }
@@ -33,6 +36,7 @@ fn decode_one(text: &str, bytes: &mut Vec<u8>) -> Option<usize> {
         let digits = text.get(start..end).filter(|digits| digits.chars().all(|digit| digit.is_digit(radix)))?;
         u32::from_str_radix(digits, radix).ok()
     };
+
     let (byte, length) = match text.bytes().next()? {
         b'a' => (0x07, 1),
         b'b' => (0x08, 1),
@@ -52,6 +56,7 @@ fn decode_one(text: &str, bytes: &mut Vec<u8>) -> Option<usize> {
         }
         _ => return None,
     };
+
     bytes.push(byte);
     Some(length)
 }
@@ -68,7 +73,9 @@ pub(super) fn without_redundant_escapes(pattern: &str) -> String {
 }
 
 fn drop_backslashes_before(text: &str, is_dropped: impl Fn(char) -> bool) -> String {
-    let (mut result, mut characters) = (String::with_capacity(text.len()), text.chars());
+    let mut result = String::with_capacity(text.len());
+    let mut characters = text.chars();
+
     while let Some(character) = characters.next() {
         let escaped = if character == '\\' { characters.next() } else { None };
         if !escaped.is_some_and(&is_dropped) {
@@ -76,5 +83,6 @@ fn drop_backslashes_before(text: &str, is_dropped: impl Fn(char) -> bool) -> Str
         }
         result.extend(escaped);
     }
+
     result
 }

@@ -21,13 +21,18 @@ pub(super) enum ExpressionOrigin {
 
 pub(super) fn parse(text: &str, origin: ExpressionOrigin) -> Result<Expression, ParseExpressionError> {
     if text.len() > BYTES_MAX {
-        return Err(ParseExpressionError { what: format!("the expression has more than {BYTES_MAX} bytes"), place: 1 });
+        return Err(ParseExpressionError {
+            what: format!("the expression has more than {BYTES_MAX} bytes"),
+            position: 1,
+        });
     }
+
     let tokens = tokens(text)?;
     let patterns = tokens.iter().filter(|(_, token)| matches!(token, Token::Word(word) if word == "matches")).count();
     let budget =
         if origin == ExpressionOrigin::New { RegexBudget::for_new(patterns) } else { RegexBudget::for_stored() };
     let mut parser = Parser { tokens, next: 0, end: text.chars().count(), origin, budget, has_changed_meaning: false };
+
     let root = parser.parse_or(0)?;
     match parser.peek() {
         None => Ok(Expression { root, has_changed_meaning: parser.has_changed_meaning }),
@@ -50,50 +55,59 @@ const SYMBOLS: [&str; 7] = ["==", "!=", "(", ")", ".", "[", "]"];
 
 fn tokens(text: &str) -> Result<Vec<(usize, Token)>, ParseExpressionError> {
     let characters: Vec<char> = text.chars().collect();
-    let (mut found, mut place) = (Vec::new(), 0);
-    while let Some(first) = characters.get(place).copied() {
-        let begin = place;
-        let bad = |what: &str| ParseExpressionError { what: what.into(), place: begin + 1 };
+    let mut tokens = Vec::new();
+    let mut position = 0;
+
+    while let Some(first) = characters.get(position).copied() {
+        let start = position;
+        let error = |what: &str| ParseExpressionError { what: what.into(), position: start + 1 };
         if first.is_whitespace() {
-            place += 1;
+            position += 1;
             continue;
         }
-        let sign = SYMBOLS.iter().find(|sign| characters[place..].iter().take(sign.len()).copied().eq(sign.chars()));
-        if let Some(sign) = sign {
-            place += sign.len();
-            found.push((begin, Token::Symbol(sign)));
+
+        let symbol =
+            SYMBOLS.iter().find(|symbol| characters[position..].iter().take(symbol.len()).copied().eq(symbol.chars()));
+        if let Some(symbol) = symbol {
+            position += symbol.len();
+            tokens.push((start, Token::Symbol(symbol)));
         } else if first == '"' || first == '`' {
             let mut quoted = String::new();
             loop {
-                place += 1;
-                match characters.get(place) {
+                position += 1;
+                match characters.get(position) {
                     Some(character) if *character == first => break,
-                    Some('\\') if first == '"' && characters.get(place + 1).is_some() => {
-                        place += 1;
-                        quoted.extend(['\\', characters[place]]);
+                    Some('\\') if first == '"' && characters.get(position + 1).is_some() => {
+                        position += 1;
+                        quoted.extend(['\\', characters[position]]);
                     }
                     Some(character) => quoted.push(*character),
-                    None => return Err(bad("unterminated string")),
+                    None => return Err(error("unterminated string")),
                 }
             }
-            place += 1;
-            found.push((begin, Token::Quoted { text: quoted, has_escapes: first == '"' }));
+            position += 1;
+            tokens.push((start, Token::Quoted { text: quoted, has_escapes: first == '"' }));
         } else {
             let is_word = |character: &char| character.is_alphanumeric() || "_-/:".contains(*character);
             // A dot is part of a number. Elsewhere it separates the field names of a selector.
             let is_number = first.is_ascii_digit() || first == '-';
-            let length = characters[place..].iter().take_while(|it| is_word(it) || (is_number && **it == '.')).count();
+            let length = characters[position..]
+                .iter()
+                .take_while(|character| is_word(character) || (is_number && **character == '.'))
+                .count();
             if length == 0 {
                 if first == '\'' {
-                    return Err(bad("strings must use double quotes or backticks; found a single quote"));
+                    return Err(error("strings must use double quotes or backticks; found a single quote"));
                 }
-                return Err(bad(&format!("unexpected character `{}`", first.escape_debug())));
+                return Err(error(&format!("unexpected character `{}`", first.escape_debug())));
             }
-            place += length;
-            found.push((begin, Token::Word(characters[begin..place].iter().collect())));
+
+            position += length;
+            tokens.push((start, Token::Word(characters[start..position].iter().collect())));
         }
     }
-    Ok(found)
+
+    Ok(tokens)
 }
 
 struct Parser {
@@ -109,7 +123,7 @@ struct Parser {
 struct Literal {
     text: String,
     has_escapes: bool,
-    place: usize,
+    position: usize,
 }
 
 impl Parser {
@@ -129,8 +143,8 @@ impl Parser {
         is_next
     }
 
-    fn consume_symbol(&mut self, sign: &str) -> bool {
-        let is_next = matches!(self.peek(), Some(Token::Symbol(next)) if *next == sign);
+    fn consume_symbol(&mut self, symbol: &str) -> bool {
+        let is_next = matches!(self.peek(), Some(Token::Symbol(next)) if *next == symbol);
         self.next += usize::from(is_next);
         is_next
     }
@@ -138,15 +152,15 @@ impl Parser {
     fn unexpected(&self, expected: &str) -> ParseExpressionError {
         let found = match self.peek() {
             Some(Token::Word(text) | Token::Quoted { text, .. }) => format!("`{}`", Redacted::new(text)),
-            Some(Token::Symbol(sign)) => format!("`{sign}`"),
+            Some(Token::Symbol(symbol)) => format!("`{symbol}`"),
             None => "the end of the expression".into(),
         };
-        ParseExpressionError { what: format!("expected {expected}, found {found}"), place: self.position() }
+        ParseExpressionError { what: format!("expected {expected}, found {found}"), position: self.position() }
     }
 
     /// Returns the 1-based character position of the next token.
     fn position(&self) -> usize {
-        self.tokens.get(self.next).map_or(self.end, |(place, _)| *place) + 1
+        self.tokens.get(self.next).map_or(self.end, |(position, _)| *position) + 1
     }
 
     fn parse_or(&mut self, depth: usize) -> Result<Node, ParseExpressionError> {
@@ -168,8 +182,9 @@ impl Parser {
     fn parse_unary(&mut self, depth: usize) -> Result<Node, ParseExpressionError> {
         if depth > DEPTH_MAX {
             let what = format!("parentheses and `not` are nested more than {DEPTH_MAX} levels deep");
-            return Err(ParseExpressionError { what, place: self.position() });
+            return Err(ParseExpressionError { what, position: self.position() });
         }
+
         if self.consume_word("not") {
             return Ok(Node::Not(Box::new(self.parse_unary(depth + 1)?)));
         }
@@ -181,28 +196,34 @@ impl Parser {
     }
 
     fn parse_comparison(&mut self) -> Result<Node, ParseExpressionError> {
-        let begin = self.next;
+        // Try the form `VALUE [not] in SELECTOR` first. All other forms start with a selector.
+        let start = self.next;
         let value = self.literal();
         let is_negated = value.is_some() && self.consume_word("not");
         if let Some(value) = value.filter(|_| self.consume_word("in")) {
-            let (value, selector) = (self.decode(value)?, self.selector()?);
-            return Ok(Node::Test { selector, test: Comparison::Contains(value), wants: !is_negated });
+            let value = self.decode(value)?;
+            let selector = self.selector()?;
+            return Ok(Node::Test { selector, test: Comparison::Contains(value), expected: !is_negated });
         }
-        self.next = begin;
+
+        self.next = start;
         let selector = self.selector()?;
+
         if self.consume_word("is") {
             let is_negated = self.consume_word("not");
-            return match self.consume_word("empty") {
-                true => Ok(Node::Test { selector, test: Comparison::Empty, wants: !is_negated }),
-                false => Err(self.unexpected("`empty`")),
-            };
+            if !self.consume_word("empty") {
+                return Err(self.unexpected("`empty`"));
+            }
+            return Ok(Node::Test { selector, test: Comparison::Empty, expected: !is_negated });
         }
+
         let is_equal = self.consume_symbol("==");
         // Feature level 2 parsed `== !=` as `!=`, so stored expressions may still use that form.
-        let is_other = (!is_equal || self.origin == ExpressionOrigin::Stored) && self.consume_symbol("!=");
-        if is_equal || is_other {
-            return Ok(Node::Test { selector, test: Comparison::Equals(self.string()?), wants: !is_other });
+        let is_not_equal = (!is_equal || self.origin == ExpressionOrigin::Stored) && self.consume_symbol("!=");
+        if is_equal || is_not_equal {
+            return Ok(Node::Test { selector, test: Comparison::Equals(self.string()?), expected: !is_not_equal });
         }
+
         let is_negated = self.consume_word("not");
         let test = if self.consume_word("contains") {
             Comparison::Contains(self.string()?)
@@ -211,24 +232,25 @@ impl Parser {
         } else {
             return Err(self.unexpected("`==`, `!=`, `in`, `contains`, `matches` or `is empty`"));
         };
-        Ok(Node::Test { selector, test, wants: !is_negated })
+        Ok(Node::Test { selector, test, expected: !is_negated })
     }
 
     /// Parses a quoted string, a number, or words joined by dots.
     fn literal(&mut self) -> Option<Literal> {
-        let place = self.position();
+        let position = self.position();
         let literal = match self.peek()?.clone() {
-            Token::Quoted { text, has_escapes } => Literal { text, has_escapes, place },
+            Token::Quoted { text, has_escapes } => Literal { text, has_escapes, position },
             Token::Word(mut text) => {
                 self.next += 1;
                 while self.consume_symbol(".") {
                     let Some(Token::Word(more)) = self.take() else { return None };
                     text = format!("{text}.{more}");
                 }
-                return Some(Literal { text, has_escapes: false, place });
+                return Some(Literal { text, has_escapes: false, position });
             }
             Token::Symbol(_) => return None,
         };
+
         self.next += 1;
         Some(literal)
     }
@@ -238,38 +260,40 @@ impl Parser {
         self.decode(literal)
     }
 
-    fn decode(&mut self, Literal { text, has_escapes, place }: Literal) -> Result<String, ParseExpressionError> {
+    fn decode(&mut self, Literal { text, has_escapes, position }: Literal) -> Result<String, ParseExpressionError> {
         if !has_escapes {
             return Ok(text);
         }
-        let former = escapes::drop_backslashes(&text);
+
+        let legacy = escapes::drop_backslashes(&text);
         match escapes::decode(&text, false) {
             Ok(decoded) => {
-                self.has_changed_meaning |= decoded != former;
+                self.has_changed_meaning |= decoded != legacy;
                 Ok(decoded)
             }
-            Err(_) if self.origin == ExpressionOrigin::Stored => Ok(former),
-            Err(what) => Err(ParseExpressionError { what, place }),
+            Err(_) if self.origin == ExpressionOrigin::Stored => Ok(legacy),
+            Err(what) => Err(ParseExpressionError { what, position }),
         }
     }
 
     fn pattern(&mut self) -> Result<Regex, ParseExpressionError> {
-        let Literal { text, has_escapes, place } = self.literal().ok_or_else(|| self.unexpected("a value"))?;
-        let (decoded, former) = if has_escapes {
+        let Literal { text, has_escapes, position } = self.literal().ok_or_else(|| self.unexpected("a value"))?;
+        let (decoded, legacy) = if has_escapes {
             (escapes::decode(&text, true), escapes::drop_backslashes(&text))
         } else {
             (Ok(text.clone()), text)
         };
+
         match decoded.and_then(|decoded| Ok((self.budget.compile(&decoded)?, decoded))) {
             Ok((regex, decoded)) => {
-                let [now, before] = [&decoded, &former].map(|text| escapes::without_redundant_escapes(text));
-                self.has_changed_meaning |= now != before;
+                let [current, previous] = [&decoded, &legacy].map(|text| escapes::without_redundant_escapes(text));
+                self.has_changed_meaning |= current != previous;
                 Ok(regex)
             }
             Err(what) if self.origin == ExpressionOrigin::Stored => {
-                self.budget.compile_untranslated(&former).map_err(|_| ParseExpressionError { what, place })
+                self.budget.compile_untranslated(&legacy).map_err(|_| ParseExpressionError { what, position })
             }
-            Err(what) => Err(ParseExpressionError { what, place }),
+            Err(what) => Err(ParseExpressionError { what, position }),
         }
     }
 
@@ -286,6 +310,7 @@ impl Parser {
             }
             _ => return Err(self.unexpected("a field name")),
         };
+
         loop {
             if self.consume_symbol(".") {
                 match self.take() {

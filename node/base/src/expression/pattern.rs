@@ -38,6 +38,7 @@ impl RegexBudget {
                 format!("case-insensitive patterns may have at most {FOLDED_CLASSES_MAX} character classes in total")
             })?;
         }
+
         self.compile_untranslated(&translated).map_err(|error| {
             let pattern = Redacted::new(pattern);
             match error {
@@ -70,12 +71,15 @@ fn may_ignore_case(pattern: &str) -> bool {
 /// Translates a pattern from Go's syntax to that of the `regex` crate. In Go, `\d`, `\s`, `\w` and `\b` are ASCII only,
 /// and `\Q...\E` quotes text.
 fn from_go(pattern: &str) -> String {
-    let (mut result, mut rest) = (String::with_capacity(pattern.len()), pattern);
+    let mut result = String::with_capacity(pattern.len());
+    let mut rest = pattern;
+
     while let Some((before, after)) = rest.split_once('\\') {
         result.push_str(before);
         let mut characters = after.chars();
         let escaped = characters.next();
         rest = characters.as_str();
+
         // The replacements also work inside `[...]`, because the `regex` crate allows nested character classes.
         match escaped {
             Some('d') => result.push_str("[0-9]"),
@@ -94,5 +98,6 @@ fn from_go(pattern: &str) -> String {
             other => result.extend(std::iter::once('\\').chain(other)),
         }
     }
+
     result + rest
 }

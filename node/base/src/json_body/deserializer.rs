@@ -56,6 +56,7 @@ impl Failure {
         let path = [outermost].into_iter().chain(self.path.into_iter().rev()).filter(|name| !name.is_empty());
         let path = Vec::from_iter(path).join(".");
         let subject = if path.is_empty() { "the body".into() } else { format!("the field `{path}`") };
+
         match self.cause {
             Cause::Expected(form) => BodyError::Malformed(format!("{subject} must be {form}")),
             Cause::Duplicate(name) => BodyError::Malformed(format!("{subject} has the duplicate field `{name}`")),
@@ -182,6 +183,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer {
         if !self.0.is_array() {
             return Err(Failure::expected("a list"));
         }
+
         self.deserialize_any(visitor).map_err(|failure| match failure.cause {
             Cause::Expected(form) if failure.path.is_empty() => {
                 Failure::expected(format!("a list in which each item is {form}"))
@@ -194,6 +196,7 @@ impl<'de> Deserializer<'de> for ValueDeserializer {
         if !self.0.is_object() {
             return Err(Failure::expected("an object"));
         }
+
         self.deserialize_any(visitor).map_err(|failure| match failure.cause {
             Cause::Expected(form) if failure.path.is_empty() => {
                 Failure::expected(format!("an object in which each value is {form}"))
@@ -261,9 +264,10 @@ impl Object {
     /// Removes the fields with these names, and returns those that are not `null`, in reverse order.
     fn remove_fields(&mut self, names: &'static [&'static str]) -> Vec<(&'static str, Value)> {
         self.known.extend(names);
-        let found =
+
+        let removed =
             names.iter().rev().filter_map(|name| Some((*name, self.remaining.remove(&normalize_name(name))?.1)));
-        found.filter(|(_, value)| !value.is_null()).collect()
+        removed.filter(|(_, value)| !value.is_null()).collect()
     }
 }
 

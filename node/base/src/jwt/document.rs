@@ -53,6 +53,7 @@ impl Bundle {
             key.insert("x5c".into(), json!([STANDARD.encode(root.as_bytes())]));
             Some(Value::Object(key))
         });
+
         let mut set = json!({ "keys": roots.chain(self.keys.iter().cloned()).collect::<Vec<_>>() });
         if let Some(sequence) = self.sequence {
             set["spiffe_sequence"] = sequence.into();
@@ -60,6 +61,7 @@ impl Bundle {
         if let Some(hint) = self.refresh_hint {
             set["spiffe_refresh_hint"] = hint.as_secs().into();
         }
+
         set
     }
 
@@ -95,6 +97,7 @@ impl Bundle {
 
     fn add_entry(&mut self, entry: &Value, source: BundleSource) -> Result<(), IgnoreReason> {
         let skip = |reason: String| Err(IgnoreReason::Skipped(reason));
+
         let Some(usage) = entry["use"].as_str() else { return skip("the JWK has no `use` member".into()) };
         match entry["kty"].as_str() {
             Some("EC" | "RSA" | "OKP") => {}
@@ -104,9 +107,11 @@ impl Bundle {
             None if usage == "x509-svid" && source != BundleSource::Endpoint => {}
             None => return skip("the JWK has no `kty` member".into()),
         }
+
         if expect_public_set(entry).is_err() {
             return skip("the JWK contains a private key".into());
         }
+
         match (usage, entry["x5c"].get(0)) {
             ("x509-svid", None) => return skip("the JWK has no certificate in `x5c`".into()),
             ("x509-svid", Some(first)) => {
@@ -182,6 +187,7 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
     if text.len() > SOURCE_BYTES_MAX {
         return Err(format!("the document is {} bytes long, but the limit is {SOURCE_BYTES_MAX}", text.len()));
     }
+
     let expected = if source == BundleSource::Operator { "neither PEM nor valid JSON" } else { "not valid JSON" };
     let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
         .map_err(|error| format!("the document is {expected} ({error})"))?;
@@ -189,9 +195,11 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
     if entries.len() > KEYS_MAX {
         return Err(format!("the document has {} keys, but the limit is {KEYS_MAX}", entries.len()));
     }
+
     let mut bundle = Bundle::default();
     bundle.sequence = bundle.read_number(&set, "spiffe_sequence");
     bundle.refresh_hint = bundle.read_number(&set, "spiffe_refresh_hint").map(Duration::from_secs);
+
     let mut bad_certificate = None;
     for (index, entry) in entries.iter().enumerate() {
         let reason = match bundle.add_entry(entry, source) {
@@ -205,6 +213,7 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
         };
         bundle.ignored.push(format!("keys[{index}] is ignored because {reason}"));
     }
+
     // If the only content is an unusable certificate, the operator has picked the wrong file. Fail instead of
     // withdrawing every key.
     match bad_certificate {
@@ -219,6 +228,7 @@ fn parse_pem(text: &str) -> Result<Bundle, String> {
     if text.contains("PRIVATE KEY-----") {
         return Err("the PEM data contains a private key; supply only the trust domain's root certificates".into());
     }
+
     let text = input_file::decode(text.as_bytes()).map_err(|error| error.to_string())?;
     let mut bundle = Bundle::default();
     for (index, der) in pem::decode_certificates(&text).map_err(|error| error.to_string())?.into_iter().enumerate() {
@@ -240,6 +250,7 @@ fn check_root(der: Der) -> Result<Der, String> {
 fn jwt_key(entry: &Value) -> Result<Value, String> {
     let id = entry["kid"].as_str().filter(|id| !id.is_empty()).ok_or("the JWK has no key ID (`kid`)")?;
     let mut key = VerifyingKey::from_jwk(entry).and_then(|key| key.to_svid_jwk()).map_err(|error| error.to_string())?;
+
     key["kid"] = id.into();
     key["use"] = "jwt-svid".into();
     if let Some(algorithm) = entry["alg"].as_str().filter(|name| !name.is_empty()) {

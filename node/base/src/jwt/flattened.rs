@@ -43,6 +43,7 @@ impl FlattenedJws {
         let parts = parts.into_iter().collect::<Option<Vec<_>>>();
         let is_flattened = value["header"].is_null() && value["signatures"].is_null();
         let compact = parts.filter(|_| is_flattened).ok_or(JwsError::Form)?.join(".");
+
         let header = UnverifiedToken::parse(&compact)?.into_header();
         Ok(Self { compact, header })
     }
@@ -62,10 +63,12 @@ impl FlattenedJws {
     pub fn verify(&self, key: &AccountKey) -> Result<Vec<u8>, JwsError> {
         let token = UnverifiedToken::parse(&self.compact)?;
         let signed = token.check(&ALGORITHMS)?;
+
         let jwk = serde_json::from_str(&key.0).map_err(|_| KeyError::Member("kty"))?;
         if !VerifyingKey::from_jwk(&jwk)?.verifies(&signed) {
             return Err(JwsError::Signature);
         }
+
         decode("payload", signed.payload)
     }
 
@@ -75,10 +78,14 @@ impl FlattenedJws {
             let found = super::printable(self.header("alg").as_str().unwrap_or_default());
             return Err(TokenError::Algorithm { found, allowed: "HS256, without `crit`".into() }.into());
         }
+
         let (input, signature) = self.compact.rsplit_once('.').ok_or(JwsError::Form)?;
-        let (key, signature) = (hmac::Key::new(hmac::HMAC_SHA256, key), decode("signature", signature)?);
+        let key = hmac::Key::new(hmac::HMAC_SHA256, key);
+        let signature = decode("signature", signature)?;
         hmac::verify(&key, input.as_bytes(), &signature).map_err(|_| JwsError::Signature)?;
-        decode("payload", input.split_once('.').ok_or(JwsError::Form)?.1)
+
+        let (_, payload) = input.split_once('.').ok_or(JwsError::Form)?;
+        decode("payload", payload)
     }
 }
 
@@ -88,7 +95,8 @@ fn decode(part: &'static str, text: &str) -> Result<Vec<u8>, JwsError> {
 
 /// Validates a JWK. All encodings of one key give the same result.
 pub fn parse_key(jwk: &Value) -> Result<AccountKey, KeyError> {
-    Ok(canonical(VerifyingKey::from_jwk(jwk)?.to_svid_jwk()?.as_object().into_iter().flatten()))
+    let normalized = VerifyingKey::from_jwk(jwk)?.to_svid_jwk()?;
+    Ok(canonical(normalized.as_object().into_iter().flatten()))
 }
 
 /// Converts a certificate's key, for comparison with account keys.
@@ -117,7 +125,8 @@ mod tests {
             "payload": "eyJpc3MiOiJqb2UiLA0KICJleHAiOjEzMDA4MTkzODAsDQogImh0dHA6Ly9leGFtcGxlLmNvbS9pc19yb290Ijp0cnVlfQ",
             "signature": "DtEhU3ljbEg8L38VWAfUAqOyKAM6-Xx-F4GawxaepmXFCgfTjDxw5djxLa8ISlSApmWQxfKTUJqPP3-Kg6NU1Q",
         });
-        let (x, y) = ("f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU", "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0");
+        let x = "f83OJ3D2xF1Bg8vub9tLe1gHMzV76e8Tus9uPHvRVEU";
+        let y = "x_FEzRu9m36HLN_tue659LNpXW6pCyStikYjKIWI5a0";
         (jws, json!({ "y": y, "x": x, "kty": "EC", "crv": "P-256", "kid": "ignored" }))
     }
 
@@ -126,6 +135,7 @@ mod tests {
         let (jws, jwk) = example();
         let key = parse_key(&jwk).unwrap();
         assert!(key.0.starts_with(r#"{"crv":"P-256","kty":"EC","x":"f83O"#), "{key:?}");
+
         let verify = |name: &str, value: Value| {
             let mut jws = jws.clone();
             jws[name] = value;

@@ -28,16 +28,17 @@ pub const fn algorithm(kind: KeyKind) -> &'static str {
 
 /// Returns the JWK members that hold the key type and key material, without `kid` or `use`.
 pub fn key_members(key: &PublicKey) -> Map<String, Value> {
-    let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+    let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
     let value = match key.numbers() {
         KeyNumbers::Ec { x, y } => {
             let curve = if key.kind == KeyKind::EcP384 { "P-384" } else { "P-256" };
-            json!({ "kty": "EC", "crv": curve, "x": text(x), "y": text(y) })
+            json!({ "kty": "EC", "crv": curve, "x": encode(x), "y": encode(y) })
         }
-        KeyNumbers::Ed25519(x) => json!({ "kty": "OKP", "crv": "Ed25519", "x": text(x) }),
-        KeyNumbers::MlDsa(bytes) => json!({ "kty": "AKP", "alg": algorithm(key.kind), "pub": text(bytes) }),
-        KeyNumbers::Rsa { modulus, exponent } => json!({ "kty": "RSA", "n": text(modulus), "e": text(exponent) }),
+        KeyNumbers::Ed25519(x) => json!({ "kty": "OKP", "crv": "Ed25519", "x": encode(x) }),
+        KeyNumbers::MlDsa(bytes) => json!({ "kty": "AKP", "alg": algorithm(key.kind), "pub": encode(bytes) }),
+        KeyNumbers::Rsa { modulus, exponent } => json!({ "kty": "RSA", "n": encode(modulus), "e": encode(exponent) }),
     };
+
     match value {
         Value::Object(map) => map,
         _ => Map::new(),

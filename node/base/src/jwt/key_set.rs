@@ -74,6 +74,7 @@ impl KeySet {
         if text.trim_start_matches('\u{feff}').trim_start().starts_with('{') {
             return self.add_jwks(text);
         }
+
         blocks(text).next().ok_or(KeySetError::UnknownFormat)?;
         blocks(text).try_for_each(|block| self.push(None, VerifyingKey::from_pem(block)))
     }
@@ -118,31 +119,38 @@ impl KeySet {
             Ok(_) | Err(KeyError::OtherPurpose(_)) => None,
             Err(error) => Some((index + 1, error)),
         });
+
         let (position, error) = ignored.next()?;
-        let (count, total) = (ignored.count() + 1, self.0.len());
+        let count = ignored.count() + 1;
+        let total = self.0.len();
         Some(format!("ignoring {count} of {total} keys; key number {position} is unusable because {error}"))
     }
 
     /// Verifies the token's signature. Tries every key with the token's `kid` and every key without an ID. A token
     /// without `kid` is tried with all keys.
     pub fn verify<'a>(&self, token: &SignedToken<'a>) -> Result<VerifiedPayload<'a>, SignatureError> {
-        let is_named = |entry: &Entry| token.key_id.is_some() && entry.id.as_deref() == token.key_id;
-        let mut candidates: Vec<&Entry> =
-            self.0.iter().filter(|entry| is_named(entry) || entry.id.is_none() || token.key_id.is_none()).collect();
-        let algorithms_of = |entries: &[&Entry]| -> Vec<Algorithm> {
-            let keys = || entries.iter().flat_map(|entry| &entry.key);
-            Algorithm::ALL.into_iter().filter(|it| keys().any(|key| key.algorithms.contains(it))).collect()
-        };
+        let has_token_kid = |entry: &Entry| token.key_id.is_some() && entry.id.as_deref() == token.key_id;
+        let mut candidates: Vec<&Entry> = self
+            .0
+            .iter()
+            .filter(|entry| has_token_kid(entry) || entry.id.is_none() || token.key_id.is_none())
+            .collect();
+
         let mut keys = candidates.iter().flat_map(|entry| &entry.key);
         if keys.any(|key| key.algorithms.contains(&token.algorithm) && key.verifies(token)) {
             return Ok(VerifiedPayload(token.payload));
         }
+
         // Base the error on the keys that match the token's `kid`, if any. They explain the failure better than keys
         // without an ID.
-        if candidates.iter().any(|entry| is_named(entry)) {
-            candidates.retain(|entry| is_named(entry));
+        if candidates.iter().any(|entry| has_token_kid(entry)) {
+            candidates.retain(|entry| has_token_kid(entry));
         }
-        let algorithms = algorithms_of(&candidates);
+
+        let is_supported = |algorithm: &Algorithm| {
+            candidates.iter().flat_map(|entry| &entry.key).any(|key| key.algorithms.contains(algorithm))
+        };
+        let algorithms: Vec<_> = Algorithm::ALL.into_iter().filter(is_supported).collect();
         Err(match candidates.first().map(|entry| &entry.key) {
             None => SignatureError::UnknownKey(printable(token.key_id.unwrap_or_default())),
             Some(Err(error)) if algorithms.is_empty() => SignatureError::UnusableKey(error.clone()),

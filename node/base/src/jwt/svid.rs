@@ -62,21 +62,25 @@ pub fn sign(signer: &dyn Signer, claims: &Claims<'_>) -> Result<String, SignerEr
     if let Some(issuer) = claims.issuer {
         body["iss"] = issuer.into();
     }
+
     sign_compact(signer, &header, body.to_string().as_bytes())
 }
 
 /// Signs a JWS in compact serialization.
 pub fn sign_compact(signer: &dyn Signer, header: &Value, payload: &[u8]) -> Result<String, SignerError> {
-    let (key, text) = (signer.public_key(), |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes));
-    let signed = format!("{}.{}", text(header.to_string().as_bytes()), text(payload));
-    let signature = signer.sign(signed.as_bytes())?;
+    let key = signer.public_key();
+    let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+    let signing_input = format!("{}.{}", encode(header.to_string().as_bytes()), encode(payload));
+
+    let signature = signer.sign(signing_input.as_bytes())?;
     let signature = match key.kind {
         KeyKind::EcP256 => ecdsa_der_to_jws(&signature, 32),
         KeyKind::EcP384 => ecdsa_der_to_jws(&signature, 48),
         _ => Some(signature),
     };
-    let unreadable = || SignerError { kind: key.kind, id: key.id, reason: "the ECDSA signature is malformed".into() };
-    Ok(format!("{signed}.{}", text(&signature.ok_or_else(unreadable)?)))
+
+    let malformed = || SignerError { kind: key.kind, id: key.id, reason: "the ECDSA signature is malformed".into() };
+    Ok(format!("{signing_input}.{}", encode(&signature.ok_or_else(malformed)?)))
 }
 
 /// Checks the header of an unverified token, and returns the trust domain in its `sub` claim. The trust domain selects
@@ -85,7 +89,9 @@ pub fn trust_domain(token: &str) -> Result<TrustDomain, String> {
     let token = parse(token)?;
     let body = URL_SAFE_NO_PAD.decode(check_header(&token)?.payload).ok();
     let claims = body.and_then(|body| serde_json::from_slice(&body).ok());
-    Ok(subject(&claims.ok_or("the token's payload is not a base64url-encoded JSON object")?)?.trust_domain().clone())
+    let claims = claims.ok_or("the token's payload is not a base64url-encoded JSON object")?;
+
+    Ok(subject(&claims)?.trust_domain().clone())
 }
 
 /// Returns whether `keys` contains the token's `kid`. A token without `kid` matches any key.
@@ -108,10 +114,12 @@ fn check_header<'a>(token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, S
             printable(name)
         ));
     }
+
     let kind = token.header("typ");
     if !(kind.is_null() || kind == "JWT" || kind == "JOSE") {
         return Err("the token's `typ` header is neither JWT nor JOSE".into());
     }
+
     Ok(signed)
 }
 
@@ -119,6 +127,7 @@ fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, String> {
     let text = claims.get("sub").and_then(Value::as_str).ok_or("the token has no `sub` claim")?;
     let id: SpiffeUri =
         text.parse().map_err(|error| format!("the token's `sub` claim is not a valid SPIFFE ID: {error}"))?;
+
     if id.path().is_empty() {
         Err("the token's `sub` claim is a trust domain, not the SPIFFE ID of a workload".into())
     } else {
@@ -139,6 +148,7 @@ pub fn verify(
     if keys.is_empty() {
         return Err("the bundle of the token's trust domain has no JWT-SVID keys".into());
     }
+
     let mut set = KeySet::default();
     keys.iter().try_for_each(|key| set.add_jwk(key)).map_err(|error| error.to_string())?;
     let payload = set.verify(&signed).map_err(|error| match error {
@@ -147,6 +157,7 @@ pub fn verify(
         }
         other => other.to_string(),
     })?;
+
     let claims = payload.claims().map_err(|error| error.to_string())?;
     let expires_at = claims.expires_at.ok_or("the token has no `exp` claim")?;
     if now > expires_at.plus(CLOCK_SKEW) {
@@ -155,12 +166,14 @@ pub fn verify(
     if let Some(valid_from) = claims.not_before.filter(|valid_from| now.plus(CLOCK_SKEW) < *valid_from) {
         return Err(format!("the token is not valid before {valid_from}; the current time is {now}"));
     }
+
     if claims.audiences.is_empty() {
         return Err("the token has no `aud` claim".into());
     }
-    if !claims.audiences.iter().any(|one| one == audience) {
+    if !claims.audiences.iter().any(|claimed| claimed == audience) {
         return Err("the token was issued for another audience".into());
     }
+
     Ok((subject(&claims.all)?.to_string(), claims.all))
 }
 

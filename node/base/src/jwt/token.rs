@@ -75,6 +75,7 @@ impl<'a> UnverifiedToken<'a> {
         let (signing_input, signature) = token.rsplit_once('.').ok_or(TokenError::PartCount)?;
         let parts = signing_input.split_once('.').filter(|(_, payload)| !payload.contains('.'));
         let (header, payload) = parts.ok_or(TokenError::PartCount)?;
+
         let header = decode_object("header", header)?;
         if header.get("alg").and_then(Value::as_str).ok_or(TokenError::HeaderType("alg"))? == "none" {
             return Err(TokenError::Unsigned);
@@ -82,6 +83,7 @@ impl<'a> UnverifiedToken<'a> {
         if !matches!(header.get("kid"), None | Some(Value::Null | Value::String(_))) {
             return Err(TokenError::HeaderType("kid"));
         }
+
         Ok(Self { header, signing_input, payload, signature })
     }
 
@@ -109,12 +111,14 @@ impl<'a> UnverifiedToken<'a> {
         let algorithm = Algorithm::from_name(name).filter(|algorithm| allowed.contains(algorithm));
         let algorithm = algorithm
             .ok_or_else(|| TokenError::Algorithm { found: printable(name), allowed: Algorithm::join(allowed) })?;
+
         if let Some(critical) = self.header.get("crit") {
             return Err(TokenError::Critical(printable(&critical.to_string().replace('"', ""))));
         }
         if self.header.get("b64").is_some_and(|is_encoded| *is_encoded != true) {
             return Err(TokenError::UnencodedPayload);
         }
+
         Ok(SignedToken {
             algorithm,
             key_id: self.key_id(),
@@ -161,12 +165,14 @@ impl VerifiedPayload<'_> {
                 return Err(TokenError::ClaimType { claim, expected: "a string" });
             }
         }
+
         let audiences = match all.get("aud") {
             None => &[],
             Some(Value::Array(values)) => values.as_slice(),
             Some(value) => std::slice::from_ref(value),
         };
         let audiences = audiences.iter().map(|value| value.as_str().map(str::to_owned)).collect::<Option<_>>();
+
         Ok(VerifiedClaims {
             issued_at: numeric_date(&all, "iat")?,
             not_before: numeric_date(&all, "nbf")?,

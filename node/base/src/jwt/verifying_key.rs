@@ -53,6 +53,7 @@ pub(super) struct VerifyingKey {
 impl VerifyingKey {
     fn new(key: ExternalKey) -> Result<Self, KeyError> {
         use Algorithm::{EdDsa, Es256, Es384, Es512, Ps256, Ps384, Ps512, Rs256, Rs384, Rs512};
+
         let algorithms = match &key {
             ExternalKey::Rsa { modulus, .. } if !RSA_MODULUS_BYTES.contains(&modulus.len()) => {
                 let bits = modulus.len() * 8;
@@ -65,6 +66,7 @@ impl VerifyingKey {
             ExternalKey::Ed25519(_) => vec![EdDsa],
             ExternalKey::Other(name) => return Err(KeyError::Unsupported(format!("the key type {}", printable(name)))),
         };
+
         Ok(Self { key, algorithms })
     }
 
@@ -74,8 +76,10 @@ impl VerifyingKey {
         let parts = block.strip_prefix("-----BEGIN ").and_then(|rest| rest.split_once("-----"));
         let (label, rest) = parts.ok_or(KeyError::Pem)?;
         let (body, _) = rest.split_once("-----END ").ok_or(KeyError::Pem)?;
+
         let body: String = body.lines().filter(|line| !line.contains(':')).collect();
         let der = decode_base64(&body).ok_or(KeyError::Pem)?;
+
         Self::new(match label {
             // Some tools put PKCS#1 under the SubjectPublicKeyInfo label or vice versa, so try both encodings.
             "PUBLIC KEY" => {
@@ -101,6 +105,7 @@ impl VerifyingKey {
             Value::Array(_) => return Err(KeyError::OtherPurpose("key_ops")),
             _ => return Err(KeyError::Member("key_ops")),
         }
+
         let mut key = Self::new(jwk_components(jwk)?)?;
         if let Some(name) = string_member(jwk, "alg")? {
             key.algorithms.retain(|algorithm| Algorithm::from_name(name) == Some(*algorithm));
@@ -108,26 +113,28 @@ impl VerifyingKey {
                 return Err(KeyError::Unsupported(format!("signing with this key type and `alg` {}", printable(name))));
             }
         }
+
         Ok(key)
     }
 
     /// Returns the key's JWK members in the strict encoding of RFC 7518 section 6. Fails if the key cannot verify a
     /// JWT-SVID.
     pub(super) fn to_svid_jwk(&self) -> Result<Value, KeyError> {
-        let text = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
-        let curve = |name: &str, algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
+        let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
+        let ec_jwk = |name: &str, algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
             let is_on_curve = ParsedPublicKey::new(algorithm, point).is_ok();
             let coordinates = point.strip_prefix(&[4]).filter(|_| is_on_curve).ok_or(KeyError::Member("x"))?;
             let (x, y) = coordinates.split_at(coordinates.len() / 2);
-            Ok(json!({ "kty": "EC", "crv": name, "x": text(x), "y": text(y) }))
+            Ok(json!({ "kty": "EC", "crv": name, "x": encode(x), "y": encode(y) }))
         };
+
         match &self.key {
-            ExternalKey::P256(point) => curve("P-256", &signature::ECDSA_P256_SHA256_FIXED, point),
-            ExternalKey::P384(point) => curve("P-384", &signature::ECDSA_P384_SHA384_FIXED, point),
-            ExternalKey::P521(point) => curve("P-521", &signature::ECDSA_P521_SHA512_FIXED, point),
+            ExternalKey::P256(point) => ec_jwk("P-256", &signature::ECDSA_P256_SHA256_FIXED, point),
+            ExternalKey::P384(point) => ec_jwk("P-384", &signature::ECDSA_P384_SHA384_FIXED, point),
+            ExternalKey::P521(point) => ec_jwk("P-521", &signature::ECDSA_P521_SHA512_FIXED, point),
             ExternalKey::Rsa { modulus, exponent } => match exponent.as_slice() {
                 [1] => Err(KeyError::Member("e")),
-                [.., last] if last % 2 == 1 => Ok(json!({ "kty": "RSA", "n": text(modulus), "e": text(exponent) })),
+                [.., last] if last % 2 == 1 => Ok(json!({ "kty": "RSA", "n": encode(modulus), "e": encode(exponent) })),
                 _ => Err(KeyError::Member("e")),
             },
             ExternalKey::Ed25519(_) | ExternalKey::Other(_) => {
@@ -137,15 +144,17 @@ impl VerifyingKey {
     }
 
     pub(super) fn verifies(&self, token: &SignedToken<'_>) -> bool {
-        let (message, signature) = (token.signing_input, token.signature.as_slice());
-        let curve = |algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
+        let message = token.signing_input;
+        let signature = token.signature.as_slice();
+        let verify_with = |algorithm: &'static dyn VerificationAlgorithm, point: &[u8]| {
             UnparsedPublicKey::new(algorithm, point).verify(message, signature).is_ok()
         };
+
         match (&self.key, token.algorithm) {
-            (ExternalKey::P256(point), Algorithm::Es256) => curve(&signature::ECDSA_P256_SHA256_FIXED, point),
-            (ExternalKey::P384(point), Algorithm::Es384) => curve(&signature::ECDSA_P384_SHA384_FIXED, point),
-            (ExternalKey::P521(point), Algorithm::Es512) => curve(&signature::ECDSA_P521_SHA512_FIXED, point),
-            (ExternalKey::Ed25519(point), Algorithm::EdDsa) => curve(&signature::ED25519, point),
+            (ExternalKey::P256(point), Algorithm::Es256) => verify_with(&signature::ECDSA_P256_SHA256_FIXED, point),
+            (ExternalKey::P384(point), Algorithm::Es384) => verify_with(&signature::ECDSA_P384_SHA384_FIXED, point),
+            (ExternalKey::P521(point), Algorithm::Es512) => verify_with(&signature::ECDSA_P521_SHA512_FIXED, point),
+            (ExternalKey::Ed25519(point), Algorithm::EdDsa) => verify_with(&signature::ED25519, point),
             (ExternalKey::Rsa { modulus, exponent }, algorithm) => {
                 let parameters = match algorithm {
                     Algorithm::Rs256 => &signature::RSA_PKCS1_2048_8192_SHA256,
@@ -169,6 +178,7 @@ fn jwk_components(jwk: &Value) -> Result<ExternalKey, KeyError> {
         let der = certificate.as_str().and_then(decode_base64).ok_or(KeyError::Member("x5c"))?;
         return Ok(ExternalKey::from_certificate(&der)?);
     }
+
     let point = |size| Ok::<_, KeyError>([vec![4], coordinate(jwk, "x", size)?, coordinate(jwk, "y", size)?].concat());
     Ok(match (string_member(jwk, "kty")?.ok_or(KeyError::Member("kty"))?, string_member(jwk, "crv")?) {
         ("RSA", _) => ExternalKey::Rsa { modulus: integer(jwk, "n")?, exponent: integer(jwk, "e")? },

@@ -55,12 +55,14 @@ impl KeyFactory for AwsLcKeyFactory {
         if pem.len() > KEY_PEM_BYTES_MAX {
             return Err(KeyError::TooLarge { bytes: pem.len(), bytes_max: KEY_PEM_BYTES_MAX });
         }
+
         let mut der = PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|_| KeyError::NoPem)?;
         let key = KeyPair::from_any_der(&der).and_then(|pair| {
             // aws-lc exports only the seed of an ML-DSA key. RFC 9881 also allows keys without one.
             let as_supplied = || SecretKey::from_checked_pkcs8(pair.kind(), Zeroizing::new(der.secret_der().to_vec()));
             pair.to_secret_key().or_else(|| pair.kind().is_post_quantum().then(as_supplied))
         });
+
         der.zeroize();
         key.ok_or(KeyError::Unsupported)
     }

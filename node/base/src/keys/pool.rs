@@ -85,6 +85,7 @@ impl SigningPool {
                 drop(sender.send(catch_unwind(AssertUnwindSafe(work))));
             }
         }))?;
+
         match receiver.await {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(panic)) => resume_unwind(panic),

@@ -24,12 +24,12 @@ pub enum NotPublicKeyError {
     Block,
     /// A JWK contains private key material.
     #[error(
-        "keys[{place}] contains private key material (`{member}`); remove d, p, q, dp, dq, qi, oth and k from each \
+        "keys[{index}] contains private key material (`{member}`); remove d, p, q, dp, dq, qi, oth and k from each \
      JWK"
     )]
     Member {
         /// Index of the key in the set.
-        place: usize,
+        index: usize,
         /// Name of the private member.
         member: &'static str,
     },
@@ -39,10 +39,11 @@ pub enum NotPublicKeyError {
 pub fn blocks(text: &str) -> impl Iterator<Item = &str> {
     let mut rest = text;
     std::iter::from_fn(move || {
-        let begun = &rest[rest.find(BEGIN)?..];
-        let end = begun.find(END).map(|end| end + END.len());
-        let end = end.and_then(|end| Some(end + begun[end..].find(HYPHENS)? + HYPHENS.len()));
-        let (block, after) = begun.split_at(end.unwrap_or(begun.len()));
+        let from_begin = &rest[rest.find(BEGIN)?..];
+        let end = from_begin.find(END).map(|end| end + END.len());
+        let end = end.and_then(|end| Some(end + from_begin[end..].find(HYPHENS)? + HYPHENS.len()));
+
+        let (block, after) = from_begin.split_at(end.unwrap_or(from_begin.len()));
         rest = after;
         Some(block)
     })
@@ -54,6 +55,7 @@ pub fn expect_public(text: &str) -> Result<(), NotPublicKeyError> {
     if let Ok(set) = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}')) {
         return expect_public_set(&set);
     }
+
     let is_public = |label: &str| PUBLIC_LABELS.contains(&label) || label_matches(label, CERTIFICATE);
     let mut labels = text.split(BEGIN).skip(1).map(|after| after.split(HYPHENS).next().unwrap_or_default());
     if labels.all(is_public) { Ok(()) } else { Err(NotPublicKeyError::Block) }
@@ -62,11 +64,11 @@ pub fn expect_public(text: &str) -> Result<(), NotPublicKeyError> {
 /// Fails if any key in a JWKS has a private member. A single JWK is treated as a set of one key.
 pub(crate) fn expect_public_set(set: &Value) -> Result<(), NotPublicKeyError> {
     let keys = set["keys"].as_array().map_or(std::slice::from_ref(set), Vec::as_slice);
-    for (place, key) in keys.iter().enumerate() {
+    for (index, key) in keys.iter().enumerate() {
         // Some serializers write the private members of a public key as null or as an empty array.
         let is_set = |value: &Value| !value.is_null() && !value.as_array().is_some_and(Vec::is_empty);
         if let Some(member) = PRIVATE_MEMBERS.into_iter().find(|member| is_set(&key[member])) {
-            return Err(NotPublicKeyError::Member { place, member });
+            return Err(NotPublicKeyError::Member { index, member });
         }
     }
     Ok(())
@@ -83,17 +85,18 @@ mod tests {
     }
 
     #[test]
-    fn only_public_keys_and_certificates_are_public() {
+    fn only_public_key_and_certificate_blocks_are_accepted() {
         for label in ["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE", "X509 CERTIFICATE"] {
             assert_eq!(expect_public(&block(label)), Ok(()), "{label}");
         }
+
         for label in
             ["PRIVATE KEY", "RSA PRIVATE KEY", "EC PRIVATE KEY", "ENCRYPTED PRIVATE KEY", "OPENSSH PRIVATE KEY"]
         {
             assert_eq!(expect_public(&block(label)), Err(NotPublicKeyError::Block), "{label}");
-            let beside = format!("{} {}", block("PUBLIC KEY"), block(label).replace('\n', " "));
+            let combined = format!("{} {}", block("PUBLIC KEY"), block(label).replace('\n', " "));
             assert_eq!(
-                expect_public(&beside),
+                expect_public(&combined),
                 Err(NotPublicKeyError::Block),
                 "{label} beside a public key, on one line"
             );
@@ -101,24 +104,27 @@ mod tests {
     }
 
     #[test]
-    fn a_key_set_has_no_private_member() {
+    fn jwk_with_a_private_member_is_rejected() {
         let public = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB" });
         assert_eq!(expect_public(&json!({ "keys": [public] }).to_string()), Ok(()));
+
         for member in PRIVATE_MEMBERS {
             let mut private = public.clone();
             private[member] = json!("AQAB");
-            let refused = expect_public(&json!({ "keys": [public, private] }).to_string());
-            assert_eq!(refused, Err(NotPublicKeyError::Member { place: 1, member }));
-            assert!(expect_public(&private.to_string()).is_err(), "a key alone");
+            let result = expect_public(&json!({ "keys": [public, private] }).to_string());
+            assert_eq!(result, Err(NotPublicKeyError::Member { index: 1, member }));
+            assert!(expect_public(&private.to_string()).is_err(), "a single private JWK must be rejected too");
         }
     }
 
     #[test]
-    fn each_block_stands_by_itself() {
-        let (one, other) = (block("PUBLIC KEY"), block("CERTIFICATE"));
-        let text = format!("Private-Key: (2048 bit)\n{one}more\n{other}");
-        assert_eq!(blocks(&text).collect::<Vec<_>>(), [one.trim(), other.trim()]);
+    fn text_is_split_into_pem_blocks() {
+        let key = block("PUBLIC KEY");
+        let certificate = block("CERTIFICATE");
+        let text = format!("Private-Key: (2048 bit)\n{key}more\n{certificate}");
+
+        assert_eq!(blocks(&text).collect::<Vec<_>>(), [key.trim(), certificate.trim()]);
         assert_eq!(blocks("none").count(), 0);
-        assert_eq!(blocks(&one[..40]).count(), 1, "one that is cut is refused where it is read");
+        assert_eq!(blocks(&key[..40]).count(), 1, "a truncated block is returned for the parser to reject");
     }
 }

@@ -27,8 +27,8 @@ impl SealedText {
     /// Decrypts the text with the identity of one of its recipients.
     pub fn unseal(&self, sealer: &dyn Sealer, identity: &SealingIdentity) -> Result<Zeroizing<String>, SealError> {
         let sealed = STANDARD.decode(&self.sealed).map_err(|_| SealError::Damaged)?;
-        let opened = sealer.unseal(&sealed, identity)?;
-        let text = std::str::from_utf8(&opened).map_err(|_| SealError::Damaged)?;
+        let plaintext = sealer.unseal(&sealed, identity)?;
+        let text = std::str::from_utf8(&plaintext).map_err(|_| SealError::Damaged)?;
         Ok(Zeroizing::new(text.to_owned()))
     }
 

@@ -54,6 +54,7 @@ impl FromStr for Recipient {
         if text.to_ascii_uppercase().starts_with(IDENTITY_PREFIX) {
             return Err(SealError::SecretAsRecipient);
         }
+
         let parsed = age::x25519::Recipient::from_str(text).map(|recipient| recipient.to_string());
         match parsed {
             Ok(recipient) if !has_low_order(&recipient) => Ok(Self(recipient.into())),
@@ -163,10 +164,12 @@ impl Sealer for AgeSealer {
 
     fn seal(&self, plaintext: &[u8], recipients: &[Recipient]) -> Result<Vec<u8>, SealError> {
         check_sealable(plaintext, recipients)?;
+
         let parse = |recipient: &Recipient| age::x25519::Recipient::from_str(recipient.as_str());
         let keys: Vec<_> =
             recipients.iter().map(parse).collect::<Result<_, _>>().map_err(|_| SealError::EncryptionFailed)?;
         let encryptor = age::Encryptor::with_recipients(keys.iter().map(|key| key as &dyn age::Recipient));
+
         let mut sealed = Vec::new();
         let mut writer = encryptor
             .map_err(|_| SealError::EncryptionFailed)?
@@ -179,13 +182,15 @@ impl Sealer for AgeSealer {
 
     fn unseal(&self, sealed: &[u8], identity: &SealingIdentity) -> Result<Zeroizing<Vec<u8>>, SealError> {
         check_size(sealed)?;
+
         let key = parse_identity(identity.expose_text())?;
         let decryptor = age::Decryptor::new(sealed).map_err(|_| SealError::Damaged)?;
-        let opened = decryptor.decrypt(std::iter::once(&key as &dyn age::Identity));
-        let reader = opened.map_err(|error| match error {
+        let decrypted = decryptor.decrypt(std::iter::once(&key as &dyn age::Identity));
+        let reader = decrypted.map_err(|error| match error {
             age::DecryptError::NoMatchingKeys => SealError::NotARecipient(identity.recipient.clone()),
             _ => SealError::Damaged,
         })?;
+
         // The plaintext is shorter than the ciphertext, so this buffer never reallocates and leaves no copy in freed
         // memory.
         let mut plaintext = Zeroizing::new(Vec::with_capacity(sealed.len()));
@@ -218,9 +223,10 @@ fn check_recipients(recipients: &[Recipient]) -> Result<(), SealError> {
     if recipients.is_empty() || recipients.len() > RECIPIENTS_MAX {
         return Err(SealError::RecipientCount { count: recipients.len() });
     }
+
     let mut seen = BTreeSet::new();
     match recipients.iter().find(|recipient| !seen.insert(*recipient)) {
-        Some(twice) => Err(SealError::DuplicateRecipient(twice.clone())),
+        Some(duplicate) => Err(SealError::DuplicateRecipient(duplicate.clone())),
         None => Ok(()),
     }
 }

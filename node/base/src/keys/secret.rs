@@ -32,6 +32,7 @@ impl SecretKey {
     pub fn to_pem(&self) -> Zeroizing<String> {
         let body = Zeroizing::new(base64::Engine::encode(&base64::prelude::BASE64_STANDARD, &*self.pkcs8));
         let mut pem = Zeroizing::new(String::with_capacity(body.len() + body.len() / PEM_LINE_BYTES + PEM_FRAME_BYTES));
+
         pem.push_str("-----BEGIN PRIVATE KEY-----\n");
         let mut rest: &str = &body;
         while !rest.is_empty() {

@@ -21,7 +21,7 @@ use super::{
 /// This server's private keys, backed by its key store.
 pub struct ServerKeys {
     store: Arc<dyn KeyStore>,
-    maker: Arc<dyn KeyFactory>,
+    factory: Arc<dyn KeyFactory>,
     sealer: Arc<dyn Sealer>,
 }
 
@@ -72,10 +72,10 @@ pub enum ServerKeysError {
 }
 
 impl ServerKeys {
-    /// Creates a manager for the server's keys in `store`. `maker` generates and parses the private keys, and `sealer`
-    /// the age identity.
-    pub fn new(store: Arc<dyn KeyStore>, maker: Arc<dyn KeyFactory>, sealer: Arc<dyn Sealer>) -> Self {
-        Self { store, maker, sealer }
+    /// Creates a manager for the server's keys in `store`. `factory` generates and parses the private keys, and
+    /// `sealer` the age identity.
+    pub fn new(store: Arc<dyn KeyStore>, factory: Arc<dyn KeyFactory>, sealer: Arc<dyn Sealer>) -> Self {
+        Self { store, factory, sealer }
     }
 
     /// Returns the pending key for a server certificate request. Reuses the existing pending key if it has this type,
@@ -91,6 +91,7 @@ impl ServerKeys {
         if !self.has_matching_key(KeySlot::ServerPending, &spki)? && !self.has_matching_key(KeySlot::Server, &spki)? {
             return Err(ServerKeysError::NoKeyForCertificate);
         }
+
         // Write the certificate before renaming the key. After a crash between the two steps, `server` completes the
         // rename.
         self.store.write(KeySlot::ServerCertificate, chain_pem.as_bytes())?;
@@ -101,6 +102,7 @@ impl ServerKeys {
     pub fn server(&self) -> Result<Option<ServerCredential>, ServerKeysError> {
         let Some(chain_pem) = self.text(KeySlot::ServerCertificate)? else { return Ok(None) };
         let chain_pem = chain_pem.to_string();
+
         let spki = first_public_key(&chain_pem)?;
         if !self.has_matching_key(KeySlot::Server, &spki)? {
             if !self.has_matching_key(KeySlot::ServerPending, &spki)? {
@@ -108,6 +110,7 @@ impl ServerKeys {
             }
             self.store.rename(KeySlot::ServerPending, KeySlot::Server)?;
         }
+
         let key = self.key(KeySlot::Server)?.ok_or(ServerKeysError::NoKeyForCertificate)?;
         Ok(Some(ServerCredential { key, chain_pem }))
     }
@@ -123,6 +126,7 @@ impl ServerKeys {
         if let Some(key) = self.issuer(id)? {
             return Ok(key);
         }
+
         let pending = match self.key(KeySlot::IssuerPending)? {
             Some(key) => Some(self.public_key(KeySlot::IssuerPending, &key)?.id),
             None => None,
@@ -131,6 +135,7 @@ impl ServerKeys {
             let pending = pending.map_or_else(|| "none".into(), |id| id.to_string());
             return Err(ServerKeysError::IssuerKeyMismatch { wanted: id, pending });
         }
+
         self.store.rename(KeySlot::IssuerPending, KeySlot::Issuer(id))?;
         self.issuer(id)?.ok_or_else(|| KeyStoreError::Missing { slot: KeySlot::Issuer(id) }.into())
     }
@@ -157,11 +162,11 @@ impl ServerKeys {
 
     /// Returns the IDs of all issuer keys on this server, both active and pending.
     pub fn held_issuers(&self) -> Result<BTreeSet<KeyId>, ServerKeysError> {
-        let mut held: BTreeSet<KeyId> = self.issuers()?.into_iter().collect();
+        let mut ids: BTreeSet<KeyId> = self.issuers()?.into_iter().collect();
         if let Some(key) = self.key(KeySlot::IssuerPending)? {
-            held.insert(self.public_key(KeySlot::IssuerPending, &key)?.id);
+            ids.insert(self.public_key(KeySlot::IssuerPending, &key)?.id);
         }
-        Ok(held)
+        Ok(ids)
     }
 
     /// Deletes the key of a retired issuer. Idempotent.
@@ -208,6 +213,7 @@ impl ServerKeys {
         if let Some(text) = self.text(KeySlot::Sealing)? {
             return self.sealer.read_identity(text.trim()).map_err(ServerKeysError::Sealing);
         }
+
         let identity = self.sealer.generate().map_err(ServerKeysError::Sealing)?;
         let line = Zeroizing::new(format!("{}\n", identity.expose_text()));
         self.store.write(KeySlot::Sealing, line.as_bytes())?;
@@ -242,11 +248,12 @@ impl ServerKeys {
 
     /// Creates a signer for one of this server's keys.
     pub fn signer(&self, key: &SecretKey) -> Result<Arc<dyn Signer>, KeyError> {
-        self.maker.signer(key)
+        self.factory.signer(key)
     }
 
     fn pending(&self, slot: KeySlot, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
         let Some(key) = self.key(slot)?.filter(|key| key.kind() == kind) else { return self.generate(slot, kind) };
+
         // An earlier write may have failed at its final fsync and left the key only in the page cache. Write the key
         // again, because the caller relies on it being durable.
         self.store.write(slot, key.to_pem().as_bytes())?;
@@ -254,7 +261,7 @@ impl ServerKeys {
     }
 
     fn generate(&self, slot: KeySlot, kind: KeyKind) -> Result<SecretKey, ServerKeysError> {
-        let key = self.maker.generate(kind).map_err(|source| ServerKeysError::Key { slot, source })?;
+        let key = self.factory.generate(kind).map_err(|source| ServerKeysError::Key { slot, source })?;
         self.store.write(slot, key.to_pem().as_bytes())?;
         Ok(key)
     }
@@ -265,13 +272,13 @@ impl ServerKeys {
     }
 
     fn public_key(&self, slot: KeySlot, key: &SecretKey) -> Result<PublicKey, ServerKeysError> {
-        let signer = self.maker.signer(key).map_err(|source| ServerKeysError::Key { slot, source })?;
+        let signer = self.factory.signer(key).map_err(|source| ServerKeysError::Key { slot, source })?;
         Ok(signer.public_key().clone())
     }
 
     fn key(&self, slot: KeySlot) -> Result<Option<SecretKey>, ServerKeysError> {
         let Some(pem) = self.text(slot)? else { return Ok(None) };
-        self.maker.import(&pem).map(Some).map_err(|source| ServerKeysError::Key { slot, source })
+        self.factory.import(&pem).map(Some).map_err(|source| ServerKeysError::Key { slot, source })
     }
 
     fn text(&self, slot: KeySlot) -> Result<Option<Zeroizing<String>>, ServerKeysError> {

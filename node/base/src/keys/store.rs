@@ -97,6 +97,7 @@ impl FromStr for KeySlot {
         if let Some(slot) = fixed.into_iter().find(|slot| slot.to_string() == name) {
             return Ok(slot);
         }
+
         let id = |prefix| name.strip_prefix(prefix)?.strip_suffix(".key")?.parse::<KeyId>().ok();
         let slot = id("issuer-").map(Self::Issuer).or_else(|| id("jwt-").map(Self::Jwt));
         slot.filter(|slot| slot.to_string() == name).ok_or_else(|| UnknownSlot(name.into()))

@@ -37,13 +37,16 @@ impl TokenCipher {
             &mut bytes,
         );
         sealed.map_err(|_| TokenCipherError)?;
+
         Ok(EncryptedSecret { key: self.id, nonce, ciphertext: bytes.try_into().map_err(|_| TokenCipherError)? })
     }
 
     pub fn decrypt(&self, accessor: AccessorId, secret: &EncryptedSecret) -> Result<Uuid, TokenCipherError> {
-        let (mut bytes, nonce) = (Zeroizing::new(secret.ciphertext), Nonce::assume_unique_for_key(secret.nonce));
-        let opened = self.key.open_in_place(nonce, Aad::from(accessor.0.as_bytes()), &mut *bytes);
-        Uuid::from_slice(opened.map_err(|_| TokenCipherError)?).map_err(|_| TokenCipherError)
+        let mut bytes = Zeroizing::new(secret.ciphertext);
+        let nonce = Nonce::assume_unique_for_key(secret.nonce);
+
+        let plaintext = self.key.open_in_place(nonce, Aad::from(accessor.0.as_bytes()), &mut *bytes);
+        Uuid::from_slice(plaintext.map_err(|_| TokenCipherError)?).map_err(|_| TokenCipherError)
     }
 }
 
@@ -54,8 +57,11 @@ mod tests {
     #[test]
     fn a_secret_is_decrypted_only_with_its_key_and_for_its_token() {
         let [cipher, other] = [1, 2].map(|byte| TokenCipher::new(Uuid::nil(), &[byte; KEY_BYTES]).unwrap());
-        let (accessor, secret) = (AccessorId(Uuid::from_u128(1000)), Uuid::max());
+        let accessor = AccessorId(Uuid::from_u128(1000));
+        let secret = Uuid::max();
+
         let encrypted = cipher.encrypt(accessor, &secret, [3; 12]).unwrap();
+
         assert_eq!(cipher.decrypt(accessor, &encrypted), Ok(secret));
         assert_eq!(other.decrypt(accessor, &encrypted), Err(TokenCipherError));
         assert_eq!(cipher.decrypt(AccessorId::ANONYMOUS, &encrypted), Err(TokenCipherError));

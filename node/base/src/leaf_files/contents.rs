@@ -54,19 +54,21 @@ impl LeafFileContents {
     /// Encodes a service's files, with the same names that `carrack leaf get` uses.
     pub(super) fn files(&self, service: &Name, password: Option<&str>) -> Result<Vec<NamedFile>, Pkcs12Error> {
         let bytes = |text: String| Zeroizing::new(text.into_bytes());
-        let served = encode_certificates(std::iter::once(&self.leaf).chain(&self.chain));
+        let leaf_with_chain = encode_certificates(std::iter::once(&self.leaf).chain(&self.chain));
         let key = self.key.to_pem();
-        let combined = Zeroizing::new([key.as_bytes(), served.as_bytes()].concat());
+        let combined = Zeroizing::new([key.as_bytes(), leaf_with_chain.as_bytes()].concat());
+
         let mut files = vec![
             (ROOTS.to_owned(), bytes(encode_certificates(&self.roots))),
             (CHAIN.to_owned(), bytes(encode_certificates(&self.chain))),
-            (leaf_file(service), bytes(served)),
+            (leaf_file(service), bytes(leaf_with_chain)),
             (key_file(service), Zeroizing::new(key.as_bytes().to_vec())),
             (format!("{}.combined.pem", stem(service)), combined),
         ];
         if let Some(password) = password {
             files.push(self.pkcs12_file(service, password)?);
         }
+
         Ok(files)
     }
 
@@ -80,14 +82,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_service_has_the_name_of_a_file_that_every_leaf_has() {
+    fn service_files_do_not_collide_with_the_chain_and_roots_files() {
         for (name, leaf, key) in [
             ("chain", "chain.leaf.pem", "chain.leaf.key"),
             ("roots", "roots.leaf.pem", "roots.leaf.key"),
             ("fin/chain", "fin.chain.pem", "fin.chain.key"),
             ("web", "web.pem", "web.key"),
         ] {
-            let service = Name::parse_service("service", name).expect("a name");
+            let service = Name::parse_service("service", name).expect("the service name must be valid");
             assert_eq!((&*leaf_file(&service), &*key_file(&service)), (leaf, key));
         }
     }

@@ -20,15 +20,18 @@ pub(super) fn crl_file(directory: &Path, crls: &CrlSet) -> NamedFile {
         }
         Vec::new().into()
     });
+
     let mut previous = BTreeMap::from_iter(blocks(&previous).filter_map(|der| {
         let (signer, version) = identify(&der)?;
         Some((signer, (version, der)))
     }));
+
     let merged = blocks(crls.pem.as_bytes()).map(|der| {
         let newer =
             identify(&der).and_then(|(signer, new)| previous.remove(&signer).filter(|(old, _)| old.supersedes(&new)));
         pem::encode(pem::CRL, &newer.map_or(der, |(_, der)| der).into())
     });
+
     (CRLS.into(), merged.collect::<String>().into_bytes().into())
 }
 
@@ -52,7 +55,7 @@ fn blocks(text: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 /// Returns a CRL's authority key identifier and its version.
 fn identify(der: &[u8]) -> Option<(Vec<u8>, Version)> {
     let (_, crl) = parse_x509_crl(der).ok()?;
-    let signer = crl.extensions().iter().find(|it| it.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER)?;
+    let signer = crl.extensions().iter().find(|extension| extension.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER)?;
     let version = Version { number: crl.crl_number()?.clone(), this_update: crl.last_update().timestamp() };
     Some((signer.value.to_vec(), version))
 }

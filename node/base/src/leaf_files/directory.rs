@@ -66,7 +66,7 @@ pub(super) struct ManagedDirectory {
     path: PathBuf,
     access: FileAccess,
     /// The open directory. Its exclusive lock stops other processes from managing files there.
-    held: File,
+    handle: File,
 }
 
 /// A new generation directory. Its files are created through the handle, because the owner of the output directory
@@ -85,12 +85,12 @@ impl Generation {
 /// Takes a shared lock on a directory for a one-time write. Fails if another process manages the files there. Returns
 /// `None` if the directory does not exist yet or cannot be opened.
 pub fn lock_if_unmanaged(path: &Path) -> Result<Option<File>, FilesError> {
-    let Ok(held) = File::open(path) else { return Ok(None) };
+    let Ok(handle) = File::open(path) else { return Ok(None) };
     // The lock is shared, so that one-time writers do not exclude each other.
-    match held.try_lock_shared() {
+    match handle.try_lock_shared() {
         Err(fs::TryLockError::WouldBlock) => Err(FilesError::InUse(path.into())),
         // If the file system does not support locks, no other process can hold one either.
-        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(Some(held)),
+        Ok(()) | Err(fs::TryLockError::Error(_)) => Ok(Some(handle)),
     }
 }
 
@@ -103,9 +103,10 @@ impl ManagedDirectory {
             parent.map_or(Ok(()), fs::create_dir_all).map_err(failed("create the parent directory of", path))?;
             create_directory(path, access)?;
         }
-        let held = File::open(path).map_err(failed("open", path))?;
-        match held.try_lock() {
-            Ok(()) => Ok(Self { path: path.into(), access: access.clone(), held }),
+
+        let handle = File::open(path).map_err(failed("open", path))?;
+        match handle.try_lock() {
+            Ok(()) => Ok(Self { path: path.into(), access: access.clone(), handle }),
             Err(fs::TryLockError::WouldBlock) => Err(FilesError::InUse(path.into())),
             Err(fs::TryLockError::Error(source)) => Err(failed("lock", path)(source)),
         }
@@ -114,7 +115,7 @@ impl ManagedDirectory {
     /// Opens and locks the directory again if it has been deleted or replaced.
     pub(super) fn reopen_if_replaced(&mut self) -> Result<(), FilesError> {
         let inode = |metadata: fs::Metadata| (metadata.dev(), metadata.ino());
-        let locked = self.held.metadata().map(inode).ok();
+        let locked = self.handle.metadata().map(inode).ok();
         let current = fs::metadata(&self.path).map(inode).ok();
         if current.is_some() && current == locked {
             return Ok(());
@@ -122,7 +123,7 @@ impl ManagedDirectory {
 
         // Inode numbers can change on some file systems, where the old lock would conflict with the new one. An error
         // means that the old directory is gone.
-        let _ = self.held.unlock();
+        let _ = self.handle.unlock();
         *self = Self::open(&self.path, &self.access)?;
         Ok(())
     }
@@ -143,14 +144,17 @@ impl ManagedDirectory {
     pub(super) fn update_files(&self, files: &[NamedFile], unchanged: &[String]) -> Result<(), FilesError> {
         // Remove the leftovers of failed attempts first. Otherwise each retry on a full disk would use more space.
         self.remove_old_generations()?;
+
         let names: Vec<&str> = files.iter().map(|(name, _)| name).chain(unchanged).map(String::as_str).collect();
         self.reject_other_services(&names)?;
         self.adopt_regular_files(&names)?;
+
         // The symlink for a new file name dangles until the new generation becomes current, so all files appear at the
         // same time.
         for name in &names {
             self.link(name, &Path::new(CURRENT_LINK).join(name))?;
         }
+
         let generation = self.create_generation()?;
         for (name, contents) in files {
             self.write(&generation, name, contents).map_err(failed("write", &generation.path.join(name)))?;
@@ -159,6 +163,7 @@ impl ManagedDirectory {
             let current = self.path.join(CURRENT_LINK).join(name);
             generation.add_hard_link(&current, name).map_err(failed("create a hard link to", &current))?;
         }
+
         self.activate_generation(&generation)
     }
 
@@ -192,10 +197,12 @@ impl ManagedDirectory {
     /// Hard-links the regular files written by `carrack leaf get` into a generation, before each is replaced with a
     /// symlink. This ensures that a reader never sees a mix of old and new files.
     fn adopt_regular_files(&self, names: &[&str]) -> Result<(), FilesError> {
-        let is_plain = |name: &&&str| fs::symlink_metadata(self.path.join(name)).is_ok_and(|found| found.is_file());
-        if names.iter().find(is_plain).is_none() {
+        let is_regular_file =
+            |name: &&str| fs::symlink_metadata(self.path.join(name)).is_ok_and(|metadata| metadata.is_file());
+        if !names.iter().any(is_regular_file) {
             return Ok(());
         }
+
         let generation = self.create_generation()?;
         for name in names {
             let from = self.path.join(name);
@@ -206,6 +213,7 @@ impl ManagedDirectory {
                 Ok(()) | Err(_) => {}
             }
         }
+
         self.activate_generation(&generation)
     }
 
@@ -230,20 +238,25 @@ impl ManagedDirectory {
     fn activate_generation(&self, generation: &Generation) -> Result<(), FilesError> {
         generation.handle.sync_all().map_err(failed("sync", &generation.path))?;
         self.link(CURRENT_LINK, Path::new(generation.path.file_name().unwrap_or_default()))?;
-        self.held.sync_all().map_err(failed("sync", &self.path))
+        self.handle.sync_all().map_err(failed("sync", &self.path))
     }
 
     /// Atomically makes `name` a symlink to `target`, replacing any existing file.
     fn link(&self, name: &str, target: &Path) -> Result<(), FilesError> {
-        let (path, new) = (self.path.join(name), self.path.join(TEMP_LINK));
-        if fs::read_link(&path).is_ok_and(|found| found == target) {
+        let path = self.path.join(name);
+        let temp_link = self.path.join(TEMP_LINK);
+        if fs::read_link(&path).is_ok_and(|existing| existing == target) {
             return Ok(());
         }
-        match fs::remove_file(&new) {
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &new)(error)),
+
+        match fs::remove_file(&temp_link) {
+            Err(error) if error.kind() != ErrorKind::NotFound => return Err(failed("remove", &temp_link)(error)),
             Ok(()) | Err(_) => {}
         }
-        symlink(target, &new).and_then(|()| fs::rename(&new, &path)).map_err(failed("create the symlink", &path))
+
+        symlink(target, &temp_link)
+            .and_then(|()| fs::rename(&temp_link, &path))
+            .map_err(failed("create the symlink", &path))
     }
 }
 

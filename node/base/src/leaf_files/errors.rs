@@ -20,12 +20,12 @@ pub(crate) enum LeafFileProblemKind {
 pub struct LeafFileProblems(Mutex<BTreeMap<(PathBuf, LeafFileProblemKind), String>>);
 
 impl LeafFileProblems {
-    /// Records a problem, or clears it if `trouble` is `None`.
-    pub(crate) fn set(&self, directory: &Path, of: LeafFileProblemKind, trouble: Option<String>) {
-        let mut troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        match trouble {
-            Some(trouble) => troubles.insert((directory.into(), of), trouble),
-            None => troubles.remove(&(directory.into(), of)),
+    /// Records a problem, or clears it if `problem` is `None`.
+    pub(crate) fn set(&self, directory: &Path, kind: LeafFileProblemKind, problem: Option<String>) {
+        let mut problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        match problem {
+            Some(problem) => problems.insert((directory.into(), kind), problem),
+            None => problems.remove(&(directory.into(), kind)),
         };
     }
 
@@ -33,13 +33,13 @@ impl LeafFileProblems {
     pub fn counts(&self) -> [usize; 2] {
         let problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         [LeafFileProblemKind::Files, LeafFileProblemKind::ReloadHook]
-            .map(|kind| problems.keys().filter(|(_, of)| *of == kind).count())
+            .map(|kind| problems.keys().filter(|(_, problem_kind)| *problem_kind == kind).count())
     }
 
     /// Returns all problems joined into one message, or `None` if there are none.
     pub fn text(&self) -> Option<String> {
-        let troubles = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let texts: Vec<&str> = troubles.values().map(String::as_str).collect();
+        let problems = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let texts: Vec<&str> = problems.values().map(String::as_str).collect();
         (!texts.is_empty()).then(|| texts.join("; "))
     }
 }

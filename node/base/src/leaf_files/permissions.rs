@@ -71,9 +71,10 @@ impl fmt::Display for Owner {
 /// Resolves a user or group name to its numeric ID. In both account files, the name is the first field of a line and
 /// the ID is the third.
 fn resolve_account_id(what: &'static str, name: &str, file: &'static str) -> Result<u32, FileAccessError> {
-    if let Ok(number) = name.parse() {
-        return Ok(number);
+    if let Ok(id) = name.parse() {
+        return Ok(id);
     }
+
     let accounts = accounts(file).unwrap_or_default();
     let found = accounts.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -83,21 +84,21 @@ fn resolve_account_id(what: &'static str, name: &str, file: &'static str) -> Res
 }
 
 /// Looks up the name of a local user by UID.
-pub fn user_name(number: u32) -> Option<String> {
-    account_name(number, USERS)
+pub fn user_name(id: u32) -> Option<String> {
+    account_name(id, USERS)
 }
 
 /// Looks up the name of a local group by GID.
-pub fn group_name(number: u32) -> Option<String> {
-    account_name(number, GROUPS)
+pub fn group_name(id: u32) -> Option<String> {
+    account_name(id, GROUPS)
 }
 
-fn account_name(number: u32, file: &'static str) -> Option<String> {
-    let number = number.to_string();
+fn account_name(id: u32, file: &'static str) -> Option<String> {
+    let id = id.to_string();
     accounts(file).ok()?.lines().find_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;
-        (fields.nth(1) == Some(number.as_str())).then(|| name.to_owned())
+        (fields.nth(1) == Some(id.as_str())).then(|| name.to_owned())
     })
 }
 
@@ -120,8 +121,8 @@ impl FromStr for Mode {
 
     fn from_str(text: &str) -> Result<Self, FileAccessError> {
         let mode = u32::from_str_radix(text.trim_start_matches("0o"), 8).map_err(|_| FileAccessError::Mode)?;
-        let is_one = mode <= 0o777 && mode & FORBIDDEN_MODE_BITS == 0 && mode & OWNER_READ_BIT != 0;
-        if is_one { Ok(Self(mode)) } else { Err(FileAccessError::Mode) }
+        let is_allowed = mode <= 0o777 && mode & FORBIDDEN_MODE_BITS == 0 && mode & OWNER_READ_BIT != 0;
+        if is_allowed { Ok(Self(mode)) } else { Err(FileAccessError::Mode) }
     }
 }
 
@@ -167,22 +168,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mode_never_opens_a_key_to_others() {
+    fn only_modes_that_protect_the_key_are_accepted() {
         for (text, directory) in [("0600", 0o700), ("600", 0o700), ("0400", 0o700), ("0640", 0o750), ("0440", 0o750)] {
-            let mode: Mode = text.parse().expect("a mode");
+            let mode: Mode = text.parse().expect("the mode must be accepted");
             assert_eq!(FileAccess { owner: None, mode }.directory_mode(), directory, "{text}");
         }
+
         for text in ["0644", "0604", "0700", "0660", "0040", "0", "", "rw", "1600", "99"] {
             assert_eq!(text.parse::<Mode>(), Err(FileAccessError::Mode), "{text}");
         }
     }
 
     #[test]
-    fn an_owner_is_a_name_of_this_machine_or_a_number() {
+    fn owner_is_a_local_account_name_or_a_numeric_id() {
         let owner = |text: &str| text.parse::<Owner>().map(|owner| (owner.user, owner.group));
         assert_eq!(owner("root"), Ok((0, None)));
         assert_eq!(owner("999:0"), Ok((999, Some(0))));
         assert_eq!(owner("root:root"), Ok((0, Some(0))));
+
         for text in ["", "nobody-has-this-name", "root:", ":root", "root:nobody-has-this-name"] {
             assert!(owner(text).is_err(), "{text}");
         }

@@ -106,23 +106,29 @@ pub(super) fn encode(
              only ASCII letters, digits and punctuation"
         );
     }
-    let own =
+
+    let leaf_attributes =
         [friendly_name(service.as_str()), attribute(id::LOCAL_KEY_ID, &element(tag::OCTETS, &[LOCAL_KEY]))].concat();
-    let mut bags = bag(id::SHROUDED_KEY_BAG, &encrypt_key(contents.key.expose_pkcs8(), password)?, &own);
-    bags.extend(certificate(&contents.leaf, &own));
+    let mut bags = bag(id::SHROUDED_KEY_BAG, &encrypt_key(contents.key.expose_pkcs8(), password)?, &leaf_attributes);
+    bags.extend(certificate(&contents.leaf, &leaf_attributes));
+
     // The chain must precede the roots. Java completes a chain with the first certificate that has the issuer's name,
     // and a cross-signed certificate has the same subject as a root.
-    contents.chain.iter().for_each(|issuer| bags.extend(certificate(issuer, &[])));
+    for issuer in &contents.chain {
+        bags.extend(certificate(issuer, &[]));
+    }
     let trusted = attribute(id::TRUSTED_KEY_USAGE, &element(tag::IDENTIFIER, &[id::ANY_KEY_USAGE]));
     for (number, root) in (1..).zip(&contents.roots) {
         bags.extend(certificate(root, &[friendly_name(&format!("root-{number}")), trusted.clone()].concat()));
     }
-    let safe = element(tag::SEQUENCE, &[&data(&element(tag::SEQUENCE, &[&bags]))]);
+
+    let authenticated_safe = element(tag::SEQUENCE, &[&data(&element(tag::SEQUENCE, &[&bags]))]);
     let salt = random::<SALT_BYTES>()?;
-    let mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &*mac_key(password, &salt)), &safe);
+    let mac = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &*mac_key(password, &salt)), &authenticated_safe);
     let digest = element(tag::SEQUENCE, &[&algorithm(id::SHA256, NULL), &element(tag::OCTETS, &[mac.as_ref()])]);
     let mac = element(tag::SEQUENCE, &[&digest, &element(tag::OCTETS, &[&salt]), &iterations()]);
-    Ok(Zeroizing::new(element(tag::SEQUENCE, &[&element(tag::INTEGER, &[&[3]]), &data(&safe), &mac])))
+
+    Ok(Zeroizing::new(element(tag::SEQUENCE, &[&element(tag::INTEGER, &[&[3]]), &data(&authenticated_safe), &mac])))
 }
 
 /// Encrypts the private key with the password, using PBES2 (RFC 8018 section 6.2).
@@ -131,13 +137,15 @@ fn encrypt_key(key: &[u8], password: &str) -> Result<Vec<u8>, Pkcs12Error> {
     let mut derived = Zeroizing::new([0; KEY_BYTES]);
     pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, &salt, password.as_bytes(), &mut *derived);
     let cipher = PaddedBlockEncryptingKey::cbc_pkcs7(UnboundCipherKey::new(&AES_256, &*derived)?)?;
+
     // Reserve space for the padding, so that no reallocation leaves a copy of the key in freed memory.
     let mut encrypted = Vec::with_capacity(key.len() + KEY_BYTES);
     encrypted.extend_from_slice(key);
-    let DecryptionContext::Iv128(start) = cipher.encrypt(&mut encrypted)? else { return Err(Pkcs12Error::Crypto) };
+    let DecryptionContext::Iv128(iv) = cipher.encrypt(&mut encrypted)? else { return Err(Pkcs12Error::Crypto) };
+
     let derivation = [element(tag::OCTETS, &[&salt]), iterations(), algorithm(id::HMAC_SHA256, NULL)].concat();
     let derivation = algorithm(id::PBKDF2, &element(tag::SEQUENCE, &[&derivation]));
-    let encryption = algorithm(id::AES_256_CBC, &element(tag::OCTETS, &[start.as_ref()]));
+    let encryption = algorithm(id::AES_256_CBC, &element(tag::OCTETS, &[iv.as_ref()]));
     let scheme = algorithm(id::PBES2, &element(tag::SEQUENCE, &[&derivation, &encryption]));
     Ok(element(tag::SEQUENCE, &[&scheme, &element(tag::OCTETS, &[&encrypted])]))
 }
@@ -147,9 +155,10 @@ fn mac_key(password: &str, salt: &[u8]) -> Zeroizing<[u8; KEY_BYTES]> {
     let text: Zeroizing<Vec<u8>> =
         Zeroizing::new(password.encode_utf16().chain([0]).flat_map(u16::to_be_bytes).collect());
     let repeated = |bytes: &[u8]| {
-        let whole = bytes.len().next_multiple_of(BLOCK_BYTES);
-        Zeroizing::new(bytes.iter().copied().cycle().take(whole).collect::<Vec<u8>>())
+        let length = bytes.len().next_multiple_of(BLOCK_BYTES);
+        Zeroizing::new(bytes.iter().copied().cycle().take(length).collect::<Vec<u8>>())
     };
+
     let first = Sha256::new().chain_update([MAC_KEY_ID; BLOCK_BYTES]).chain_update(&*repeated(salt));
     let mut key: [u8; KEY_BYTES] = first.chain_update(&*repeated(&text)).finalize().into();
     for _ in 1..ITERATIONS.get() {

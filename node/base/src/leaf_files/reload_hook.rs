@@ -87,15 +87,16 @@ impl FromStr for CommandLine {
     type Err = ParseReloadHookError;
 
     fn from_str(text: &str) -> Result<Self, ParseReloadHookError> {
-        let (words, has_more) = split_words(text).ok_or(ParseReloadHookError::NoCommand)?;
+        let (words, has_separator) = split_words(text).ok_or(ParseReloadHookError::NoCommand)?;
         if words.first().is_none_or(String::is_empty) {
             return Err(ParseReloadHookError::NoCommand);
         }
-        if has_more {
+
+        if has_separator {
             return Err(ParseReloadHookError::ShellSyntax(";"));
         }
-        match SHELL_OPERATORS.into_iter().find(|mark| words.iter().any(|word| word == mark)) {
-            Some(mark) => Err(ParseReloadHookError::ShellSyntax(mark)),
+        match SHELL_OPERATORS.into_iter().find(|operator| words.iter().any(|word| word == operator)) {
+            Some(operator) => Err(ParseReloadHookError::ShellSyntax(operator)),
             None => Ok(Self { text: text.into(), words }),
         }
     }
@@ -107,12 +108,17 @@ impl FromStr for CommandLine {
 /// Also returns whether a word ends in an unquoted `;`, after which a shell would start another command. Returns `None`
 /// if a quote is unterminated or the text ends in a backslash.
 fn split_words(text: &str) -> Option<(Vec<String>, bool)> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-    let (mut is_end, mut has_more) = (false, false);
+    let mut words = Vec::new();
+    let mut word = None::<String>;
+    let mut quote = None;
+    let mut follows_semicolon = false;
+    let mut has_separator = false;
+
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
-        has_more |= is_end && quote.is_none() && character.is_whitespace();
-        is_end = quote.is_none() && character == ';';
+        has_separator |= follows_semicolon && quote.is_none() && character.is_whitespace();
+        follows_semicolon = quote.is_none() && character == ';';
+
         match (quote, character) {
             (Some(open), character) if character == open => quote = None,
             (None, '\'' | '"') => {
@@ -124,8 +130,9 @@ fn split_words(text: &str) -> Option<(Vec<String>, bool)> {
             (_, character) => word.get_or_insert_default().push(character),
         }
     }
+
     words.extend(word);
-    quote.is_none().then_some((words, has_more || is_end))
+    quote.is_none().then_some((words, has_separator || follows_semicolon))
 }
 
 impl CommandLine {
@@ -162,7 +169,7 @@ impl CommandLine {
 }
 
 fn may_hold_token(name: &OsString) -> bool {
-    name.to_str().is_some_and(|name| SECRET_ENV_PREFIXES.iter().any(|beginning| name.starts_with(beginning)))
+    name.to_str().is_some_and(|name| SECRET_ENV_PREFIXES.iter().any(|prefix| name.starts_with(prefix)))
 }
 
 /// A signal, and the PID file of the process that receives it.
@@ -177,13 +184,12 @@ impl FromStr for ReloadSignal {
     type Err = ParseReloadHookError;
 
     fn from_str(text: &str) -> Result<Self, ParseReloadHookError> {
-        let (wanted, pid_file) =
+        let (signal_name, pid_file) =
             text.split_once(':').filter(|(_, file)| !file.is_empty()).ok_or(ParseReloadHookError::NoSignal)?;
-        let wanted = wanted.strip_prefix("SIG").unwrap_or(wanted);
-        let found = SIGNALS.into_iter().find(|(name, _)| *name == wanted);
-        found
-            .map(|(name, signal)| Self { name, signal, pid_file: pid_file.into() })
-            .ok_or(ParseReloadHookError::NoSignal)
+        let signal_name = signal_name.strip_prefix("SIG").unwrap_or(signal_name);
+        let (name, signal) =
+            SIGNALS.into_iter().find(|(name, _)| *name == signal_name).ok_or(ParseReloadHookError::NoSignal)?;
+        Ok(Self { name, signal, pid_file: pid_file.into() })
     }
 }
 
@@ -191,9 +197,11 @@ impl ReloadSignal {
     async fn send(&self) -> Result<(), ReloadHookError> {
         let read = first_line(&self.pid_file).await;
         let text = read.map_err(|source| ReloadHookError::NoProcess(self.pid_file.clone(), Some(source)))?;
+
         // Require a positive PID, because `kill` treats zero and negative numbers as process groups.
         let id = text.trim().parse::<i32>().ok().filter(|id| *id > 0).and_then(Pid::from_raw);
         let id = id.ok_or_else(|| ReloadHookError::NoProcess(self.pid_file.clone(), None))?;
+
         kill_process(id, self.signal).map_err(|source| ReloadHookError::NotSignalled(id.as_raw_nonzero().get(), source))
     }
 }
@@ -237,17 +245,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_is_a_program_with_its_arguments_and_no_shell_reads_it() {
+    fn command_is_split_into_words_without_shell_syntax() {
         let words = |text: &str| text.parse::<CommandLine>().map(|command| command.words);
-        let read = |words: &[&str]| Ok(words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
-        assert_eq!(words("nginx -s reload"), read(&["nginx", "-s", "reload"]));
-        assert_eq!(words(" a 'b  c'd \"e'f\" g\\ h '' "), read(&["a", "b  cd", "e'f", "g h", ""]));
-        assert_eq!(words("echo $HOME `id` \\; *"), read(&["echo", "$HOME", "`id`", ";", "*"]));
-        assert_eq!(words("sh -c 'a; b' c;d"), read(&["sh", "-c", "a; b", "c;d"]));
-        assert_eq!(words("sh -c 'a && b | c'"), read(&["sh", "-c", "a && b | c"]));
+        let expected = |words: &[&str]| Ok(words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>());
+
+        assert_eq!(words("nginx -s reload"), expected(&["nginx", "-s", "reload"]));
+        assert_eq!(words(" a 'b  c'd \"e'f\" g\\ h '' "), expected(&["a", "b  cd", "e'f", "g h", ""]));
+        assert_eq!(words("echo $HOME `id` \\; *"), expected(&["echo", "$HOME", "`id`", ";", "*"]));
+        assert_eq!(words("sh -c 'a; b' c;d"), expected(&["sh", "-c", "a; b", "c;d"]));
+        assert_eq!(words("sh -c 'a && b | c'"), expected(&["sh", "-c", "a && b | c"]));
+
         for text in ["", "  ", "''", "a 'b", "a \"b", "a \\"] {
             assert_eq!(words(text), Err(ParseReloadHookError::NoCommand), "{text}");
         }
+
         assert_eq!(words("nginx -t && nginx -s reload"), Err(ParseReloadHookError::ShellSyntax("&&")));
         for text in ["nginx -t; nginx -s reload", "nginx -t ; nginx -s reload", "nginx -s reload;"] {
             assert_eq!(words(text), Err(ParseReloadHookError::ShellSyntax(";")), "{text}");

@@ -130,16 +130,16 @@ impl LeafFileWriter {
         }
     }
 
-    /// Runs the renewal loop. If `is_patient` is set, a failure to obtain or write the first certificate is retried
+    /// Runs the renewal loop. If `retries_all` is set, a failure to obtain or write the first certificate is retried
     /// instead of returned.
-    async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, is_patient: bool) -> LeafFileUpdateError<F::Error> {
+    async fn renewal_loop<F: LeafFeed>(&self, feed: &mut F, retries_all: bool) -> LeafFileUpdateError<F::Error> {
         let (output, existing) = match self.open().await {
             Ok(opened) => opened,
             Err(error) => return error.into(),
         };
 
         let error = tokio::select! {
-            error = self.renew_leaf(&output, feed, existing.written_roots(), is_patient) => error,
+            error = self.renew_leaf(&output, feed, existing.written_roots(), retries_all) => error,
             never = self.restore_periodically(&output) => match never {},
             never = self.update_crls(&output, output.updates.subscribe()) => match never {},
             never = self.reload(&output, output.updates.subscribe()) => match never {},
@@ -172,7 +172,7 @@ impl LeafFileWriter {
         output: &Output,
         feed: &mut F,
         mut written_roots: Option<WrittenRoots>,
-        mut is_patient: bool,
+        mut retries_all: bool,
     ) -> LeafFileUpdateError<F::Error> {
         let mut unwritten = None;
         let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
@@ -190,26 +190,29 @@ impl LeafFileWriter {
                         Err(error)
                     }
                 },
-                Err(error) if is_patient || F::is_transient(&error) => Err(LeafFileUpdateError::Feed(error)),
+                Err(error) if retries_all || F::is_transient(&error) => Err(LeafFileUpdateError::Feed(error)),
                 Err(error) => return LeafFileUpdateError::Feed(error),
             };
+
             match written {
                 Ok(LeafFileContents { leaf, roots, not_after, .. }) => {
-                    let (service, place) = (&self.settings.service, self.settings.directory.display());
+                    let service = &self.settings.service;
+                    let directory = self.settings.directory.display();
                     log::info!(
-                        "updated the certificate files of {service} in {place}; the certificate is valid until \
+                        "updated the certificate files of {service} in {directory}; the certificate is valid until \
                          {not_after}"
                     );
+
                     self.problems.set(&self.settings.directory, LeafFileProblemKind::Files, None);
-                    is_patient = true;
+                    retries_all = true;
                     written_roots = WrittenRoots::new(&leaf, roots);
                     backoff.reset();
                 }
-                Err(error) if is_patient || matches!(error, LeafFileUpdateError::Feed(_)) => {
-                    let pause = backoff.next_delay();
-                    self.report_update_failure(&format_chain(&error), pause).await;
+                Err(error) if retries_all || matches!(error, LeafFileUpdateError::Feed(_)) => {
+                    let delay = backoff.next_delay();
+                    self.report_update_failure(&format_chain(&error), delay).await;
 
-                    let retry_at = Instant::now() + pause / 2 + up_to_half(pause, &*self.entropy);
+                    let retry_at = Instant::now() + delay / 2 + up_to_half(delay, &*self.entropy);
                     if self.update_roots_until(retry_at, output, feed, written_roots.as_mut()).await {
                         // These contents have the previous roots.
                         unwritten = None;
@@ -228,6 +231,7 @@ impl LeafFileWriter {
     ) -> Result<(), LeafFileUpdateError<E>> {
         let password = self.password().await?;
         let files = contents.files(&self.settings.service, password.as_ref().map(|password| password.as_str()))?;
+
         if let Some(subscription) = &output.subscription {
             subscription.set_expiry(contents.not_after);
             // The first files should include the CRLs, but the certificate is also written after a timeout.
@@ -248,6 +252,7 @@ impl LeafFileWriter {
     /// Writes each new set of CRLs. This continues while no certificate can be issued, for example during a halt.
     async fn update_crls(&self, output: &Output, mut updates: watch::Receiver<()>) -> Infallible {
         let Some(subscription) = &output.subscription else { return pending().await };
+
         // A reload for the CRLs alone would delay the reload for the first certificate.
         while timeout(FIRST_LEAF_WAIT, updates.changed()).await.is_err() {
             if let Ok(existing) = self.existing_files().await
@@ -257,16 +262,20 @@ impl LeafFileWriter {
                 break;
             }
         }
-        let (path, mut backoff) = (self.settings.directory.join(CRLS), Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX));
+
+        let path = self.settings.directory.join(CRLS);
+        let mut backoff = Backoff::new(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
         loop {
             let written = output.written_crls.lock().await.clone();
             subscription.next(written.as_ref()).await;
+
             let problem = self
                 .write_crls(output, subscription)
                 .await
                 .err()
                 .map(|error| format!("cannot update the CRLs in {}: {}", path.display(), format_chain(&error)));
             self.problems.set(&path, LeafFileProblemKind::Files, problem.clone());
+
             match problem {
                 Some(problem) => {
                     log::warn!("{problem}; retrying");
@@ -322,7 +331,9 @@ impl LeafFileWriter {
 
     /// After each update, runs the reload hook, removes the previous files, and acknowledges the new ones.
     async fn reload(&self, output: &Output, mut updates: watch::Receiver<()>) -> Infallible {
-        let (mut retry_at, mut backoff) = (None, RELOAD_BACKOFF);
+        let mut retry_at = None;
+        let mut backoff = RELOAD_BACKOFF;
+
         loop {
             tokio::select! {
                 Ok(()) = updates.changed() => backoff.reset(),
@@ -342,8 +353,8 @@ impl LeafFileWriter {
 
                 // Readers of the previous files have had the duration of the reload hook to finish.
                 if let Err(error) = self.change_files(output, |set| set.remove_old_generations()).await {
-                    let place = self.settings.directory.display();
-                    log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {place}");
+                    let directory = self.settings.directory.display();
+                    log::warn!(error = %format_chain(&error), "cannot remove the previous certificate files in {directory}");
                 }
                 (crls.clone(), output.program.written())
             };
@@ -364,25 +375,27 @@ impl LeafFileWriter {
 
     /// Runs the reload hook. Returns the time of the next attempt if it has failed.
     async fn run_reload_hook(&self, backoff: &mut Backoff) -> Option<Instant> {
-        let telling = self.settings.reload_hook.as_ref()?;
+        let hook = self.settings.reload_hook.as_ref()?;
         let directory = &self.settings.directory;
-        let Err(error) = telling.run().await else {
+        let Err(error) = hook.run().await else {
             self.problems.set(directory, LeafFileProblemKind::ReloadHook, None);
             return None;
         };
-        let pause = backoff.next_delay();
-        let trouble = format!(
+
+        let delay = backoff.next_delay();
+        let problem = format!(
             "the reload hook for the new certificate files of {} in {} failed: {}",
             self.settings.service,
             directory.display(),
             format_chain(&error)
         );
-        log::error!("{trouble}; retrying in {} s", pause.as_secs());
-        self.problems.set(directory, LeafFileProblemKind::ReloadHook, Some(trouble));
-        Some(Instant::now() + pause)
+        log::error!("{problem}; retrying in {} s", delay.as_secs());
+        self.problems.set(directory, LeafFileProblemKind::ReloadHook, Some(problem));
+
+        Some(Instant::now() + delay)
     }
 
-    async fn report_update_failure(&self, error: &str, pause: Duration) {
+    async fn report_update_failure(&self, error: &str, delay: Duration) {
         let service = &self.settings.service;
         let directory = self.settings.directory.display();
 
@@ -397,7 +410,7 @@ impl LeafFileWriter {
         };
 
         let problem = format!("cannot update the certificate files of {service}: {error}; {files_status}");
-        log::warn!("{problem}; retrying within {} s", pause.as_secs());
+        log::warn!("{problem}; retrying within {} s", delay.as_secs());
         self.problems.set(&self.settings.directory, LeafFileProblemKind::Files, Some(problem));
     }
 

@@ -26,6 +26,7 @@ impl Inspector {
         if fs::read_link("/proc/self").ok().is_none_or(|own| own != Path::new(&std::process::id().to_string())) {
             return Err(io::Error::other("identifying pods, units or cgroups needs Linux, and the agent's own /proc"));
         }
+
         Ok(Self { inspection, own_cgroups: read("self", "cgroup")? })
     }
 
@@ -33,14 +34,15 @@ impl Inspector {
     /// if the process with this ID may not be the one that connected.
     pub(super) fn workload(&self, pid: Option<i32>, uid: u32, connected_by: u64) -> Option<Workload> {
         let Some(pid) = pid.filter(|pid| *pid > 0).map(|pid| pid.to_string()) else {
-            let why = "its process is outside of the agent's PID namespace; run the agent's pod with hostPID";
-            return Some(Workload::Unidentified(why.into()));
+            let reason = "its process is outside of the agent's PID namespace; run the agent's pod with hostPID";
+            return Some(Workload::Unidentified(reason.into()));
         };
+
         // `stat` is read last. A process that is old enough then had this ID during the other reads too.
         match ["cgroup", "status", "stat"].map(|file| read(&pid, file)) {
             [Ok(cgroups), Ok(status), Ok(stat)] => {
-                let is_same = effective_uid(&status) == Some(uid) && start_time(&stat)? <= connected_by;
-                is_same.then(|| identify(&cgroups, pid_namespace(&status), &self.own_cgroups, &self.inspection))
+                let is_same_process = effective_uid(&status) == Some(uid) && start_time(&stat)? <= connected_by;
+                is_same_process.then(|| identify(&cgroups, pid_namespace(&status), &self.own_cgroups, &self.inspection))
             }
             [Err(error), ..] | [_, Err(error), _] | [.., Err(error)] => Some(Workload::Unidentified(format!(
                 "the agent cannot read /proc/{pid} ({error}); if that process is still running, give the agent access \
@@ -87,16 +89,22 @@ mod tests {
         let inspector = Inspector::new(Inspection { units: true, ..Inspection::default() }).unwrap();
         let before = ticks_since_boot() - 1;
         let mut child = Command::new("sleep").arg("600").spawn().unwrap();
-        let (pid, uid) = (Pid::from_child(&child), geteuid().as_raw());
+        let pid = Pid::from_child(&child);
+        let uid = geteuid().as_raw();
         let workload = |uid, connected_by| inspector.workload(Some(pid.as_raw_pid()), uid, connected_by);
+
         assert!(workload(uid, ticks_since_boot()).is_some());
         assert_eq!(workload(uid, before), None);
         assert_eq!(workload(uid + 1, ticks_since_boot()), None);
+
         child.kill().unwrap();
         waitid(WaitId::Pid(pid), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT).unwrap();
         assert_eq!(workload(uid, ticks_since_boot()), None);
         child.wait().unwrap();
-        assert!(inspector.workload(Some(0), uid, 0).is_some_and(|it| format!("{it:?}").contains("hostPID")));
+
+        assert!(
+            inspector.workload(Some(0), uid, 0).is_some_and(|workload| format!("{workload:?}").contains("hostPID"))
+        );
     }
 
     #[test]

@@ -287,8 +287,10 @@ mod tests {
     async fn relay_sockets_deliver_queued_data_after_a_shutdown() {
         let (mut near, socket, mut far) = pair().await;
         let written = fill(socket);
+
         near.shutdown().await.unwrap();
         drop(near);
+
         assert_eq!(far.read_to_end(&mut Vec::new()).await.unwrap(), written);
     }
 
@@ -296,12 +298,15 @@ mod tests {
     #[tokio::test]
     async fn relay_sockets_can_send_queued_data_before_a_reset() {
         let (near, socket, mut far) = pair().await;
-        let (written, mut received) = (fill(socket), Vec::new());
+        let written = fill(socket);
+        let mut received = Vec::new();
+
         let reset = async move {
             near.wait_until_sent().await.unwrap();
             drop(near);
         };
         let ((), read) = tokio::join!(reset, far.read_to_end(&mut received));
+
         assert_eq!((read.unwrap_err().kind(), received.len()), (io::ErrorKind::ConnectionReset, written));
     }
 }

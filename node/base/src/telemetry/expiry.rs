@@ -44,7 +44,7 @@ impl WatchedCertificate {
 pub fn validity(certificate: &[u8]) -> Option<Validity> {
     let validity = parse_x509_certificate(certificate).ok()?.1.validity().clone();
     let [not_before, not_after] =
-        [validity.not_before, validity.not_after].map(|it| Timestamp::from_date_time(it.to_datetime()));
+        [validity.not_before, validity.not_after].map(|time| Timestamp::from_date_time(time.to_datetime()));
     Some(Validity { not_before, not_after })
 }
 
@@ -52,9 +52,9 @@ pub fn validity(certificate: &[u8]) -> Option<Validity> {
 /// of trust anchors with the last.
 pub fn validities(pem: &str) -> Vec<Validity> {
     let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
-    let mut all = Vec::from_iter(certificates.filter_map(|certificate| validity(&certificate)));
-    all.sort_by_key(|validity| validity.not_after);
-    all
+    let mut validities = Vec::from_iter(certificates.filter_map(|certificate| validity(&certificate)));
+    validities.sort_by_key(|validity| validity.not_after);
+    validities
 }
 
 /// An alarm level, based on how much of a certificate's lifetime has elapsed. Certificates are renewed at half of their
@@ -74,13 +74,16 @@ pub enum ExpiryAlarm {
 impl ExpiryAlarm {
     /// Returns the alarm level of a certificate at `now`, or `None` if less than half of its lifetime has elapsed.
     pub fn for_certificate(certificate: &WatchedCertificate, now: Timestamp) -> Option<Self> {
-        let (not_before, not_after) = (certificate.not_before, certificate.not_after);
-        let signed_at = Validity { not_before, not_after }.signed_at();
-        let (life, used) = (not_after.since(signed_at).as_millis(), now.since(signed_at).as_millis());
-        if now > certificate.not_after {
+        let WatchedCertificate { not_before, not_after, .. } = *certificate;
+        if now > not_after {
             return Some(Self::Expired);
         }
-        let has_used = |percent: u128| used * 100 >= life * percent;
+
+        let signed_at = Validity { not_before, not_after }.signed_at();
+        let lifetime = not_after.since(signed_at).as_millis();
+        let elapsed = now.since(signed_at).as_millis();
+
+        let has_used = |percent: u128| elapsed * 100 >= lifetime * percent;
         [(95, Self::Critical), (80, Self::Late), (50, Self::Due)]
             .into_iter()
             .find_map(|(percent, alarm)| has_used(percent).then_some(alarm))
@@ -101,17 +104,19 @@ impl ExpiryAlarms {
         certificates: &'a [WatchedCertificate],
         now: Timestamp,
     ) -> Vec<(&'a WatchedCertificate, ExpiryAlarm)> {
-        let before = std::mem::take(&mut self.raised);
-        let mut news = Vec::new();
+        let previous = std::mem::take(&mut self.raised);
+        let mut new_alarms = Vec::new();
+
         for certificate in certificates {
             let Some(alarm) = ExpiryAlarm::for_certificate(certificate, now) else { continue };
             let key = (certificate.kind, certificate.id.clone());
-            if before.get(&key).is_none_or(|former| *former < alarm) {
-                news.push((certificate, alarm));
+            if previous.get(&key).is_none_or(|former| *former < alarm) {
+                new_alarms.push((certificate, alarm));
             }
             self.raised.insert(key, alarm);
         }
-        news
+
+        new_alarms
     }
 }
 
@@ -121,12 +126,13 @@ mod tests {
 
     /// This certificate was signed at second 1100.
     fn certificate(id: &str) -> WatchedCertificate {
-        let (not_before, not_after) = (Timestamp::from_seconds(1000), Timestamp::from_seconds(1500));
+        let not_before = Timestamp::from_seconds(1000);
+        let not_after = Timestamp::from_seconds(1500);
         WatchedCertificate { kind: CertificateKind::Root, id: id.into(), server: None, not_before, not_after }
     }
 
     #[test]
-    fn each_share_of_its_life_has_its_alarm() {
+    fn alarm_level_follows_the_elapsed_fraction_of_the_lifetime() {
         let table = [
             (900, None),
             (1299, None),
@@ -136,6 +142,7 @@ mod tests {
             (1500, Some(ExpiryAlarm::Critical)),
             (1501, Some(ExpiryAlarm::Expired)),
         ];
+
         for (second, alarm) in table {
             assert_eq!(
                 ExpiryAlarm::for_certificate(&certificate("a"), Timestamp::from_seconds(second)),
@@ -149,12 +156,13 @@ mod tests {
     fn an_alarm_is_raised_once_and_again_when_it_gets_worse() {
         let watched = [certificate("a"), certificate("b")];
         let mut alarms = ExpiryAlarms::default();
-        let mut at = |certificates: &[WatchedCertificate], second| {
+        let mut alarms_at = |certificates: &[WatchedCertificate], second| {
             alarms.observe(certificates, Timestamp::from_seconds(second)).len()
         };
-        assert_eq!(at(&watched, 1310), 2);
-        assert_eq!(at(&watched, 1320), 0);
-        assert_eq!(at(&watched[..1], 1430), 1);
-        assert_eq!(at(&watched, 1431), 1, "b was forgotten when nobody watched it");
+
+        assert_eq!(alarms_at(&watched, 1310), 2);
+        assert_eq!(alarms_at(&watched, 1320), 0);
+        assert_eq!(alarms_at(&watched[..1], 1430), 1);
+        assert_eq!(alarms_at(&watched, 1431), 1, "b alarms again, because it was missing from the previous call");
     }
 }

@@ -17,25 +17,28 @@ pub struct MetricSample<'a> {
 
 /// Parses all sample lines. On failure, returns the first line that cannot be parsed.
 pub fn lines(text: &str) -> Result<Vec<MetricSample<'_>>, &str> {
-    let mut found = Vec::new();
-    let (mut metric, mut kind) = ("", "");
+    let mut samples = Vec::new();
+    let mut metric = "";
+    let mut kind = "";
+
     for line in text.lines() {
-        match line.strip_prefix("# ") {
-            Some(comment) => {
-                if let Some((name, of)) = comment.strip_prefix("TYPE ").and_then(|rest| rest.split_once(' ')) {
-                    (metric, kind) = (name, of);
-                }
-            }
-            None => found.push(read(line, metric, kind).ok_or(line)?),
+        let Some(comment) = line.strip_prefix("# ") else {
+            samples.push(read(line, metric, kind).ok_or(line)?);
+            continue;
+        };
+        if let Some(declaration) = comment.strip_prefix("TYPE ").and_then(|rest| rest.split_once(' ')) {
+            (metric, kind) = declaration;
         }
     }
-    Ok(found)
+
+    Ok(samples)
 }
 
 fn read<'a>(line: &'a str, metric: &'a str, kind: &'a str) -> Option<MetricSample<'a>> {
     let rest = line.strip_prefix(metric)?;
     let end = rest.find(['{', ' '])?;
     let (suffix, rest) = rest.split_at(end);
+
     let (labels, value) = match rest.strip_prefix('{') {
         Some(rest) => labels(rest)?,
         None => (BTreeMap::new(), rest),
@@ -50,6 +53,7 @@ fn labels(mut rest: &str) -> Option<(BTreeMap<String, String>, &str)> {
         if let Some(rest) = rest.strip_prefix('}') {
             return Some((labels, rest));
         }
+
         let (name, quoted) = rest.trim_start_matches(',').split_once("=\"")?;
         let (value, after) = unquoted(quoted)?;
         labels.insert(name.to_owned(), value);
@@ -79,16 +83,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_kind_of_line_is_read_and_a_broken_one_is_told() {
+    fn samples_are_parsed_and_a_malformed_line_is_reported() {
         let text = "# HELP a_b Some help.\n# TYPE a_b counter\na_b_total{x=\"1\",y=\"a\\\"b\\\\c\\nd, e}\"} 3\n\
                     # TYPE g gauge\ng -1.5\n# TYPE h histogram\nh_bucket{le=\"+Inf\"} 2\n# EOF\n";
-        let found = lines(text).unwrap();
+
+        let samples = lines(text).unwrap();
+
         let labels = [("x", "1"), ("y", "a\"b\\c\nd, e}")].map(|(name, value)| (name.to_owned(), value.to_owned()));
         let first =
             MetricSample { metric: "a_b", kind: "counter", suffix: "_total", labels: labels.into(), value: 3.0 };
-        assert_eq!(found[0], first);
-        assert_eq!((found[1].kind, found[1].suffix, found[1].value), ("gauge", "", -1.5));
-        assert_eq!((found[2].suffix, found[2].labels["le"].as_str()), ("_bucket", "+Inf"));
+        assert_eq!(samples[0], first);
+        assert_eq!((samples[1].kind, samples[1].suffix, samples[1].value), ("gauge", "", -1.5));
+        assert_eq!((samples[2].suffix, samples[2].labels["le"].as_str()), ("_bucket", "+Inf"));
+
         assert_eq!(lines("# TYPE g gauge\ng{x=\"1} 1"), Err("g{x=\"1} 1"));
         assert_eq!(lines("# TYPE g gauge\ng one"), Err("g one"));
     }

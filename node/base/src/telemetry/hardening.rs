@@ -12,6 +12,7 @@ use crate::{log::warn, os, system::SystemEntropy};
 /// either step fails, logs a warning and continues. Also seeds the random number generator, before any connection.
 pub fn harden_process() {
     SystemEntropy::seed();
+
     let measures: [(&str, Result<(), Errno>); 2] = [
         ("disable core dumps", setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })),
         ("block memory access by other processes", os::deny_debuggers()),

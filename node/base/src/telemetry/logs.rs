@@ -66,11 +66,12 @@ pub fn init(settings: &LogSettings, variable: Option<&str>) -> Result<(), LogsEr
     // An empty variable counts as unset, as in `config show`. As a filter, it would hide every warning.
     let variable = variable.filter(|text| !text.trim().is_empty());
 
-    let form = resolve(settings.format, io::stderr().is_terminal());
+    let format = resolve(settings.format, io::stderr().is_terminal());
     let (filter, handle) = reload::Layer::new(filter(variable.unwrap_or(&settings.level))?);
     let queue = LogQueue::start(io::stderr(), DROPPED_LINES.clone()).map_err(LogsError::Thread)?;
-    let layer = layer(form, filter, queue.clone());
+    let layer = layer(format, filter, queue.clone());
     tracing_subscriber::registry().with(layer).try_init().map_err(LogsError::AlreadySet)?;
+
     FILTER.get_or_init(|| handle);
     QUEUE.get_or_init(|| queue);
     Ok(())
@@ -95,10 +96,11 @@ pub fn set_level(level: &str) -> Result<(), LogsError> {
 fn filter(text: &str) -> Result<EnvFilter, LogsError> {
     let filter = EnvFilter::builder().parse(text);
     let filter = filter.map_err(|source| LogsError::BadFilter { filter: text.into(), source })?;
+
     // Silence two libraries unless the filter names them. `cryptoki` logs each unknown HSM mechanism as an error.
     // `rustls_platform_verifier` repeats, in Debug format, TLS errors that carrack reports itself.
-    let quiet = [PKCS11, "rustls_platform_verifier"].into_iter().filter(|target| !text.contains(target));
-    Ok(quiet.filter_map(|target| format!("{target}=off").parse().ok()).fold(filter, EnvFilter::add_directive))
+    let silenced = [PKCS11, "rustls_platform_verifier"].into_iter().filter(|target| !text.contains(target));
+    Ok(silenced.filter_map(|target| format!("{target}=off").parse().ok()).fold(filter, EnvFilter::add_directive))
 }
 
 /// The log target of the PKCS#11 library that carrack uses for HSMs.
@@ -114,7 +116,7 @@ fn resolve(format: LogFormat, is_terminal: bool) -> LogFormat {
 }
 
 fn layer<W>(
-    form: LogFormat,
+    format: LogFormat,
     filter: impl Filter<Registry> + Send + Sync + 'static,
     writer: W,
 ) -> Box<dyn Layer<Registry> + Send + Sync>
@@ -122,7 +124,7 @@ where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
     let lines = tracing_subscriber::fmt::layer();
-    match form {
+    match format {
         LogFormat::Json => {
             let lines = lines.with_writer(EscapedJson(writer)).json();
             lines.flatten_event(true).with_current_span(true).with_filter(filter).boxed()
@@ -187,25 +189,26 @@ mod tests {
         }
     }
 
-    fn lines_of(form: LogFormat, level: &str) -> String {
-        capture(form, level, || {
+    fn lines_of(format: LogFormat, level: &str) -> String {
+        capture(format, level, || {
             crate::log::info!(node = 3, "a server joined");
             tracing::debug!("unimportant");
         })
     }
 
-    fn capture(form: LogFormat, level: &str, log: impl FnOnce()) -> String {
+    fn capture(format: LogFormat, level: &str, log: impl FnOnce()) -> String {
         let written = Written::default();
         let sink = written.clone();
         let filter = filter(level).unwrap();
-        let subscriber = tracing_subscriber::registry().with(layer(form, filter, move || sink.clone()));
+        let subscriber = tracing_subscriber::registry().with(layer(format, filter, move || sink.clone()));
+
         tracing::subscriber::with_default(subscriber, log);
         let bytes = written.0.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap()
     }
 
     #[test]
-    fn json_lines_have_their_fields_at_the_top() {
+    fn json_lines_have_top_level_fields() {
         let text = lines_of(LogFormat::Json, "info");
         assert_eq!(text.lines().count(), 1);
         let line: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -218,7 +221,9 @@ mod tests {
     fn messages_fields_and_spans_cannot_forge_or_reorder_lines() {
         let text = "a\nERROR b\u{202e}\u{2028}\u{9b}";
         let log = || tracing::info_span!("request", path = %text).in_scope(|| tracing::info!(name = %text, "{text}"));
-        let [pretty, json] = [LogFormat::Pretty, LogFormat::Json].map(|form| capture(form, "info", log));
+
+        let [pretty, json] = [LogFormat::Pretty, LogFormat::Json].map(|format| capture(format, "info", log));
+
         for output in [&pretty, &json] {
             assert!(output.is_ascii() && output.lines().count() == 1, "{output:?}");
             assert!(output.matches(r"a\nERROR b").count() >= 3, "{output:?}");
@@ -228,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn the_filter_decides_what_is_written() {
+    fn filter_selects_lines_by_level_and_must_be_valid() {
         assert_eq!(lines_of(LogFormat::Pretty, "debug").lines().count(), 2);
         assert_eq!(lines_of(LogFormat::Pretty, "warn"), "");
         assert!(matches!(filter("info,=,,["), Err(LogsError::BadFilter { .. })));

@@ -59,18 +59,18 @@ pub struct Metrics {
     log_bytes: Gauge,
     disk_free: Gauge,
     disk_reserve: Gauge,
-    silent_servers: Gauge,
+    unreachable_servers: Gauge,
     halted: Gauge,
-    silent_datacenters: Family<DatacenterLabels, Gauge>,
+    datacenter_report_age: Family<DatacenterLabels, Gauge>,
     overdue_agents: Gauge,
     waiting_parties: Family<WaitLabels, Gauge>,
     wait_seconds: Family<WaitLabels, Gauge>,
     overdue_acme_certificates: Family<ServiceLabels, Gauge>,
-    log_time_ahead: Gauge,
-    followed_revision: Family<TableLabels, Gauge>,
-    followed_lag: Family<TableLabels, Gauge>,
-    followed_silent: Family<TableLabels, Gauge>,
-    followed_open: Family<TableLabels, Gauge>,
+    cluster_time_ahead: Gauge,
+    replicated_revision: Family<TableLabels, Gauge>,
+    replication_lag: Family<TableLabels, Gauge>,
+    replication_idle_seconds: Family<TableLabels, Gauge>,
+    replication_stream_open: Family<TableLabels, Gauge>,
     unsigned_issuers: Gauge,
     connections: Family<PortLabels, Gauge>,
     connections_refused: Family<PortAndReasonLabels, Counter>,
@@ -145,7 +145,9 @@ impl Default for Metrics {
 impl Metrics {
     /// Creates a server's metrics. All start at zero and have the prefix `carrack_`.
     pub fn new() -> Self {
-        let (mut metrics, mut registry) = (Self::unregistered(), MetricRegistry::default());
+        let mut metrics = Self::unregistered();
+        let mut registry = MetricRegistry::default();
+
         metrics.register_issuing(&mut registry);
         metrics.alerts.register(&mut registry);
         metrics.register_raft(&mut registry);
@@ -154,6 +156,7 @@ impl Metrics {
         registry.register("queue_depth", "Number of items waiting in a bounded queue", metrics.queue_depth.clone());
         metrics.host.register(&mut registry);
         metrics.agents.register(&mut registry);
+
         metrics.finish_registration(registry);
         metrics.init_zero_series();
         metrics
@@ -161,11 +164,14 @@ impl Metrics {
 
     /// Creates an agent's metrics.
     pub fn for_agent() -> Self {
-        let (mut metrics, mut registry) = (Self::unregistered(), MetricRegistry::default());
+        let mut metrics = Self::unregistered();
+        let mut registry = MetricRegistry::default();
+
         metrics.register_listeners(&mut registry);
         metrics.host.register(&mut registry);
         metrics.agent.register(&mut registry);
         metrics.register_expiry(&mut registry);
+
         metrics.finish_registration(registry);
         metrics
     }
@@ -175,6 +181,7 @@ impl Metrics {
         registry.register("log_lines_dropped", help, super::logs::DROPPED_LINES.clone());
         let version = vec![("version", env!("CARGO_PKG_VERSION"))];
         registry.register("build", "Version of the running carrack binary", Info::new(version));
+
         self.registry = registry;
     }
 
@@ -198,18 +205,18 @@ impl Metrics {
             log_bytes: Gauge::default(),
             disk_free: Gauge::default(),
             disk_reserve: Gauge::default(),
-            silent_servers: Gauge::default(),
+            unreachable_servers: Gauge::default(),
             halted: Gauge::default(),
-            silent_datacenters: Family::default(),
+            datacenter_report_age: Family::default(),
             overdue_agents: Gauge::default(),
             waiting_parties: Family::default(),
             wait_seconds: Family::default(),
             overdue_acme_certificates: Family::default(),
-            log_time_ahead: Gauge::default(),
-            followed_revision: Family::default(),
-            followed_lag: Family::default(),
-            followed_silent: Family::default(),
-            followed_open: Family::default(),
+            cluster_time_ahead: Gauge::default(),
+            replicated_revision: Family::default(),
+            replication_lag: Family::default(),
+            replication_idle_seconds: Family::default(),
+            replication_stream_open: Family::default(),
             unsigned_issuers: Gauge::default(),
             connections: Family::default(),
             connections_refused: Family::default(),
@@ -234,11 +241,13 @@ impl Metrics {
         registry.register("issuance_rejections", help, self.issuance_rejections.clone());
         registry.register("jwt_svids", "JWT-SVIDs that this server has signed", self.jwt_svids.clone());
         registry.register("issuing_halted", "1 while an operator has halted certificate issuance", self.halted.clone());
+
         let help =
             "Time to verify a request and sign its certificate, including the signing queue but not the Raft commit";
         registry.register("sign_seconds", help, self.sign_seconds.clone());
         let help = "Time from proposing a Raft command to receiving its outcome";
         registry.register("commit_seconds", help, self.commit_seconds.clone());
+
         self.register_expiry(registry);
     }
 
@@ -278,6 +287,7 @@ impl Metrics {
         );
         let help = "On the leader: number of Raft log entries by which another server lags";
         registry.register("raft_replication_lag_entries", help, self.raft_replication_lag.clone());
+
         registry.register("log_bytes", "Size of the Raft log on disk, in bytes", self.log_bytes.clone());
         registry.register(
             "disk_free_bytes",
@@ -287,36 +297,41 @@ impl Metrics {
         let help =
             "Size of the disk reserve in bytes; the server stops accepting new records when free space falls below it";
         registry.register("disk_reserve_bytes", help, self.disk_reserve.clone());
+
         let help = "Servers in this datacenter that do not respond to this server";
-        registry.register("silent_servers", help, self.silent_servers.clone());
+        registry.register("silent_servers", help, self.unreachable_servers.clone());
         let help =
             "Agents that have not renewed their own certificate in time, so their workloads' certificates will expire";
         registry.register("overdue_agents", help, self.overdue_agents.clone());
+
         let help = "Parties that have not caught up with a change of trust, counted once for each open wait";
         registry.register("waiting_parties", help, self.waiting_parties.clone());
         let help = "Age of the oldest open wait on a change of trust";
         registry.register("wait_seconds", help, self.wait_seconds.clone());
+
         let help = "ACME certificates in use that are past 80 % of their lifetime, for up to 100 services";
         registry.register("overdue_acme_certificates", help, self.overdue_acme_certificates.clone());
         let help = "Seconds by which cluster time is ahead of the clocks of a majority of the servers";
-        registry.register("log_time_ahead_seconds", help, self.log_time_ahead.clone());
+        registry.register("log_time_ahead_seconds", help, self.cluster_time_ahead.clone());
     }
 
     fn register_federation(&self, registry: &mut MetricRegistry) {
         let help = "In a secondary datacenter: the primary's revision up to which a table has been replicated";
-        registry.register("federation_followed_revision", help, self.followed_revision.clone());
+        registry.register("federation_followed_revision", help, self.replicated_revision.clone());
         let help = "In a secondary datacenter: seconds of cluster time since the last message from the primary on a \
              table's replication stream";
-        registry.register("federation_silent_seconds", help, self.followed_silent.clone());
+        registry.register("federation_silent_seconds", help, self.replication_idle_seconds.clone());
         let help = "In the primary datacenter: seconds of cluster time since the last report from another datacenter; each \
              reports every 20 s";
-        registry.register("federation_datacenter_silent_seconds", help, self.silent_datacenters.clone());
+        registry.register("federation_datacenter_silent_seconds", help, self.datacenter_report_age.clone());
+
         let help = "On a secondary datacenter's leader: revisions by which a table lagged at the last message from the \
              primary";
-        registry.register("federation_lag_revisions", help, self.followed_lag.clone());
+        registry.register("federation_lag_revisions", help, self.replication_lag.clone());
         let help = "On a secondary datacenter's leader: 1 if a table's replication stream is receiving messages from the \
              primary";
-        registry.register("federation_stream_open", help, self.followed_open.clone());
+        registry.register("federation_stream_open", help, self.replication_stream_open.clone());
+
         let help =
             "On a secondary datacenter's leader: servers whose issuer the primary did not sign on the last attempt";
         registry.register("federation_unsigned_issuers", help, self.unsigned_issuers.clone());
@@ -326,6 +341,7 @@ impl Metrics {
         registry.register("connections", "Open connections, by port", self.connections.clone());
         let help = "Connections refused before the TLS handshake, by reason";
         registry.register("connections_refused", help, self.connections_refused.clone());
+
         registry.register(
             "handshakes_refused",
             "TLS handshakes that failed, by reason",
@@ -362,13 +378,13 @@ impl Metrics {
     }
 
     /// Records the time taken to verify a request and sign one certificate.
-    pub fn observe_sign(&self, took: Duration) {
-        self.sign_seconds.observe(took.as_secs_f64());
+    pub fn observe_sign(&self, duration: Duration) {
+        self.sign_seconds.observe(duration.as_secs_f64());
     }
 
     /// Records the time from proposing a Raft command to receiving its outcome.
-    pub fn observe_commit(&self, took: Duration) {
-        self.commit_seconds.observe(took.as_secs_f64());
+    pub fn observe_commit(&self, duration: Duration) {
+        self.commit_seconds.observe(duration.as_secs_f64());
     }
 
     /// Updates the Raft gauges.
@@ -376,11 +392,13 @@ impl Metrics {
         for role in RaftRole::ALL {
             self.raft_role.get_or_create(&RoleLabels { role: *role }).set(i64::from(*role == reading.role));
         }
+
         self.raft_term.set(signed(reading.term));
         self.raft_last_log_index.set(signed(reading.last_log_index));
         self.raft_committed_index.set(signed(reading.committed_index));
         self.raft_applied_index.set(signed(reading.applied_index));
         self.raft_snapshot_index.set(signed(reading.snapshot_index));
+
         self.raft_replication_lag.clear();
         for (node, lag) in &reading.lags {
             self.raft_replication_lag.get_or_create(&NodeLabels { node: node.0 }).set(signed(*lag));
@@ -389,18 +407,20 @@ impl Metrics {
 
     /// Updates the gauges for a secondary datacenter's replication from the primary.
     pub fn set_federation_status(&self, reading: &FederationReading) {
-        for family in [&self.followed_lag, &self.followed_open] {
+        for family in [&self.replication_lag, &self.replication_stream_open] {
             family.clear();
         }
+
         for table in &reading.tables {
-            let of = TableLabels { table: table.name };
-            self.followed_revision.get_or_create(&of).set(signed(table.revision));
-            self.followed_silent.get_or_create(&of).set(signed(table.silent_seconds));
+            let labels = TableLabels { table: table.name };
+            self.replicated_revision.get_or_create(&labels).set(signed(table.revision));
+            self.replication_idle_seconds.get_or_create(&labels).set(signed(table.silent_seconds));
             if let Some(stream) = table.stream {
-                self.followed_lag.get_or_create(&of).set(signed(stream.lag));
-                self.followed_open.get_or_create(&of).set(i64::from(stream.is_open));
+                self.replication_lag.get_or_create(&labels).set(signed(stream.lag));
+                self.replication_stream_open.get_or_create(&labels).set(i64::from(stream.is_open));
             }
         }
+
         self.unsigned_issuers.set(i64::try_from(reading.unsigned_issuers).unwrap_or(i64::MAX));
     }
 
@@ -417,7 +437,7 @@ impl Metrics {
 
     /// Sets the number of servers that do not respond to this server.
     pub fn set_unreachable_servers(&self, count: usize) {
-        self.silent_servers.set(i64::try_from(count).unwrap_or(i64::MAX));
+        self.unreachable_servers.set(i64::try_from(count).unwrap_or(i64::MAX));
     }
 
     /// Sets whether certificate issuance is halted.
@@ -426,10 +446,10 @@ impl Metrics {
     }
 
     /// Sets the time since the last report from each other datacenter.
-    pub fn set_datacenter_report_ages(&self, silences: impl Iterator<Item = (String, Duration)>) {
-        self.silent_datacenters.clear();
-        for (datacenter, silence) in silences {
-            self.silent_datacenters.get_or_create(&DatacenterLabels { datacenter }).set(signed(silence.as_secs()));
+    pub fn set_datacenter_report_ages(&self, ages: impl Iterator<Item = (String, Duration)>) {
+        self.datacenter_report_age.clear();
+        for (datacenter, age) in ages {
+            self.datacenter_report_age.get_or_create(&DatacenterLabels { datacenter }).set(signed(age.as_secs()));
         }
     }
 
@@ -462,7 +482,7 @@ impl Metrics {
 
     /// Sets how far cluster time is ahead of the servers' clocks.
     pub fn set_cluster_time_ahead(&self, ahead: Duration) {
-        self.log_time_ahead.set(signed(ahead.as_secs()));
+        self.cluster_time_ahead.set(signed(ahead.as_secs()));
     }
 
     /// Returns the gauge of a listener's open connections.
@@ -510,6 +530,7 @@ impl Metrics {
     pub fn encode(&self, now: Timestamp) -> Result<String, fmt::Error> {
         let watched = self.expiry.lock();
         self.expiry.fill(&watched, now);
+
         let mut text = String::new();
         encode(&mut text, self.registry.registry())?;
         Ok(text)
@@ -524,11 +545,12 @@ impl ExpiryGauges {
     fn fill(&self, watched: &[WatchedCertificate], now: Timestamp) {
         self.timestamp.clear();
         self.remaining.clear();
+
         for certificate in watched {
             let labels = CertificateLabels { kind: certificate.kind, id: certificate.id.clone() };
-            let end = signed(certificate.not_after.seconds());
-            self.timestamp.get_or_create(&labels).set(end);
-            self.remaining.get_or_create(&labels).set(end.saturating_sub(signed(now.seconds())));
+            let expires_at = signed(certificate.not_after.seconds());
+            self.timestamp.get_or_create(&labels).set(expires_at);
+            self.remaining.get_or_create(&labels).set(expires_at.saturating_sub(signed(now.seconds())));
         }
     }
 }

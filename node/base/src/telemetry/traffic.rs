@@ -18,65 +18,72 @@ type Pair = (Name, SpiffeId);
 /// The traffic counts accumulated since the last report.
 #[derive(Default)]
 pub struct Traffic {
-    seen: Mutex<BTreeMap<Pair, TrafficObservation>>,
-    news: Notify,
+    flows: Mutex<BTreeMap<Pair, TrafficObservation>>,
+    new_flow: Notify,
 }
 
 impl Traffic {
     /// Records an authorization decision for a client and a target service.
-    pub fn record(&self, client: &SpiffeId, target: &Name, decided: &AuthorizationResult) {
-        let (allowed, denied) = (u64::from(decided.is_allowed), u64::from(!decided.is_allowed));
-        let mut all = self.lock();
+    pub fn record(&self, client: &SpiffeId, target: &Name, decision: &AuthorizationResult) {
+        let allowed = u64::from(decision.is_allowed);
+        let denied = u64::from(!decision.is_allowed);
+
+        let mut flows = self.lock();
         let pair = (target.clone(), client.clone());
-        let Some(seen) = all.get_mut(&pair) else {
-            let (source, destination, is_allowed) = (client.clone(), target.clone(), decided.is_allowed);
-            let decider = truncate_decider(&decided.reason).to_owned();
-            self.put(&mut all, TrafficObservation { source, destination, allowed, denied, is_allowed, decider });
+        let Some(flow) = flows.get_mut(&pair) else {
+            let source = client.clone();
+            let destination = target.clone();
+            let is_allowed = decision.is_allowed;
+            let decider = truncate_decider(&decision.reason).to_owned();
+            self.insert(&mut flows, TrafficObservation { source, destination, allowed, denied, is_allowed, decider });
             return;
         };
-        seen.allowed += allowed;
-        seen.denied += denied;
-        seen.is_allowed = decided.is_allowed;
+
+        flow.allowed += allowed;
+        flow.denied += denied;
+        flow.is_allowed = decision.is_allowed;
+
         // The deciding intention rarely changes, so copy its description only when it does.
-        if seen.decider != truncate_decider(&decided.reason) {
-            truncate_decider(&decided.reason).clone_into(&mut seen.decider);
+        if flow.decider != truncate_decider(&decision.reason) {
+            truncate_decider(&decision.reason).clone_into(&mut flow.decider);
         }
     }
 
     /// Merges in counts that another node has recorded.
     pub fn add(&self, other: TrafficObservation) {
-        let mut all = self.lock();
-        match all.get_mut(&(other.destination.clone(), other.source.clone())) {
-            Some(seen) => {
-                let (allowed, denied) = (seen.allowed, seen.denied);
-                *seen = other;
-                seen.allowed = seen.allowed.saturating_add(allowed);
-                seen.denied = seen.denied.saturating_add(denied);
+        let mut flows = self.lock();
+        match flows.get_mut(&(other.destination.clone(), other.source.clone())) {
+            Some(flow) => {
+                let allowed = flow.allowed;
+                let denied = flow.denied;
+                *flow = other;
+                flow.allowed = flow.allowed.saturating_add(allowed);
+                flow.denied = flow.denied.saturating_add(denied);
             }
-            None => self.put(&mut all, other),
+            None => self.insert(&mut flows, other),
         }
     }
 
     /// Inserts a new client and service pair. If the map is full, the pair is dropped until the next report frees
     /// space.
-    fn put(&self, all: &mut BTreeMap<Pair, TrafficObservation>, seen: TrafficObservation) {
-        if all.len() < FLOWS_MAX {
-            all.insert((seen.destination.clone(), seen.source.clone()), seen);
-            self.news.notify_one();
+    fn insert(&self, flows: &mut BTreeMap<Pair, TrafficObservation>, flow: TrafficObservation) {
+        if flows.len() < FLOWS_MAX {
+            flows.insert((flow.destination.clone(), flow.source.clone()), flow);
+            self.new_flow.notify_one();
         }
     }
 
-    /// Removes and returns up to `most` entries that are due to be reported.
-    pub fn take(&self, most: usize, is_due: impl Fn(&TrafficObservation) -> bool) -> Vec<TrafficObservation> {
-        let mut all = self.lock();
+    /// Removes and returns up to `limit` entries that are due to be reported.
+    pub fn take(&self, limit: usize, is_due: impl Fn(&TrafficObservation) -> bool) -> Vec<TrafficObservation> {
+        let mut flows = self.lock();
         let due: Vec<Pair> =
-            all.iter().filter(|(_, seen)| is_due(seen)).take(most).map(|(pair, _)| pair.clone()).collect();
-        due.iter().filter_map(|pair| all.remove(pair)).collect()
+            flows.iter().filter(|(_, flow)| is_due(flow)).take(limit).map(|(pair, _)| pair.clone()).collect();
+        due.iter().filter_map(|pair| flows.remove(pair)).collect()
     }
 
     /// Waits until a new client and service pair is recorded.
     pub async fn wait_for_new_flow(&self) {
-        self.news.notified().await;
+        self.new_flow.notified().await;
     }
 
     /// Returns whether there is nothing to report.
@@ -86,7 +93,7 @@ impl Traffic {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, TrafficObservation>> {
         // Poisoning can be ignored, because a panic cannot leave the map partially updated.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.flows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

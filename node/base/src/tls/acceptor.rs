@@ -86,11 +86,10 @@ impl ConnectionLimits {
     pub const HTTP: Self = Self { connections_per_address: 200, spare: HEALTH_CHECK_SLOTS, ..Self::RPC };
 
     /// Returns the limits for a loopback listener. There is no separate per-address limit, because all clients have the
-    /// same address. The listener may receive all blocking queries on the host, so the total is the configured value
-    /// `set`, or by default as many connections as fit into about a gigabyte of memory. The open file limit also
-    /// applies.
-    pub fn loopback(set: Option<usize>) -> Self {
-        let connections = set.unwrap_or(LOOPBACK_CONNECTIONS_MAX);
+    /// same address. The listener may receive all blocking queries on the host, so the total is `configured`, or by
+    /// default as many connections as fit into about a gigabyte of memory. The open file limit also applies.
+    pub fn loopback(configured: Option<usize>) -> Self {
+        let connections = configured.unwrap_or(LOOPBACK_CONNECTIONS_MAX);
         Self { connections, connections_per_address: connections, ..Self::HTTP }
     }
 }
@@ -116,7 +115,7 @@ pub type HandshakeObserver = Arc<dyn Fn(&str, bool) + Send + Sync>;
 pub struct Acceptor {
     shared: Arc<AcceptorShared>,
     limits: ConnectionLimits,
-    share: FdQuota,
+    fd_quota: FdQuota,
 }
 
 struct AcceptorShared {
@@ -222,12 +221,12 @@ impl Acceptor {
 
     fn new(port: Port, security: ListenerSecurity, limits: ConnectionLimits, metrics: Arc<Metrics>) -> Self {
         let shared = Arc::new(AcceptorShared { handshake_timeout: limits.handshake_timeout, port, security, metrics });
-        Self { shared, limits, share: FdQuota::unlimited() }
+        Self { shared, limits, fd_quota: FdQuota::unlimited() }
     }
 
     /// Limits the number of connections to the listener's quota of the process's file descriptors.
-    pub fn with_fd_quota(self, share: FdQuota) -> Self {
-        Self { share, ..self }
+    pub fn with_fd_quota(self, fd_quota: FdQuota) -> Self {
+        Self { fd_quota, ..self }
     }
 
     /// Accepts connections until the receiver of `accepted` is dropped. Failed handshakes are counted in metrics and
@@ -242,9 +241,13 @@ impl Acceptor {
         listener: &mut dyn Listen,
         accepted: mpsc::Sender<io::Result<Connection<BoxedStream>>>,
     ) {
-        let connections =
-            ConnectionTracker::new(self.limits, self.share.clone(), self.shared.metrics.connections(self.shared.port));
+        let connections = ConnectionTracker::new(
+            self.limits,
+            self.fd_quota.clone(),
+            self.shared.metrics.connections(self.shared.port),
+        );
         let mut handshakes = JoinSet::new();
+
         while !accepted.is_closed() {
             tokio::select! {
                 biased;
@@ -252,14 +255,16 @@ impl Acceptor {
                 Some(_) = handshakes.join_next(), if !handshakes.is_empty() => {}
                 next = listener.accept(), if handshakes.len() < self.limits.handshakes => match next {
                     Ok((stream, address)) => {
-                        if let Some(admitted) = self.admit(&connections, address) {
-                            let (shared, accepted) = (self.shared.clone(), accepted.clone());
-                            let makes_room = admitted.caused_eviction();
-                            handshakes.spawn(async move { shared.handshake_and_forward(stream, address, admitted, accepted).await });
+                        if let Some(permit) = self.admit(&connections, address) {
+                                                        let shared = self.shared.clone();
+                                                        let accepted = accepted.clone();
+                            let caused_eviction = permit.caused_eviction();
+                            handshakes.spawn(async move { shared.handshake_and_forward(stream, address, permit, accepted).await });
+
                             // Wait for evicted connections to close. On a busy machine, new connections arrive faster
                             // than old ones close, and the store would run out of file descriptors. The wait has a
                             // timeout, so that a connection that never closes cannot block the listener.
-                            if makes_room && timeout(ACCEPT_PAUSE, connections.wait_for_evicted_to_close()).await.is_err() {
+                            if caused_eviction && timeout(ACCEPT_PAUSE, connections.wait_for_evicted_to_close()).await.is_err() {
                                 debug!(port = %self.shared.port, "connections evicted at the connection limit have not \
                                     closed yet; continuing to accept new connections");
                             }
@@ -276,8 +281,8 @@ impl Acceptor {
 
     /// Logs a rate-limited warning that the listener is full, with the number of open connections and the limit that
     /// applies.
-    fn warn_limit_reached(&self, connections: &ConnectionTracker, too_many: ExceededLimit) {
-        let bound = match too_many {
+    fn warn_limit_reached(&self, connections: &ConnectionTracker, exceeded: ExceededLimit) {
+        let advice = match exceeded {
             ExceededLimit::PerAddress => return,
             ExceededLimit::Total if self.shared.port == Port::Http => "raise listen.http_connections to allow more",
             ExceededLimit::Total => "the connection limit is not configurable, because it bounds memory use",
@@ -285,8 +290,9 @@ impl Acceptor {
                 "raise the open file limit to allow more (LimitNOFILE= in a systemd unit, or `ulimit -n`)"
             }
         };
+
         let Some(open) = connections.limit_warning_due() else { return };
-        warn!(port = %self.shared.port, open, "connection limit reached, so the port rejects new connections until some close: {bound}");
+        warn!(port = %self.shared.port, open, "connection limit reached, so the port rejects new connections until some close: {advice}");
     }
 
     /// Logs a rate-limited warning that unauthenticated connections are being evicted.
@@ -301,18 +307,20 @@ impl Acceptor {
 
     fn admit(&self, connections: &Arc<ConnectionTracker>, address: SocketAddr) -> Option<ConnectionPermit> {
         match connections.admit(address.ip()) {
-            Ok(admitted) => {
-                if admitted.caused_eviction() {
+            Ok(permit) => {
+                if permit.caused_eviction() {
                     self.shared.metrics.count_refused_connection(self.shared.port, "made_room");
                     self.warn_evicting(connections);
                 }
-                admitted.exceeded_limit().into_iter().for_each(|bound| self.warn_limit_reached(connections, bound));
-                Some(admitted)
+                if let Some(exceeded) = permit.exceeded_limit() {
+                    self.warn_limit_reached(connections, exceeded);
+                }
+                Some(permit)
             }
-            Err(too_many) => {
-                self.warn_limit_reached(connections, too_many);
-                debug!(port = %self.shared.port, %address, reason = too_many.code(), "connection refused");
-                self.shared.metrics.count_refused_connection(self.shared.port, too_many.code());
+            Err(exceeded) => {
+                self.warn_limit_reached(connections, exceeded);
+                debug!(port = %self.shared.port, %address, reason = exceeded.code(), "connection refused");
+                self.shared.metrics.count_refused_connection(self.shared.port, exceeded.code());
                 None
             }
         }
@@ -324,14 +332,14 @@ impl AcceptorShared {
         &self,
         stream: S,
         address: SocketAddr,
-        admitted: ConnectionPermit,
+        permit: ConnectionPermit,
         accepted: mpsc::Sender<io::Result<Connection<S>>>,
     ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        match self.connect(stream, address, admitted.slot()).await {
+        match self.connect(stream, address, permit.slot()).await {
             Ok((stream, peer)) => {
-                if accepted.send(Ok(Connection::new(stream, peer, admitted))).await.is_err() {
+                if accepted.send(Ok(Connection::new(stream, peer, permit))).await.is_err() {
                     debug!(port = %self.port, %address, "the listener shut down during a TLS handshake");
                 }
             }
@@ -343,18 +351,19 @@ impl AcceptorShared {
         &self,
         stream: S,
         address: SocketAddr,
-        place: ConnectionSlot,
+        slot: ConnectionSlot,
     ) -> io::Result<(RevocableStream<Transport<S>>, PeerIdentity)>
     where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let left = place.clone().wait_for_eviction();
-        let peer = PeerIdentity { slot: place, ..PeerIdentity::unauthenticated(address) };
+        let evicted = slot.clone().wait_for_eviction();
+        let peer = PeerIdentity { slot, ..PeerIdentity::unauthenticated(address) };
+
         match &self.security {
-            ListenerSecurity::Plain => Ok((RevocableStream::new(Transport::Plain(stream), left, None), peer)),
+            ListenerSecurity::Plain => Ok((RevocableStream::new(Transport::Plain(stream), evicted, None), peer)),
             ListenerSecurity::Public(tls) => {
                 let stream = self.handshake(tls, stream).await?;
-                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
+                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), evicted, None), peer))
             }
             ListenerSecurity::Observed(config, observer) => {
                 let handshake = async {
@@ -364,23 +373,27 @@ impl AcceptorShared {
                     name.iter().for_each(|name| observer(name, result.is_ok()));
                     result
                 };
+
                 let stream = timeout(self.handshake_timeout, handshake).await.map_err(timed_out)??;
-                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
+                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), evicted, None), peer))
             }
             ListenerSecurity::Agents(tls) => {
                 let stream = self.handshake(tls, stream).await?;
                 let binding = Some(ChannelBinding::export(stream.get_ref().1)?);
                 let peer = PeerIdentity { agent_key: client_key_digest(stream.get_ref().1), binding, ..peer };
-                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), left, None), peer))
+                Ok((RevocableStream::new(Transport::Tls(Box::new(stream)), evicted, None), peer))
             }
             ListenerSecurity::Mutual { tls, rule, clock, taps } => {
                 let stream = self.handshake(tls, stream).await?;
-                let shown = PeerConnection::from_session(stream.get_ref().1, rule.clone(), PeerSide::Client, clock)?;
-                self.alarm_if_expired(&shown.server, clock.now());
+                let connection =
+                    PeerConnection::from_session(stream.get_ref().1, rule.clone(), PeerSide::Client, clock)?;
+                self.alarm_if_expired(&connection.server, clock.now());
                 peer.slot.mark_authenticated();
-                let server = Some(Arc::new(shown.server.id.clone()));
+
+                let server = Some(Arc::new(connection.server.id.clone()));
                 let tap = taps.as_ref().map(|taps| taps(self.port));
-                let stream = RevocableStream::new(Transport::Tls(Box::new(stream)), shown.wait_until_invalid(), tap);
+                let stream =
+                    RevocableStream::new(Transport::Tls(Box::new(stream)), connection.wait_until_invalid(), tap);
                 Ok((stream, PeerIdentity { server, ..peer }))
             }
         }
@@ -409,6 +422,7 @@ impl AcceptorShared {
             None => "tls",
         };
         self.metrics.count_refused_handshake(self.port, code);
+
         match refusal {
             Some(refusal) => info!(port = %self.port, %address, %refusal, "rejected a peer's certificate"),
             None => debug!(port = %self.port, %address, %error, "a TLS handshake failed"),

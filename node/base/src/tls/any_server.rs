@@ -46,6 +46,7 @@ impl AnyServerDialer {
         let members = MemberVerifier::new(trust.clone(), None);
         let others = WanVerifier::new(wan_trust.clone(), None);
         let rule = Arc::new(AnyServerRule { trust: trust.clone(), members, others });
+
         let connector = TlsConnector::from(mutual_client(identity.clone(), rule.clone(), &clock));
         let unverified = TlsConnector::from(mutual_client(identity, Arc::new(UnverifiedServerRule), &clock));
         Self { network, connector, unverified, rule, clock }
@@ -56,6 +57,7 @@ impl AnyServerDialer {
         let stream = timeout(CONNECT_TIMEOUT, self.network.connect(address)).await.map_err(timed_out)??;
         let connecting = self.connector.connect(placeholder_server_name(), stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(explain)?;
+
         let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let verified = self.rule.verify(presented, self.clock.now(), PeerSide::Server);
         let server = verified.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
@@ -91,9 +93,10 @@ async fn connect_unverified(
         .await
         .map_err(timed_out)?
         .map_err(explain)?;
+
     let presented = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let named = read_server(presented, PeerSide::Server);
-    let (_, id) = named.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
+    let claimed = read_server(presented, PeerSide::Server);
+    let (_, id) = claimed.map_err(|refusal| io::Error::new(io::ErrorKind::InvalidData, refusal))?;
     Ok((Box::new(stream), id))
 }
 
@@ -130,9 +133,12 @@ impl PeerRule for AnyServerRule {
         side: PeerSide,
     ) -> Result<VerifiedServer, PeerRefusal> {
         let (_, id) = read_server(presented, side)?;
-        match self.trust.current().is_some_and(|trust| trust.servers.cluster == id.cluster) {
-            true => self.members.verify(presented, now, side),
-            false => self.others.verify(presented, now, side),
+
+        let is_own_cluster = self.trust.current().is_some_and(|trust| trust.servers.cluster == id.cluster);
+        if is_own_cluster {
+            self.members.verify(presented, now, side)
+        } else {
+            self.others.verify(presented, now, side)
         }
     }
 }

@@ -43,7 +43,9 @@ struct EndpointVerifier {
 
 impl EndpointVerifier {
     fn explain(&self, error: &SvidError) -> String {
-        let (id, domain) = (&self.id, self.id.trust_domain());
+        let id = &self.id;
+        let domain = self.id.trust_domain();
+
         match error {
             SvidError::NoBundle(found) => {
                 format!(
@@ -87,6 +89,7 @@ impl ServerCertVerifier for EndpointVerifier {
     ) -> Result<ServerCertVerified, Error> {
         let chain: Vec<_> = std::iter::once(end_entity).chain(intermediates).collect();
         let roots_of = |domain: &_| if domain == self.id.trust_domain() { self.roots.clone() } else { Vec::new() };
+
         let reason = match verify_svid(&chain, roots_of, timestamp(now), Usage::Server) {
             Ok(svid) if svid.id == self.id => return Ok(ServerCertVerified::assertion()),
             Ok(svid) => {
@@ -97,6 +100,7 @@ impl ServerCertVerifier for EndpointVerifier {
             }
             Err(error) => self.explain(&error),
         };
+
         Err(CertificateError::Other(OtherError(Arc::new(EndpointRefusal(reason)))).into())
     }
 
@@ -146,6 +150,7 @@ pub fn explain_request_error(error: reqwest::Error) -> String {
     if let Some(tls) = find_tls_error(&error) {
         return explain_tls_error(tls);
     }
+
     let cause = causes(&error).last().unwrap_or(&error);
     if error.is_redirect() {
         format!("{cause}; ask the endpoint's operator for its current URL")
@@ -172,6 +177,7 @@ fn explain_tls_error(error: &Error) -> String {
         return "the TLS connection to the endpoint failed; check that it serves TLS 1.2 or 1.3 and requires no client \
              certificate".into();
     };
+
     match error {
         CertificateError::Other(other) if other.0.is::<EndpointRefusal>() => other.0.to_string(),
         CertificateError::Expired

@@ -41,9 +41,11 @@ pub async fn dial_unauthenticated(
 ) -> io::Result<(BoxedStream, ChannelBinding)> {
     let connector =
         TlsConnector::from(Arc::new(client(Verifier::new(Arc::new(AnyCertificate)), clock, Alpn::Http2, None)));
+
     let stream = timeout(CONNECT_TIMEOUT, network.connect(address)).await.map_err(timed_out)??;
     let connecting = connector.connect(placeholder_server_name(), stream);
     let stream = timeout(HANDSHAKE_TIMEOUT, connecting).await.map_err(timed_out)?.map_err(explain)?;
+
     let binding = ChannelBinding::export(stream.get_ref().1)?;
     Ok((Box::new(stream), binding))
 }

@@ -112,6 +112,7 @@ impl ServerRoots {
             }
             Self::Pinned(pin) => presented.iter().skip(1).map(|der| Der::from(&**der)).find(|der| der.digest() == *pin),
         };
+
         let root = pinned.and_then(|der| ServerCaRoot::new(&der).ok()).ok_or(PeerRefusal::NotPinned)?;
         Ok(vec![(root.anchor, root.facts)])
     }
@@ -141,9 +142,9 @@ impl ClientDialer {
         network: Arc<dyn Network>,
         roots: ServerRoots,
         clock: &TlsClock,
-        shown: Arc<ServerIdentity>,
+        identity: Arc<ServerIdentity>,
     ) -> Self {
-        let config = client(Verifier::new(Arc::new(ServerRootsRule(roots))), clock, Alpn::Http2, Some(shown));
+        let config = client(Verifier::new(Arc::new(ServerRootsRule(roots))), clock, Alpn::Http2, Some(identity));
         Self { network, connector: TlsConnector::from(Arc::new(config)) }
     }
 

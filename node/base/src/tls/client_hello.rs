@@ -40,6 +40,7 @@ impl ClientHelloParser {
     pub fn push(&mut self, bytes: &[u8]) -> Result<Option<ClientHello>, ClientHelloError> {
         let mut unread = &bytes[..bytes.len().min(HELLO_BYTES_MAX.saturating_sub(self.received.len()))];
         self.received.extend_from_slice(bytes);
+
         while !unread.is_empty() {
             self.acceptor.read_tls(&mut unread).map_err(|error| ClientHelloError::Invalid(error.to_string()))?;
             let accepted = self.acceptor.accept().map_err(|(error, _)| ClientHelloError::Invalid(error.to_string()))?;
@@ -50,6 +51,7 @@ impl ClientHelloParser {
                 return Ok(Some(ClientHello { server_name, records, rest }));
             }
         }
+
         if self.received.len() < HELLO_BYTES_MAX { Ok(None) } else { Err(ClientHelloError::TooLarge) }
     }
 }
@@ -77,6 +79,7 @@ mod tests {
     fn hello(name: &'static str, record_bytes: Option<usize>) -> Vec<u8> {
         let mut config = ClientConfig::builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         config.max_fragment_size = record_bytes;
+
         let mut bytes = Vec::new();
         let mut client = ClientConnection::new(Arc::new(config), name.try_into().unwrap()).unwrap();
         while client.wants_write() {
@@ -95,6 +98,7 @@ mod tests {
         for (record_bytes, read_bytes) in [(None, 1), (None, 9000), (Some(32), 1), (Some(32), 7), (Some(32), 9000)] {
             let records = hello("Web_1.example.org", record_bytes);
             assert_eq!(parse(&records[..records.len() - 1], read_bytes).unwrap(), None);
+
             let parsed = parse(&records, read_bytes).unwrap();
             assert_eq!(
                 parsed,
@@ -105,7 +109,9 @@ mod tests {
 
     #[test]
     fn early_data_is_separated_from_the_hello() {
-        let (records, rest) = (hello("127.0.0.1", None), b"\x14\x03\x03\x00\x01\x01\x17\x03\x03\x00\x09ab".to_vec());
+        let records = hello("127.0.0.1", None);
+        let rest = b"\x14\x03\x03\x00\x01\x01\x17\x03\x03\x00\x09ab".to_vec();
+
         let parsed = parse(&[&records[..], &rest].concat(), 9000).unwrap();
         assert_eq!(parsed, Some(ClientHello { server_name: None, records, rest }));
     }
@@ -115,6 +121,7 @@ mod tests {
         for other in [&b"GET / HTTP/1.1\r\n"[..], b"SSH-2.0-x\r\n", b"\x16\x03\x01\x00\x04\x02\x00\x00\x00"] {
             assert!(matches!(parse(other, 100), Err(ClientHelloError::Invalid(_))), "{other:?}");
         }
+
         let start = b"\x16\x03\x01\x00\x04\x01\x00\xff\x00";
         let endless = [&start[..], &b"\x16\x03\x01\x00\x02ab".repeat(HELLO_BYTES_MAX)].concat();
         assert!(matches!(parse(&endless, 1000), Err(ClientHelloError::TooLarge)));

@@ -71,6 +71,7 @@ pub(super) fn mutual_server<R: AdmissionRule + ?Sized + 'static>(
         .expect("the provider has TLS 1.3")
         .with_client_cert_verifier(Verifier::new(rule))
         .with_cert_resolver(identity);
+
     harden(&mut config, Alpn::Http2);
     Arc::new(config)
 }
@@ -96,6 +97,7 @@ fn server_without_client_auth(
         .expect("the provider has TLS 1.3")
         .with_no_client_auth()
         .with_cert_resolver(identity);
+
     harden(&mut config, alpn);
     Arc::new(config)
 }
@@ -108,6 +110,7 @@ pub(super) fn agents_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> 
         .expect("the provider has TLS 1.3")
         .with_client_cert_verifier(AgentKeyVerifier::new())
         .with_cert_resolver(identity);
+
     harden(&mut config, Alpn::Http2);
     Arc::new(config)
 }
@@ -133,6 +136,7 @@ pub(super) fn mutual_client<R: AdmissionRule + ?Sized + 'static>(
         .dangerous()
         .with_custom_certificate_verifier(Verifier::new(rule))
         .with_client_cert_resolver(identity);
+
     config.alpn_protocols = Alpn::Http2.protocols();
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
@@ -144,9 +148,9 @@ pub(super) fn client(
     verifier: Arc<dyn ServerCertVerifier>,
     clock: &TlsClock,
     alpn: Alpn,
-    shown: Option<Arc<dyn ResolvesClientCert>>,
+    identity: Option<Arc<dyn ResolvesClientCert>>,
 ) -> ClientConfig {
-    client_with_versions(verifier, clock, alpn, shown, &[&TLS13])
+    client_with_versions(verifier, clock, alpn, identity, &[&TLS13])
 }
 
 /// Builds the client configuration for another trust domain's bundle endpoint. The verifier must also check TLS 1.2
@@ -159,7 +163,7 @@ fn client_with_versions(
     verifier: Arc<dyn ServerCertVerifier>,
     clock: &TlsClock,
     alpn: Alpn,
-    shown: Option<Arc<dyn ResolvesClientCert>>,
+    identity: Option<Arc<dyn ResolvesClientCert>>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> ClientConfig {
     let builder = ClientConfig::builder_with_details(provider(), Arc::new(clock.clone()))
@@ -167,10 +171,11 @@ fn client_with_versions(
         .expect("the provider has TLS 1.3")
         .dangerous()
         .with_custom_certificate_verifier(verifier);
-    let mut config = match shown {
-        Some(shown) => builder.with_client_cert_resolver(shown),
+    let mut config = match identity {
+        Some(identity) => builder.with_client_cert_resolver(identity),
         None => builder.with_no_client_auth(),
     };
+
     config.alpn_protocols = alpn.protocols();
     config.resumption = Resumption::disabled();
     config

@@ -17,7 +17,7 @@ use super::{connection_limits::ConnectionPermit, peer::PeerIdentity, revocable_c
 pub struct Connection<S> {
     stream: RevocableStream<Transport<S>>,
     peer: PeerIdentity,
-    admitted: ConnectionPermit,
+    permit: ConnectionPermit,
 }
 
 /// The byte stream of a connection, with or without TLS.
@@ -28,13 +28,13 @@ pub(super) enum Transport<S> {
 }
 
 impl<S> Connection<S> {
-    pub(super) fn new(stream: RevocableStream<Transport<S>>, peer: PeerIdentity, admitted: ConnectionPermit) -> Self {
-        Self { stream, peer, admitted }
+    pub(super) fn new(stream: RevocableStream<Transport<S>>, peer: PeerIdentity, permit: ConnectionPermit) -> Self {
+        Self { stream, peer, permit }
     }
 
     /// Returns whether the listener was full and accepted this connection for health checks only.
     pub fn is_health_check_only(&self) -> bool {
-        self.admitted.exceeded_limit().is_some()
+        self.permit.exceeded_limit().is_some()
     }
 
     /// Returns the identity of the peer.

@@ -30,7 +30,7 @@ use crate::{
 /// Dials the other servers of this cluster.
 #[derive(Clone)]
 pub struct ServerDialer {
-    dialing: Arc<MtlsDialer>,
+    mtls: Arc<MtlsDialer>,
     trust: Arc<ServerTrust>,
 }
 
@@ -44,13 +44,13 @@ impl ServerDialer {
         metrics: Arc<Metrics>,
         taps: Option<TapFactory>,
     ) -> Self {
-        Self { dialing: Arc::new(MtlsDialer { port: Port::Raft, network, identity, clock, metrics, taps }), trust }
+        Self { mtls: Arc::new(MtlsDialer { port: Port::Raft, network, identity, clock, metrics, taps }), trust }
     }
 
     /// Connects to server `node` at `host:port`. If the peer's certificate is rejected, the error contains a
     /// [`PeerRefusal`].
     pub async fn connect(&self, node: NodeId, address: &str) -> io::Result<RevocableStream<TlsStream<BoxedStream>>> {
-        self.dialing.connect(Arc::new(MemberVerifier::new(self.trust.clone(), Some(node))), address).await
+        self.mtls.connect(Arc::new(MemberVerifier::new(self.trust.clone(), Some(node))), address).await
     }
 }
 
@@ -86,11 +86,13 @@ impl MtlsDialer {
         address: &str,
     ) -> io::Result<RevocableStream<TlsStream<BoxedStream>>> {
         let connecting = self.network.connect(address);
-        let within = if self.port == Port::Raft { RAFT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
-        let stream = timeout(within, connecting).await.map_err(timed_out)??;
+        let connect_timeout = if self.port == Port::Raft { RAFT_CONNECT_TIMEOUT } else { CONNECT_TIMEOUT };
+        let stream = timeout(connect_timeout, connecting).await.map_err(timed_out)??;
+
         let config = mutual_client(self.identity.clone(), rule.clone(), &self.clock);
         let handshake = TlsConnector::from(config).connect(placeholder_server_name(), stream);
         let stream = timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(explain)?;
+
         let peer = PeerConnection::from_session(stream.get_ref().1, rule, PeerSide::Server, &self.clock)?;
         if let Some(not_after) = peer.server.expired_at(self.clock.now()) {
             warn!(server = %peer.server.id, %not_after, "a peer server was accepted although its certificate has \
@@ -98,6 +100,7 @@ impl MtlsDialer {
                 one");
             self.metrics.count_expired_peer();
         }
+
         Ok(RevocableStream::new(stream, peer.wait_until_invalid(), self.taps.as_ref().map(|taps| taps(self.port))))
     }
 }

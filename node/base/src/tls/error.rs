@@ -39,6 +39,7 @@ pub(super) fn explain(error: io::Error) -> io::Error {
     if let Some(refusal) = PeerRefusal::find_in(&error) {
         return io::Error::new(error.kind(), refusal.clone());
     }
+
     match find_cause::<rustls::Error>(&error) {
         Some(tls) => io::Error::new(error.kind(), TlsFailure::Protocol(readable_message(tls))),
         None => error,

@@ -36,7 +36,7 @@ const FILE_BYTES_MAX: usize = 256 << 10;
 /// first certificate is set.
 #[derive(Debug, Default)]
 pub struct ServerIdentity {
-    shown: ArcSwapOption<ActiveCertificate>,
+    active: ArcSwapOption<ActiveCertificate>,
 }
 
 #[derive(Debug)]
@@ -90,31 +90,34 @@ impl ServerIdentity {
         let no_certificate = || CertificateFileError::NoCertificate(files.chain.clone());
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect();
         let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or_else(no_certificate)?;
+
         let Validity { not_before: from, not_after: until } = validity(&chain[0]).ok_or_else(no_certificate)?;
-        let file_validity = chain.iter().filter_map(|it| validity(it)).min_by_key(|it| it.not_after);
+        let file_validity = chain.iter().filter_map(|der| validity(der)).min_by_key(|period| period.not_after);
         if !(from..=until).contains(&now) {
             let error = CertificateFileError::OutsideValidity { path: files.chain.clone(), from, until };
-            if self.shown.load().is_some() {
+            if self.active.load().is_some() {
                 return Err(error);
             }
             // Raft and the agents do not use this certificate, so it must not prevent a restart.
             log::warn!(%error, "HTTPS clients will reject this server; replace the certificate");
         }
+
         let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).ok().map(Zeroizing::new);
-        let signing = key.and_then(|key| any_supported_type(&key).ok());
-        let key = CertifiedKey::new(chain, signing.ok_or_else(|| CertificateFileError::NoKey(files.key.clone()))?);
+        let signing_key = key.and_then(|key| any_supported_type(&key).ok());
+        let key = CertifiedKey::new(chain, signing_key.ok_or_else(|| CertificateFileError::NoKey(files.key.clone()))?);
         key.keys_match().map_err(|error| match error {
             rustls::Error::InconsistentKeys(_) => CertificateFileError::Mismatch(files.clone()),
             _ => no_certificate(),
         })?;
+
         let has_changed = self.key().is_none_or(|previous| previous.cert != key.cert);
-        self.shown.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: None, file_validity })));
+        self.active.store(Some(Arc::new(ActiveCertificate { key: Arc::new(key), facts: None, file_validity })));
         Ok(has_changed)
     }
 
     /// Returns the validity of the certificate in an operator's chain that expires first.
     pub fn file_validity(&self) -> Option<Validity> {
-        self.shown.load().as_ref()?.file_validity
+        self.active.load().as_ref()?.file_validity
     }
 
     /// Sets the certificate for all later handshakes.
@@ -122,12 +125,14 @@ impl ServerIdentity {
         let chain = pem::decode_certificates(&credential.chain_pem)?;
         let first = chain.first().ok_or(IdentityError::Empty)?;
         let facts = CertificateFacts::read(first.as_bytes())?;
+
         // Pass the key by reference, because rustls does not zeroize key bytes that it owns.
         let pkcs8 = PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(credential.key.expose_pkcs8()));
-        let signing = any_supported_type(&pkcs8).map_err(IdentityError::Key)?;
-        let key = CertifiedKey::new(chain.iter().map(certificate).collect(), signing);
+        let signing_key = any_supported_type(&pkcs8).map_err(IdentityError::Key)?;
+        let key = CertifiedKey::new(chain.iter().map(certificate).collect(), signing_key);
         key.keys_match().map_err(IdentityError::Key)?;
-        self.shown.store(Some(Arc::new(ActiveCertificate {
+
+        self.active.store(Some(Arc::new(ActiveCertificate {
             key: Arc::new(key),
             facts: Some(facts),
             file_validity: None,
@@ -137,7 +142,7 @@ impl ServerIdentity {
 
     /// Returns the parsed certificate that is currently presented, which may differ from the one on disk.
     pub fn facts(&self) -> Option<CertificateFacts> {
-        self.shown.load().as_ref().and_then(|shown| shown.facts.clone())
+        self.active.load().as_ref().and_then(|active| active.facts.clone())
     }
 
     /// Returns the key ID of the issuing CA, taken from the second certificate in the chain.
@@ -163,7 +168,7 @@ impl ServerIdentity {
     }
 
     fn key(&self) -> Option<Arc<CertifiedKey>> {
-        self.shown.load().as_ref().map(|shown| shown.key.clone())
+        self.active.load().as_ref().map(|active| active.key.clone())
     }
 }
 
@@ -179,7 +184,7 @@ impl ResolvesClientCert for ServerIdentity {
     }
 
     fn has_certs(&self) -> bool {
-        self.shown.load().is_some()
+        self.active.load().is_some()
     }
 }
 
@@ -204,13 +209,14 @@ mod tests {
     };
 
     #[test]
-    fn nothing_is_shown_before_the_first_certificate_and_a_bad_one_changes_nothing() {
+    fn identity_starts_empty_and_ignores_invalid_credentials() {
         let identity = ServerIdentity::default();
         assert!(!identity.has_certs() && identity.facts().is_none());
 
         let ca = ServerCa::new(1, "dc1");
         identity.set_credential(&ca.server(1)).unwrap();
         let serial = identity.facts().unwrap().serial;
+
         let other_key = ServerCredential { key: AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap(), ..ca.server(1) };
         assert!(matches!(identity.set_credential(&other_key), Err(IdentityError::Key(_))));
         let empty = ServerCredential { chain_pem: String::new(), ..ca.server(1) };
@@ -219,9 +225,10 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_prints_no_key_bytes() {
+    fn debug_output_contains_no_key_bytes() {
         let credential = ServerCa::new(1, "dc1").server(1);
         let printed = format!("{:?} {credential:?}", showing(&credential));
+
         let secret = credential.key.expose_pkcs8();
         let numbers = format!("{:?}", &secret[40..56]);
         let digits: String = secret[40..56].iter().map(|byte| format!("{byte:02x}")).collect();

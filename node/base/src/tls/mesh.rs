@@ -78,6 +78,7 @@ impl AdmissionRule for MeshVerifier {
     fn admit(&self, presented: &[CertificateDer<'_>], now: Timestamp, side: PeerSide) -> Result<(), PeerRefusal> {
         let usage = if side == PeerSide::Server { Usage::Server } else { Usage::Client };
         let trust = self.trust.borrow();
+
         let verified = MeshPeer::read(chain(presented), usage, trust.generation()).and_then(|peer| {
             trust.verify(&peer, now)?;
             self.expected.as_ref().map_or(Ok(()), |expected| expected.check(&peer.id, &trust))
@@ -122,6 +123,7 @@ async fn establish(
 ) -> io::Result<(BoxedRelayStream, MeshPeer)> {
     let stream =
         timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(timed_out)?.map_err(extract_verifier_reason)?.into();
+
     let presented = chain(stream.get_ref().1.peer_certificates().unwrap_or_default());
     let peer = MeshPeer::read(presented, usage, generation).map_err(io::Error::other)?;
     Ok((Box::new(stream), peer))
@@ -129,10 +131,10 @@ async fn establish(
 
 /// The mTLS state of one workload: the certificate that it presents and the peers that it trusts.
 pub struct MeshTls {
-    shown: Arc<ServerIdentity>,
+    identity: Arc<ServerIdentity>,
     trust: watch::Sender<MeshTrust>,
     clock: TlsClock,
-    accepting: Arc<ServerConfig>,
+    server_config: Arc<ServerConfig>,
 }
 
 /// Opens mTLS connections to one upstream service.
@@ -147,17 +149,20 @@ impl MeshTls {
     /// Creates an empty mTLS state. Handshakes fail until both [`Self::set_identity`] and [`Self::update_trust`] have
     /// been called.
     pub fn new(clock: TlsClock) -> Self {
-        let (shown, trust) = (Arc::new(ServerIdentity::default()), watch::Sender::new(MeshTrust::default()));
-        let anybody = Arc::new(MeshVerifier { trust: trust.subscribe(), expected: None });
-        let mut accepting = ServerConfig::clone(&mutual_server(shown.clone(), anybody, &clock));
+        let identity = Arc::new(ServerIdentity::default());
+        let trust = watch::Sender::new(MeshTrust::default());
+
+        let any_trusted_peer = Arc::new(MeshVerifier { trust: trust.subscribe(), expected: None });
+        let mut server_config = ServerConfig::clone(&mutual_server(identity.clone(), any_trusted_peer, &clock));
         // Disable ALPN, because the client and the service choose the application protocol, not the proxy.
-        accepting.alpn_protocols.clear();
-        Self { shown, trust, clock, accepting: Arc::new(accepting) }
+        server_config.alpn_protocols.clear();
+
+        Self { identity, trust, clock, server_config: Arc::new(server_config) }
     }
 
     /// Sets the certificate for later handshakes, and the trust domain that it belongs to.
     pub fn set_identity(&self, credential: &ServerCredential, trust_domain: TrustDomain) -> Result<(), IdentityError> {
-        self.shown.set_credential(credential)?;
+        self.identity.set_credential(credential)?;
         self.trust.send_if_modified(|trust| trust.set_own(trust_domain));
         Ok(())
     }
@@ -170,26 +175,30 @@ impl MeshTls {
     /// Completes the handshake with a client from the local or a federated trust domain.
     pub async fn accept(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
-        establish(TlsAcceptor::from(self.accepting.clone()).accept(stream), Usage::Client, generation).await
+        establish(TlsAcceptor::from(self.server_config.clone()).accept(stream), Usage::Client, generation).await
     }
 
     /// Creates a dialer that accepts only `expected`. The SNI selects a gateway's route, and is not verified.
     pub fn dialer(&self, expected: ExpectedPeer, sni: Option<SniName>) -> MeshDialer {
         let verifier = Arc::new(MeshVerifier { trust: self.trust.subscribe(), expected: Some(expected) });
-        let mut config = ClientConfig::clone(&mutual_client(self.shown.clone(), verifier, &self.clock));
+        let mut config = ClientConfig::clone(&mutual_client(self.identity.clone(), verifier, &self.clock));
         config.alpn_protocols.clear();
         config.enable_sni = sni.is_some();
+
         let server_name = sni.map_or_else(placeholder_server_name, SniName::into_server_name);
         MeshDialer { config: Arc::new(config), server_name, trust: self.trust.subscribe() }
     }
 
     /// Waits until the peer of an open connection is no longer trusted, and returns the reason.
     pub async fn wait_until_distrusted(&self, peer: &MeshPeer) -> String {
-        let (mut changes, mut verified_at) = (self.trust.subscribe(), peer.generation());
+        let mut changes = self.trust.subscribe();
+        let mut verified_at = peer.generation();
+
         loop {
             if let Err(reason) = changes.borrow_and_update().verify_again(peer, &mut verified_at, self.clock.now()) {
                 return reason;
             }
+
             // Cannot fail, because `self` holds the sender.
             let _ = changes.changed().await;
         }
@@ -201,13 +210,8 @@ impl MeshDialer {
     /// certificate.
     pub async fn connect(&self, stream: BoxedRelayStream) -> io::Result<(BoxedRelayStream, MeshPeer)> {
         let generation = self.trust.borrow().generation();
-        establish(
-            TlsConnector::from(self.config.clone()).connect(self.server_name.clone(), stream),
-            Usage::Server,
-            generation,
-        )
-        .await
-        .map_err(|error| self.explain_missing_route(error))
+        let handshake = TlsConnector::from(self.config.clone()).connect(self.server_name.clone(), stream);
+        establish(handshake, Usage::Server, generation).await.map_err(|error| self.explain_missing_route(error))
     }
 
     fn explain_missing_route(&self, error: io::Error) -> io::Error {

@@ -222,6 +222,7 @@ impl PeerRefusal {
         if let Some(refusal) = inner.downcast_ref() {
             return Some(refusal);
         }
+
         match inner.downcast_ref::<rustls::Error>()? {
             rustls::Error::InvalidCertificate(rustls::CertificateError::Other(other)) | rustls::Error::Other(other) => {
                 other.0.downcast_ref()
@@ -239,6 +240,7 @@ impl From<PeerRefusal> for rustls::Error {
         let is_outside =
             matches!(refusal, PeerRefusal::UnknownDatacenter { .. } | PeerRefusal::DatacenterClusterMismatch { .. });
         let refusal = rustls::OtherError(Arc::new(refusal));
+
         if is_outside {
             Self::Other(refusal)
         } else {

@@ -12,7 +12,8 @@ use super::{dialer::ServerDialer, peer::PeerIdentity};
 
 impl Dialer for ServerDialer {
     fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
-        let (dialer, address) = (self.clone(), address.to_owned());
+        let dialer = self.clone();
+        let address = address.to_owned();
         Box::pin(async move {
             let stream = dialer.connect(node, &address).await?;
             Ok(Box::new(stream) as BoxedStream)
@@ -29,6 +30,7 @@ pub fn attach_peer_server(mut request: Request<()>) -> Result<Request<()>, Statu
             "the connecting peer did not present a carrack server's certificate as its client certificate",
         )
     })?;
+
     request.extensions_mut().insert(PeerServer { node: server.node });
     Ok(request)
 }
@@ -51,8 +53,8 @@ mod tests {
         let mut request = Request::new(());
         let server = Some(Arc::new(ServerCa::new(1, "dc1").id(3)));
         request.extensions_mut().insert(PeerIdentity { server, ..PeerIdentity::unauthenticated(address) });
-        let named = attach_peer_server(request).unwrap();
-        assert_eq!(named.extensions().get(), Some(&PeerServer { node: NodeId(3) }));
+        let intercepted = attach_peer_server(request).unwrap();
+        assert_eq!(intercepted.extensions().get(), Some(&PeerServer { node: NodeId(3) }));
 
         let mut request = Request::new(());
         request.extensions_mut().insert(PeerIdentity::unauthenticated(address));

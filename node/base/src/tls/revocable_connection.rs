@@ -26,16 +26,20 @@ use super::{
 /// effect only while the stream is being read.
 pub struct RevocableStream<S> {
     inner: S,
-    end: Option<Pin<Box<dyn Future<Output = io::Error> + Send>>>,
-    has_ended: bool,
+    termination: Option<Pin<Box<dyn Future<Output = io::Error> + Send>>>,
+    is_terminated: bool,
     tap: Option<Tap>,
 }
 
 impl<S> RevocableStream<S> {
-    /// Wraps a stream so that it fails with the error from `end` once that future completes. Data written to the stream
-    /// is also copied to `tap`, the simulator's plaintext observer.
-    pub(super) fn new(inner: S, end: impl Future<Output = io::Error> + Send + 'static, tap: Option<Tap>) -> Self {
-        Self { inner, end: Some(Box::pin(end)), has_ended: false, tap }
+    /// Wraps a stream so that it fails with the error from `termination` once that future completes. Data written to
+    /// the stream is also copied to `tap`, the simulator's plaintext observer.
+    pub(super) fn new(
+        inner: S,
+        termination: impl Future<Output = io::Error> + Send + 'static,
+        tap: Option<Tap>,
+    ) -> Self {
+        Self { inner, termination: Some(Box::pin(termination)), is_terminated: false, tap }
     }
 
     pub fn inner(&self) -> &S {
@@ -50,16 +54,18 @@ impl<S> RevocableStream<S> {
     fn write_to_tap(&mut self, slices: &[io::IoSlice<'_>], mut sent: usize) {
         let Some(tap) = &mut self.tap else { return };
         for slice in slices {
-            let shown = sent.min(slice.len());
-            tap(&slice[..shown]);
-            sent -= shown;
+            let length = sent.min(slice.len());
+            tap(&slice[..length]);
+            sent -= length;
         }
     }
 
-    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
-        let Some(end) = &mut self.end else { return Poll::Pending };
-        let error = ready!(end.as_mut().poll(context));
-        (self.end, self.has_ended) = (None, true);
+    fn poll_termination(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        let Some(termination) = &mut self.termination else { return Poll::Pending };
+        let error = ready!(termination.as_mut().poll(context));
+
+        self.termination = None;
+        self.is_terminated = true;
         Poll::Ready(error)
     }
 }
@@ -70,21 +76,23 @@ impl<S: AsyncRead + Unpin> AsyncRead for RevocableStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.has_ended {
+        if self.is_terminated {
             return Poll::Ready(Err(closed_error()));
         }
-        if let Poll::Ready(error) = self.poll_end(context) {
+        if let Poll::Ready(error) = self.poll_termination(context) {
             return Poll::Ready(Err(error));
         }
+
         Pin::new(&mut self.inner).poll_read(context, buffer).map_err(explain)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for RevocableStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        if self.has_ended {
+        if self.is_terminated {
             return Poll::Ready(Err(closed_error()));
         }
+
         let sent = ready!(Pin::new(&mut self.inner).poll_write(context, bytes))?;
         self.write_to_tap(&[io::IoSlice::new(bytes)], sent);
         Poll::Ready(Ok(sent))
@@ -95,9 +103,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for RevocableStream<S> {
         context: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        if self.has_ended {
+        if self.is_terminated {
             return Poll::Ready(Err(closed_error()));
         }
+
         let sent = ready!(Pin::new(&mut self.inner).poll_write_vectored(context, slices))?;
         self.write_to_tap(slices, sent);
         Poll::Ready(Ok(sent))
@@ -154,14 +163,17 @@ impl PeerConnection {
         let mut changes = self.rule.changes();
         // Verify once immediately, in case the trust data changed between the handshake and this subscription.
         changes.mark_changed();
+
         let expiry = wait_for_expiry(&self.server, &self.clock);
         tokio::pin!(expiry);
+
         loop {
             tokio::select! {
                 biased;
                 () = &mut expiry => return aborted(&PeerRefusal::expired(&self.server)),
                 changed = changes.changed() => if changed.is_err() { std::future::pending::<()>().await },
             }
+
             if let Err(refusal) = self.rule.verify(&self.presented, self.clock.now(), self.side) {
                 return aborted(&refusal);
             }

@@ -50,12 +50,13 @@ impl TrustedServers {
         if self.keys.get(&node).is_some_and(|keys| keys.contains(key)) {
             return true;
         }
+
         match self.certified_from.get(&node) {
             Some(recorded) => not_before > *recorded,
             // Node IDs are assigned in ascending order, so a higher ID belongs to a server that joined later.
             None => {
-                let known = self.certified_from.keys().next_back().max(self.removed.last());
-                known.is_some_and(|last| node > *last) && !self.keys.contains_key(&node)
+                let highest_known = self.certified_from.keys().next_back().max(self.removed.last());
+                highest_known.is_some_and(|highest| node > *highest) && !self.keys.contains_key(&node)
             }
         }
     }
@@ -95,6 +96,7 @@ impl ServerTrust {
         if self.current.load().as_ref().is_some_and(|trust| trust.servers == servers) {
             return Ok(());
         }
+
         let anchors = servers.roots.iter().map(anchor).collect::<Result<_, _>>()?;
         self.current.store(Some(Arc::new(ClusterTrust { servers, anchors })));
         self.changes.send_modify(|count| *count += 1);

@@ -58,9 +58,9 @@ impl MemberVerifier {
         side: PeerSide,
     ) -> Option<Result<VerifiedServer, PeerRefusal>> {
         let (facts, id) = read_server(presented, side).ok()?;
-        let is_known = trust.servers.has_recorded_key(id.node, &facts.public_key_digest());
+        let is_recorded = trust.servers.has_recorded_key(id.node, &facts.public_key_digest());
         let acceptance = Acceptance::RecordedKey { not_after: facts.not_after };
-        is_known.then(|| self.check_id(trust, &id).map(|()| VerifiedServer { id, acceptance }))
+        is_recorded.then(|| self.check_id(trust, &id).map(|()| VerifiedServer { id, acceptance }))
     }
 
     fn check_id(&self, trust: &ClusterTrust, id: &ServerId) -> Result<(), PeerRefusal> {
@@ -69,9 +69,11 @@ impl MemberVerifier {
             return Err(PeerRefusal::OtherCluster { found: id.cluster, expected: servers.cluster });
         }
         if id.datacenter != servers.datacenter {
-            let (found, expected) = (id.datacenter.clone(), servers.datacenter.clone());
+            let found = id.datacenter.clone();
+            let expected = servers.datacenter.clone();
             return Err(PeerRefusal::OtherDatacenter { found, expected });
         }
+
         if servers.removed.contains(&id.node) {
             return Err(PeerRefusal::Removed { node: id.node });
         }
@@ -94,8 +96,10 @@ impl PeerRule for MemberVerifier {
             Ok(verdict) => verdict,
             Err(refusal) => return self.verify_key(&trust, presented, side).unwrap_or(Err(refusal)),
         };
+
         let (facts, id) = read_server(presented, side)?;
         self.check_id(&trust, &id)?;
+
         let not_after = facts.not_after;
         let acceptance = match verdict {
             ChainVerdict::Valid => Acceptance::Certificate { not_after },
@@ -127,12 +131,14 @@ pub(super) fn verify_chain(
     if presented.len() > CHAIN_LENGTH_MAX {
         return Err(PeerRefusal::ChainTooLong { count: presented.len(), count_max: CHAIN_LENGTH_MAX });
     }
-    let (first, others) = presented.split_first().ok_or_else(|| bad_chain("no certificate was presented"))?;
-    let certificate = EndEntityCert::try_from(first).map_err(|error| bad_chain(&path_error(&error)))?;
+
+    let (leaf, intermediates) = presented.split_first().ok_or_else(|| bad_chain("no certificate was presented"))?;
+    let certificate = EndEntityCert::try_from(leaf).map_err(|error| bad_chain(&path_error(&error)))?;
     let verify_at = |time| {
         let algorithms = signature_algorithms().all;
-        certificate.verify_for_usage(algorithms, anchors, others, time, side.usage(), None, None).map(drop)
+        certificate.verify_for_usage(algorithms, anchors, intermediates, time, side.usage(), None, None).map(drop)
     };
+
     let mut time = unix(now);
     let mut verified = verify_at(time);
     // Accept a certificate that is not valid yet by verifying it as of its `not_before`. The CA has already signed it,
@@ -143,6 +149,7 @@ pub(super) fn verify_chain(
         time = not_before;
         verified = verify_at(time);
     }
+
     match verified {
         Ok(()) => Ok(ChainVerdict::Valid),
         Err(webpki::Error::CertExpired { not_after, .. }) => {
@@ -162,11 +169,12 @@ pub(super) fn read_server(
     presented: &[CertificateDer<'_>],
     side: PeerSide,
 ) -> Result<(CertificateFacts, ServerId), PeerRefusal> {
-    let first = presented.first().ok_or_else(|| bad_chain("no certificate was presented"))?;
-    let facts = CertificateFacts::read(first).map_err(PeerRefusal::Unreadable)?;
+    let leaf = presented.first().ok_or_else(|| bad_chain("no certificate was presented"))?;
+    let facts = CertificateFacts::read(leaf).map_err(PeerRefusal::Unreadable)?;
     if !facts.purposes.contains(&side.purpose()) {
         return Err(bad_chain(&format!("the certificate lacks the extended key usage {}", side.purpose())));
     }
+
     let id = match facts.uris.as_slice() {
         [uri] => uri.parse().ok(),
         _ => None,
@@ -188,6 +196,7 @@ pub(super) fn verify_for_client(
     now: Timestamp,
 ) -> Result<VerifiedServer, PeerRefusal> {
     let (facts, id) = read_server(presented, PeerSide::Server)?;
+
     // A client may trust several clusters, so use only the roots of the server's own cluster.
     let anchors: Vec<TrustAnchor<'_>> =
         anchors.iter().filter(|(_, root)| is_root_of(root, &id.cluster)).map(|(anchor, _)| anchor.clone()).collect();
@@ -197,6 +206,7 @@ pub(super) fn verify_for_client(
             id.cluster
         )));
     }
+
     match verify_chain(presented, &anchors, now, PeerSide::Server)? {
         ChainVerdict::Valid => {
             Ok(VerifiedServer { id, acceptance: Acceptance::Certificate { not_after: facts.not_after } })

@@ -18,7 +18,7 @@ use crate::{
 /// Dials the servers of other datacenters.
 #[derive(Clone)]
 pub struct WanDialer {
-    dialing: Arc<MtlsDialer>,
+    mtls: Arc<MtlsDialer>,
     trust: Arc<WanTrust>,
     refuses_revoked: bool,
 }
@@ -33,8 +33,8 @@ impl WanDialer {
         metrics: Arc<Metrics>,
         taps: Option<TapFactory>,
     ) -> Self {
-        let dialing = Arc::new(MtlsDialer { port: Port::Wan, network, identity, clock, metrics, taps });
-        Self { dialing, trust, refuses_revoked: false }
+        let mtls = Arc::new(MtlsDialer { port: Port::Wan, network, identity, clock, metrics, taps });
+        Self { mtls, trust, refuses_revoked: false }
     }
 
     /// Returns a dialer that rejects revoked servers. Replication must not use it: if a datacenter's only server
@@ -54,14 +54,14 @@ impl WanDialer {
     /// a [`PeerRefusal`](super::peer::PeerRefusal). The connection is closed when the peer's certificate expires or is
     /// no longer trusted.
     pub async fn connect(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
-        Ok(Box::new(self.dialing.connect(self.verifier(datacenter), address).await?))
+        Ok(Box::new(self.mtls.connect(self.verifier(datacenter), address).await?))
     }
 
     /// Like [`Self::connect`], but also waits for the server's first bytes, which an HTTP/2 server sends unprompted. In
     /// TLS 1.3, a client learns only after its handshake that the server has rejected its certificate. In that case the
     /// error contains a [`TlsFailure`](super::error::TlsFailure).
     pub async fn connect_confirmed(&self, datacenter: &Name, address: &str) -> io::Result<BoxedStream> {
-        let mut stream = self.dialing.connect(self.verifier(datacenter), address).await?;
+        let mut stream = self.mtls.connect(self.verifier(datacenter), address).await?;
         let first_bytes = timeout(HANDSHAKE_TIMEOUT, stream.inner_mut().fill_buf()).await.map_err(timed_out)?;
         first_bytes.map_err(explain_wan_rejection)?;
         Ok(Box::new(stream))

@@ -20,6 +20,7 @@ pub fn attach_peer_datacenter(mut request: Request<()>) -> Result<Request<()>, S
             "the connecting peer did not present a carrack server's certificate as its client certificate",
         )
     })?;
+
     request.extensions_mut().insert(PeerDatacenter { server: (*server).clone() });
     Ok(request)
 }
@@ -45,9 +46,9 @@ mod tests {
 
         let server = ServerCa::new(2, "dc2").id(3);
         let mut request = Request::new(());
-        let shown = Some(Arc::new(server.clone()));
-        request.extensions_mut().insert(PeerIdentity { server: shown, ..PeerIdentity::unauthenticated(address) });
-        let named = attach_peer_datacenter(request).unwrap();
-        assert_eq!(named.extensions().get(), Some(&PeerDatacenter { server }));
+        let presented = Some(Arc::new(server.clone()));
+        request.extensions_mut().insert(PeerIdentity { server: presented, ..PeerIdentity::unauthenticated(address) });
+        let intercepted = attach_peer_datacenter(request).unwrap();
+        assert_eq!(intercepted.extensions().get(), Some(&PeerDatacenter { server }));
     }
 }

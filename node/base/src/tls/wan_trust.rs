@@ -97,7 +97,8 @@ struct DatacenterAnchors {
 impl WanTrust {
     /// Creates the trust data for a server of `datacenter` and `cluster`. Initially no other datacenter is trusted.
     pub fn new(datacenter: Name, cluster: Uuid) -> Self {
-        let (current, changes) = (ArcSwap::default(), watch::Sender::new(0));
+        let current = ArcSwap::default();
+        let changes = watch::Sender::new(0);
         Self { own_datacenter: datacenter, own_cluster: cluster, current, changes }
     }
 
@@ -110,8 +111,10 @@ impl WanTrust {
         if self.current.load().recorded == datacenters {
             return Vec::new();
         }
+
         let mut problems = Vec::new();
         let by_name = self.build_anchors(&datacenters, &mut problems);
+
         self.current.store(Arc::new(Datacenters { recorded: datacenters, by_name }));
         self.changes.send_modify(|count| *count += 1);
         problems
@@ -131,7 +134,8 @@ impl WanTrust {
                 let count_max = DATACENTERS_TRUSTED_MAX;
                 problems.push(WanTrustProblem::TooManyDatacenters { datacenter: name.clone(), count_max });
             } else {
-                let (anchors, servers) = (anchors(datacenter, problems), servers.clone());
+                let anchors = anchors(datacenter, problems);
+                let servers = servers.clone();
                 by_name.insert(name.clone(), DatacenterAnchors { cluster: *cluster, anchors, servers });
             }
         }
@@ -144,6 +148,7 @@ impl WanTrust {
         let ServerId { datacenter, cluster, .. } = server;
         let current = self.current.load();
         let known = current.by_name.get(datacenter);
+
         let expected = match known {
             Some(known) => known.cluster,
             None if *datacenter == self.own_datacenter => self.own_cluster,
@@ -152,9 +157,11 @@ impl WanTrust {
             }
         };
         if expected != *cluster {
-            let (datacenter, found) = (datacenter.clone(), *cluster);
+            let datacenter = datacenter.clone();
+            let found = *cluster;
             return Err(PeerRefusal::DatacenterClusterMismatch { datacenter, found, expected });
         }
+
         match known {
             Some(known) => Ok(known.anchors.clone()),
             None => Err(PeerRefusal::OwnDatacenter { node: server.node, datacenter: datacenter.clone() }),
@@ -177,10 +184,10 @@ impl WanTrust {
     pub(super) fn check_not_revoked(&self, server: &ServerId) -> Result<(), PeerRefusal> {
         let current = self.current.load();
         let mut known = current.recorded.iter().filter(|known| known.name == server.datacenter);
-        match known.any(|known| known.revoked.contains(&server.node)) {
-            true => Err(PeerRefusal::RemoteRevoked { server: server.clone() }),
-            false => Ok(()),
+        if known.any(|known| known.revoked.contains(&server.node)) {
+            return Err(PeerRefusal::RemoteRevoked { server: server.clone() });
         }
+        Ok(())
     }
 
     /// Subscribes to replacements of the trust data.
@@ -198,9 +205,12 @@ impl fmt::Debug for WanTrust {
 fn anchors(datacenter: &TrustedDatacenter, problems: &mut Vec<WanTrustProblem>) -> Vec<TrustAnchor<'static>> {
     let TrustedDatacenter { name, cluster, roots, .. } = datacenter;
     if roots.len() > ROOTS_TRUSTED_MAX {
-        let (datacenter, count, count_max) = (name.clone(), roots.len(), ROOTS_TRUSTED_MAX);
+        let datacenter = name.clone();
+        let count = roots.len();
+        let count_max = ROOTS_TRUSTED_MAX;
         problems.push(WanTrustProblem::TooManyRoots { datacenter, count, count_max });
     }
+
     let mut usable = Vec::new();
     for root in roots.iter().take(ROOTS_TRUSTED_MAX) {
         match root_anchor(root, cluster) {
@@ -221,6 +231,7 @@ fn root_anchor(root: &Der, cluster: &Uuid) -> Result<TrustAnchor<'static>, BadRo
     if !is_root_of(&facts, cluster) {
         return Err(bad(format!("the certificate is not a root of cluster {cluster}")));
     }
+
     anchor(root)
 }
 
@@ -234,14 +245,16 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_root_is_named_and_shuts_out_neither_its_own_nor_another_datacenter() {
+    fn invalid_root_is_reported_and_other_roots_stay_trusted() {
         let [two, three] = [ServerCa::new(2, "dc2"), ServerCa::new(3, "dc3")];
         let trust = WanTrust::new(ServerCa::new(1, "dc1").datacenter, Uuid::from_u128(1));
         let leaf = carrack_authority::x509::pem::decode_certificates(&two.server(1).chain_pem).unwrap().remove(0);
         let junk = Der::from(b"junk".to_vec());
         let mut dc2 = two.as_trusted();
         dc2.roots = vec![junk.clone(), leaf.clone(), three.root.clone(), two.root.clone()];
+
         let problems = trust.replace(vec![dc2, three.as_trusted()]);
+
         let bad: Vec<_> = problems
             .iter()
             .map(|problem| match problem {
@@ -255,17 +268,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unchanged_list_disturbs_no_connection() {
+    fn unchanged_list_does_not_notify_connections() {
         let two = ServerCa::new(2, "dc2");
         let trust = wan_trust(&ServerCa::new(1, "dc1"), &[]);
         let changes = trust.subscribe();
+
         assert_eq!(trust.replace(vec![two.as_trusted()]), []);
         assert_eq!(trust.replace(vec![two.as_trusted()]), []);
+
         assert_eq!(*changes.borrow(), 1);
     }
 
     #[test]
-    fn what_exceeds_a_bound_is_named_and_the_rest_is_trusted() {
+    fn excess_datacenters_and_roots_are_reported_and_ignored() {
         let two = ServerCa::new(2, "dc2");
         let trust = wan_trust(&ServerCa::new(1, "dc1"), &[]);
         let named = |number: usize| TrustedDatacenter {
@@ -273,24 +288,34 @@ mod tests {
             ..two.as_trusted()
         };
         let many: Vec<_> = (0..=DATACENTERS_TRUSTED_MAX).map(named).collect();
-        let (last, count_max) = (many[DATACENTERS_TRUSTED_MAX].name.clone(), DATACENTERS_TRUSTED_MAX);
+        let last = many[DATACENTERS_TRUSTED_MAX].name.clone();
+        let count_max = DATACENTERS_TRUSTED_MAX;
+
         assert_eq!(trust.replace(many), [WanTrustProblem::TooManyDatacenters { datacenter: last, count_max }]);
         assert!(is_trusted(&trust, &two.id(1)));
 
         let roots = vec![two.root.clone(); ROOTS_TRUSTED_MAX + 1];
-        let (count, count_max) = (roots.len(), ROOTS_TRUSTED_MAX);
+        let count = roots.len();
+        let count_max = ROOTS_TRUSTED_MAX;
         let problems = trust.replace(vec![TrustedDatacenter { roots, ..two.as_trusted() }]);
         assert_eq!(problems, [WanTrustProblem::TooManyRoots { datacenter: two.datacenter.clone(), count, count_max }]);
         assert_eq!(trust.anchors_for(&two.id(1)).map(|anchors| anchors.len()), Ok(ROOTS_TRUSTED_MAX));
     }
 
     #[test]
-    fn of_two_clusters_with_one_name_the_first_is_trusted_and_the_own_name_is_nobody_elses() {
-        let (own, two, twin) = (ServerCa::new(1, "dc1"), ServerCa::new(2, "dc2"), ServerCa::new(9, "dc2"));
+    fn duplicate_and_local_datacenter_names_are_not_trusted() {
+        let own = ServerCa::new(1, "dc1");
+        let two = ServerCa::new(2, "dc2");
+        let duplicate = ServerCa::new(9, "dc2");
         let trust = wan_trust(&own, &[]);
-        let problems = trust.replace(vec![own.as_trusted(), two.as_trusted(), twin.as_trusted()]);
-        let (datacenter, cluster) = (two.datacenter.clone(), twin.cluster);
+
+        let problems = trust.replace(vec![own.as_trusted(), two.as_trusted(), duplicate.as_trusted()]);
+
+        let datacenter = two.datacenter.clone();
+        let cluster = duplicate.cluster;
         assert_eq!(problems, [WanTrustProblem::DuplicateName { datacenter, cluster }]);
-        assert!(is_trusted(&trust, &two.id(1)) && !is_trusted(&trust, &twin.id(1)) && !is_trusted(&trust, &own.id(1)));
+        assert!(
+            is_trusted(&trust, &two.id(1)) && !is_trusted(&trust, &duplicate.id(1)) && !is_trusted(&trust, &own.id(1))
+        );
     }
 }

@@ -44,13 +44,16 @@ impl PeerRule for WanVerifier {
         if let Some(expected) = self.expected.as_ref().filter(|expected| **expected != id.datacenter) {
             return Err(PeerRefusal::OtherDatacenter { found: id.datacenter, expected: expected.clone() });
         }
+
         let anchors = self.trust.anchors_for(&id)?;
         let verdict = verify_chain(presented, &anchors, now, side);
         let verdict = verdict.map_err(|refusal| refusal.for_remote_datacenter(&id.datacenter))?;
+
         self.trust.check_not_removed(&id)?;
         if self.refuses_revoked {
             self.trust.check_not_revoked(&id)?;
         }
+
         match verdict {
             ChainVerdict::Valid => {
                 Ok(VerifiedServer { id, acceptance: Acceptance::Certificate { not_after: facts.not_after } })

@@ -78,16 +78,18 @@ pub async fn run_mtls_handshake(
     let clock = TlsClock::new(move || now);
     let acceptor = TlsAcceptor::from(mutual_server(server.identity()?, server.rule(), &clock));
     let connector = TlsConnector::from(mutual_client(client.identity()?, client.rule(), &clock));
-    let (one, other) = duplex(BUFFER_BYTES);
+
+    let (server_stream, client_stream) = duplex(BUFFER_BYTES);
     let (accepted, connected) = tokio::try_join!(
-        acceptor.accept(one).map_err(HandshakeError::ServerSide),
-        connector.connect(placeholder_server_name(), other).map_err(HandshakeError::ClientSide),
+        acceptor.accept(server_stream).map_err(HandshakeError::ServerSide),
+        connector.connect(placeholder_server_name(), client_stream).map_err(HandshakeError::ClientSide),
     )?;
-    let seen_by_server = accepted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
-    let seen_by_client = connected.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+
+    let client_chain = accepted.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+    let server_chain = connected.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     Ok((
-        server.rule().verified(&seen_by_server, now, Usage::Client)?,
-        client.rule().verified(&seen_by_client, now, Usage::Server)?,
+        server.rule().verified(&client_chain, now, Usage::Client)?,
+        client.rule().verified(&server_chain, now, Usage::Server)?,
     ))
 }
 
@@ -129,6 +131,7 @@ impl WorkloadPeerRule {
         let chain: Vec<&[u8]> = presented.iter().map(|certificate| &**certificate).collect();
         let roots: Vec<&[u8]> = self.roots.iter().map(Der::as_bytes).collect();
         let (leaf, intermediates) = chain.split_first().ok_or(ChainError::UriCount { count: 0 })?;
+
         let id = verify_chain(leaf, intermediates, &roots, now, usage)?;
         if id.trust_domain != self.trust_domain {
             return Err(ChainError::Unsuitable {
@@ -136,6 +139,7 @@ impl WorkloadPeerRule {
                 reason: "the certificate belongs to another trust domain",
             });
         }
+
         let presented = chain.iter().map(|der| CertificateFacts::read(der)).collect::<Result<_, _>>()?;
         Ok(VerifiedWorkload { id, presented })
     }
@@ -151,6 +155,7 @@ impl AdmissionRule for WorkloadPeerRule {
             PeerSide::Server => Usage::Server,
             PeerSide::Client => Usage::Client,
         };
+
         let verified = self.verified(presented, now, usage);
         verified.map(drop).map_err(|error| PeerRefusal::Leaf { reason: error.to_string() })
     }

@@ -53,14 +53,15 @@ impl Drop for SigningThreads {
         state.is_stopped = true;
         let abandoned = std::mem::take(&mut state.jobs);
         drop(state);
-        self.queue.filled.notify_all();
+
+        self.queue.jobs_available.notify_all();
         drop(abandoned);
     }
 }
 
 struct Queue {
     state: Mutex<State>,
-    filled: Condvar,
+    jobs_available: Condvar,
     jobs_max: usize,
     threads: usize,
 }
@@ -74,7 +75,7 @@ struct State {
 
 impl Queue {
     fn new(jobs_max: usize, threads: usize) -> Self {
-        Self { state: Mutex::default(), filled: Condvar::new(), jobs_max, threads }
+        Self { state: Mutex::default(), jobs_available: Condvar::new(), jobs_max, threads }
     }
 
     fn push(&self, job: Job) -> Result<(), PoolError> {
@@ -85,36 +86,39 @@ impl Queue {
         if state.jobs.len() >= self.jobs_max {
             return Err(PoolError::Overloaded { jobs: state.jobs.len() });
         }
+
         state.jobs.push_back(job);
-        let is_anyone_idle = state.idle > 0;
+        let has_idle_thread = state.idle > 0;
         drop(state);
-        if is_anyone_idle {
-            self.filled.notify_one();
+
+        if has_idle_thread {
+            self.jobs_available.notify_one();
         }
         Ok(())
     }
 
     fn work(&self) {
-        let mut turn = Vec::with_capacity(BATCH_JOBS_MAX);
-        while self.take(&mut turn) {
+        let mut batch = Vec::with_capacity(BATCH_JOBS_MAX);
+        while self.take(&mut batch) {
             // A job cannot unwind into this thread, because `SigningPool::run` wraps it in `catch_unwind`.
-            turn.drain(..).for_each(|job| job());
+            batch.drain(..).for_each(|job| job());
         }
     }
 
-    /// Waits for jobs and moves this thread's share of them into `turn`. Returns `false` if the pool was stopped.
-    fn take(&self, turn: &mut Vec<Job>) -> bool {
+    /// Waits for jobs and moves this thread's share of them into `batch`. Returns `false` if the pool was stopped.
+    fn take(&self, batch: &mut Vec<Job>) -> bool {
         let mut state = self.lock();
         while state.jobs.is_empty() {
             if state.is_stopped {
                 return false;
             }
             state.idle += 1;
-            state = self.filled.wait(state).expect("no code panics while it holds this lock");
+            state = self.jobs_available.wait(state).expect("no code panics while it holds this lock");
             state.idle -= 1;
         }
+
         let share = state.jobs.len().div_ceil(self.threads).min(BATCH_JOBS_MAX);
-        turn.extend(state.jobs.drain(..share));
+        batch.extend(state.jobs.drain(..share));
         true
     }
 

@@ -13,8 +13,10 @@ pub(super) fn has_low_order(recipient: &str) -> bool {
 /// Decodes the 32-byte point from a Bech32 recipient whose checksum and length have already been validated.
 fn point(recipient: &str) -> Option<[u8; 32]> {
     let symbols = recipient.strip_prefix("age1")?;
+
     let mut bytes = Vec::with_capacity(32);
-    let (mut value, mut bits) = (0u16, 0);
+    let mut value = 0u16;
+    let mut bits = 0;
     for symbol in symbols.bytes().take(symbols.len().checked_sub(CHECKSUM_SYMBOLS)?) {
         let position = SYMBOLS.iter().position(|known| *known == symbol)?;
         value = value << 5 | u16::try_from(position).ok()?;
@@ -25,6 +27,7 @@ fn point(recipient: &str) -> Option<[u8; 32]> {
             value &= (1 << bits) - 1;
         }
     }
+
     bytes.try_into().ok()
 }
 

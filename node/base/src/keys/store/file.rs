@@ -27,10 +27,12 @@ pub struct FileKeyStore {
 impl FileKeyStore {
     /// Opens the key directory, creating it if necessary. Removes temporary files left by a crash.
     pub fn open(directory: &Path) -> Result<Self, KeyStoreError> {
-        let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
-        made.map_err(|source| io_error("create", directory, source))?;
-        let facts = fs::metadata(directory).map_err(|source| io_error("stat", directory, source))?;
-        require_owner_only(directory, &facts.permissions(), DIRECTORY_MODE)?;
+        let created = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
+        created.map_err(|source| io_error("create", directory, source))?;
+
+        let metadata = fs::metadata(directory).map_err(|source| io_error("stat", directory, source))?;
+        require_owner_only(directory, &metadata.permissions(), DIRECTORY_MODE)?;
+
         let store = Self { directory: directory.into() };
         store.remove_temp_files()?;
         Ok(store)
@@ -38,8 +40,8 @@ impl FileKeyStore {
 
     fn remove_temp_files(&self) -> Result<(), KeyStoreError> {
         for name in self.names()? {
-            let is_ours = name.strip_suffix(TEMP_SUFFIX).is_some_and(|slot| slot.parse::<KeySlot>().is_ok());
-            if is_ours {
+            let is_temp_file = name.strip_suffix(TEMP_SUFFIX).is_some_and(|slot| slot.parse::<KeySlot>().is_ok());
+            if is_temp_file {
                 let path = self.directory.join(name);
                 fs::remove_file(&path).map_err(|source| io_error("remove", &path, source))?;
             }
@@ -71,10 +73,12 @@ impl KeyStore for FileKeyStore {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(source) => return Err(io_error("open", &path, source)),
         };
-        let facts = file.metadata().map_err(|source| io_error("stat", &path, source))?;
+
+        let metadata = file.metadata().map_err(|source| io_error("stat", &path, source))?;
         if !matches!(slot, KeySlot::ServerCertificate | KeySlot::AgentCertificate) {
-            require_owner_only(&path, &facts.permissions(), FILE_MODE)?;
+            require_owner_only(&path, &metadata.permissions(), FILE_MODE)?;
         }
+
         let bytes_max = slot.bytes_max();
         read_bytes_from(file, bytes_max).map(Some).map_err(|source| match source.kind() {
             io::ErrorKind::FileTooLarge => KeyStoreError::TooLarge { path, bytes_max },
@@ -84,9 +88,9 @@ impl KeyStore for FileKeyStore {
 
     fn write(&self, slot: KeySlot, bytes: &[u8]) -> Result<(), KeyStoreError> {
         let path = self.path(slot);
-        let new = self.directory.join(format!("{slot}{TEMP_SUFFIX}"));
-        write_synced(&new, bytes).map_err(|source| io_error("write", &new, source))?;
-        fs::rename(&new, &path).map_err(|source| io_error("rename a temporary file to", &path, source))?;
+        let temp_path = self.directory.join(format!("{slot}{TEMP_SUFFIX}"));
+        write_synced(&temp_path, bytes).map_err(|source| io_error("write", &temp_path, source))?;
+        fs::rename(&temp_path, &path).map_err(|source| io_error("rename a temporary file to", &path, source))?;
         self.sync_directory()
     }
 
@@ -122,9 +126,10 @@ fn write_synced(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.sync_all()
 }
 
-fn require_owner_only(path: &Path, permissions: &Permissions, wanted: u32) -> Result<(), KeyStoreError> {
-    let refused = restrict_key(path, permissions).map_err(|source| io_error("restrict access to", path, source))?;
-    refused.map_or(Ok(()), |mode| Err(KeyStoreError::Exposed { path: path.into(), mode, wanted }))
+fn require_owner_only(path: &Path, permissions: &Permissions, required_mode: u32) -> Result<(), KeyStoreError> {
+    let exposed_mode =
+        restrict_key(path, permissions).map_err(|source| io_error("restrict access to", path, source))?;
+    exposed_mode.map_or(Ok(()), |mode| Err(KeyStoreError::Exposed { path: path.into(), mode, wanted: required_mode }))
 }
 
 fn io_error(what: &'static str, path: &Path, source: io::Error) -> KeyStoreError {

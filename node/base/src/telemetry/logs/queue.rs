@@ -30,21 +30,25 @@ impl LogQueue {
     /// Starts the thread that writes to `sink`. `dropped` counts the lines that do not fit or cannot be written.
     pub(super) fn start(mut sink: impl Write + Send + 'static, dropped: Counter) -> io::Result<Arc<Self>> {
         let queue = Arc::new(Self { lines: Mutex::default(), changed: Condvar::new(), dropped });
+
         let shared = queue.clone();
         std::thread::Builder::new().name("carrack-logs".into()).spawn(move || {
             loop {
                 shared.write_next(&mut sink);
             }
         })?;
+
         Ok(queue)
     }
 
     fn write_next(&self, sink: &mut impl Write) {
         let lines = self.changed.wait_while(self.lock(), |lines| lines.waiting.is_empty());
         let line = lines.unwrap_or_else(PoisonError::into_inner).waiting.pop_front().unwrap_or_default();
+
         if sink.write_all(&line).is_err() {
             self.dropped.inc();
         }
+
         self.lock().bytes -= line.len();
         self.changed.notify_all();
     }
@@ -86,13 +90,17 @@ mod tests {
 
     #[test]
     fn a_stalled_reader_blocks_no_writer_and_loses_only_counted_lines() {
-        let ((mut reader, writer), dropped) = (io::pipe().unwrap(), Counter::default());
+        let (mut reader, writer) = io::pipe().unwrap();
+        let dropped = Counter::default();
         let queue = LogQueue::start(writer, dropped.clone()).unwrap();
-        let (line, count) = ([b'x'; 1024], 2 * QUEUE_BYTES_MAX / 1024);
+        let line = [b'x'; 1024];
+        let count = 2 * QUEUE_BYTES_MAX / 1024;
+
         (0..count).for_each(|_| (&*queue).write_all(&line).unwrap());
-        let kept = count - usize::try_from(dropped.get()).unwrap();
-        assert!((count / 2..count).contains(&kept), "{kept}");
-        reader.read_exact(&mut vec![0; kept * line.len()]).unwrap();
+        let queued = count - usize::try_from(dropped.get()).unwrap();
+        assert!((count / 2..count).contains(&queued), "{queued}");
+
+        reader.read_exact(&mut vec![0; queued * line.len()]).unwrap();
         queue.wait_until_empty(Duration::from_secs(60));
         assert_eq!(queue.lock().bytes, 0);
     }

@@ -45,6 +45,7 @@ impl AlertMetrics {
     pub(super) fn register(&self, registry: &mut MetricRegistry) {
         let help = "Problems that `carrack status` reports on this server, by problem code";
         registry.register("problems", help, self.problems.clone());
+
         registry.register(
             "audit_records",
             "Records written to this server's audit log, by log",
@@ -52,6 +53,7 @@ impl AlertMetrics {
         );
         let help = "Audit records that this server dropped while it could not write its audit log";
         registry.register("audit_records_dropped", help, self.dropped_audit_records.clone());
+
         let help = "Compromised or tainted roots that are still in the trust bundle, including the active root";
         registry.register("compromised_roots", help, self.compromised_roots.clone());
         let help = "1 while certificates are issued under a compromised or tainted root";
@@ -59,8 +61,10 @@ impl AlertMetrics {
         let help = "1 while a root rotation has a failing step, has made no progress for 5 minutes, or is paused during a \
              compromise";
         registry.register("rotation_stalled", help, self.rotation_stalled.clone());
+
         let help = "Settings that must be the same on all servers but currently differ";
         registry.register("mismatched_settings", help, self.mismatched_settings.clone());
+
         let help = "1 while this server's last scheduled backup has failed or the next one is overdue";
         registry.register("backup_failing", help, self.backup_failing.clone());
         let help = "Unix time of this server's newest scheduled backup; 0 if there is none";

@@ -28,7 +28,7 @@ pub(super) struct HostMetrics {
     cached: Gauge,
     next_renewal: Gauge,
     requests: Family<LeafRequestLabels, Counter>,
-    made: Counter,
+    issued: Counter,
     renewals: Family<RenewalLabels, Counter>,
     evictions: Family<EvictionLabels, Counter>,
     decisions: Family<DecisionLabels, Counter>,
@@ -42,15 +42,17 @@ impl HostMetrics {
         registry.register("leaf_next_renewal_timestamp_seconds", help, self.next_renewal.clone());
         let help = "Certificate requests from local clients, by cache hit or miss";
         registry.register("leaf_requests", help, self.requests.clone());
-        registry.register("leaves_made", "Leaf certificates issued and added to the cache", self.made.clone());
+        registry.register("leaves_made", "Leaf certificates issued and added to the cache", self.issued.clone());
         registry.register("leaf_renewals", "Renewals of cached certificates, by outcome", self.renewals.clone());
         registry.register(
             "leaf_evictions",
             "Certificates evicted from the leaf cache, by reason",
             self.evictions.clone(),
         );
+
         let help = "Authorization decisions for connections, by verdict and basis";
         registry.register("authorize_decisions", help, self.decisions.clone());
+
         self.init_zero_series();
     }
 
@@ -80,7 +82,7 @@ struct FailureLabels {
 #[derive(Default)]
 pub(super) struct AgentMetrics {
     server: Gauge,
-    heard: Gauge,
+    last_contact: Gauge,
     streams_opened: Counter,
     failovers: Counter,
     issuance_failures: Family<FailureLabels, Counter>,
@@ -88,7 +90,7 @@ pub(super) struct AgentMetrics {
     socket_connections_refused: Counter,
     files_failing: Gauge,
     reload_hooks_failing: Gauge,
-    followed: Family<TopicKindLabels, Gauge>,
+    subscriptions: Family<TopicKindLabels, Gauge>,
     flows: Family<FlowLabels, Counter>,
     /// The client and service pairs that have their own time series.
     known_flows: Mutex<BTreeSet<(String, String)>>,
@@ -100,7 +102,7 @@ impl AgentMetrics {
             "Position (from 1) of the currently connected server in this agent's server list; 0 if there is none";
         registry.register("agent_stream_server", help, self.server.clone());
         let help = "Time of the last message from a server, as a Unix timestamp in seconds; 0 if there has been none";
-        registry.register("agent_server_heard_timestamp_seconds", help, self.heard.clone());
+        registry.register("agent_server_heard_timestamp_seconds", help, self.last_contact.clone());
         registry.register(
             "agent_streams_opened",
             "Update streams that servers have opened for this agent",
@@ -108,6 +110,7 @@ impl AgentMetrics {
         );
         let help = "Failovers from a server that could not sign certificates to one that could";
         registry.register("agent_failovers", help, self.failovers.clone());
+
         let help = "Certificates for workloads that the agent failed to obtain or renew, by reason";
         registry.register("agent_issuance_failures", help, self.issuance_failures.clone());
         let help = "Connections to a server that failed or were refused, by reason";
@@ -115,16 +118,18 @@ impl AgentMetrics {
         // An alert on the rate of a counter misses the first increment unless the series already exists.
         drop(self.issuance_failures.get_or_create(&FailureLabels { reason: "unavailable" }));
         drop(self.server_connection_failures.get_or_create(&FailureLabels { reason: "unreachable" }));
+
         let help = "Certificate directories whose files the agent cannot renew or write";
         registry.register("agent_files_failing", help, self.files_failing.clone());
         let help = "Certificate directories whose last reload hook has failed";
         registry.register("agent_reload_hooks_failing", help, self.reload_hooks_failing.clone());
+
         let help = "Connections that the agent's socket refused because of a connection limit";
         registry.register("agent_socket_connections_refused", help, self.socket_connections_refused.clone());
         registry.register(
             "agent_topics_followed",
             "This agent's subscriptions to server state other than the trust bundle, by kind",
-            self.followed.clone(),
+            self.subscriptions.clone(),
         );
         let help = "Connections and requests that this agent has allowed or denied, by client and service";
         registry.register("agent_flows", help, self.flows.clone());
@@ -169,7 +174,7 @@ impl super::Metrics {
 
     /// Counts a certificate that was issued and added to the leaf cache.
     pub fn count_leaf_cached(&self) {
-        self.host.made.inc();
+        self.host.issued.inc();
     }
 
     /// Counts a renewal of a cached certificate.
@@ -183,9 +188,9 @@ impl super::Metrics {
     }
 
     /// Counts an authorization decision for a connection.
-    pub fn count_decision(&self, is_allowed: bool, ground: DecisionBasis) {
+    pub fn count_decision(&self, is_allowed: bool, basis: DecisionBasis) {
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
-        self.host.decisions.get_or_create(&DecisionLabels { verdict, ground: ground.as_str() }).inc();
+        self.host.decisions.get_or_create(&DecisionLabels { verdict, ground: basis.as_str() }).inc();
     }
 
     /// Counts an agent's authorization decision by client and service. Pairs beyond `FLOWS_MAX` share the time series
@@ -196,6 +201,7 @@ impl super::Metrics {
             let mut known = self.agent.known_flows.lock().unwrap_or_else(PoisonError::into_inner);
             known.contains(&pair) || (known.len() < FLOWS_MAX && known.insert(pair.clone()))
         };
+
         let (source, destination) = if is_known { pair } else { ("other".into(), "other".into()) };
         let verdict = if is_allowed { Verdict::Allowed } else { Verdict::Denied };
         self.agent.flows.get_or_create(&FlowLabels { source, destination, verdict }).inc();
@@ -204,7 +210,7 @@ impl super::Metrics {
     /// Sets the size of the leaf cache and the time of its next renewal.
     pub fn set_leaf_cache_status(&self, cached: usize, next_renewal: Option<Timestamp>) {
         self.host.cached.set(count(cached));
-        self.host.next_renewal.set(next_renewal.map_or(0, |at| signed(at.seconds())));
+        self.host.next_renewal.set(next_renewal.map_or(0, |time| signed(time.seconds())));
     }
 
     /// Counts an update stream that a server has opened for this agent.
@@ -242,9 +248,9 @@ impl super::Metrics {
     /// Updates the gauges for this agent's update stream.
     pub fn set_agent_status(&self, reading: &AgentReading) {
         self.agent.server.set(count(reading.server));
-        self.agent.heard.set(reading.last_contact.map_or(0, |at| signed(at.seconds())));
-        for (kind, followed) in reading.subscriptions {
-            self.agent.followed.get_or_create(&TopicKindLabels { kind }).set(count(followed));
+        self.agent.last_contact.set(reading.last_contact.map_or(0, |time| signed(time.seconds())));
+        for (kind, topics) in reading.subscriptions {
+            self.agent.subscriptions.get_or_create(&TopicKindLabels { kind }).set(count(topics));
         }
     }
 

@@ -41,10 +41,12 @@ impl MeshPeer {
     pub(super) fn read(chain: Vec<Der>, usage: Usage, generation: u64) -> Result<Self, String> {
         let leaf = chain.first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
         let facts = CertificateFacts::read(leaf.as_bytes()).map_err(|error| error.to_string())?;
+
         let [uri] = facts.uris.as_slice() else {
             return Err(ChainError::UriCount { count: facts.uris.len() }.to_string());
         };
         let id = uri.parse().map_err(|error| ChainError::Name(error).to_string())?;
+
         Ok(Self { id, not_after: facts.not_after, chain, serial: facts.serial, usage, generation })
     }
 
@@ -111,6 +113,7 @@ impl MeshTrust {
     /// Verifies a peer against the bundle of the peer's trust domain.
     pub(super) fn verify(&self, peer: &MeshPeer, now: Timestamp) -> Result<(), String> {
         self.check_serial(peer)?;
+
         let roots = self.current.bundles.get(peer.id.trust_domain()).map_or(&[][..], Vec::as_slice);
         let verified = if self.is_own(&peer.id) {
             self.verify_own(peer, roots, now)
@@ -147,14 +150,14 @@ impl MeshTrust {
     /// Verifies a peer in the local trust domain, and requires a path that avoids every revoked CA. The leaf's
     /// authority key identifier proves nothing, because the holder of a stolen issuer key can write any value there.
     fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), String> {
-        let (leaf, above) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
-        let mut above: Vec<&[u8]> = above.iter().map(Der::as_bytes).collect();
+        let (leaf, intermediates) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
+        let mut intermediates: Vec<&[u8]> = intermediates.iter().map(Der::as_bytes).collect();
         let has_revoked_ca = !self.current.revoked_issuers.is_empty() || !self.current.revoked_keys.is_empty();
         let mut revoked = None;
 
         // Overlong chains and unparsable certificates need no filtering here, because `verify_path` rejects them.
-        if self.checks_revocations_of(peer) && has_revoked_ca && above.len() <= INTERMEDIATES_MAX {
-            above.retain(|der| {
+        if self.checks_revocations_of(peer) && has_revoked_ca && intermediates.len() <= INTERMEDIATES_MAX {
+            intermediates.retain(|der| {
                 let key = self.revoked_ca_id(der);
                 revoked = revoked.or(key);
                 key.is_none()
@@ -162,7 +165,7 @@ impl MeshTrust {
         }
 
         let roots: Vec<&[u8]> = roots.iter().map(Der::as_bytes).collect();
-        let verified = verify_path(leaf.as_bytes(), &above, &roots, now, peer.usage).map(drop);
+        let verified = verify_path(leaf.as_bytes(), &intermediates, &roots, now, peer.usage).map(drop);
         verified.map_err(|error| {
             revoked.map_or_else(|| error.to_string(), |key| format!("the issuing CA with key ID {key} is revoked"))
         })
@@ -197,6 +200,7 @@ mod tests {
         merge_revocations(&mut known, BTreeSet::from([3]), 3);
         merge_revocations(&mut known, BTreeSet::new(), 3);
         assert_eq!(known, BTreeSet::from([1, 2, 3]));
+
         merge_revocations(&mut known, BTreeSet::from([3, 4]), 3);
         assert_eq!(known, BTreeSet::from([3, 4]));
     }
