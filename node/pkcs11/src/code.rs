@@ -37,6 +37,7 @@ pub(crate) fn advice(error: &Error) -> &'static str {
     let Error::Pkcs11(code, function) = error else {
         return "the PKCS#11 module's version may be unsupported";
     };
+
     match code {
         RvError::KeyFunctionNotPermitted if matches!(function, Function::EncryptInit | Function::DecryptInit) => {
             "the key needs the attributes CKA_ENCRYPT and CKA_DECRYPT"
@@ -59,6 +60,7 @@ pub(crate) fn advice(error: &Error) -> &'static str {
 /// Returns whether the session, the login or an object handle is no longer valid, so that logging in again may help.
 pub(crate) fn is_session_lost(error: &Error) -> bool {
     use RvError as Code;
+
     let Error::Pkcs11(code, _) = error else { return false };
     matches!(
         code,
@@ -85,16 +87,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_named_as_the_specification_names_them() {
-        let named = |code| describe_error(&Error::Pkcs11(code, Function::SignInit));
-        assert_eq!(named(RvError::SessionHandleInvalid), "C_SignInit: CKR_SESSION_HANDLE_INVALID");
-        assert_eq!(named(RvError::RandomNoRng), "C_SignInit: CKR_RANDOM_NO_RNG");
-        assert_eq!(named(RvError::VendorDefined(0x8000_0001)), "C_SignInit: code 0x80000001");
+    fn return_codes_use_their_pkcs11_names() {
+        let describe = |code| describe_error(&Error::Pkcs11(code, Function::SignInit));
+        assert_eq!(describe(RvError::SessionHandleInvalid), "C_SignInit: CKR_SESSION_HANDLE_INVALID");
+        assert_eq!(describe(RvError::RandomNoRng), "C_SignInit: CKR_RANDOM_NO_RNG");
+        assert_eq!(describe(RvError::VendorDefined(0x8000_0001)), "C_SignInit: code 0x80000001");
     }
 
     #[test]
-    fn a_new_login_is_tried_after_a_lost_one_only() {
+    fn only_session_and_device_errors_count_as_a_lost_session() {
         let is_lost = |code| is_session_lost(&Error::Pkcs11(code, Function::Sign));
+
         for code in [RvError::SessionHandleInvalid, RvError::DeviceRemoved, RvError::UserNotLoggedIn] {
             assert!(is_lost(code), "{code:?}");
         }

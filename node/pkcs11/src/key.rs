@@ -19,7 +19,7 @@ use crate::{
 pub struct HsmKey {
     login: Arc<Login>,
     public: PublicKey,
-    found: Mutex<SessionKeyHandle>,
+    cached: Mutex<SessionKeyHandle>,
 }
 
 /// A private key's object handle, which is valid only in the session that found it.
@@ -32,22 +32,22 @@ struct SessionKeyHandle {
 impl HsmKey {
     /// Creates a key from the handle `private`, which was found in the session with the number `session`.
     pub(crate) fn new(login: Arc<Login>, public: PublicKey, session: u64, private: ObjectHandle) -> Self {
-        Self { login, public, found: Mutex::new(SessionKeyHandle { session, private }) }
+        Self { login, public, cached: Mutex::new(SessionKeyHandle { session, private }) }
     }
 
-    fn handle(&self, opened: &TokenSession) -> Result<ObjectHandle, SessionError> {
-        let mut found = self.found.lock().unwrap_or_else(PoisonError::into_inner);
-        if found.session != opened.number {
-            *found = SessionKeyHandle {
-                session: opened.number,
-                private: search::require_private_key(opened, &self.public)?,
+    fn handle(&self, active: &TokenSession) -> Result<ObjectHandle, SessionError> {
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if cached.session != active.number {
+            *cached = SessionKeyHandle {
+                session: active.number,
+                private: search::require_private_key(active, &self.public)?,
             };
         }
-        Ok(found.private)
+        Ok(cached.private)
     }
 
     fn sign_in_token(&self, message: &[u8]) -> Result<Vec<u8>, HsmError> {
-        self.login.with_session(|opened| search::sign(opened, self.handle(opened)?, self.public.kind, message))
+        self.login.with_session(|active| search::sign(active, self.handle(active)?, self.public.kind, message))
     }
 }
 
@@ -57,9 +57,9 @@ impl Signer for HsmKey {
     }
 
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, SignerError> {
-        let refusal =
+        let to_signer_error =
             |error: HsmError| SignerError { kind: self.public.kind, id: self.public.id, reason: error.to_string() };
-        self.sign_in_token(message).map_err(refusal)
+        self.sign_in_token(message).map_err(to_signer_error)
     }
 }
 

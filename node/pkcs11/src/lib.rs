@@ -1,6 +1,9 @@
 //! Finds, generates and signs with private keys in an HSM over PKCS#11, and encrypts with its AES keys. The keys never
 //! leave the HSM.
 //!
+//! Start reading at [`Hsm`]. Opening it loads the vendor's library (`module`) and logs in to a token (`token`). It
+//! finds key pairs with `search`, and returns each as an [`HsmKey`], which signs.
+//!
 //! Every call may block for as long as the HSM takes, and PKCS#11 has no way to cancel a call. Call from threads that
 //! may block, and apply a timeout there. Calls to one token are serialized.
 

@@ -42,10 +42,12 @@ impl Module {
     pub(crate) fn load(path: &Path) -> Result<Arc<Self>, HsmError> {
         let missing = |error: std::io::Error| HsmError::NoModule { path: path.into(), reason: error.to_string() };
         let path = fs::canonicalize(path).map_err(missing)?;
+
         let mut modules = MODULES.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(loaded) = modules.iter().find(|module| module.path == path) {
             return Ok(Arc::clone(loaded));
         }
+
         let context = start(&path)?;
         let module = Arc::new(Self { path, context, tokens: Mutex::default(), is_broken: AtomicBool::new(false) });
         modules.push(Arc::clone(&module));
@@ -58,8 +60,10 @@ impl Module {
         if let Some(known) = tokens.iter().find(|token| token.label() == label) {
             return Ok(Arc::clone(known));
         }
+
         self.reinitialize_if_broken(&tokens, None);
         self.slot(label)?;
+
         let token = Arc::new(Token::new(Arc::clone(self), label));
         tokens.push(Arc::clone(&token));
         Ok(token)
@@ -84,14 +88,15 @@ impl Module {
         let others = tokens.iter().filter(|token| own.is_none_or(|own| !std::ptr::eq(&***token, own)));
         // Hold the tokens' locks until the function returns, because finalizing the module would close any session
         // opened in the meantime.
-        let unused: Option<Vec<_>> = others.map(|token| token.lock_if_idle()).collect();
-        if unused.is_none() || !self.is_broken.load(Ordering::Relaxed) {
+        let idle_guards: Option<Vec<_>> = others.map(|token| token.lock_if_idle()).collect();
+        if idle_guards.is_none() || !self.is_broken.load(Ordering::Relaxed) {
             return;
         }
-        let ended = self.context.clone().finalize();
-        let started = initialize(&self.context);
-        tracing::warn!(path = %self.path.display(), finalized = ended.is_ok(), initialized = started.is_ok(), "reinitializing a PKCS#11 module that stopped working");
-        self.is_broken.store(started.is_err(), Ordering::Relaxed);
+
+        let finalized = self.context.clone().finalize();
+        let initialized = initialize(&self.context);
+        tracing::warn!(path = %self.path.display(), finalized = finalized.is_ok(), initialized = initialized.is_ok(), "reinitializing a PKCS#11 module that stopped working");
+        self.is_broken.store(initialized.is_err(), Ordering::Relaxed);
     }
 
     /// Returns the slot that currently holds the token with this label.
@@ -100,11 +105,13 @@ impl Module {
             self.record_error(&error);
             not_started(&self.path, &error)
         })?;
-        let (mut suited, mut others) = (Vec::new(), Vec::new());
+
+        let mut matching = Vec::new();
+        let mut others = Vec::new();
         for slot in slots {
             match self.context.get_token_info(slot) {
                 Ok(token) if !token.token_initialized() => {}
-                Ok(token) if token.label() == label => suited.push(slot),
+                Ok(token) if token.label() == label => matching.push(slot),
                 Ok(token) => others.push(format!("`{}`", Redacted::new(token.label()))),
                 Err(error) => {
                     self.record_error(&error);
@@ -112,8 +119,9 @@ impl Module {
                 }
             }
         }
+
         let path = self.path.clone();
-        match suited.as_slice() {
+        match matching.as_slice() {
             [slot] => Ok(*slot),
             [] => Err(HsmError::NoToken {
                 path,
@@ -132,8 +140,8 @@ impl Module {
 }
 
 fn start(path: &Path) -> Result<Pkcs11, HsmError> {
-    let foreign = |error: Error| HsmError::NotPkcs11 { path: path.into(), reason: code::describe_error(&error) };
-    let context = Pkcs11::new(path).map_err(foreign)?;
+    let not_pkcs11 = |error: Error| HsmError::NotPkcs11 { path: path.into(), reason: code::describe_error(&error) };
+    let context = Pkcs11::new(path).map_err(not_pkcs11)?;
     match initialize(&context) {
         Ok(()) => Ok(context),
         Err(error) => Err(not_started(path, &error)),
@@ -144,7 +152,7 @@ fn initialize(context: &Pkcs11) -> Result<(), Error> {
     match context.initialize(CInitializeArgs::new(CInitializeFlags::OS_LOCKING_OK)) {
         // The module may already be initialized through a copy of the library or through a proxy module.
         Err(Error::Pkcs11(RvError::CryptokiAlreadyInitialized, _)) => Ok(()),
-        answer => answer,
+        result => result,
     }
 }
 
@@ -153,10 +161,10 @@ fn not_started(path: &Path, error: &Error) -> HsmError {
 }
 
 fn format_token_list(tokens: &[String]) -> String {
-    let shown = tokens.iter().take(LISTED_TOKENS_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let listed = tokens.iter().take(LISTED_TOKENS_MAX).map(String::as_str).collect::<Vec<_>>().join(", ");
     match tokens.len() {
         0 => "none".into(),
-        count if count > LISTED_TOKENS_MAX => format!("{shown} and {} more", count - LISTED_TOKENS_MAX),
-        _ => shown,
+        count if count > LISTED_TOKENS_MAX => format!("{listed} and {} more", count - LISTED_TOKENS_MAX),
+        _ => listed,
     }
 }

@@ -39,6 +39,7 @@ pub(crate) fn check_length(pin: &str, min: usize, max: usize) -> Result<(), PinD
     let is_range_known = max != 0 && min <= max && min != usize::MAX;
     // Some HSMs take `user:password` as the PIN, and their range may describe only the password.
     let password = pin.split_once(':').map_or(pin, |(_, password)| password);
+
     if is_range_known && (pin.len() < min || password.len() > max) {
         Err(PinDefect::Length { min, max })
     } else {
@@ -65,6 +66,7 @@ mod tests {
         let accepted = ["123", "1234", "123456", "1234567"].map(|pin| check_length(pin, 4, 6).is_ok());
         assert_eq!(accepted, [false, true, true, false]);
         assert_eq!(check_length("user:123456", 4, 6), Ok(()));
+
         for (min, max) in [(0, 0), (8, 0), (8, 6), (usize::MAX, usize::MAX)] {
             assert_eq!(check_length("1234", min, max), Ok(()));
         }

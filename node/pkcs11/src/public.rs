@@ -38,19 +38,24 @@ pub(crate) fn read(
 }
 
 fn spki(attributes: &[Attribute]) -> Option<Vec<u8>> {
-    let value = |wanted| attributes.iter().find(|attribute| attribute.attribute_type() == wanted).and_then(octets);
-    if let Some(whole) = value(AttributeType::PublicKeyInfo) {
-        return Some(whole.to_vec());
+    let value = |attribute_type| {
+        attributes.iter().find(|attribute| attribute.attribute_type() == attribute_type).and_then(octets)
+    };
+    if let Some(encoded) = value(AttributeType::PublicKeyInfo) {
+        return Some(encoded.to_vec());
     }
+
     let kind = attributes.iter().find_map(|attribute| match attribute {
         Attribute::KeyType(kind) => Some(*kind),
         _ => None,
     })?;
     if kind == KeyType::RSA {
-        let (modulus, exponent) = (value(AttributeType::Modulus)?, value(AttributeType::PublicExponent)?);
+        let modulus = value(AttributeType::Modulus)?;
+        let exponent = value(AttributeType::PublicExponent)?;
         let key = der::write(0x30, &[&unsigned(modulus), &unsigned(exponent)]);
         return Some(encode_spki(&[&RSA_ENCRYPTION], &key));
     }
+
     let point = value(AttributeType::EcPoint)?;
     match kind {
         KeyType::EC => Some(encode_spki(&[&EC_PUBLIC_KEY, value(AttributeType::EcParams)?], unwrap_ec_point(point))),
@@ -68,6 +73,7 @@ fn octets(attribute: &Attribute) -> Option<&[u8]> {
         | Attribute::EcPoint(octets) => octets,
         _ => return None,
     };
+
     // Tokens return an empty value for attributes that they do not have.
     (!octets.is_empty()).then_some(octets)
 }
@@ -121,7 +127,7 @@ mod tests {
     const P256: [u8; 10] = [6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 3, 1, 7];
 
     #[test]
-    fn a_point_is_read_with_and_without_its_wrapping_and_searched_in_both_forms() {
+    fn ec_point_is_read_and_searched_with_and_without_its_der_wrapper() {
         let point = [&[4][..], &[7; 64]].concat();
         let wrapped = der::write(4, &[&point]);
         let read = |point: &[u8]| {
@@ -129,14 +135,16 @@ mod tests {
                 [Attribute::KeyType(KeyType::EC), Attribute::EcParams(P256.to_vec()), Attribute::EcPoint(point.into())];
             PublicKey::from_spki(&spki(&attributes).unwrap()).unwrap()
         };
+
         let key = read(&point);
+
         assert_eq!((key.kind, key.subject_public_key()), (KeyKind::EcP256, point.as_slice()));
         assert_eq!(read(&wrapped), key);
         assert_eq!(search_attributes(&key), [Attribute::EcPoint(wrapped), Attribute::EcPoint(point)]);
     }
 
     #[test]
-    fn an_rsa_key_is_searched_by_the_modulus_that_it_was_read_from() {
+    fn rsa_key_is_searched_by_its_modulus() {
         for (bytes, kind) in [(256, KeyKind::Rsa2048), (384, KeyKind::Rsa3072), (512, KeyKind::Rsa4096)] {
             let modulus = vec![0xab; bytes];
             let attributes = [
@@ -144,13 +152,14 @@ mod tests {
                 Attribute::Modulus(modulus.clone()),
                 Attribute::PublicExponent(vec![1, 0, 1]),
             ];
+
             let key = PublicKey::from_spki(&spki(&attributes).unwrap()).unwrap();
             assert_eq!((key.kind, search_attributes(&key)), (kind, vec![Attribute::Modulus(modulus)]));
         }
     }
 
     #[test]
-    fn an_object_that_tells_too_little_has_no_public_key() {
+    fn object_without_key_attributes_has_no_public_key() {
         let private =
             [Attribute::KeyType(KeyType::EC), Attribute::EcParams(P256.to_vec()), Attribute::EcPoint(Vec::new())];
         assert_eq!(spki(&private), None);

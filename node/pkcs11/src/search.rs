@@ -30,18 +30,18 @@ const LISTED_KEYS_MAX: usize = 1024;
 const PROOF: &[u8] = b"carrack: this private key belongs to its public key";
 
 /// Returns up to [`OBJECTS_MAX`] objects with these attributes.
-pub(crate) fn objects(session: &Session, wanted: &[Attribute]) -> Result<Vec<ObjectHandle>, Error> {
-    session.iter_objects(wanted)?.take(OBJECTS_MAX).collect()
+pub(crate) fn objects(session: &Session, template: &[Attribute]) -> Result<Vec<ObjectHandle>, Error> {
+    session.iter_objects(template)?.take(OBJECTS_MAX).collect()
 }
 
 /// Returns the private key with this label. Fails if there are several.
-pub(crate) fn find_private_by_label(opened: &TokenSession, label: &str) -> Result<Option<ObjectHandle>, SessionError> {
-    let wanted = [Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::Label(label.into())];
-    match objects(&opened.session, &wanted)?.as_slice() {
+pub(crate) fn find_private_by_label(active: &TokenSession, label: &str) -> Result<Option<ObjectHandle>, SessionError> {
+    let template = [Attribute::Class(ObjectClass::PRIVATE_KEY), Attribute::Label(label.into())];
+    match objects(&active.session, &template)?.as_slice() {
         [] => Ok(None),
         [key] => Ok(Some(*key)),
         several => Err(SessionError::Known(HsmError::SeveralKeys {
-            token: opened.token.clone(),
+            token: active.token.clone(),
             label: Redacted::new(label).to_string(),
             keys: several.len(),
         })),
@@ -50,75 +50,83 @@ pub(crate) fn find_private_by_label(opened: &TokenSession, label: &str) -> Resul
 
 /// Finds the public key for a private key. Reads it from the private key object itself, or from a public key object
 /// with the same CKA_ID or label.
-pub(crate) fn find_public_key(opened: &TokenSession, private: ObjectHandle) -> Result<Option<PublicKey>, SessionError> {
-    let session = &opened.session;
+pub(crate) fn find_public_key(active: &TokenSession, private: ObjectHandle) -> Result<Option<PublicKey>, SessionError> {
+    let session = &active.session;
     let kind = key_type(session, private)?;
-    let mut tellers = vec![private];
+
+    let mut candidates = vec![private];
     for shared in links(session, private)? {
         for object in objects(session, &[Attribute::Class(ObjectClass::PUBLIC_KEY), shared])? {
             if key_type(session, object)? == kind {
-                tellers.push(object);
+                candidates.push(object);
             }
         }
     }
-    let mut not_accepted = None;
-    for teller in tellers {
-        match public::read(session, teller)? {
-            Some(Ok(key)) if is_pair(opened, private, &key)? => return Ok(Some(key)),
+
+    let mut unsupported = None;
+    for candidate in candidates {
+        match public::read(session, candidate)? {
+            Some(Ok(key)) if is_pair(active, private, &key)? => return Ok(Some(key)),
             Some(Err(reason)) => {
-                not_accepted = Some(HsmError::UnsupportedKey { token: opened.token.clone(), reason });
+                unsupported = Some(HsmError::UnsupportedKey { token: active.token.clone(), reason });
             }
             _ => {}
         }
     }
-    not_accepted.map_or(Ok(None), |error| Err(error.into()))
+
+    unsupported.map_or(Ok(None), |error| Err(error.into()))
 }
 
 /// Finds the private key for a public key. Tries the CKA_ID that carrack assigns, then a search by key value, then a
 /// scan of all keys.
 ///
 /// Only the second step searches by attributes other than class, ID and label, which are all that a YubiHSM supports.
-fn find_private_key(opened: &TokenSession, key: &PublicKey) -> Result<Option<ObjectHandle>, SessionError> {
-    let session = &opened.session;
-    if let Some(private) = linked_private(opened, key, Attribute::Id(key.id.0.into()))? {
+fn find_private_key(active: &TokenSession, key: &PublicKey) -> Result<Option<ObjectHandle>, SessionError> {
+    let session = &active.session;
+    if let Some(private) = linked_private(active, key, Attribute::Id(key.id.0.into()))? {
         return Ok(Some(private));
     }
+
     let by_value = public::search_attributes(key).into_iter().map(|value| (value, true));
     let by_class = [ObjectClass::PUBLIC_KEY, ObjectClass::PRIVATE_KEY].map(|class| (Attribute::Class(class), false));
-    for (wanted, is_optional) in by_value.chain(by_class) {
-        let found = session.iter_objects(&[wanted]).and_then(|found| found.take(LISTED_KEYS_MAX).collect());
+    for (attribute, is_optional) in by_value.chain(by_class) {
+        let found = session.iter_objects(&[attribute]).and_then(|found| found.take(LISTED_KEYS_MAX).collect());
         let found: Vec<ObjectHandle> = match found {
             Err(error) if is_optional && !code::is_session_lost(&error) => continue,
             found => found?,
         };
+
         for object in found {
-            if let Some(private) = private_of_object(opened, key, object)? {
+            if let Some(private) = private_of_object(active, key, object)? {
                 return Ok(Some(private));
             }
         }
     }
+
     Ok(None)
 }
 
 /// Returns the private key that pairs with the PKCS#11 object `object`, if that object holds the public key `key`. The
 /// check is needed because an HSM token may ignore a search attribute and return unrelated objects.
 fn private_of_object(
-    opened: &TokenSession,
+    active: &TokenSession,
     key: &PublicKey,
     object: ObjectHandle,
 ) -> Result<Option<ObjectHandle>, SessionError> {
-    let session = &opened.session;
+    let session = &active.session;
     match public::read(session, object) {
         Ok(Some(Ok(found))) if found == *key => {}
         Err(error) if code::is_session_lost(&error) => return Err(error.into()),
         // Skip unreadable objects, so that another application's key cannot abort the search.
         _ => return Ok(None),
     }
+
     if session.get_attributes(object, &[AttributeType::Class])? == [Attribute::Class(ObjectClass::PRIVATE_KEY)] {
-        return Ok(is_pair(opened, object, key)?.then_some(object));
+        return Ok(is_pair(active, object, key)?.then_some(object));
     }
+
     for link in links(session, object)? {
-        if let Some(private) = linked_private(opened, key, link)? {
+        if let Some(private) = linked_private(active, key, link)? {
             return Ok(Some(private));
         }
     }
@@ -127,13 +135,14 @@ fn private_of_object(
 
 /// Finds the private key that has this CKA_ID or CKA_LABEL and matches `key`.
 fn linked_private(
-    opened: &TokenSession,
+    active: &TokenSession,
     key: &PublicKey,
     link: Attribute,
 ) -> Result<Option<ObjectHandle>, SessionError> {
     let Some(kind) = public::key_type(key.kind).map(|kind| [Attribute::KeyType(kind)]) else { return Ok(None) };
-    for private in objects(&opened.session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), link])? {
-        if key_type(&opened.session, private)? == kind && is_pair(opened, private, key)? {
+
+    for private in objects(&active.session, &[Attribute::Class(ObjectClass::PRIVATE_KEY), link])? {
+        if key_type(&active.session, private)? == kind && is_pair(active, private, key)? {
             return Ok(Some(private));
         }
     }
@@ -145,9 +154,9 @@ fn key_type(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, E
 }
 
 /// Finds the private key for a public key, and fails if there is none.
-pub(crate) fn require_private_key(opened: &TokenSession, key: &PublicKey) -> Result<ObjectHandle, SessionError> {
-    let missing = || HsmError::NoKey { token: opened.token.clone(), kind: key.kind, id: key.id };
-    Ok(find_private_key(opened, key)?.ok_or_else(missing)?)
+pub(crate) fn require_private_key(active: &TokenSession, key: &PublicKey) -> Result<ObjectHandle, SessionError> {
+    let missing = || HsmError::NoKey { token: active.token.clone(), kind: key.kind, id: key.id };
+    Ok(find_private_key(active, key)?.ok_or_else(missing)?)
 }
 
 /// Returns the object's non-empty CKA_ID and CKA_LABEL, which the two objects of a key pair share.
@@ -157,8 +166,8 @@ fn links(session: &Session, object: ObjectHandle) -> Result<Vec<Attribute>, Erro
     Ok(links)
 }
 
-fn is_pair(opened: &TokenSession, private: ObjectHandle, key: &PublicKey) -> Result<bool, SessionError> {
-    match sign(opened, private, key.kind, PROOF) {
+fn is_pair(active: &TokenSession, private: ObjectHandle, key: &PublicKey) -> Result<bool, SessionError> {
+    match sign(active, private, key.kind, PROOF) {
         Ok(signature) => Ok(signature::is_valid(key, PROOF, &signature)),
         // A signature of the wrong length means that the private key has another size.
         Err(SessionError::Known(HsmError::MalformedSignature { .. })) => Ok(false),
@@ -168,20 +177,21 @@ fn is_pair(opened: &TokenSession, private: ObjectHandle, key: &PublicKey) -> Res
 
 /// Signs `message` with a private key in the token.
 pub(crate) fn sign(
-    opened: &TokenSession,
+    active: &TokenSession,
     private: ObjectHandle,
     kind: KeyKind,
     message: &[u8],
 ) -> Result<Vec<u8>, SessionError> {
-    let Some((mechanism, input)) = signature::first_supported(signature::mechanisms(kind), &opened.mechanisms) else {
+    let Some((mechanism, input)) = signature::first_supported(signature::mechanisms(kind), &active.mechanisms) else {
         let needed = signature::mechanisms(kind)
             .iter()
             .map(|(mechanism, _)| mechanism.mechanism_type().to_string())
             .collect::<Vec<_>>();
         let mechanisms = needed.join(", ");
-        return Err(HsmError::NoMechanism { token: opened.token.clone(), work: "sign with", kind, mechanisms }.into());
+        return Err(HsmError::NoMechanism { token: active.token.clone(), work: "sign with", kind, mechanisms }.into());
     };
-    let answer = opened.session.sign(&mechanism, private, &signature::input(kind, input, message))?;
-    signature::to_x509_signature(kind, answer)
-        .ok_or_else(|| HsmError::MalformedSignature { token: opened.token.clone(), kind }.into())
+
+    let raw_signature = active.session.sign(&mechanism, private, &signature::input(kind, input, message))?;
+    signature::to_x509_signature(kind, raw_signature)
+        .ok_or_else(|| HsmError::MalformedSignature { token: active.token.clone(), kind }.into())
 }

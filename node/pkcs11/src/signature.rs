@@ -53,9 +53,9 @@ pub(crate) fn mechanisms(kind: KeyKind) -> Vec<(Mechanism<'static>, MechanismInp
 /// Returns the first of `mechanisms` that the token supports.
 pub(crate) fn first_supported(
     mechanisms: Vec<(Mechanism<'static>, MechanismInput)>,
-    offer: &[MechanismType],
+    supported: &[MechanismType],
 ) -> Option<(Mechanism<'static>, MechanismInput)> {
-    mechanisms.into_iter().find(|(mechanism, _)| offer.contains(&mechanism.mechanism_type()))
+    mechanisms.into_iter().find(|(mechanism, _)| supported.contains(&mechanism.mechanism_type()))
 }
 
 /// Converts a message to the input that the mechanism expects.
@@ -69,7 +69,7 @@ pub(crate) fn input(kind: KeyKind, input: MechanismInput, message: &[u8]) -> Vec
 }
 
 /// Converts the token's raw signature to the X.509 encoding. Returns `None` if it has the wrong length.
-pub(crate) fn to_x509_signature(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8>> {
+pub(crate) fn to_x509_signature(kind: KeyKind, raw: Vec<u8>) -> Option<Vec<u8>> {
     let bytes = match kind {
         KeyKind::EcP256 | KeyKind::Ed25519 => 64,
         KeyKind::EcP384 => 96,
@@ -78,15 +78,16 @@ pub(crate) fn to_x509_signature(kind: KeyKind, answer: Vec<u8>) -> Option<Vec<u8
         KeyKind::Rsa4096 => 512,
         KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => return None,
     };
-    if answer.len() != bytes {
+    if raw.len() != bytes {
         return None;
     }
+
     match kind {
         KeyKind::EcP256 | KeyKind::EcP384 => {
-            let (r, s) = answer.split_at(bytes / 2);
+            let (r, s) = raw.split_at(bytes / 2);
             Some(der::write(0x30, &[&unsigned(r), &unsigned(s)]))
         }
-        _ => Some(answer),
+        _ => Some(raw),
     }
 }
 
@@ -107,6 +108,7 @@ pub(crate) fn is_valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> boo
         KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096 => &RSA_PKCS1_2048_8192_SHA256,
         KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => return false,
     };
+
     UnparsedPublicKey::new(algorithm, key.subject_public_key()).verify(message, signature).is_ok()
 }
 
@@ -115,18 +117,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_two_numbers_of_ecdsa_become_der_without_needless_zeros() {
-        let (mut r, mut s) = ([0; 32], [0; 32]);
+    fn ecdsa_signature_is_converted_to_minimal_der() {
+        let mut r = [0; 32];
+        let mut s = [0; 32];
         (r[30], r[31], s[31]) = (0x80, 1, 5);
+
         assert_eq!(to_x509_signature(KeyKind::EcP256, [r, s].concat()), Some(vec![0x30, 8, 2, 3, 0, 0x80, 1, 2, 1, 5]));
         assert_eq!(unsigned(&[0, 0]), [2, 1, 0]);
         assert_eq!(to_x509_signature(KeyKind::EcP384, vec![1; 64]), None);
     }
 
     #[test]
-    fn a_token_that_hashes_is_left_to_do_so() {
-        let first = |kind, offer: &[MechanismType]| first_supported(mechanisms(kind), offer).map(|(_, input)| input);
+    fn mechanisms_that_hash_in_the_token_are_preferred() {
+        let first =
+            |kind, supported: &[MechanismType]| first_supported(mechanisms(kind), supported).map(|(_, input)| input);
         let both = [MechanismType::ECDSA, MechanismType::ECDSA_SHA384];
+
         assert_eq!(first(KeyKind::EcP384, &both), Some(MechanismInput::Message));
         assert_eq!(first(KeyKind::EcP256, &both), Some(MechanismInput::Digest));
         assert_eq!(first(KeyKind::Rsa2048, &[MechanismType::RSA_PKCS]), Some(MechanismInput::DigestInfo));

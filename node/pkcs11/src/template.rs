@@ -30,6 +30,7 @@ pub(crate) fn public(kind: KeyKind, label: &str, id: &[u8]) -> Vec<Attribute> {
         Attribute::Encrypt(false),
         Attribute::Wrap(false),
     ];
+
     match kind {
         KeyKind::EcP256 => attributes.push(Attribute::EcParams(P256.into())),
         KeyKind::EcP384 => attributes.push(Attribute::EcParams(P384.into())),
@@ -40,6 +41,7 @@ pub(crate) fn public(kind: KeyKind, label: &str, id: &[u8]) -> Vec<Attribute> {
         }
         KeyKind::MlDsa44 | KeyKind::MlDsa65 | KeyKind::MlDsa87 => {}
     }
+
     attributes
 }
 

@@ -39,8 +39,8 @@ struct TokenState {
     logins: usize,
     pin: Zeroizing<String>,
     /// The most recent PINs that the token rejected, at most [`REFUSED_MAX`].
-    refused: VecDeque<Zeroizing<String>>,
-    opened: Option<TokenSession>,
+    rejected_pins: VecDeque<Zeroizing<String>>,
+    active: Option<TokenSession>,
     /// The number of sessions opened so far.
     sessions: u64,
 }
@@ -94,12 +94,13 @@ impl Token {
     /// Logs in, or shares the existing login if it used the same PIN.
     pub(crate) fn log_in(self: &Arc<Self>, pin: &Zeroizing<String>) -> Result<Login, HsmError> {
         let mut state = self.lock();
-        if state.opened.is_none() || state.pin != *pin {
+        if state.active.is_none() || state.pin != *pin {
             // Open a new session, because reusing a login with another PIN would hide that this PIN is wrong. If it is
             // wrong, holders of the earlier login log in again with the stored PIN on their next call.
             self.open(&mut state, pin)?;
             state.pin = pin.clone();
         }
+
         state.logins += 1;
         Ok(Login { token: Arc::clone(self) })
     }
@@ -107,16 +108,19 @@ impl Token {
     fn open<'a>(&self, state: &'a mut TokenState, pin: &Zeroizing<String>) -> Result<&'a TokenSession, HsmError> {
         let malformed = |defect| HsmError::MalformedPin { token: self.display_label(), defect };
         check_characters(pin).map_err(malformed)?;
-        if state.refused.contains(pin) {
+        if state.rejected_pins.contains(pin) {
             return Err(HsmError::PinRefusedBefore { token: self.display_label() });
         }
+
         // Close the old session before opening the next, because some tokens support only one.
-        state.opened = None;
+        state.active = None;
         self.module.reinitialize_for(self);
+
         let slot = self.module.slot(&self.label)?;
         let context = self.module.context();
         let info = context.get_token_info(slot).map_err(|error| self.refused(&error))?;
         check_length(pin, info.min_pin_length(), info.max_pin_length()).map_err(malformed)?;
+
         // Some modules open only read-write sessions.
         let session = context.open_ro_session(slot).or_else(|error| context.open_rw_session(slot).map_err(|_| error));
         let session = session.map_err(|error| self.refused(&error))?;
@@ -124,14 +128,15 @@ impl Token {
             self.module.record_error(&error);
             let error = login_error(self.display_label(), &error);
             if matches!(error, HsmError::WrongPin { .. }) {
-                state.refused.truncate(REFUSED_MAX - 1);
-                state.refused.push_front(pin.clone());
+                state.rejected_pins.truncate(REFUSED_MAX - 1);
+                state.rejected_pins.push_front(pin.clone());
             }
             return Err(error);
         }
+
         let mechanisms = context.get_mechanism_list(slot).map_err(|error| self.refused(&error))?;
         state.sessions += 1;
-        Ok(state.opened.insert(TokenSession {
+        Ok(state.active.insert(TokenSession {
             token: self.display_label(),
             session,
             slot,
@@ -142,7 +147,7 @@ impl Token {
 
     /// Locks the token's state and returns the guard, unless a session is open or is being opened.
     pub(crate) fn lock_if_idle(&self) -> Option<impl Sized + '_> {
-        self.state.try_lock().ok().filter(|state| state.opened.is_none())
+        self.state.try_lock().ok().filter(|state| state.active.is_none())
     }
 
     fn refused(&self, error: &Error) -> HsmError {
@@ -203,15 +208,17 @@ impl Login {
     ) -> Result<T, HsmError> {
         let token = &self.token;
         let mut state = token.lock();
-        if let Some(opened) = &state.opened {
-            match work(opened) {
+
+        if let Some(active) = &state.active {
+            match work(active) {
                 Err(SessionError::Call(error)) if code::is_session_lost(&error) => {
                     let reason = code::describe_error(&error);
                     tracing::warn!(token = token.display_label(), reason, "the HSM session was lost; logging in again");
                 }
-                done => return done.map_err(|failure| token.to_hsm_error(failure)),
+                result => return result.map_err(|failure| token.to_hsm_error(failure)),
             }
         }
+
         let pin = state.pin.clone();
         work(token.open(&mut state, &pin)?).map_err(|failure| token.to_hsm_error(failure))
     }
@@ -232,7 +239,7 @@ impl Drop for Login {
         let mut state = self.token.lock();
         state.logins -= 1;
         if state.logins == 0 {
-            state.opened = None;
+            state.active = None;
             state.pin = Zeroizing::default();
         }
     }
@@ -245,13 +252,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refused_login_says_whether_the_pin_is_wrong_or_locked() {
-        let said = |code| login_error("roots".into(), &Error::Pkcs11(code, Function::Login)).to_string();
-        let incorrect = said(RvError::PinIncorrect);
+    fn login_errors_distinguish_a_wrong_locked_and_missing_pin() {
+        let message = |code| login_error("roots".into(), &Error::Pkcs11(code, Function::Login)).to_string();
+
+        let incorrect = message(RvError::PinIncorrect);
         assert!(incorrect.starts_with("the HSM token `roots` rejected the PIN; "), "{incorrect}");
         assert!(incorrect.contains("is not retried"), "{incorrect}");
-        assert!(said(RvError::PinLocked).contains("is locked after too many failed logins; the token's security"));
-        let without_pin = said(RvError::UserPinNotInitialized);
+
+        assert!(message(RvError::PinLocked).contains("is locked after too many failed logins; the token's security"));
+
+        let without_pin = message(RvError::UserPinNotInitialized);
         assert!(without_pin.contains("C_Login: CKR_USER_PIN_NOT_INITIALIZED"), "{without_pin}");
         assert!(without_pin.contains("set one with the HSM's own tools"), "{without_pin}");
     }

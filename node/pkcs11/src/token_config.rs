@@ -29,9 +29,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_shown_without_its_pin() {
-        let place =
+    fn debug_output_omits_the_pin() {
+        let config =
             HsmTokenConfig { module: "hsm.so".into(), token: "roots".into(), pin: Zeroizing::new("471100".into()) };
-        assert_eq!(format!("{place:?}"), r#"HsmTokenConfig { module: "hsm.so", token: "roots", .. }"#);
+        assert_eq!(format!("{config:?}"), r#"HsmTokenConfig { module: "hsm.so", token: "roots", .. }"#);
     }
 }
