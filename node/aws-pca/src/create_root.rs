@@ -47,7 +47,9 @@ impl PrivateCa {
         if self.is_active_already(&arn).await? {
             return Ok(arn);
         }
+
         let Err(error) = self.activate(&arn, name, key, not_after).await else { return Ok(arn) };
+
         // Activation may have failed because another server imported its own certificate first. In that case the CA is
         // already active.
         match self.active_key(&arn).await {
@@ -71,18 +73,21 @@ impl PrivateCa {
     async fn find(&self, name: &str, common_name: &str) -> Result<Option<String>, AwsError> {
         let mut next_page = None;
         for _ in 0..PAGES_MAX {
-            let asked = self.client.list_certificate_authorities().resource_owner(ResourceOwner::SelfValue);
-            let answer = asked.set_next_token(next_page).send().await;
-            let answer = answer.map_err(map_sdk_error("ListCertificateAuthorities", name))?;
-            let cas = answer.certificate_authorities.unwrap_or_default();
+            let request = self.client.list_certificate_authorities().resource_owner(ResourceOwner::SelfValue);
+            let response = request.set_next_token(next_page).send().await;
+            let response = response.map_err(map_sdk_error("ListCertificateAuthorities", name))?;
+
+            let cas = response.certificate_authorities.unwrap_or_default();
             if let Some(ca) = cas.into_iter().find(|ca| is_live_match(ca, common_name)) {
                 return Ok(ca.arn);
             }
-            next_page = answer.next_token;
+
+            next_page = response.next_token;
             if next_page.is_none() {
                 return Ok(None);
             }
         }
+
         Err(AwsError::TooManyCas { name: name.into(), pages_max: PAGES_MAX })
     }
 
@@ -94,6 +99,7 @@ impl PrivateCa {
         trust_domain: &str,
     ) -> Result<String, AwsError> {
         const ACTION: &str = "CreateCertificateAuthority";
+
         let organization: String = trust_domain.chars().take(ORGANIZATION_CHARACTERS_MAX).collect();
         let configuration = CertificateAuthorityConfiguration::builder()
             .key_algorithm(key.to_sdk())
@@ -101,21 +107,23 @@ impl PrivateCa {
             .subject(Asn1Subject::builder().common_name(common_name).organization(organization).build())
             .build();
         let tag = Tag::builder().key(NAME_TAG).value(name).build();
-        let asked = self
+
+        let request = self
             .client
             .create_certificate_authority()
             .certificate_authority_type(CertificateAuthorityType::Root)
             .certificate_authority_configuration(configuration.map_err(|_| missing_field(ACTION, name, "a key"))?)
             .idempotency_token(idempotency_token(&["root", common_name]))
             .tags(tag.map_err(|_| missing_field(ACTION, name, "a tag"))?);
-        let answer = asked.send().await.map_err(map_sdk_error(ACTION, name))?;
-        answer.certificate_authority_arn.ok_or_else(|| missing_field(ACTION, name, "the CA's ARN"))
+
+        let response = request.send().await.map_err(map_sdk_error(ACTION, name))?;
+        response.certificate_authority_arn.ok_or_else(|| missing_field(ACTION, name, "the CA's ARN"))
     }
 
     /// Waits until AWS has created the CA. Returns `true` if the CA is active, and `false` if it has no certificate
     /// yet.
     async fn is_active_already(&self, arn: &str) -> Result<bool, AwsError> {
-        let mut patience = PollBackoff::new(CREATE_TIMEOUT);
+        let mut backoff = PollBackoff::new(CREATE_TIMEOUT);
         loop {
             match status_of(&self.describe(arn).await?, arn)? {
                 CertificateAuthorityStatus::Active => return Ok(true),
@@ -125,7 +133,8 @@ impl PrivateCa {
                 // disabled it.
                 other => return Err(not_active(arn, other)),
             }
-            if !patience.wait_for_next_attempt().await {
+
+            if !backoff.wait_for_next_attempt().await {
                 return Err(AwsError::NotReady { what: "the CA key", about: arn.into(), within: CREATE_TIMEOUT });
             }
         }
@@ -133,17 +142,19 @@ impl PrivateCa {
 
     async fn fetch_csr(&self, arn: &str) -> Result<String, AwsError> {
         const ACTION: &str = "GetCertificateAuthorityCsr";
-        let mut patience = PollBackoff::new(CREATE_TIMEOUT);
+
+        let mut backoff = PollBackoff::new(CREATE_TIMEOUT);
         loop {
-            let asked = self.client.get_certificate_authority_csr().certificate_authority_arn(arn);
-            match asked.send().await {
-                Ok(answer) => {
-                    return answer.csr.ok_or_else(|| missing_field(ACTION, arn, "a certificate signing request"));
+            let request = self.client.get_certificate_authority_csr().certificate_authority_arn(arn);
+            match request.send().await {
+                Ok(response) => {
+                    return response.csr.ok_or_else(|| missing_field(ACTION, arn, "a certificate signing request"));
                 }
                 Err(error) if is_in_progress(&error) => {}
                 Err(error) => return Err(map_sdk_error(ACTION, arn)(error)),
             }
-            if !patience.wait_for_next_attempt().await {
+
+            if !backoff.wait_for_next_attempt().await {
                 return Err(AwsError::NotReady {
                     what: "the certificate signing request",
                     about: arn.into(),
@@ -157,11 +168,13 @@ impl PrivateCa {
     async fn activate(&self, arn: &str, name: &str, key: KeyAlgorithm, not_after: SystemTime) -> Result<(), AwsError> {
         let csr_pem = self.fetch_csr(arn).await?;
         let template = "RootCACertificate/V1";
-        let order = IssueParameters { template, signer: key, csr_pem: &csr_pem, not_before: None, not_after, name };
-        let certificate = self.issue(arn, order).await?;
-        let asked = self.client.import_certificate_authority_certificate().certificate_authority_arn(arn);
-        let installed = asked.certificate(Blob::new(certificate)).send().await;
-        installed.map(drop).map_err(map_sdk_error("ImportCertificateAuthorityCertificate", arn))
+        let parameters =
+            IssueParameters { template, signer: key, csr_pem: &csr_pem, not_before: None, not_after, name };
+        let certificate = self.issue(arn, parameters).await?;
+
+        let request = self.client.import_certificate_authority_certificate().certificate_authority_arn(arn);
+        let response = request.certificate(Blob::new(certificate)).send().await;
+        response.map(drop).map_err(map_sdk_error("ImportCertificateAuthorityCertificate", arn))
     }
 }
 

@@ -20,14 +20,15 @@ impl PrivateCa {
             CertificateAuthorityStatus::Active => self.disable(arn).await?,
             _ => {}
         }
-        let asked = self.client.delete_certificate_authority().certificate_authority_arn(arn);
-        let asked = asked.permanent_deletion_time_in_days(RESTORABLE_DAYS).send().await;
-        asked.map(drop).map_err(map_sdk_error("DeleteCertificateAuthority", arn))
+
+        let request = self.client.delete_certificate_authority().certificate_authority_arn(arn);
+        let response = request.permanent_deletion_time_in_days(RESTORABLE_DAYS).send().await;
+        response.map(drop).map_err(map_sdk_error("DeleteCertificateAuthority", arn))
     }
 
     async fn disable(&self, arn: &str) -> Result<(), AwsError> {
-        let asked = self.client.update_certificate_authority().certificate_authority_arn(arn);
-        let asked = asked.status(CertificateAuthorityStatus::Disabled).send().await;
-        asked.map(drop).map_err(map_sdk_error("UpdateCertificateAuthority", arn))
+        let request = self.client.update_certificate_authority().certificate_authority_arn(arn);
+        let response = request.status(CertificateAuthorityStatus::Disabled).send().await;
+        response.map(drop).map_err(map_sdk_error("UpdateCertificateAuthority", arn))
     }
 }

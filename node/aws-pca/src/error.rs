@@ -130,6 +130,7 @@ where
             let reason = format!("the response with HTTP status {status} cannot be read: {}", causes(&error));
             return AwsError::NoResponse { action, about, reason };
         }
+
         let code = error.code().map_or_else(|| format!("HTTP {status}"), str::to_owned);
         let message = first_line(error.message().unwrap_or("AWS gave no reason"));
         AwsError::Refused { action, about, next: next_step(&code, action), code, message }
@@ -152,6 +153,7 @@ pub(crate) fn causes(error: &dyn Error) -> String {
         }
         source = error.source();
     }
+
     texts.join(": ")
 }
 
@@ -194,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_message_only_the_first_line_is_repeated_cut_and_escaped() {
+    fn only_the_truncated_and_escaped_first_line_is_quoted() {
         let message = "The signature does not match.\n\nThe Canonical String was 'x-amz-security-token:SECRET'";
         assert_eq!(first_line(message), "The signature does not match.");
         assert_eq!(first_line(&"a".repeat(1000)).len(), MESSAGE_CHARACTERS_MAX);

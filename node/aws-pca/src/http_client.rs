@@ -89,6 +89,7 @@ mod tests {
         {
             assert!(bypasses_proxy(&format!("http://{local}/path")), "{local}");
         }
+
         for remote in ["acm-pca.example", "localhost.example", "localhost:1@acm-pca.example", "10.0.0.1", "[fd00::1]"] {
             assert!(!bypasses_proxy(&format!("https://{remote}/localhost")), "{remote}");
         }

@@ -58,38 +58,50 @@ impl PrivateCa {
             PathLength::Zero => "SubordinateCACertificate_PathLen0/V1",
             PathLength::One => "SubordinateCACertificate_PathLen1/V1",
         };
+
         let signer = self.active_key(arn).await?;
         self.issue(arn, IssueParameters { template, signer, csr_pem, not_before, not_after, name }).await
     }
 
-    pub(crate) async fn issue(&self, arn: &str, order: IssueParameters<'_>) -> Result<String, AwsError> {
+    pub(crate) async fn issue(&self, arn: &str, parameters: IssueParameters<'_>) -> Result<String, AwsError> {
         const ACTION: &str = "IssueCertificate";
-        let asked = self
+
+        let request = self
             .client
             .issue_certificate()
             .certificate_authority_arn(arn)
-            .template_arn(template_arn(arn, order.template))
-            .signing_algorithm(order.signer.signing_algorithm())
-            .csr(Blob::new(order.csr_pem))
-            .set_validity_not_before(order.not_before.map(|at| validity(at, arn)).transpose()?)
-            .validity(validity(order.not_after, arn)?)
-            .idempotency_token(idempotency_token(&["certificate", arn, order.template, order.csr_pem, order.name]));
-        let answer = asked.send().await.map_err(map_sdk_error(ACTION, arn))?;
-        let certificate = answer.certificate_arn.ok_or_else(|| missing_field(ACTION, arn, "the certificate's ARN"))?;
+            .template_arn(template_arn(arn, parameters.template))
+            .signing_algorithm(parameters.signer.signing_algorithm())
+            .csr(Blob::new(parameters.csr_pem))
+            .set_validity_not_before(parameters.not_before.map(|time| validity(time, arn)).transpose()?)
+            .validity(validity(parameters.not_after, arn)?)
+            .idempotency_token(idempotency_token(&[
+                "certificate",
+                arn,
+                parameters.template,
+                parameters.csr_pem,
+                parameters.name,
+            ]));
+        let response = request.send().await.map_err(map_sdk_error(ACTION, arn))?;
+
+        let certificate =
+            response.certificate_arn.ok_or_else(|| missing_field(ACTION, arn, "the certificate's ARN"))?;
         self.wait_for_certificate(arn, &certificate).await
     }
 
     async fn wait_for_certificate(&self, arn: &str, certificate: &str) -> Result<String, AwsError> {
         const ACTION: &str = "GetCertificate";
-        let mut patience = PollBackoff::new(ISSUE_TIMEOUT);
+
+        let mut backoff = PollBackoff::new(ISSUE_TIMEOUT);
         loop {
-            let asked = self.client.get_certificate().certificate_authority_arn(arn).certificate_arn(certificate);
-            match asked.send().await {
-                Ok(answer) => return expect_pem(answer.certificate, ACTION, arn),
+            let request = self.client.get_certificate().certificate_authority_arn(arn).certificate_arn(certificate);
+            match request.send().await {
+                Ok(response) => return expect_pem(response.certificate, ACTION, arn),
                 Err(error) if is_in_progress(&error) => {}
                 Err(error) => return Err(map_sdk_error(ACTION, arn)(error)),
             }
-            if !patience.wait_for_next_attempt().await {
+
+            if !backoff.wait_for_next_attempt().await {
                 return Err(AwsError::NotReady { what: "a certificate", about: arn.into(), within: ISSUE_TIMEOUT });
             }
         }
@@ -102,12 +114,13 @@ fn template_arn(arn: &str, template: &str) -> String {
     format!("arn:{partition}:acm-pca:::template/{template}")
 }
 
-fn validity(at: SystemTime, about: &str) -> Result<Validity, AwsError> {
-    let bad = || AwsError::BadDate { about: about.into() };
-    let since = at.duration_since(UNIX_EPOCH).map_err(|_| bad())?;
-    let seconds = i64::try_from(since.as_secs()).map_err(|_| bad())?;
+fn validity(time: SystemTime, about: &str) -> Result<Validity, AwsError> {
+    let bad_date = || AwsError::BadDate { about: about.into() };
+    let since_epoch = time.duration_since(UNIX_EPOCH).map_err(|_| bad_date())?;
+    let seconds = i64::try_from(since_epoch.as_secs()).map_err(|_| bad_date())?;
+
     let validity = Validity::builder().r#type(ValidityPeriodType::Absolute).value(seconds).build();
-    validity.map_err(|_| bad())
+    validity.map_err(|_| bad_date())
 }
 
 /// Derives a deterministic idempotency token from `parts`, whose order matters. AWS allows at most 36 characters.
@@ -127,14 +140,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_that_of_its_parts_and_fits() {
+    fn idempotency_token_is_deterministic_unambiguous_and_short() {
         assert_eq!(idempotency_token(&["a", "b"]), idempotency_token(&["a", "b"]));
         assert_ne!(idempotency_token(&["a", "b"]), idempotency_token(&["ab"]));
         assert_eq!(idempotency_token(&[&"a".repeat(1000)]).len(), 32);
     }
 
     #[test]
-    fn a_template_lies_in_the_partition_of_the_ca() {
+    fn template_arn_uses_the_partition_of_the_ca() {
         let arn = "arn:aws-us-gov:acm-pca:us-gov-west-1:123456789012:certificate-authority/1";
         assert_eq!(template_arn(arn, "T/V1"), "arn:aws-us-gov:acm-pca:::template/T/V1");
     }

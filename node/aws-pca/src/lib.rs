@@ -1,6 +1,9 @@
 //! A client for AWS Private CA, used when AWS holds the root key. It finds or creates the CA, issues certificates from
 //! it, and deletes it. The caller decides what to sign and validates the root. The crate is empty without the `sdk`
 //! feature.
+//!
+//! Start reading at `PrivateCa` in `private_ca`. The modules `create_root`, `issue` and `delete` each add an operation
+//! to it. AWS creates CAs and certificates asynchronously, so those operations poll for their result.
 
 #[cfg(feature = "sdk")]
 mod create_root;

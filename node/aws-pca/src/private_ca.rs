@@ -52,6 +52,7 @@ impl PrivateCa {
             .operation_attempt_timeout(ATTEMPT_TIMEOUT)
             .operation_timeout(REQUEST_TIMEOUT);
         let retries = RetryConfig::standard().with_max_attempts(ATTEMPTS_MAX).with_initial_backoff(FIRST_RETRY_AFTER);
+
         let mut loader =
             aws_config::defaults(BehaviorVersion::latest()).timeout_config(timeouts.build()).retry_config(retries);
         loader = loader.http_client(ProxySelector::from_env());
@@ -61,6 +62,7 @@ impl PrivateCa {
         if let Some(endpoint) = &settings.endpoint {
             loader = loader.endpoint_url(endpoint);
         }
+
         let config = timeout(DISCOVERY_TIMEOUT, loader.load()).await.map_err(|_| AwsError::NoRegion)?;
         if config.region().is_none() {
             return Err(AwsError::NoRegion);
@@ -68,14 +70,17 @@ impl PrivateCa {
         if !config.endpoint_url().is_none_or(is_secure) {
             return Err(AwsError::InsecureEndpoint);
         }
-        let without = |reason| AwsError::NoCredentials { reason };
-        let provider =
-            config.credentials_provider().ok_or_else(|| without("no credential provider is configured".into()))?;
-        let found = timeout(DISCOVERY_TIMEOUT, provider.provide_credentials()).await;
-        let found = found.map_err(|_| {
-            without(format!("no credential provider responded within {} s", DISCOVERY_TIMEOUT.as_secs()))
+
+        let no_credentials = |reason| AwsError::NoCredentials { reason };
+        let provider = config
+            .credentials_provider()
+            .ok_or_else(|| no_credentials("no credential provider is configured".into()))?;
+        let credentials = timeout(DISCOVERY_TIMEOUT, provider.provide_credentials()).await;
+        let credentials = credentials.map_err(|_| {
+            no_credentials(format!("no credential provider responded within {} s", DISCOVERY_TIMEOUT.as_secs()))
         })?;
-        found.map_err(|error| without(describe_credentials_error(&error)))?;
+        credentials.map_err(|error| no_credentials(describe_credentials_error(&error)))?;
+
         Ok(Self { client: Client::new(&config) })
     }
 
@@ -83,10 +88,12 @@ impl PrivateCa {
     pub async fn certificate(&self, arn: &str) -> Result<Certificate, AwsError> {
         const ACTION: &str = "GetCertificateAuthorityCertificate";
         let key = self.active_key(arn).await?;
-        let asked = self.client.get_certificate_authority_certificate().certificate_authority_arn(arn);
-        let answer = asked.send().await.map_err(map_sdk_error(ACTION, arn))?;
-        let pem = expect_pem(answer.certificate, ACTION, arn)?;
-        Ok(Certificate { pem, chain_pem: answer.certificate_chain.unwrap_or_default(), key })
+
+        let request = self.client.get_certificate_authority_certificate().certificate_authority_arn(arn);
+        let response = request.send().await.map_err(map_sdk_error(ACTION, arn))?;
+
+        let pem = expect_pem(response.certificate, ACTION, arn)?;
+        Ok(Certificate { pem, chain_pem: response.certificate_chain.unwrap_or_default(), key })
     }
 
     /// Returns whether the CA is in short-lived certificate mode, in which AWS limits every certificate to seven days.
@@ -104,9 +111,9 @@ impl PrivateCa {
     }
 
     pub(crate) async fn describe(&self, arn: &str) -> Result<CertificateAuthority, AwsError> {
-        let asked = self.client.describe_certificate_authority().certificate_authority_arn(arn);
-        let answer = asked.send().await.map_err(map_sdk_error(DESCRIBE, arn))?;
-        answer.certificate_authority.ok_or_else(|| missing_field(DESCRIBE, arn, "a CA"))
+        let request = self.client.describe_certificate_authority().certificate_authority_arn(arn);
+        let response = request.send().await.map_err(map_sdk_error(DESCRIBE, arn))?;
+        response.certificate_authority.ok_or_else(|| missing_field(DESCRIBE, arn, "a CA"))
     }
 }
 
@@ -119,8 +126,8 @@ fn is_secure(endpoint: &str) -> bool {
 /// one line per provider that it tried.
 fn describe_credentials_error(error: &CredentialsError) -> String {
     match (error, error.source()) {
-        (CredentialsError::CredentialsNotLoaded(_), Some(places)) => {
-            places.to_string().lines().skip(1).map(str::trim).collect::<Vec<_>>().join("; ")
+        (CredentialsError::CredentialsNotLoaded(_), Some(providers)) => {
+            providers.to_string().lines().skip(1).map(str::trim).collect::<Vec<_>>().join("; ")
         }
         _ => causes(error),
     }
@@ -153,6 +160,7 @@ pub(crate) fn not_active(arn: &str, status: &CertificateAuthorityStatus) -> AwsE
         }
         _ => "use another CA",
     };
+
     AwsError::NotActive { arn: arn.into(), status: status.as_str().into(), next }
 }
 
@@ -174,12 +182,13 @@ mod tests {
     use crate::PathLength;
 
     #[test]
-    fn plain_http_is_for_this_machine_alone() {
+    fn plain_http_is_allowed_only_on_loopback() {
         for secure in
             ["https://vpce-1.acm-pca.example", "http://127.0.0.1:5000", "http://[::1]:5000/", "http://localhost"]
         {
             assert!(is_secure(secure), "{secure}");
         }
+
         for insecure in
             ["http://acm-pca.example", "http://localhost:80@acm-pca.example", "http://127.0.0.1.example", "ftp://a"]
         {
@@ -189,7 +198,7 @@ mod tests {
 
     /// Compiles only if every client future is `Send`, which a server's tasks require.
     #[test]
-    fn calls_can_move_between_threads() {
+    fn client_futures_are_send() {
         fn expect_send<T: Send>(_: impl FnOnce(&'static PrivateCa) -> T) {}
         expect_send(|ca| ca.certificate("arn"));
         expect_send(|ca| ca.create_root("name", KeyAlgorithm::EcP256, "mesh.example", SystemTime::UNIX_EPOCH));

@@ -19,8 +19,8 @@ impl Settings {
     /// Returns the configured region, or else the region in the existing CA's ARN
     /// (`arn:PARTITION:acm-pca:REGION:ACCOUNT:certificate-authority/ID`).
     pub(crate) fn region(&self) -> Option<String> {
-        let of_arn = || self.existing_arn.as_ref()?.split(':').nth(3).map(str::to_owned);
-        self.region.clone().or_else(of_arn).filter(|region| !region.is_empty())
+        let from_arn = || self.existing_arn.as_ref()?.split(':').nth(3).map(str::to_owned);
+        self.region.clone().or_else(from_arn).filter(|region| !region.is_empty())
     }
 }
 
@@ -29,12 +29,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_region_is_the_one_that_is_set_or_that_of_the_existing_ca() {
+    fn configured_region_overrides_the_region_in_the_arn() {
         let arn = "arn:aws:acm-pca:eu-central-1:123456789012:certificate-authority/1";
-        let of_arn = Settings { existing_arn: Some(arn.into()), ..Settings::default() };
-        assert_eq!(of_arn.region().as_deref(), Some("eu-central-1"));
-        let set = Settings { region: Some("eu-west-1".into()), ..of_arn };
-        assert_eq!(set.region().as_deref(), Some("eu-west-1"));
+        let from_arn = Settings { existing_arn: Some(arn.into()), ..Settings::default() };
+        assert_eq!(from_arn.region().as_deref(), Some("eu-central-1"));
+
+        let explicit = Settings { region: Some("eu-west-1".into()), ..from_arn };
+        assert_eq!(explicit.region().as_deref(), Some("eu-west-1"));
+
         let bad = Settings { existing_arn: Some("my CA".into()), ..Settings::default() };
         assert_eq!(bad.region(), None);
     }
