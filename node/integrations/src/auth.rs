@@ -1,4 +1,7 @@
 //! Auth methods: verifies the credentials with which workloads log in, and applies binding rules to the result.
+//!
+//! A login has two steps. First, [`jwt`] or [`kubernetes`] verifies the client's token. Then [`binding_rules`] matches
+//! each rule's selector against the verified fields, and returns the identity, role or policy that the rule grants.
 
 pub mod binding_rules;
 pub mod endpoint;

@@ -74,34 +74,38 @@ pub fn grant(
     if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? {
         return Ok(None);
     }
+
     let name = expand_bind_name(&rule.name, fields)
-        .map_err(|why| format!("the binding rule's BindName cannot be expanded: {why}"))?;
+        .map_err(|reason| format!("the binding rule's BindName cannot be expanded: {reason}"))?;
     let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
-    let stored = match name.split_once('/') {
+    let qualified_name = match name.split_once('/') {
         Some((DEFAULT_NAMESPACE, local)) if !local.contains('/') => local.to_owned(),
         Some(_) => name.clone(),
         None => join(namespace, &name),
     };
+
     Ok(Some(match rule.kind {
         // The identity needs no datacenter list, because a token that is valid only in this datacenter can act as the
         // service only here.
         BindKind::Service => {
-            let service = Name::parse_service("service", &stored).map_err(|error| error.to_string())?;
-            let within = service.namespace();
-            if !state.access().has_namespace(within) {
+            let service = Name::parse_service("service", &qualified_name).map_err(|error| error.to_string())?;
+            let namespace = service.namespace();
+            if !state.access().has_namespace(namespace) {
                 return Err(format!(
-                    "there is no namespace `{within}`; create it with `carrack namespace create {within}`"
+                    "there is no namespace `{namespace}`; create it with `carrack namespace create {namespace}`"
                 ));
             }
             BindingGrant::Service(ServiceIdentity { service, datacenters: Vec::new() })
         }
         BindKind::Node => BindingGrant::Node(NodeIdentity { node: identity("node")?, datacenter: datacenter.clone() }),
         BindKind::Role => {
-            let role = state.access().acl().role_by_name(&stored).filter(|role| role.of_namespace.is_none());
+            let role = state.access().acl().role_by_name(&qualified_name).filter(|role| role.of_namespace.is_none());
             let role = role.ok_or_else(|| format!("there is no role named `{}`", Redacted::new(&name)))?;
-            BindingGrant::Role(role.id, stored)
+            BindingGrant::Role(role.id, qualified_name)
         }
-        BindKind::Policy if stored == GLOBAL_MANAGEMENT => BindingGrant::Policy(PolicyId::GLOBAL_MANAGEMENT, stored),
+        BindKind::Policy if qualified_name == GLOBAL_MANAGEMENT => {
+            BindingGrant::Policy(PolicyId::GLOBAL_MANAGEMENT, qualified_name)
+        }
         BindKind::Policy => {
             let built_in = || {
                 state
@@ -109,7 +113,7 @@ pub fn grant(
                     .policy(state.cluster(), PolicyId::GLOBAL_READ_ONLY)
                     .filter(|_| rule.name == GLOBAL_READ_ONLY)
             };
-            let policy = state.access().acl().policy_by_name(&stored).map(|policy| &**policy).or_else(built_in);
+            let policy = state.access().acl().policy_by_name(&qualified_name).map(|policy| &**policy).or_else(built_in);
             let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Redacted::new(&name)))?;
             BindingGrant::Policy(policy.id, policy.name.clone())
         }
@@ -118,25 +122,30 @@ pub fn grant(
 
 /// Returns the names of the variables in a bind name, such as `value.service` for `${value.service}`.
 pub fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
-    let mut found = Vec::new();
+    let mut variables = Vec::new();
     let mut rest = name;
+
     while let Some((_, after)) = rest.split_once("${") {
         let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
-        found.push(variable.trim());
+        variables.push(variable.trim());
         rest = after;
     }
-    Ok(found)
+
+    Ok(variables)
 }
 
 /// Expands the variables in a bind name with the login's fields.
 pub fn expand_bind_name(name: &str, fields: &Value) -> Result<String, String> {
-    let (mut done, mut rest) = (String::new(), name);
+    let mut expanded = String::new();
+    let mut rest = name;
+
     while let Some((before, after)) = rest.split_once("${") {
         let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
         let value = variable.trim().split('.').try_fold(fields, |value, name| value.get(name));
         let value = value.and_then(Value::as_str).filter(|value| !value.is_empty());
         let value =
             value.ok_or_else(|| format!("the login attribute `{}` is missing or empty", Redacted::new(variable)))?;
+
         // Reject `/`, because otherwise a caller's name could select the namespace when the rule specifies none.
         if value.contains('/') {
             return Err(format!(
@@ -145,12 +154,14 @@ pub fn expand_bind_name(name: &str, fields: &Value) -> Result<String, String> {
                 Redacted::new(variable)
             ));
         }
-        done.push_str(before);
-        done.push_str(value);
+
+        expanded.push_str(before);
+        expanded.push_str(value);
         rest = after;
     }
-    done.push_str(rest);
-    Ok(done)
+
+    expanded.push_str(rest);
+    Ok(expanded)
 }
 
 #[cfg(test)]
@@ -160,16 +171,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_replaced_by_what_was_proven() {
+    fn bind_name_variables_expand_to_login_fields() {
         let fields = json!({ "value": { "ns": "shop", "sa": "web", "none": "" } });
+
         assert_eq!(expand_bind_name("${value.ns}-${ value.sa }", &fields), Ok("shop-web".into()));
         assert_eq!(expand_bind_name("web", &fields), Ok("web".into()));
+
         let slash = json!({ "value": { "sa": "team-b/web" } });
         assert!(expand_bind_name("${value.sa}", &slash).unwrap_err().contains("must not contain `/`"));
         assert_eq!(expand_bind_name("${value.ns}/${value.sa}", &fields), Ok("shop/web".into()));
+
         for bad in ["${value.none}", "${value.absent}", "${value", "x${}"] {
             assert!(expand_bind_name(bad, &fields).is_err(), "{bad}");
         }
+
         assert_eq!(variables("${value.ns}-${value.sa}"), Ok(vec!["value.ns", "value.sa"]));
     }
 }

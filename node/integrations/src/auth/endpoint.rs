@@ -26,6 +26,7 @@ impl RemoteEndpoint {
         if url.scheme() != "https" && !is_loopback_http(&url) {
             return Err("the URL must begin with https://".into());
         }
+
         self.roots().map(drop)
     }
 
@@ -33,6 +34,7 @@ impl RemoteEndpoint {
         let Some(ca) = &self.ca else { return Ok(None) };
         let certificates =
             pem::decode_certificates(ca).map_err(|error| format!("the CA certificate is invalid: {error}"))?;
+
         let mut roots = rustls::RootCertStore::empty();
         for certificate in &certificates {
             let added = roots.add(CertificateDer::from(certificate.as_bytes().to_vec()));
@@ -41,9 +43,9 @@ impl RemoteEndpoint {
         Ok(Some(roots))
     }
 
-    /// Builds a client that reuses connections, follows no redirects, and times out requests after `within`.
-    pub fn client(&self, within: Duration) -> Result<reqwest::Client, String> {
-        self.build_client(within, Policy::none())
+    /// Builds a client that reuses connections, follows no redirects, and times out requests after `timeout`.
+    pub fn client(&self, timeout: Duration) -> Result<reqwest::Client, String> {
+        self.build_client(timeout, Policy::none())
     }
 
     /// Builds a client for public documents such as key sets. It follows redirects, so it must never send a bearer
@@ -61,6 +63,7 @@ impl RemoteEndpoint {
         let provider = rustls::crypto::aws_lc_rs::default_provider();
         let builder =
             with_environment_proxy(reqwest::Client::builder()).redirect(redirects).referer(false).timeout(timeout);
+
         let builder = match self.roots()? {
             Some(roots) => {
                 let config = rustls::ClientConfig::builder_with_provider(Arc::new(provider));
@@ -74,6 +77,7 @@ impl RemoteEndpoint {
                 builder
             }
         };
+
         builder.build().map_err(|error| format_chain(&error))
     }
 }
@@ -122,6 +126,7 @@ fn check_redirect(previous: &[Url], target: &Url) -> Result<(), String> {
     if previous.len() > REDIRECTS_MAX {
         return Err(format!("the server sent more than {REDIRECTS_MAX} redirects"));
     }
+
     if target.scheme() == "https" || previous.iter().chain([target]).all(is_loopback_http) {
         Ok(())
     } else {
@@ -136,10 +141,10 @@ pub fn describe_request_error(error: reqwest::Error) -> String {
 }
 
 /// Reads a response body, and fails if it exceeds `bytes_max`.
-pub async fn read_body(mut answer: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, String> {
+pub async fn read_body(mut response: reqwest::Response, bytes_max: usize) -> Result<Vec<u8>, String> {
     let mut body = Vec::new();
-    while let Some(part) = answer.chunk().await.map_err(describe_request_error)? {
-        body.extend_from_slice(&part);
+    while let Some(chunk) = response.chunk().await.map_err(describe_request_error)? {
+        body.extend_from_slice(&chunk);
         if body.len() > bytes_max {
             return Err(format!("the response has more than {bytes_max} bytes"));
         }

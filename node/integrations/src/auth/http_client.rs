@@ -42,7 +42,7 @@ pub trait ApiClient: Send + Sync {
     fn send<'a>(
         &'a self,
         path: &'a str,
-        asked: KubeApiRequest,
+        request: KubeApiRequest,
         token: &'a str,
     ) -> BoxFuture<'a, Result<KubeApiResponse, String>>;
 
@@ -59,8 +59,8 @@ pub trait ApiClient: Send + Sync {
 /// Creates clients for Kubernetes API servers.
 pub trait ApiClientFactory: Send + Sync {
     /// Creates a client for the API server at `url`. The server's certificate is verified against `ca` (PEM), or
-    /// against the system trust store if `ca` is `None`. Requests time out after `within`.
-    fn client(&self, url: &str, ca: Option<&str>, within: Duration) -> Result<Box<dyn ApiClient>, String>;
+    /// against the system trust store if `ca` is `None`. Requests time out after `timeout`.
+    fn client(&self, url: &str, ca: Option<&str>, timeout: Duration) -> Result<Box<dyn ApiClient>, String>;
 }
 
 /// The production client factory, which connects over HTTPS.
@@ -68,10 +68,10 @@ pub trait ApiClientFactory: Send + Sync {
 pub struct HttpsClientFactory;
 
 impl ApiClientFactory for HttpsClientFactory {
-    fn client(&self, url: &str, ca: Option<&str>, within: Duration) -> Result<Box<dyn ApiClient>, String> {
+    fn client(&self, url: &str, ca: Option<&str>, timeout: Duration) -> Result<Box<dyn ApiClient>, String> {
         let remote = RemoteEndpoint { url: url.into(), ca: ca.map(Into::into) };
         remote.check()?;
-        Ok(Box::new(HttpsClient { client: remote.client(within)?, url: remote.url }))
+        Ok(Box::new(HttpsClient { client: remote.client(timeout)?, url: remote.url }))
     }
 }
 
@@ -84,12 +84,12 @@ impl ApiClient for HttpsClient {
     fn send<'a>(
         &'a self,
         path: &'a str,
-        asked: KubeApiRequest,
+        request: KubeApiRequest,
         token: &'a str,
     ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
         async move {
             let url = format!("{}{path}", self.url);
-            let request = match asked {
+            let builder = match request {
                 KubeApiRequest::Read => self.client.get(url),
                 KubeApiRequest::Post(body) => self.client.post(url).header(CONTENT_TYPE, "application/json").body(body),
                 KubeApiRequest::Put(body) => self.client.put(url).header(CONTENT_TYPE, "application/json").body(body),
@@ -98,9 +98,10 @@ impl ApiClient for HttpsClient {
                     self.client.patch(url).header(CONTENT_TYPE, "application/apply-patch+yaml").body(body)
                 }
             };
-            let answer = request.bearer_auth(token).send().await.map_err(describe_request_error)?;
-            let status = answer.status().as_u16();
-            Ok(KubeApiResponse { status, body: read_body(answer, RESPONSE_BYTES_MAX).await? })
+
+            let response = builder.bearer_auth(token).send().await.map_err(describe_request_error)?;
+            let status = response.status().as_u16();
+            Ok(KubeApiResponse { status, body: read_body(response, RESPONSE_BYTES_MAX).await? })
         }
         .boxed()
     }
@@ -110,6 +111,7 @@ impl ApiClient for HttpsClient {
             let request = self.client.get(format!("{}{path}", self.url)).bearer_auth(token);
             let response = request.send().await.map_err(describe_request_error)?;
             let status = response.status().as_u16();
+
             let chunks = stream::try_unfold(response, |mut response| async move {
                 let chunk = response.chunk().await.map_err(describe_request_error)?;
                 Ok(chunk.map(|chunk| (chunk.to_vec(), response)))

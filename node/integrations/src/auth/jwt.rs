@@ -69,9 +69,12 @@ impl JwtMethod {
     ) -> Result<(Value, Option<String>), VerifyError> {
         let token = self.check_header(token).map_err(VerifyError::Refused)?;
         let verified = cache.verify(&self.keys, &token).await?;
+
         let fields = self.check_claims(&verified.payload, verified.discovered_issuer.as_deref(), now());
         let claims = verified.payload.claims().map_err(|error| VerifyError::Refused(error.to_string()))?;
-        Ok((fields.map_err(VerifyError::Refused)?, claims.all.get("sub").and_then(Value::as_str).map(str::to_owned)))
+
+        let subject = claims.all.get("sub").and_then(Value::as_str).map(str::to_owned);
+        Ok((fields.map_err(VerifyError::Refused)?, subject))
     }
 
     /// Returns a warning if `JWTValidationPubKeys` contains unusable keys.
@@ -94,6 +97,7 @@ impl JwtMethod {
     ) -> Result<Value, String> {
         let claims = payload.claims().map_err(|error| error.to_string())?;
         self.check_times(&claims, now)?;
+
         if let Some(issuer) = self.issuer.as_deref().or(discovered_issuer)
             && claims.all.get("iss").and_then(Value::as_str) != Some(issuer)
         {
@@ -101,6 +105,7 @@ impl JwtMethod {
             return Err(format!("the JWT's issuer is not {issuer} (the claim `iss` {state})"));
         }
         self.check_audiences(&claims.audiences)?;
+
         self.mappings.apply(&Value::Object(claims.all))
     }
 
@@ -134,9 +139,11 @@ impl JwtMethod {
                     .into(),
             );
         }
+
         if audiences.iter().any(|audience| self.audiences.contains(audience)) {
             return Ok(());
         }
+
         let state = if audiences.is_empty() { "is missing" } else { "lists only other audiences" };
         Err(format!("the JWT matches none of the audiences {} (the claim `aud` {state})", self.audiences.join(", ")))
     }
@@ -150,6 +157,7 @@ impl JwtMethod {
         let expires_at = claims.expires_at.unwrap_or_else(|| latest.plus(self.expiration_leeway));
         let valid_from =
             claims.not_before.or(claims.issued_at).unwrap_or_else(|| expires_at.minus(self.not_before_leeway));
+
         if now > expires_at.plus(self.clock_skew) {
             let source = if claims.expires_at.is_none() {
                 " (the JWT has no `exp` claim, so ExpirationLeeway applies)"
@@ -158,12 +166,14 @@ impl JwtMethod {
             };
             return Err(format!("the JWT expired at {expires_at}{source}, and the current time is {now}"));
         }
+
         if now.plus(self.clock_skew) < valid_from {
             let is_derived = claims.not_before.or(claims.issued_at).is_none();
             let source =
                 if is_derived { " (the JWT has no `nbf` or `iat` claim, so NotBeforeLeeway applies)" } else { "" };
             return Err(format!("the JWT is not valid before {valid_from}{source}, and the current time is {now}"));
         }
+
         Ok(())
     }
 }

@@ -98,7 +98,7 @@ pub struct Kubernetes {
     keys: Arc<ServerKeys>,
     entropy: Arc<dyn Entropy>,
     pod: Pod,
-    way: Arc<dyn ApiClientFactory>,
+    client_factory: Arc<dyn ApiClientFactory>,
     servers: Mutex<BTreeMap<RemoteEndpoint, Arc<ApiServer>>>,
     tokens: Mutex<BTreeMap<Name, CachedReviewerToken>>,
     meshes: Meshes,
@@ -119,12 +119,17 @@ struct Reviewer {
 }
 
 impl Kubernetes {
-    pub fn new(keys: Arc<ServerKeys>, entropy: Arc<dyn Entropy>, pod: Pod, way: Arc<dyn ApiClientFactory>) -> Self {
+    pub fn new(
+        keys: Arc<ServerKeys>,
+        entropy: Arc<dyn Entropy>,
+        pod: Pod,
+        client_factory: Arc<dyn ApiClientFactory>,
+    ) -> Self {
         Self {
             keys,
             entropy,
             pod,
-            way,
+            client_factory,
             servers: Mutex::default(),
             tokens: Mutex::default(),
             meshes: Meshes::default(),
@@ -155,10 +160,12 @@ impl Kubernetes {
         settings: &Settings,
     ) -> Result<Option<Arc<Zeroizing<String>>>, KubernetesError> {
         let Some(sealed) = &settings.token else { return Ok(None) };
+
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = tokens.get(method).filter(|known| known.sealed == *sealed) {
-            return Ok(Some(known.token.clone()));
+        if let Some(cached) = tokens.get(method).filter(|cached| cached.sealed == *sealed) {
+            return Ok(Some(cached.token.clone()));
         }
+
         let token = self.keys.unseal_text(sealed).map_err(|error| {
             log::warn!(method = method.as_str(), error = %format_chain(&error), "cannot decrypt the reviewer token");
             let text = "the reviewer token is not yet encrypted to this server's key; the leader re-encrypts it within \
@@ -167,6 +174,7 @@ impl Kubernetes {
             KubernetesError::ReviewerToken(text.into())
         })?;
         let token = Arc::new(token);
+
         if tokens.len() >= CACHE_ENTRIES_MAX {
             tokens.clear();
         }
@@ -191,6 +199,7 @@ impl Kubernetes {
                 ));
             }
         };
+
         let remote = self.remote(settings).await?;
         Ok(Reviewer { server: self.server(remote)?, token, deadline })
     }
@@ -198,14 +207,16 @@ impl Kubernetes {
     async fn remote(&self, settings: &Settings) -> Result<RemoteEndpoint, KubernetesError> {
         let url = match &settings.host {
             Some(host) => base_url(host)
-                .map_err(|why| KubernetesError::Unavailable(format!("the Host setting is invalid: {why}")))?,
+                .map_err(|reason| KubernetesError::Unavailable(format!("the Host setting is invalid: {reason}")))?,
             None => self.pod.url()?,
         };
+
         let ca = match &settings.ca {
             Some(ca) => Some(decode_ca_pem(ca)),
             None if settings.host.is_none() => self.pod.ca().await?,
             None => None,
         };
+
         Ok(RemoteEndpoint { url, ca })
     }
 
@@ -215,8 +226,10 @@ impl Kubernetes {
         if let Some(server) = servers.get(&remote) {
             return Ok(server.clone());
         }
-        let server = ApiServer::new(&*self.way, &remote, self.entropy.clone());
+
+        let server = ApiServer::new(&*self.client_factory, &remote, self.entropy.clone());
         let server = Arc::new(server.map_err(KubernetesError::Unavailable)?);
+
         if servers.len() >= CACHE_ENTRIES_MAX {
             // Requests in flight keep their own reference to the client.
             servers.clear();
@@ -230,12 +243,13 @@ impl Kubernetes {
         &self,
         method: &Name,
         settings: &Settings,
-        shown: &str,
+        client_token: &str,
     ) -> Result<ReviewedIdentity, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
-        let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
-        let (account, place) = reviewer.review(shown, &settings.audiences).await?;
-        reviewer.identify(account, place).await
+        let _permit = reviewer.server.acquire_permit(reviewer.deadline).await?;
+
+        let (account, bound_pod) = reviewer.review(client_token, &settings.audiences).await?;
+        reviewer.identify(account, bound_pod).await
     }
 
     /// Returns whether the service account still exists with the same UID.
@@ -246,14 +260,15 @@ impl Kubernetes {
         account: &Account,
     ) -> Result<bool, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
-        let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
+        let _permit = reviewer.server.acquire_permit(reviewer.deadline).await?;
+
         Ok(reviewer.account(account).await?.is_some_and(|found| found.metadata.uid == account.uid))
     }
 }
 
 impl Reviewer {
     /// Checks that the service account still exists, and reads its annotation.
-    async fn identify(&self, account: Account, place: BoundPod) -> Result<ReviewedIdentity, KubernetesError> {
+    async fn identify(&self, account: Account, bound_pod: BoundPod) -> Result<ReviewedIdentity, KubernetesError> {
         let found = self.account(&account).await?;
         let found = found.ok_or_else(|| KubernetesError::TokenRejected(format!("{account} has been deleted")))?;
         if found.metadata.uid != account.uid {
@@ -261,52 +276,63 @@ impl Reviewer {
                 "{account} was deleted and recreated after this credential was issued"
             )));
         }
-        Ok(ReviewedIdentity { account, bound_pod: place, annotated: found.annotated_name() })
+
+        Ok(ReviewedIdentity { account, bound_pod, annotated: found.annotated_name() })
     }
 
-    async fn review(&self, shown: &str, audiences: &[String]) -> Result<(Account, BoundPod), KubernetesError> {
-        let body = TokenReview::new(shown, audiences);
+    async fn review(&self, client_token: &str, audiences: &[String]) -> Result<(Account, BoundPod), KubernetesError> {
+        let body = TokenReview::new(client_token, audiences);
         let path = "/apis/authentication.k8s.io/v1/tokenreviews";
-        let answer = self.server.request((path, post(&body)?), &self.token, self.deadline).await?;
-        self.check_status(answer.status, "create tokenreviews")?;
-        let TokenReviewResponse { status } = answer.read("TokenReview")?;
+        let response = self.server.request((path, post(&body)?), &self.token, self.deadline).await?;
+        self.check_status(response.status, "create tokenreviews")?;
+
+        let TokenReviewResponse { status } = response.read("TokenReview")?;
         if !status.authenticated {
-            let why = status.error.map(|why| redact_reason(&why, [shown, &self.token])).unwrap_or_default();
-            let why = if why.is_empty() { why } else { format!(": {why}") };
+            let reason =
+                status.error.map(|reason| redact_reason(&reason, [client_token, &self.token])).unwrap_or_default();
+            let reason = if reason.is_empty() { reason } else { format!(": {reason}") };
             return Err(KubernetesError::TokenRejected(format!(
-                "the Kubernetes TokenReview API rejected the token{why}"
+                "the Kubernetes TokenReview API rejected the token{reason}"
             )));
         }
+
         // An API server without audience support returns no audiences.
         let confirmed = status.audiences.unwrap_or_default();
-        let is_ours = confirmed.iter().any(|audience| audiences.contains(audience));
-        if !audiences.is_empty() && !is_ours {
-            let wanted = audiences.join(", ");
+        let has_expected_audience = confirmed.iter().any(|audience| audiences.contains(audience));
+        if !audiences.is_empty() && !has_expected_audience {
+            let expected = audiences.join(", ");
             return Err(KubernetesError::TokenRejected(format!(
-                "Kubernetes did not confirm that the token is valid for the audience {wanted}"
+                "Kubernetes did not confirm that the token is valid for the audience {expected}"
             )));
         }
+
         let user = status.user.unwrap_or_default();
         let account = Account::from_username(&user.username, &user.uid);
         let account = account
             .ok_or_else(|| KubernetesError::TokenRejected("the token does not belong to a service account".into()))?;
+
         // Another kind of user could have a name of this form, or the response could be for a different token.
-        if subject(shown).as_deref() != Some(&*user.username) {
+        if subject(client_token).as_deref() != Some(&*user.username) {
             return Err(KubernetesError::TokenRejected(format!(
                 "Kubernetes attributes the token to {account}, but the token's `sub` claim does not match"
             )));
         }
-        let (pod, pod_uid, node) =
-            (user.extra_value("pod-name"), user.extra_value("pod-uid"), user.extra_value("node-name"));
-        Ok((account, BoundPod { pod, pod_uid, node }))
+
+        let bound_pod = BoundPod {
+            pod: user.extra_value("pod-name"),
+            pod_uid: user.extra_value("pod-uid"),
+            node: user.extra_value("node-name"),
+        };
+        Ok((account, bound_pod))
     }
 
     /// Fetches a service account by namespace and name. Returns `None` if it does not exist.
     async fn account(&self, account: &Account) -> Result<Option<ServiceAccount>, KubernetesError> {
         let found = self.get::<ServiceAccount>("serviceaccounts", &account.namespace, &account.name).await?;
         let Some(found) = found else { return Ok(None) };
-        let is_asked = found.metadata.namespace == account.namespace && found.metadata.name == account.name;
-        if is_asked {
+
+        let is_requested = found.metadata.namespace == account.namespace && found.metadata.name == account.name;
+        if is_requested {
             Ok(Some(found))
         } else {
             Err(KubernetesError::Unavailable(
@@ -323,10 +349,11 @@ impl Reviewer {
         name: &str,
     ) -> Result<Option<T>, KubernetesError> {
         let path = format!("/api/v1/namespaces/{namespace}/{resource}/{name}");
-        let answer = self.server.download(&path, OBJECT_BYTES_MAX, &self.token, self.deadline).await?;
-        if answer.status == StatusCode::NOT_FOUND {
+        let response = self.server.download(&path, OBJECT_BYTES_MAX, &self.token, self.deadline).await?;
+
+        if response.status == StatusCode::NOT_FOUND {
             // Make sure that the 404 comes from Kubernetes, and not from another server at this address.
-            let status: Status = answer.read("Kubernetes Status")?;
+            let status: Status = response.read("Kubernetes Status")?;
             let is_gone = status.reason == "NotFound" && status.details.is_some_and(|details| details.kind == resource);
             return if is_gone {
                 Ok(None)
@@ -334,11 +361,12 @@ impl Reviewer {
                 Err(KubernetesError::Unavailable(format!("the API server does not serve the {resource} resource")))
             };
         }
-        self.check_status(answer.status, &format!("get {resource}"))?;
-        answer.read(if resource == "pods" { "Pod" } else { "ServiceAccount" }).map(Some)
+
+        self.check_status(response.status, &format!("get {resource}"))?;
+        response.read(if resource == "pods" { "Pod" } else { "ServiceAccount" }).map(Some)
     }
 
-    fn check_status(&self, status: StatusCode, right: &str) -> Result<(), KubernetesError> {
+    fn check_status(&self, status: StatusCode, permission: &str) -> Result<(), KubernetesError> {
         match status {
             status if status.is_success() => Ok(()),
             StatusCode::UNAUTHORIZED => Err(KubernetesError::ReviewerToken(
@@ -347,8 +375,8 @@ impl Reviewer {
                     .into(),
             )),
             StatusCode::FORBIDDEN => Err(KubernetesError::ReviewerToken(format!(
-                "{} may not {right} in Kubernetes; update the auth method again, and the response will contain the \
-                 RBAC manifest to apply",
+                "{} may not {permission} in Kubernetes; update the auth method again, and the response will contain \
+                 the RBAC manifest to apply",
                 subject(&self.token)
                     .as_deref()
                     .map_or("the reviewer's service account".into(), |user| Redacted::new(user).to_string())
@@ -362,10 +390,10 @@ impl Reviewer {
 }
 
 /// Returns a CA certificate as PEM. Also accepts base64-encoded PEM, as found in kubeconfig files.
-pub fn decode_ca_pem(given: &str) -> String {
-    let decoded = || base64::engine::general_purpose::STANDARD.decode(given.trim()).ok();
-    let decoded = if given.contains("-----BEGIN") { None } else { decoded() };
-    decoded.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| given.to_owned())
+pub fn decode_ca_pem(text: &str) -> String {
+    let decoded = || base64::engine::general_purpose::STANDARD.decode(text.trim()).ok();
+    let decoded = if text.contains("-----BEGIN") { None } else { decoded() };
+    decoded.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| text.to_owned())
 }
 
 /// Returns the `sub` claim of a token without verifying the token.
@@ -374,11 +402,14 @@ fn subject(token: &str) -> Option<String> {
     struct Claims {
         sub: String,
     }
+
     unverified_claims::<Claims>(token).map(|claims| claims.sub)
 }
 
 fn unverified_claims<T: DeserializeOwned>(token: &str) -> Option<T> {
-    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()
+    let payload = token.split('.').nth(1)?;
+    let json = URL_SAFE_NO_PAD.decode(payload).ok()?;
+    serde_json::from_slice(&json).ok()
 }
 
 /// Converts the error of a TokenReview to a single, length-limited line with the tokens redacted. A webhook
@@ -387,6 +418,7 @@ fn redact_reason(reason: &str, tokens: [&str; 2]) -> String {
     let parts = tokens.into_iter().chain(tokens.into_iter().flat_map(|token| token.split('.')));
     let secrets = parts.filter(|part| part.len() >= TOKEN_PART_BYTES_MIN);
     let reason = secrets.fold(reason.trim().to_owned(), |reason, secret| reason.replace(secret, "<token>"));
+
     let printable = reason.chars().map(|character| if character.is_ascii_graphic() { character } else { ' ' });
     let ellipsis = if reason.chars().count() > REASON_CHARACTERS_MAX { "..." } else { "" };
     printable.take(REASON_CHARACTERS_MAX).chain(ellipsis.chars()).collect()

@@ -41,11 +41,13 @@ impl SelectorCache {
         if let Some(compiled) = entries.compiled.get(selector) {
             return compiled.clone();
         }
+
         if entries.compiled.len() >= entries.prune_at {
             let used: BTreeSet<&str> = stored(state).map(|stored| stored.text).collect();
             entries.compiled.retain(|text, _| used.contains(text.as_str()));
             entries.prune_at = used.len() + UNUSED_MAX;
         }
+
         let compiled = Expression::parse_stored(selector).map(Arc::new);
         entries.compiled.insert(selector.to_owned(), compiled.clone());
         compiled
@@ -56,6 +58,7 @@ impl SelectorCache {
     pub fn problems(&self, state: &State) -> Vec<String> {
         let upgraded_at = state.modified(&WatchKey::FeatureLevel(SELECTOR_ESCAPES));
         let may_be_old = |written_at: Revision| !state.cluster().supports(SELECTOR_ESCAPES) || written_at < upgraded_at;
+
         let mut problems = stored(state).filter_map(|stored| match self.get(stored.text, state) {
             Ok(expression) if expression.has_changed_meaning() && may_be_old(stored.written_at) => Some(format!(
                 "{} has a selector whose meaning changed with the upgrade: backslashes in double quotes used to \
@@ -66,6 +69,7 @@ impl SelectorCache {
             Ok(_) => None,
             Err(error) => Some(format!("{} has an invalid selector ({error}): rewrite it", stored.owner())),
         });
+
         let mut reported: Vec<String> = problems.by_ref().take(REPORTED_MAX).collect();
         let more = problems.count();
         reported.extend((more > 0).then(|| format!("{more} more selectors have changed meaning or are invalid")));
@@ -109,6 +113,7 @@ fn stored(state: &State) -> impl Iterator<Item = StoredSelector<'_>> {
             owner: Owner::NamespaceRule(method, index),
         })
     });
+
     binding.chain(namespace).filter(|stored| !stored.text.is_empty())
 }
 
@@ -118,9 +123,12 @@ mod tests {
 
     #[test]
     fn a_selector_is_compiled_once_and_unused_ones_are_dropped() {
-        let (cache, state) = (SelectorCache::default(), State::default());
+        let cache = SelectorCache::default();
+        let state = State::default();
         let get = |number: usize| cache.get(&format!("a matches `^{number}$`"), &state).unwrap();
+
         assert!(Arc::ptr_eq(&get(0), &get(0)));
+
         (0..3 * UNUSED_MAX).for_each(|number| drop(get(number)));
         assert!(cache.0.lock().unwrap().compiled.len() <= UNUSED_MAX);
     }

@@ -75,6 +75,7 @@ impl FetchState {
             let error = self.error.as_deref().unwrap_or("no request for the JWKS has completed yet");
             return Err(VerifyError::Unavailable(format!("{PLATFORM_KEYS}{endpoint} cannot be fetched: {error}")));
         };
+
         match (provider.keys.verify(token), &self.error) {
             (Ok(payload), _) => Ok(VerifiedToken { payload, discovered_issuer: provider.issuer.clone() }),
             (Err(reason), None) => Err(VerifyError::Refused(reason.to_string())),
@@ -110,9 +111,11 @@ impl JwksCache {
             }
             KeySource::Remote(endpoint) => endpoint,
         };
+
         let state = self.state_of(endpoint);
         let cached = state.borrow().clone();
         let result = cached.verify(endpoint, token);
+
         // A bad signature also triggers a fetch: a provider may replace a key and keep its ID, or use no IDs.
         if result.is_err() || cached.keys_newer_than(REFRESH_AFTER).is_none() {
             start_fetch(endpoint, &state);
@@ -120,6 +123,7 @@ impl JwksCache {
         if result.is_ok() {
             return result;
         }
+
         let mut updates = state.subscribe();
         let latest =
             updates.wait_for(|state| !state.is_fetching).await.expect("`state` keeps the channel open").clone();
@@ -135,6 +139,7 @@ impl JwksCache {
         {
             entries.remove(&oldest);
         }
+
         let used_at = Instant::now();
         let entry = entries
             .entry(endpoint.clone())
@@ -154,16 +159,25 @@ fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>) {
     if !is_started {
         return;
     }
-    let (endpoint, state) = (endpoint.clone(), state.clone());
+
+    let endpoint = endpoint.clone();
+    let state = state.clone();
     tokio::spawn(async move {
         // The inner task turns a panic into an error, which would otherwise leave `is_fetching` set forever.
         let result = tokio::spawn(endpoint.clone().fetch()).await.unwrap_or_else(|error| Err(error.to_string()));
         if let Err(error) = &result {
             log::warn!(url = %endpoint, error, "cannot fetch the keys of an auth method");
         }
+
         let now = Instant::now();
         state.send_modify(|state| {
-            state.error = result.map(|keys| state.keys = Some((Arc::new(keys), now))).err();
+            match result {
+                Ok(keys) => {
+                    state.keys = Some((Arc::new(keys), now));
+                    state.error = None;
+                }
+                Err(error) => state.error = Some(error),
+            }
             state.finished_at = Some(now);
             state.is_fetching = false;
         });

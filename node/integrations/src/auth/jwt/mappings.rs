@@ -36,30 +36,35 @@ impl ClaimMappings {
     /// Maps claims to the `value` and `list` fields. An absent or null claim is omitted from `value`, so that a
     /// selector can test for its presence. In `list`, such a claim becomes an empty list.
     pub(crate) fn apply(&self, claims: &Value) -> Result<Value, String> {
-        let (mut values, mut lists) = (Map::new(), Map::new());
+        let mut values = Map::new();
         for (claim, name) in &self.values {
             let Some(value) = find(claims, claim) else {
                 // If several claims map to the same field name, the last mapping wins.
                 values.remove(name);
                 continue;
             };
+
             let text = scalar_to_string(value).map_err(|found| {
                 let advice = if value.is_array() { "; map it with ListClaimMappings" } else { "" };
                 format!("the claim `{claim}` is {found}, which ClaimMappings cannot convert to a string{advice}")
             })?;
             values.insert(name.clone(), text.into());
         }
+
+        let mut lists = Map::new();
         for (claim, name) in &self.lists {
             let elements = match find(claims, claim) {
                 None => &[],
                 Some(Value::Array(elements)) => elements.as_slice(),
                 Some(single) => std::slice::from_ref(single),
             };
+
             let texts = elements.iter().map(scalar_to_string).collect::<Result<Vec<_>, _>>().map_err(|found| {
                 format!("the claim `{claim}` contains {found}, which ListClaimMappings cannot convert to a string")
             })?;
             lists.insert(name.clone(), texts.into());
         }
+
         Ok(json!({ "value": values, "list": lists }))
     }
 }
@@ -74,7 +79,9 @@ fn scalar_to_string(value: &Value) -> Result<String, &'static str> {
     match value {
         Value::String(text) => Ok(text.clone()),
         Value::Bool(flag) => Ok(flag.to_string()),
-        Value::Number(number) if number.is_f64() && number.as_f64().is_none_or(|it| it.abs() >= EXACT_FLOAT_LIMIT) => {
+        Value::Number(number)
+            if number.is_f64() && number.as_f64().is_none_or(|float| float.abs() >= EXACT_FLOAT_LIMIT) =>
+        {
             Err("a number too large to represent exactly")
         }
         Value::Number(number) => Ok(number.to_string()),
@@ -85,13 +92,16 @@ fn scalar_to_string(value: &Value) -> Result<String, &'static str> {
 }
 
 fn parse_map(value: Value, setting: &'static str) -> Result<BTreeMap<String, String>, ConfigError> {
-    let is_name = |name: &String| !name.is_empty() && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '_');
+    let is_name = |name: &String| {
+        !name.is_empty() && name.chars().all(|character| character.is_ascii_alphanumeric() || character == '_')
+    };
     let map = serde_json::from_value::<Option<BTreeMap<String, String>>>(value);
     let map = map.ok().map(Option::unwrap_or_default).filter(|map| map.values().all(is_name)).ok_or_else(|| {
         invalid(format!(
             "{setting} must map claims to names of letters, digits and `_`, as in {{\"sub\": \"account\"}}"
         ))
     })?;
+
     if map.len() > LIST_MAX {
         return Err(invalid(format!("{setting} has more than {LIST_MAX} entries")));
     }

@@ -18,6 +18,7 @@ pub fn verify_token(config: Value, token: &str, now: Timestamp) -> Result<Value,
     let KeySource::Static(texts) = &method.keys else {
         return Err("offline JWT verification requires static keys in JWTValidationPubKeys".into());
     };
+
     let token = UnverifiedToken::parse(token).map_err(|error| error.to_string())?;
     let token = method.check_header(&token)?;
     let payload = static_keys(texts)?.verify(&token).map_err(|error| error.to_string())?;

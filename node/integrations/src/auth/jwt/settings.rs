@@ -70,10 +70,12 @@ impl JwtMethod {
     /// Parses new or stored settings.
     pub fn read(config: Value) -> Result<Self, ConfigError> {
         let config: Config = json_body::from_value("Config", config)?;
+
         let remote = |url: Option<String>, ca| url.map(|url| RemoteEndpoint { url, ca });
-        let (jwks, discovery) =
-            (remote(config.jwks_url, config.jwks_ca), remote(config.discovery_url, config.discovery_ca));
+        let jwks = remote(config.jwks_url, config.jwks_ca);
+        let discovery = remote(config.discovery_url, config.discovery_ca);
         let keys = key_source(strings(config.public_keys, "JWTValidationPubKeys")?, jwks, discovery)?;
+
         let names = strings(config.algorithms, "JWTSupportedAlgs")?;
         let algorithms = names.iter().map(|name| algorithm(name)).collect::<Result<Vec<_>, _>>()?;
         let method = Self {
@@ -86,12 +88,14 @@ impl JwtMethod {
             not_before_leeway: leeway(config.not_before_leeway, "NotBeforeLeeway", DEFAULT_LEEWAY)?,
             clock_skew: leeway(config.clock_skew_leeway, "ClockSkewLeeway", DEFAULT_CLOCK_SKEW)?,
         };
+
         if let KeySource::Remote(endpoint) = &method.keys {
             endpoint.remote().check().map_err(invalid)?;
         }
         if method.audiences.len() > LIST_MAX {
             return Err(invalid(format!("BoundAudiences has more than {LIST_MAX} entries")));
         }
+
         Ok(method)
     }
 }
@@ -135,6 +139,7 @@ fn leeway(value: Value, name: &'static str, default: Duration) -> Result<Duratio
         }),
         _ => None,
     };
+
     match parsed {
         Some((_, Duration::ZERO)) => Ok(default),
         Some((true, _)) => Ok(Duration::ZERO),
@@ -149,7 +154,8 @@ fn wrong_type(name: &str, expected: &str) -> ConfigError {
 
 fn algorithm(name: &str) -> Result<Algorithm, ConfigError> {
     Algorithm::from_name(name).ok_or_else(|| {
-        let (name, known) = (Redacted::new(name), Algorithm::join(&Algorithm::ALL));
+        let name = Redacted::new(name);
+        let known = Algorithm::join(&Algorithm::ALL);
         invalid(format!("the algorithm `{name}` in JWTSupportedAlgs is not supported; use one of {known}"))
     })
 }
@@ -169,11 +175,13 @@ pub(crate) fn check_static_keys(texts: &[String]) -> Result<usize, String> {
         expect_public(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
         let mut keys = KeySet::default();
         keys.add_text(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+
         // A JWKS may contain keys that a verifier cannot read (RFC 7517 section 5).
         let is_pem = blocks(text).next().is_some();
         if let Some(error) = keys.errors().find(|error| is_pem && matches!(error, KeyError::Pem | KeyError::Der(_))) {
             return Err(format!("JWTValidationPubKeys[{index}] is not a valid public key in PEM: {error}"));
         }
     }
+
     static_keys(texts)?.require_usable().map_err(|error| format!("JWTValidationPubKeys: {error}"))
 }

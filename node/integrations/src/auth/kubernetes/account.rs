@@ -34,8 +34,11 @@ impl Account {
     pub(super) fn new(namespace: &str, name: &str, uid: &str) -> Option<Self> {
         let are_names = is_namespace(namespace) && is_object_name(name);
         let is_uid = !uid.is_empty() && uid.len() <= 64 && uid.bytes().all(|byte| byte.is_ascii_graphic());
-        let own = |text: &str| text.to_owned();
-        (are_names && is_uid).then(|| Self { namespace: own(namespace), name: own(name), uid: own(uid) })
+        (are_names && is_uid).then(|| Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+        })
     }
 
     /// Reserved keys that clients may not set in a login's `Meta`.
@@ -57,8 +60,8 @@ impl Account {
 }
 
 fn is_label(text: &str) -> bool {
-    let is_inside = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
-    !text.is_empty() && text.bytes().all(is_inside)
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
+    !text.is_empty() && text.bytes().all(is_allowed)
 }
 
 /// Returns whether `text` consists of dot-separated DNS labels, as the names of most Kubernetes objects do.
@@ -82,11 +85,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_kubernetes_can_name_so_is_an_account() {
+    fn only_valid_service_account_usernames_are_parsed() {
         let uid = "8f7b2c1d-0000-4000-8000-1234567890ab";
         let web = Account::from_username("system:serviceaccount:shop:web", uid).unwrap();
         assert_eq!(web.to_string(), "the service account web of the namespace shop");
         assert!(Account::from_username("system:serviceaccount:shop:web.v2", uid).is_some());
+
         for user in [
             "system:admin",
             "web",
@@ -106,16 +110,19 @@ mod tests {
     }
 
     #[test]
-    fn a_description_remembers_the_account_beside_what_the_client_says() {
+    fn token_description_stores_the_account_with_the_client_metadata() {
         let web = Account::from_username("system:serviceaccount:shop:web", "u1").unwrap();
         let mut meta = Map::from_iter([("pod".to_owned(), Value::from("web-1"))]);
+
         web.add_to_meta(&mut meta);
         let description = format!("{LOGIN_DESCRIPTION}: {}", Value::Object(meta));
+
         assert_eq!(
             description,
             r#"token created via login: {"pod":"web-1","serviceaccount":"shop/web","serviceaccount.uid":"u1"}"#
         );
         assert_eq!(Account::from_description(&description), Some(web));
+
         for other in
             [LOGIN_DESCRIPTION, "noted", "token created via login: {\"pod\":\"web-1\"}", "token created via login: x"]
         {

@@ -23,15 +23,17 @@ impl Kubernetes {
         roots: &str,
     ) -> Result<(), KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
-        let _turn = reviewer.server.acquire_permit(reviewer.deadline).await?;
+        let _permit = reviewer.server.acquire_permit(reviewer.deadline).await?;
+
         // Server-side apply creates the ConfigMap if it is missing, and is idempotent.
         let path = format!("/api/v1/namespaces/{namespace}/configmaps/{CONFIG_MAP}?fieldManager=carrack&force=true");
-        let map = json!({
+        let config_map = json!({
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": CONFIG_MAP }, "data": { KEY: roots },
         });
-        let asked = KubeApiRequest::Apply(map.to_string().into_bytes());
-        let answer = reviewer.server.request((&path, asked), &reviewer.token, reviewer.deadline).await?;
-        match answer.status {
+        let request = KubeApiRequest::Apply(config_map.to_string().into_bytes());
+        let response = reviewer.server.request((&path, request), &reviewer.token, reviewer.deadline).await?;
+
+        match response.status {
             StatusCode::FORBIDDEN => {
                 let user = subject(&reviewer.token);
                 let user = user

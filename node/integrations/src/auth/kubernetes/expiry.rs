@@ -34,6 +34,7 @@ impl Validity {
             exp: u64,
             iat: Option<u64>,
         }
+
         let Claims { exp, iat } = unverified_claims(token)?;
         let lifetime = iat.map(|iat| Duration::from_secs(exp.saturating_sub(iat)));
         Some(Self { expires_at: Timestamp::from_seconds(exp.min(SECONDS_MAX)), lifetime })
@@ -53,6 +54,7 @@ impl Validity {
         if expires_at <= now {
             return Some(format!("expired at {expires_at}, so logins fail"));
         }
+
         (expires_at.since(now) <= notice).then(|| format!("expires at {expires_at}, and logins will fail after that"))
     }
 }
@@ -60,7 +62,8 @@ impl Validity {
 impl Kubernetes {
     /// Returns the expiry of the auth method's stored reviewer token, if it is readable and has one.
     pub fn reviewer_token_expiry(&self, method: &Name, settings: &Settings) -> Option<Timestamp> {
-        Some(Validity::from_token(&self.unseal_reviewer_token(method, settings).ok()??)?.expires_at)
+        let token = self.unseal_reviewer_token(method, settings).ok()??;
+        Some(Validity::from_token(&token)?.expires_at)
     }
 
     /// Returns a warning for `status` if the auth method's stored reviewer token has expired or expires soon.
@@ -92,7 +95,9 @@ impl Kubernetes {
         notice: impl FnOnce(&Validity) -> Duration,
     ) -> Result<Option<String>, KubernetesError> {
         let validity = self.unseal_reviewer_token(method, settings)?.and_then(|token| Validity::from_token(&token));
-        Ok(validity.and_then(|validity| validity.describe(now, notice(&validity))).map(|expiry| {
+
+        let expiry = validity.and_then(|validity| validity.describe(now, notice(&validity)));
+        Ok(expiry.map(|expiry| {
             format!(
                 "the reviewer token (ServiceAccountJWT) of the auth method `{method}` {expiry}; renew it with \
                  `carrack acl auth-method update {method} --kubernetes-service-account-jwt FILE`, or set \
@@ -107,11 +112,13 @@ impl Settings {
     pub async fn check_token_file(&self, now: Timestamp) -> Result<(), KubernetesError> {
         let Some(file) = &self.token_file else { return Ok(()) };
         let validity = Validity::from_token(&read_token(file.as_ref()).await?);
-        validity.and_then(|validity| validity.describe(now, validity.file_notice())).map_or(Ok(()), |expiry| {
-            Err(KubernetesError::ReviewerToken(format!(
-                "the reviewer token in ServiceAccountJWTFile {expiry}; renew that file on every server"
-            )))
-        })
+        let Some(expiry) = validity.and_then(|validity| validity.describe(now, validity.file_notice())) else {
+            return Ok(());
+        };
+
+        Err(KubernetesError::ReviewerToken(format!(
+            "the reviewer token in ServiceAccountJWTFile {expiry}; renew that file on every server"
+        )))
     }
 }
 
@@ -141,7 +148,8 @@ mod tests {
             (json!({ "iat": 0 }), DAY, false),
         ] {
             let validity = Validity::from_token(&token(&claims));
-            let expiry = validity.and_then(|it| it.describe(Timestamp::from_seconds(now), it.stored_notice()));
+            let expiry =
+                validity.and_then(|validity| validity.describe(Timestamp::from_seconds(now), validity.stored_notice()));
             assert_eq!(expiry.is_some(), is_reported, "{claims} at {now}");
         }
     }
@@ -152,6 +160,7 @@ mod tests {
         std::fs::write(&file, token(&json!({ "iat": 0, "exp": 600 }))).unwrap();
         let settings = Settings { token_file: Some(file.path().display().to_string()), ..Settings::default() };
         let check = |now| settings.check_token_file(Timestamp::from_seconds(now));
+
         assert_eq!(check(490).await, Ok(()));
         assert!(check(550).await.unwrap_err().to_string().contains("expires at"));
         assert!(check(600).await.unwrap_err().to_string().contains("expired at"));

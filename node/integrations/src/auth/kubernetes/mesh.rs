@@ -71,10 +71,12 @@ impl Mesh {
         let setting = self.setting;
         let create =
             |name: &str| format!("create it with `carrack acl auth-method create --type kubernetes --name {name}`");
+
         let Some(name) = &self.configured_method else {
             let oldest = kubernetes_methods(state).min_by_key(|method| method.created);
             return oldest.ok_or_else(|| format!("there is no auth method of the type kubernetes; {}", create("k8s")));
         };
+
         match state.access().logins().method(name) {
             Some(method) if method.kind == KUBERNETES => Ok(method),
             Some(method) => Err(format!(
@@ -124,6 +126,7 @@ impl Mesh {
     pub fn ambiguity_warning(&self, state: &State) -> Option<String> {
         let is_ambiguous = self.configured_method.is_none() && kubernetes_methods(state).count() > 1;
         let method = self.method(state).ok().filter(|_| is_ambiguous)?;
+
         Some(format!(
             "there are several auth methods of the type kubernetes, and {} proxies use only the oldest, `{}`; set \
              {} on every server to choose one explicitly",
@@ -155,6 +158,7 @@ impl Mesh {
         if self.configured_method.is_some() || !state.issuance().log().grants().any(is_other_method) {
             return None;
         }
+
         let reviews = || {
             state.issuance().log().of_mesh(self.kind).filter_map(|record| match &*record.issuance.grant {
                 Grant::Review(review) => Some(review),
@@ -162,9 +166,11 @@ impl Mesh {
             })
         };
         let former = &reviews().rfind(|review| review.method != *current)?.method;
+
         let accounts: BTreeSet<_> =
             reviews().filter(|review| review.method == *former).map(|review| review.digest).collect();
         let is_same_cluster = reviews().any(|review| review.method == *current && accounts.contains(&review.digest));
+
         (!is_same_cluster).then(|| {
             format!(
                 "proxy certificates were previously issued through the auth method `{former}`, but the default \

@@ -108,17 +108,22 @@ impl Kubernetes {
         let reviewer = self.reviewer(method, settings).await?;
         let refused = KubernetesError::TokenRejected;
         let not_running = || refused(format!("no pod with this UID is running on the agent's node {node}"));
+
         let key = reviewer.find_pod(&self.cached_list(method, node), node, uid).await?.ok_or_else(not_running)?;
         let _permit = reviewer.server.acquire_permit(reviewer.deadline).await?;
-        let name = reviewer.running_pod(&key, node, now).await?.ok_or_else(not_running)?.spec.service_account_name;
-        let found = match is_object_name(&name) {
-            true => reviewer.get::<ServiceAccount>("serviceaccounts", &key.namespace, &name).await?,
-            false => None,
+        let pod = reviewer.running_pod(&key, node, now).await?.ok_or_else(not_running)?;
+
+        let name = pod.spec.service_account_name;
+        let service_account = if is_object_name(&name) {
+            reviewer.get::<ServiceAccount>("serviceaccounts", &key.namespace, &name).await?
+        } else {
+            None
         };
-        let identity = found.and_then(|found| {
-            let account = Account::new(&key.namespace, &name, &found.metadata.uid)?;
-            let place = BoundPod { pod: key.name.clone(), pod_uid: key.uid.clone(), node: node.into() };
-            Some(ReviewedIdentity { account, bound_pod: place, annotated: found.annotated_name() })
+
+        let identity = service_account.and_then(|service_account| {
+            let account = Account::new(&key.namespace, &name, &service_account.metadata.uid)?;
+            let bound_pod = BoundPod { pod: key.name.clone(), pod_uid: key.uid.clone(), node: node.into() };
+            Some(ReviewedIdentity { account, bound_pod, annotated: service_account.annotated_name() })
         });
         identity.ok_or_else(|| {
             refused(format!("the service account of the pod {}/{} does not exist", key.namespace, key.name))
@@ -136,6 +141,7 @@ impl Kubernetes {
         let reviewer = self.reviewer(method, settings).await?;
         let listed = reviewer.list_pods(node).await?;
         let running: BTreeSet<_> = listed.iter().filter(|pod| pod.is_running(node, now)).map(PodObject::key).collect();
+
         let mut stopped = BTreeSet::new();
         // The list comes from a cache, which may not have a new pod yet.
         for pod in pods.into_iter().filter(|pod| !running.contains(pod)) {
@@ -147,15 +153,17 @@ impl Kubernetes {
                 Err(_) => break,
             }
         }
+
         Ok(stopped)
     }
 
     fn cached_list(&self, method: &Name, node: &str) -> Arc<tokio::sync::Mutex<CachedList>> {
-        let (mut lists, key) =
-            (self.pod_lists.lock().unwrap_or_else(PoisonError::into_inner), (method.clone(), node.into()));
+        let mut lists = self.pod_lists.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (method.clone(), node.into());
         if lists.len() >= CACHED_LISTS_MAX && !lists.contains_key(&key) {
             lists.clear();
         }
+
         lists.entry(key).or_default().clone()
     }
 }
@@ -175,8 +183,10 @@ impl Reviewer {
                 list.by_uid = pods.iter().map(|pod| (pod.metadata.uid.clone(), pod.key())).collect();
                 list.listed_at = Some(Instant::now());
             }
+
             let found = list.by_uid.get(uid).cloned();
             drop(list);
+
             if found.is_some() || Instant::now() >= give_up_at {
                 return Ok(found);
             }
@@ -193,6 +203,7 @@ impl Reviewer {
         if !is_namespace(&key.namespace) || !is_object_name(&key.name) {
             return Err(KubernetesError::Unavailable("the API server returned an invalid pod name".into()));
         }
+
         let pod = self.get::<PodObject>("pods", &key.namespace, &key.name).await?;
         Ok(pod.filter(|pod| pod.metadata.uid == key.uid && pod.is_running(node, now)))
     }
@@ -262,12 +273,13 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_runs_until_it_completes_or_its_grace_period_ends() {
+    fn pod_counts_as_running_until_it_completes_or_its_grace_period_expires() {
         let is_running = |node: &str, phase: &str, deleted: Option<&str>| {
             let metadata = json!({ "namespace": "shop", "name": "web", "uid": "u", "deletionTimestamp": deleted });
             let pod = json!({ "metadata": metadata, "spec": { "nodeName": node }, "status": { "phase": phase } });
             serde_json::from_value::<PodObject>(pod).unwrap().is_running("n1", Timestamp(60_500))
         };
+
         assert!(is_running("n1", "Pending", None) && is_running("n1", "Running", Some("1970-01-01T00:01:01Z")));
         assert!(!is_running("n1", "Running", Some("1970-01-01T00:01:00Z")));
         assert!(!is_running("n1", "Succeeded", None) && !is_running("n1", "Failed", None));

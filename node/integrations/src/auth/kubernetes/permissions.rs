@@ -32,25 +32,30 @@ impl Kubernetes {
     /// warning with the manifest that grants access to the others.
     pub async fn check_reviewer(&self, method: &Name, settings: &Settings) -> Result<Option<String>, KubernetesError> {
         let reviewer = self.reviewer(method, settings).await?;
+
         let mut missing = Vec::new();
         let identifies_pods = !settings.node_agent_accounts.is_empty();
-        for right in REQUIRED_PERMISSIONS.into_iter().chain(POD_PERMISSIONS.into_iter().filter(|_| identifies_pods)) {
-            let body = SelfSubjectAccessReview::new(right);
+        for permission in
+            REQUIRED_PERMISSIONS.into_iter().chain(POD_PERMISSIONS.into_iter().filter(|_| identifies_pods))
+        {
+            let body = SelfSubjectAccessReview::new(permission);
             let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-            let asked = (path, post(&body)?);
-            let answer = reviewer.server.request(asked, &reviewer.token, reviewer.deadline).await?;
-            if answer.status == StatusCode::FORBIDDEN {
+            let request = (path, post(&body)?);
+            let response = reviewer.server.request(request, &reviewer.token, reviewer.deadline).await?;
+            if response.status == StatusCode::FORBIDDEN {
                 // The permissions cannot be checked, so a missing one only shows at the first login.
                 return Err(KubernetesError::Unavailable(
                     "the API server does not allow the reviewer token to check its own permissions".into(),
                 ));
             }
-            reviewer.check_status(answer.status, "create selfsubjectaccessreviews")?;
-            let reviewed: AccessReviewResponse = answer.read("SelfSubjectAccessReview")?;
+
+            reviewer.check_status(response.status, "create selfsubjectaccessreviews")?;
+            let reviewed: AccessReviewResponse = response.read("SelfSubjectAccessReview")?;
             if !reviewed.status.allowed {
-                missing.push(right);
+                missing.push(permission);
             }
         }
+
         match missing[..] {
             [] => Ok(None),
             [ResourceAttributes { resource: "serviceaccounts", .. }] => {
@@ -63,15 +68,19 @@ impl Kubernetes {
 
 pub(super) fn missing_permissions_message(missing: &[ResourceAttributes], token: &str) -> String {
     // A separate role, so that applying the manifest for another auth method does not remove the permission.
-    let needs_pods = missing.iter().any(|right| right.resource == "pods");
+    let needs_pods = missing.iter().any(|permission| permission.resource == "pods");
     let (role, pod_rule) = if needs_pods {
         ("carrack-pod-reviewer", "- apiGroups: [\"\"]\n  resources: [pods]\n  verbs: [get, list]\n")
     } else {
         ("carrack-reviewer", "")
     };
-    let missing: Vec<String> = missing.iter().map(|right| format!("{} {}", right.verb, right.resource)).collect();
+
+    let missing: Vec<String> =
+        missing.iter().map(|permission| format!("{} {}", permission.verb, permission.resource)).collect();
     let account = subject(token).and_then(|user| Account::from_username(&user, "any"));
-    let (namespace, name) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
+    let (namespace, name) =
+        account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |account| (account.namespace, account.name));
+
     format!(
         "its service account lacks the cluster-wide permission to {}. Apply the following manifest with `kubectl apply -f -`, then update the auth method again:
 

@@ -37,8 +37,9 @@ impl Pod {
 
     /// Returns the in-cluster URL of the API server.
     pub(super) fn url(&self) -> Result<String, KubernetesError> {
-        let why = "Host is not set, and this server does not run in a Kubernetes pod";
-        let (host, port) = self.address.as_ref().ok_or_else(|| KubernetesError::Unavailable(why.into()))?;
+        let reason = "Host is not set, and this server does not run in a Kubernetes pod";
+        let (host, port) = self.address.as_ref().ok_or_else(|| KubernetesError::Unavailable(reason.into()))?;
+
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
         base_url(&format!("{host}:{port}")).map_err(KubernetesError::Unavailable)
     }
@@ -78,18 +79,20 @@ impl Pod {
 /// Reads a reviewer token from a file. Content that is not a JWT is never sent: the user who chooses the API server is
 /// not necessarily allowed to read this machine's files.
 pub(super) async fn read_token(path: &Path) -> Result<Zeroizing<String>, KubernetesError> {
-    let failed = |why: &str| {
+    let failed = |reason: &str| {
         // Do not disclose file paths to clients that log in.
-        log::warn!(path = %path.display(), why, "the reviewer token file cannot be read");
+        log::warn!(path = %path.display(), why = reason, "the reviewer token file cannot be read");
         KubernetesError::ReviewerToken(
             "the token file on this server cannot be read or does not contain a JWT; see the server's log for details"
                 .into(),
         )
     };
+
     let text = read_text(path, TOKEN_BYTES_MAX).await.map_err(|error| failed(&error.to_string()))?;
     let token = Zeroizing::new(text.trim().to_owned());
     if UnverifiedToken::parse(&token).is_err() {
         return Err(failed("the file does not contain a JWT"));
     }
+
     Ok(token)
 }

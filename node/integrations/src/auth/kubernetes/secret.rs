@@ -20,12 +20,14 @@ impl Pod {
         let remote = RemoteEndpoint { url: self.url()?, ca: self.ca().await? };
         let server = ApiServer::new(&HttpsClientFactory, &remote, Arc::new(SystemEntropy));
         let server = server.map_err(KubernetesError::Unavailable)?;
+
         let namespace = self.namespace().await?;
         let path = format!("/api/v1/namespaces/{namespace}/secrets");
         let secret = json!({
             "apiVersion": "v1", "kind": "Secret", "stringData": data,
             "metadata": { "name": name, "labels": { "app.kubernetes.io/name": "carrack" } },
         });
+
         let token = self.token().await?;
         let response = server.request((&path, post(&secret)?), &token, Instant::now() + TIMEOUT_MAX).await?;
         match response.status {

@@ -31,13 +31,13 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(super) struct ApiServer {
     pub(super) client: Box<dyn ApiClient>,
     entropy: Arc<dyn Entropy>,
-    asking: Semaphore,
+    in_flight: Semaphore,
     waiting: Semaphore,
 }
 
 /// Builds a POST request with a JSON body.
-pub(super) fn post<T: Serialize>(question: &T) -> Result<KubeApiRequest, KubernetesError> {
-    let body = serde_json::to_vec(question);
+pub(super) fn post<T: Serialize>(object: &T) -> Result<KubeApiRequest, KubernetesError> {
+    let body = serde_json::to_vec(object);
     body.map(KubeApiRequest::Post)
         .map_err(|error| KubernetesError::Unavailable(format!("cannot serialize the request: {error}")))
 }
@@ -59,37 +59,38 @@ impl ApiServerResponse {
 
 impl ApiServer {
     pub(super) fn new(
-        servers: &dyn ApiClientFactory,
+        factory: &dyn ApiClientFactory,
         remote: &RemoteEndpoint,
         entropy: Arc<dyn Entropy>,
     ) -> Result<Self, String> {
         Ok(Self {
-            client: servers.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX)?,
+            client: factory.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX)?,
             entropy,
-            asking: Semaphore::new(CONCURRENT_REQUESTS_MAX),
+            in_flight: Semaphore::new(CONCURRENT_REQUESTS_MAX),
             waiting: Semaphore::new(WAITING_MAX),
         })
     }
 
     /// Waits for a concurrency permit until the deadline.
     pub(super) async fn acquire_permit(&self, deadline: Instant) -> Result<SemaphorePermit<'_>, KubernetesError> {
-        if let Ok(turn) = self.asking.try_acquire() {
-            return Ok(turn);
+        if let Ok(permit) = self.in_flight.try_acquire() {
+            return Ok(permit);
         }
-        let _place = self.waiting.try_acquire().map_err(|_| KubernetesError::Busy)?;
-        let turn = timeout_at(deadline, self.asking.acquire()).await;
-        turn.ok().and_then(Result::ok).ok_or(KubernetesError::Busy)
+
+        let _queue_slot = self.waiting.try_acquire().map_err(|_| KubernetesError::Busy)?;
+        let permit = timeout_at(deadline, self.in_flight.acquire()).await;
+        permit.ok().and_then(Result::ok).ok_or(KubernetesError::Busy)
     }
 
     /// Sends a request and returns the response, even if it has an error status. Transient failures are retried until
     /// the deadline.
     pub(super) async fn request(
         &self,
-        (path, asked): (&str, KubeApiRequest),
+        (path, request): (&str, KubeApiRequest),
         token: &str,
         deadline: Instant,
     ) -> Result<ApiServerResponse, KubernetesError> {
-        self.with_retries(&|| self.client.send(path, asked.clone(), token), deadline).await
+        self.with_retries(&|| self.client.send(path, request.clone(), token), deadline).await
     }
 
     /// Sends a GET request like [`Self::request`], for a response with its own size limit.

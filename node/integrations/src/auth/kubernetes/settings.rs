@@ -66,15 +66,16 @@ impl Settings {
     }
 
     /// Returns the carrack namespace that a Kubernetes namespace maps to.
-    pub fn namespace(&self, theirs: &str) -> String {
+    pub fn namespace(&self, kubernetes_namespace: &str) -> String {
         if !self.maps_namespaces {
             return DEFAULT_NAMESPACE.into();
         }
-        match self.namespace_overrides.get(theirs).map(String::as_str) {
+
+        match self.namespace_overrides.get(kubernetes_namespace).map(String::as_str) {
             // As in Consul, an empty override selects the auth method's own namespace.
             Some("") => DEFAULT_NAMESPACE.into(),
             Some(name) => name.into(),
-            None => format!("{}{theirs}", self.namespace_prefix),
+            None => format!("{}{kubernetes_namespace}", self.namespace_prefix),
         }
     }
 
@@ -92,14 +93,17 @@ pub fn base_url(host: &str) -> Result<String, String> {
         _ if text.parse::<Ipv6Addr>().is_ok() => format!("https://[{text}]"),
         _ => format!("https://{text}"),
     };
+
     let url =
         Url::parse(&text).map_err(|error| format!("the address is not a valid host, host:port or URL: {error}"))?;
-    let has_more = !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
-    if url.host_str().is_none() || has_more {
+    let has_extra_parts =
+        !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
+    if url.host_str().is_none() || has_extra_parts {
         return Err("the API server address must be a host, host:port or URL such as https://10.0.0.1:6443, without \
              credentials, query or fragment"
             .into());
     }
+
     Ok(text.trim_end_matches('/').into())
 }
 
@@ -108,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_api_server_is_named_by_host_port_or_url() {
+    fn api_server_address_is_a_host_a_host_and_port_or_a_url() {
         for (host, url) in [
             ("10.0.0.1", "https://10.0.0.1"),
             ("kubernetes.default.svc:443", "https://kubernetes.default.svc:443"),
@@ -119,6 +123,7 @@ mod tests {
         ] {
             assert_eq!(base_url(host).as_deref(), Ok(url));
         }
+
         for bad in ["", "https://", "https://a:b@k8s", "https://k8s/?x=1", "k8s/#x", "a b", "k8s:port"] {
             assert!(base_url(bad).is_err(), "{bad}");
         }
@@ -134,14 +139,19 @@ mod tests {
             namespace_overrides: overrides,
             ..Settings::default()
         };
-        assert_eq!(["shop", "kube-system"].map(|theirs| mapped.namespace(theirs)), ["k8s-shop", "platform"]);
+
+        assert_eq!(
+            ["shop", "kube-system"].map(|kubernetes_namespace| mapped.namespace(kubernetes_namespace)),
+            ["k8s-shop", "platform"]
+        );
         assert_eq!(mapped.namespace("legacy"), "default");
         assert_eq!(Settings::default().namespace("shop"), "default");
     }
 
     #[test]
-    fn settings_are_stored_by_consuls_names() {
+    fn settings_are_stored_with_consul_field_names() {
         let settings = Settings { host: Some("k8s".into()), allows_annotation: true, ..Settings::default() };
+
         let stored = serde_json::to_string(&settings).unwrap();
         assert_eq!(stored, r#"{"Host":"k8s","AllowServiceNameAnnotation":true}"#);
         assert_eq!(Settings::from_stored(&stored), Ok(settings));

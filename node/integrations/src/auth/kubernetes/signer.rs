@@ -1,5 +1,9 @@
 //! The Kubernetes API calls of a signer of pod certificates: it watches and answers PodCertificateRequests, and
 //! publishes a ClusterTrustBundle.
+//!
+//! Start reading at [`SignerClient::watch`], which reports each pending request. [`SignerClient::read_pending`] fetches
+//! the request, [`SignerClient::identify`] checks its service account, and [`SignerClient::answer`] writes the
+//! certificate or the denial to its status.
 
 mod rbac;
 mod request;
@@ -37,6 +41,7 @@ pub fn check_signer_name(name: &str) -> Result<(), &'static str> {
              labels of up to 63 lowercase letters, digits and inner hyphens",
         );
     }
+
     if format!(".{domain}").ends_with(".kubernetes.io") {
         return Err("Kubernetes reserves the domain kubernetes.io; use a domain of your own");
     }
@@ -63,6 +68,7 @@ impl SignerClient {
         let host = self.settings.host.as_deref().unwrap_or("of this cluster");
         let response = response
             .map_err(|error| KubernetesError::Unavailable(format!("cannot reach the API server {host}: {error}")))?;
+
         match response.status {
             StatusCode::NOT_FOUND => Ok(None),
             StatusCode::BAD_REQUEST | StatusCode::CONFLICT | StatusCode::UNPROCESSABLE_ENTITY => {
@@ -93,6 +99,7 @@ impl SignerClient {
                 return Ok(version);
             }
         }
+
         Err(KubernetesError::Unavailable(format!(
             "the API server does not serve {resource}; use Kubernetes 1.37, or start 1.34 to 1.36 with \
              --feature-gates=PodCertificateRequest=true,ClusterTrustBundle=true,ClusterTrustBundleProjection=true \
@@ -106,14 +113,17 @@ impl SignerClient {
 
     /// Creates or updates the signer's ClusterTrustBundle.
     pub async fn publish_bundle(&self, roots: &str) -> Result<(), KubernetesError> {
-        let (version, name) = (self.discover(BUNDLES).await?, self.bundle_name());
+        let version = self.discover(BUNDLES).await?;
+        let name = self.bundle_name();
         let bundle = json!({
             "apiVersion": format!("{GROUP}/{version}"), "kind": "ClusterTrustBundle", "metadata": { "name": name },
             "spec": { "signerName": self.signer, "trustBundle": roots },
         });
+
         let path = format!("/apis/{GROUP}/{version}/{BUNDLES}/{name}?fieldManager=carrack&force=true");
         let stored =
             self.send("write the ClusterTrustBundle", &path, KubeApiRequest::Apply(bundle.to_string().into())).await?;
+
         if stored.is_none_or(|stored| stored["spec"]["trustBundle"] != roots) {
             return Err(KubernetesError::Unavailable(format!(
                 "the API server did not store the ClusterTrustBundle {name}"

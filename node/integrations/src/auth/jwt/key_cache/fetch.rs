@@ -47,14 +47,17 @@ impl KeyEndpoint {
                 (url, Some(issuer))
             }
         };
-        let mut keys = KeySet::default();
+
         let text = get(&client, &url).await;
         let source = if issuer.is_some() { "the `jwks_uri` of the discovery document: " } else { "" };
         let text = text.map_err(|error| format!("{source}{error}"))?;
+
+        let mut keys = KeySet::default();
         keys.add_jwks(&text).and_then(|()| keys.require_usable()).map_err(|error| error.to_string())?;
         if let Some(warning) = keys.warning() {
             log::warn!(url = %self, warning, "the key set of an auth method has unusable keys");
         }
+
         Ok(ProviderKeys { keys, issuer })
     }
 }
@@ -75,6 +78,7 @@ async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String
     let text = get(client, &format!("{url}/.well-known/openid-configuration")).await?;
     let document = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
     let document = document.map_err(|error| format!("the OIDC discovery document is not valid JSON: {error}"))?;
+
     let issuer = document["issuer"].as_str().ok_or("the OIDC discovery document has no `issuer`")?;
     if issuer.trim_end_matches('/') != url {
         return Err(format!(
@@ -82,6 +86,7 @@ async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String
             printable(issuer)
         ));
     }
+
     let jwks_uri = document["jwks_uri"].as_str().ok_or("the OIDC discovery document has no `jwks_uri`")?;
     RemoteEndpoint { url: jwks_uri.into(), ca: None }.check().map_err(|error| format!("`jwks_uri`: {error}"))?;
     Ok((jwks_uri.into(), issuer.into()))
@@ -92,5 +97,6 @@ async fn get(client: &reqwest::Client, url: &str) -> Result<String, String> {
     if !response.status().is_success() {
         return Err(format!("the identity provider responded with HTTP status {}", response.status().as_u16()));
     }
+
     String::from_utf8(read_body(response, RESPONSE_BYTES_MAX).await?).map_err(|_| "the response is not UTF-8".into())
 }

@@ -46,6 +46,7 @@ impl RecentFailures {
         if let Some(Streak { count, cause, .. }) = self.refusals.as_ref().filter(is_sustained) {
             return Some(format!("the last {count} requests of authenticated proxies were refused: {cause}"));
         }
+
         let has_succeeded = self.succeeded_at.is_some_and(|at| now - at < WINDOW);
         let Streak { count, cause, .. } = self.handshakes.as_ref().filter(is_sustained).filter(|_| !has_succeeded)?;
         Some(format!("{count} TLS handshakes with the identity service failed, and no request succeeded: {cause}"))
@@ -64,21 +65,28 @@ mod tests {
 
     #[test]
     fn refusals_are_reported_while_they_are_consecutive_and_recent() {
-        let (mut failures, now) = (RecentFailures::default(), Instant::now());
+        let mut failures = RecentFailures::default();
+        let now = Instant::now();
+
         (0..4).for_each(|_| failures.record_refusal("wrong name", now));
         assert_eq!(failures.describe(now), None);
+
         failures.record_refusal(&"x".repeat(5000), now);
         assert!(failures.describe(now).is_some_and(|text| text.contains("last 5 requests") && text.len() < 500));
         assert_eq!(failures.describe(now + WINDOW), None);
+
         failures.record_success(now);
         assert_eq!(failures.describe(now), None);
     }
 
     #[test]
     fn failed_handshakes_are_reported_only_while_no_request_succeeds() {
-        let (mut failures, now) = (RecentFailures::default(), Instant::now());
+        let mut failures = RecentFailures::default();
+        let now = Instant::now();
+
         failures.record_success(now);
         (0..5).for_each(|_| failures.record_failed_handshake("wrong anchors", now + WINDOW / 2));
+
         assert_eq!(failures.describe(now + WINDOW / 2), None);
         assert!(failures.describe(now + WINDOW).is_some_and(|text| text.contains("wrong anchors")));
     }

@@ -18,6 +18,7 @@ impl SignerClient {
         ] {
             attributes["group"] = GROUP.into();
             let mut is_allowed = self.is_allowed(&attributes).await?;
+
             // Kubernetes also accepts a permission for all signers of a domain.
             if let Some((domain, _)) =
                 self.signer.split_once('/').filter(|_| !is_allowed && attributes["verb"] == "sign")
@@ -25,6 +26,7 @@ impl SignerClient {
                 attributes["name"] = format!("{domain}/*").into();
                 is_allowed = self.is_allowed(&attributes).await?;
             }
+
             if !is_allowed {
                 return Err(self.permission_error(&self.reviewer().await?, action));
             }
@@ -37,6 +39,7 @@ impl SignerClient {
             "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
             "spec": { "resourceAttributes": attributes },
         });
+
         let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
         let review = self.send("check its own permissions", path, post(&review)?).await?;
         Ok(review.is_some_and(|review| review["status"]["allowed"] == true))
@@ -45,8 +48,11 @@ impl SignerClient {
     /// The command is one line, so that it can be copied from any output.
     pub(super) fn permission_error(&self, reviewer: &Reviewer, action: &str) -> KubernetesError {
         let account = subject(&reviewer.token).and_then(|user| Account::from_username(&user, "any"));
-        let (namespace, account) = account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |it| (it.namespace, it.name));
-        let (rbac, name) = ("rbac.authorization.k8s.io", format!("carrack-signer:{}", self.signer.replace('/', ":")));
+        let (namespace, account) =
+            account.map_or(("NAMESPACE".into(), "ACCOUNT".into()), |account| (account.namespace, account.name));
+
+        let rbac = "rbac.authorization.k8s.io";
+        let name = format!("carrack-signer:{}", self.signer.replace('/', ":"));
         let role = json!({
             "apiVersion": format!("{rbac}/v1"), "kind": "ClusterRole", "metadata": { "name": name },
             "rules": [
@@ -61,6 +67,7 @@ impl SignerClient {
             "roleRef": { "apiGroup": rbac, "kind": "ClusterRole", "name": name },
             "subjects": [{ "kind": "ServiceAccount", "namespace": namespace, "name": account }],
         });
+
         KubernetesError::ReviewerToken(format!(
             "the service account {namespace}/{account} may not {action}; run `echo '{role} {binding}' | kubectl apply -f -`"
         ))

@@ -74,15 +74,19 @@ impl Denial {
 
 impl PodRequest {
     pub(super) fn parse(key: &RequestKey, object: Value) -> Result<Self, KubernetesError> {
-        let invalid =
-            |why: &str| KubernetesError::Unavailable(format!("the API server returned an invalid request: {why}"));
+        let invalid = |reason: &str| {
+            KubernetesError::Unavailable(format!("the API server returned an invalid request: {reason}"))
+        };
+
         let mut spec = Spec::deserialize(&object["spec"]).map_err(|error| invalid(&error.to_string()))?;
         for encoded in [&mut spec.stub, &mut spec.pkix_public_key] {
             encoded.take_if(|text| text.is_empty());
         }
+
         let account = Account::new(&key.namespace, &spec.service_account_name, &spec.service_account_uid);
         let account = account.filter(|_| is_object_name(&spec.pod_name));
         let account = account.ok_or_else(|| invalid("the name of the pod or service account is malformed"))?;
+
         let pod = BoundPod { pod: spec.pod_name.clone(), pod_uid: spec.pod_uid.clone(), node: spec.node_name.clone() };
         Ok(Self { account, pod, path: key.path(), spec, object })
     }
@@ -106,12 +110,14 @@ impl PodRequest {
             let message = format!("carrack supports no userAnnotations; remove {}", Redacted::new(name));
             return Err(Denial::new("InvalidUnverifiedUserAnnotations", message));
         }
+
         let decode = |text| STANDARD.decode(text).map_err(|error| Denial::new("InvalidRequest", error));
         let key = match (&self.spec.stub, &self.spec.pkix_public_key) {
             (Some(stub), _) => verify_stub(&decode(stub)?),
             (None, Some(key)) => PublicKey::from_spki(&decode(key)?).map_err(CsrError::Key),
             (None, None) => return Err(Denial::new("InvalidRequest", "the request has no public key")),
         };
+
         key.map_err(|error| match error {
             CsrError::Key(error) => Denial::new("UnsupportedKeyType", format!("{error}; use keyType ECDSAP256")),
             error => Denial::new("InvalidRequest", error),
@@ -123,6 +129,7 @@ impl PodRequest {
             let now = now.floor_to_second().to_string();
             json!([{ "type": kind, "status": "True", "reason": reason, "message": message, "lastTransitionTime": now }])
         };
+
         let mut object = self.object.clone();
         object["status"] = match decision {
             Decision::Denied(Denial { reason, message }) => {

@@ -64,6 +64,7 @@ async fn read_chunk(body: &mut BodyChunks, buffer: &mut Vec<u8>, bytes_max: usiz
     if buffer.len() > bytes_max {
         return Err(unavailable(format!("the response has more than {bytes_max} bytes")));
     }
+
     let Some(chunk) = body.next().await else { return Ok(false) };
     buffer.extend(chunk.map_err(unavailable)?);
     Ok(true)
@@ -75,7 +76,10 @@ impl SignerClient {
     pub async fn watch(&self, mut report: impl FnMut(WatchEvent) -> Result<(), String>) -> Result<(), KubernetesError> {
         let version = self.discover(REQUESTS).await?;
         self.check_permissions().await?;
-        let (mut next_page, limit) = (String::new(), PAGE_ITEMS.to_string());
+
+        // List the existing requests, page by page.
+        let mut next_page = String::new();
+        let limit = PAGE_ITEMS.to_string();
         let mut revision = loop {
             let Some(mut body) = self.open(version, &[("limit", &limit), ("continue", &next_page)]).await? else {
                 return Ok(());
@@ -83,14 +87,20 @@ impl SignerClient {
             let mut buffer = Vec::new();
             while read_chunk(&mut body, &mut buffer, PAGE_ITEMS * OBJECT_BYTES_MAX).await? {}
             let page: Value = serde_json::from_slice(&buffer).map_err(unavailable)?;
+
             for object in page["items"].as_array().into_iter().flatten() {
-                self.pending_event(version, object)?.map_or(Ok(()), &mut report).map_err(unavailable)?;
+                if let Some(pending) = self.pending_event(version, object)? {
+                    report(pending).map_err(unavailable)?;
+                }
             }
+
             next_page = metadata(&page, "continue").into();
             if next_page.is_empty() {
                 break metadata(&page, "resourceVersion").to_owned();
             }
         };
+
+        // Watch for changes since the list. Each event is one line of JSON.
         loop {
             let started = Instant::now();
             let query = [
@@ -101,6 +111,7 @@ impl SignerClient {
             ];
             let Some(mut body) = self.open(version, &query).await? else { return Ok(()) };
             report(WatchEvent::Established).map_err(unavailable)?;
+
             let mut buffer = Vec::new();
             while read_chunk(&mut body, &mut buffer, OBJECT_BYTES_MAX).await? {
                 let complete = buffer.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1);
@@ -111,7 +122,9 @@ impl SignerClient {
                         Some("ERROR") if object["code"] == StatusCode::GONE.as_u16() => return Ok(()),
                         Some("ERROR") => return Err(unavailable(format!("error {}", object["code"]))),
                         Some("ADDED" | "MODIFIED") => {
-                            self.pending_event(version, object)?.map_or(Ok(()), &mut report).map_err(unavailable)?;
+                            if let Some(pending) = self.pending_event(version, object)? {
+                                report(pending).map_err(unavailable)?;
+                            }
                         }
                         _ => {}
                     }
@@ -119,6 +132,7 @@ impl SignerClient {
                 }
                 buffer.drain(..complete);
             }
+
             sleep_until(started + WATCH_INTERVAL_MIN).await;
             self.check_permissions().await?;
         }
@@ -129,6 +143,7 @@ impl SignerClient {
         if !is_namespace(&namespace) || !is_object_name(&name) {
             return Err(unavailable("the API server returned an invalid name"));
         }
+
         Ok(self.is_pending(object).then_some(WatchEvent::Pending(RequestKey { version, namespace, name })))
     }
 
@@ -138,6 +153,7 @@ impl SignerClient {
         let mut url = Url::parse_with_params("query:", query).map_err(unavailable)?;
         url.query_pairs_mut().append_pair("fieldSelector", &format!("spec.signerName={}", self.signer));
         let path = format!("/apis/{GROUP}/{version}/{REQUESTS}?{}", url.query().unwrap_or_default());
+
         let reviewer = self.reviewer().await?;
         let (status, body) = reviewer.server.client.stream(&path, &reviewer.token).await.map_err(unavailable)?;
         match StatusCode::from_u16(status).map_err(unavailable)? {
