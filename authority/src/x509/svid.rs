@@ -52,6 +52,7 @@ pub fn verify_svid(
     if id.path().is_empty() {
         return Err(SvidError::NoPath(id));
     }
+
     let bundle = bundle_of(id.trust_domain());
     // A root with an unsupported key must not disable the other roots of its bundle.
     let roots: Vec<&[u8]> =
@@ -59,6 +60,7 @@ pub fn verify_svid(
     if roots.is_empty() {
         return Err(SvidError::NoBundle(id.trust_domain().clone()));
     }
+
     let facts =
         verify_with_profile(leaf, intermediates, &roots, now, usage, Profile::Standard, &SignatureCache::default())?;
     Ok(VerifiedSvid { id, facts })

@@ -60,20 +60,21 @@ struct Template {
 }
 
 impl Template {
-    /// Encodes a self-issued certificate with the subject and key of the certificate `of`.
+    /// Encodes a self-issued certificate with the subject and key of the certificate `original`.
     fn write(
         self,
-        of: &CertificateFacts,
+        original: &CertificateFacts,
         trust_domain: &TrustDomain,
         serial: Serial,
         signer: &dyn Signer,
     ) -> Result<Der, IssueError> {
-        let placeholder = ca_name("carrack template", "", &of.public_key.id, trust_domain.as_str());
+        let placeholder = ca_name("carrack template", "", &original.public_key.id, trust_domain.as_str());
         let mut template = ca_template(placeholder, trust_domain, self.path_length)?;
         template.custom_extensions = self.name_constraints.into_iter().map(critical_name_constraints).collect();
-        let subject = Subject::from_certificate(of);
+        let subject = Subject::from_certificate(original);
         fill_template(&mut template, subject, serial, self.dates)?;
-        let names = EncodedNames { issuer: &of.subject, subject: subject.name };
+
+        let names = EncodedNames { issuer: &original.subject, subject: subject.name };
         let certificate = sign_certificate(&template, subject.key, &CertificateParams::default(), names, signer)?;
         Ok(Der::from(certificate))
     }

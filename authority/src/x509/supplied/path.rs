@@ -20,7 +20,8 @@ pub(super) fn build<'a>(
     key: &PublicKey,
     now: Timestamp,
 ) -> Result<Vec<SuppliedCertificate<'a>>, SuppliedError> {
-    let (mut unused, mut unreadable) = (Vec::new(), None);
+    let mut unused = Vec::new();
+    let mut unreadable = None;
     for (number, der) in (1..).zip(encoded) {
         match CertificateFacts::read(der.as_bytes()) {
             Ok(facts) => unused.push(SuppliedCertificate {
@@ -31,10 +32,12 @@ pub(super) fn build<'a>(
             Err(source) => unreadable = unreadable.or(Some(SuppliedError::Certificate { number, source })),
         }
     }
+
     let is_own = |certificate: &SuppliedCertificate<'_>| certificate.facts.public_key == *key;
     if unreadable.is_none() && unused.first().is_some_and(is_own) && check_links(&unused).is_ok() {
         return Ok(unused);
     }
+
     let mut path = Vec::new();
     let mut next = take_best(&mut unused, now, is_own);
     while let Some(certificate) = next {
@@ -43,9 +46,11 @@ pub(super) fn build<'a>(
         next = take_best(&mut unused, now, is_issuer);
         path.push(certificate);
     }
+
     if path.len() > 1 && path.last().is_some_and(|top| top.facts.is_self_issued()) {
         return Ok(path);
     }
+
     unused.retain(|other| path.iter().all(|used| used.facts.subject != other.facts.subject));
     path.append(&mut unused);
     unreadable.map_or(Ok(path), Err)
