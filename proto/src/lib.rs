@@ -1,5 +1,9 @@
 //! carrack's serialization formats: protobuf messages for the network, and versioned, checksummed envelopes for
 //! storage.
+//!
+//! - The gRPC modules, such as [`raft`], [`agent`] and [`wan`], are generated from this crate's `proto/` directory.
+//! - [`convert`] translates between those messages and the domain types of `carrack_authority`.
+//! - [`stored`] defines the format on disk. Start with [`stored::encode`] and [`stored::Kind`].
 
 pub mod codec;
 pub mod convert;

@@ -193,6 +193,7 @@ pub fn bundle_from_wire(bundle: agent::Bundle) -> Result<BundleUpdate, Malformed
         agent::DefaultPolicy::IntentionsAllow => DefaultPolicy::Intentions(Action::Allow),
         agent::DefaultPolicy::IntentionsDeny => DefaultPolicy::Intentions(Action::Deny),
     };
+
     Ok(BundleUpdate {
         default_policy,
         cluster: uuid_from_wire("cluster id", &bundle.cluster_id)?,
@@ -228,7 +229,7 @@ fn root_to_wire(root: &Root) -> agent::Root {
             RootPhase::Retired => agent::Phase::Retired,
         }
         .into(),
-        cross_cert: root.cross_cert.as_ref().map(|bridge| der_to_wire(&bridge.certificate)).unwrap_or_default(),
+        cross_cert: root.cross_cert.as_ref().map(|cross_cert| der_to_wire(&cross_cert.certificate)).unwrap_or_default(),
         created: root.created.0,
         modified: root.modified.0,
     }
@@ -243,15 +244,8 @@ fn root_from_wire(root: agent::Root) -> Result<Root, MalformedMessage> {
         agent::Phase::Unspecified => return Err(malformed_field("root", format!("unknown phase {}", root.phase))),
     };
     let facts = CertificateFacts::read(&root.certificate).map_err(|error| malformed_field("root", error))?;
-    let bridge = (!root.cross_cert.is_empty()).then(|| {
-        let facts = CertificateFacts::read(&root.cross_cert)
-            .map_err(|error| malformed_field("cross-signed certificate", error))?;
-        let signed_by = facts.authority_key_id.ok_or_else(|| {
-            malformed_field("cross-signed certificate", "the certificate has no authority key identifier")
-        })?;
-        let (not_before, not_after) = (facts.not_before, facts.not_after);
-        Ok(CrossCert { certificate: der_from_wire(&root.cross_cert), signed_by, not_before, not_after })
-    });
+    let cross_cert = if root.cross_cert.is_empty() { None } else { Some(cross_cert_from_wire(&root.cross_cert)?) };
+
     Ok(Root {
         material: NewRoot {
             id: facts.key_id.unwrap_or(facts.public_key.id),
@@ -265,22 +259,36 @@ fn root_from_wire(root: agent::Root) -> Result<Root, MalformedMessage> {
         },
         phase,
         activation: 0,
-        cross_cert: bridge.transpose()?,
+        cross_cert,
         phase_since: Timestamp::EPOCH,
         created: Revision(root.created),
         modified: Revision(root.modified),
     })
 }
 
+fn cross_cert_from_wire(der: &[u8]) -> Result<CrossCert, MalformedMessage> {
+    let facts = CertificateFacts::read(der).map_err(|error| malformed_field("cross-signed certificate", error))?;
+    let signed_by = facts.authority_key_id.ok_or_else(|| {
+        malformed_field("cross-signed certificate", "the certificate has no authority key identifier")
+    })?;
+
+    Ok(CrossCert {
+        certificate: der_from_wire(der),
+        signed_by,
+        not_before: facts.not_before,
+        not_after: facts.not_after,
+    })
+}
+
 /// Encodes a traffic report.
-pub fn traffic_to_wire(seen: &[TrafficObservation]) -> agent::Traffic {
-    let seen = seen.iter().map(|seen| agent::Seen {
-        source: seen.source.to_string(),
-        destination: seen.destination.to_string(),
-        allowed: seen.allowed,
-        denied: seen.denied,
-        is_allowed: seen.is_allowed,
-        decider: seen.decider.clone(),
+pub fn traffic_to_wire(observations: &[TrafficObservation]) -> agent::Traffic {
+    let seen = observations.iter().map(|observation| agent::Seen {
+        source: observation.source.to_string(),
+        destination: observation.destination.to_string(),
+        allowed: observation.allowed,
+        denied: observation.denied,
+        is_allowed: observation.is_allowed,
+        decider: observation.decider.clone(),
     });
     agent::Traffic { seen: seen.collect() }
 }
@@ -323,19 +331,20 @@ pub fn call_response_from_wire(message: &agent::CallResponse) -> Result<wan::Cal
 /// Encodes intentions for an agent. Descriptions and metadata are omitted, because they do not affect authorization and
 /// agents never display them.
 pub fn intentions_to_wire<'a>(intentions: impl Iterator<Item = &'a Intention>) -> agent::Intentions {
-    let bare = |intention: &Intention| {
+    let without_annotations = |intention: &Intention| {
         let mut message = intention_to_wire(intention);
         message.description.clear();
         message.meta.clear();
         message
     };
-    let encoded = intentions.map(|intention| bare(intention).encode_to_vec().into());
+
+    let encoded = intentions.map(|intention| without_annotations(intention).encode_to_vec().into());
     agent::Intentions { intentions: encoded.collect() }
 }
 
 /// Decodes intentions received from a server.
-pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, MalformedMessage> {
-    let decoded = told.intentions.iter().map(|bytes| {
+pub fn intentions_from_wire(message: &agent::Intentions) -> Result<Vec<Intention>, MalformedMessage> {
+    let decoded = message.intentions.iter().map(|bytes| {
         let intention = wan::Intention::decode(&**bytes).map_err(|error| malformed_field("intention", error))?;
         intention_from_wire(intention)
     });
@@ -344,17 +353,22 @@ pub fn intentions_from_wire(told: &agent::Intentions) -> Result<Vec<Intention>, 
 
 /// Encodes the revoked leaves.
 pub fn revoked_to_wire(revocations: &Revocations, expiry_cutoff: Timestamp) -> agent::Revoked {
-    let (serials, until_ms) = revocations.all().map(|it| (Bytes::copy_from_slice(&it.serial.0), it.until.0)).unzip();
+    let (serials, until_ms) =
+        revocations.all().map(|revocation| (Bytes::copy_from_slice(&revocation.serial.0), revocation.until.0)).unzip();
     agent::Revoked { serials, until_ms, expiry_cutoff_ms: Some(expiry_cutoff.0) }
 }
 
 /// Decodes the revoked leaves received from a server.
-pub fn revoked_from_wire(told: &agent::Revoked) -> Result<RevokedLeaves, MalformedMessage> {
-    let expiries = told.until_ms.iter().map(|until| Timestamp(*until)).chain(std::iter::repeat(Timestamp::EPOCH));
-    let leaves = told.serials.iter().zip(expiries).map(|(bytes, until)| {
+pub fn revoked_from_wire(message: &agent::Revoked) -> Result<RevokedLeaves, MalformedMessage> {
+    let expiries = message.until_ms.iter().map(|until| Timestamp(*until)).chain(std::iter::repeat(Timestamp::EPOCH));
+    let leaves = message.serials.iter().zip(expiries).map(|(bytes, until)| {
         Ok((Serial((**bytes).try_into().map_err(|error| malformed_field("serial", error))?), until))
     });
-    Ok(RevokedLeaves { leaves: leaves.collect::<Result<_, _>>()?, expiry_cutoff: told.expiry_cutoff_ms.map(Timestamp) })
+
+    Ok(RevokedLeaves {
+        leaves: leaves.collect::<Result<_, _>>()?,
+        expiry_cutoff: message.expiry_cutoff_ms.map(Timestamp),
+    })
 }
 
 fn rules_to_wire(authorizer: &Authorizer) -> Vec<agent::Rule> {
@@ -393,17 +407,17 @@ fn names_to_strings(names: &[Name]) -> Vec<String> {
 }
 
 /// Encodes a token's permissions for an agent.
-pub fn permissions_to_wire(rights: &TokenPermissions) -> agent::Permissions {
+pub fn permissions_to_wire(permissions: &TokenPermissions) -> agent::Permissions {
     agent::Permissions {
-        accessor: uuid_to_wire(rights.accessor.0),
-        expires_at: rights.expires_at.map(|end| end.0),
-        is_management: rights.authorizer.is_management(),
-        rules: rules_to_wire(&rights.authorizer),
-        services: names_to_strings(rights.authorizer.services()),
-        nodes: names_to_strings(rights.authorizer.nodes()),
-        modified: rights.modified.0,
-        namespace: if rights.namespace.is_default() { String::new() } else { rights.namespace.to_string() },
-        defaults: rights.authorizer.defaults().map(|defaults| agent::Defaults {
+        accessor: uuid_to_wire(permissions.accessor.0),
+        expires_at: permissions.expires_at.map(|expiry| expiry.0),
+        is_management: permissions.authorizer.is_management(),
+        rules: rules_to_wire(&permissions.authorizer),
+        services: names_to_strings(permissions.authorizer.services()),
+        nodes: names_to_strings(permissions.authorizer.nodes()),
+        modified: permissions.modified.0,
+        namespace: if permissions.namespace.is_default() { String::new() } else { permissions.namespace.to_string() },
+        defaults: permissions.authorizer.defaults().map(|defaults| agent::Defaults {
             rules: rules_to_wire(defaults),
             services: names_to_strings(defaults.services()),
             nodes: names_to_strings(defaults.nodes()),
@@ -422,22 +436,26 @@ fn authorizer_from_wire(
 }
 
 /// Decodes a token's permissions received from a server.
-pub fn permissions_from_wire(rights: agent::Permissions) -> Result<TokenPermissions, MalformedMessage> {
-    let authorizer = authorizer_from_wire(rights.rules, &rights.services, &rights.nodes)?;
-    let authorizer = if rights.is_management { authorizer.with_management() } else { authorizer };
-    let authorizer = match rights.defaults {
-        Some(told) => authorizer.with_defaults(authorizer_from_wire(told.rules, &told.services, &told.nodes)?),
+pub fn permissions_from_wire(permissions: agent::Permissions) -> Result<TokenPermissions, MalformedMessage> {
+    let authorizer = authorizer_from_wire(permissions.rules, &permissions.services, &permissions.nodes)?;
+    let authorizer = if permissions.is_management { authorizer.with_management() } else { authorizer };
+    let authorizer = match permissions.defaults {
+        Some(message) => {
+            authorizer.with_defaults(authorizer_from_wire(message.rules, &message.services, &message.nodes)?)
+        }
         None => authorizer,
     };
-    let namespace = match rights.namespace.as_str() {
+
+    let namespace = match permissions.namespace.as_str() {
         "" => Name::default_namespace(),
         namespace => Name::parse_namespace(namespace).map_err(|error| malformed_field("namespace", error))?,
     };
+
     Ok(TokenPermissions {
         namespace,
-        accessor: AccessorId(uuid_from_wire("accessor", &rights.accessor)?),
-        expires_at: rights.expires_at.map(Timestamp),
-        modified: Revision(rights.modified),
+        accessor: AccessorId(uuid_from_wire("accessor", &permissions.accessor)?),
+        expires_at: permissions.expires_at.map(Timestamp),
+        modified: Revision(permissions.modified),
         authorizer,
     })
 }

@@ -118,7 +118,7 @@ pub fn follow_response_to_wire(
     let change = match change {
         Change::Nothing => None,
         Change::Ca(ca) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, &EmergencyControls::default()))),
-        Change::CaAndSwitches(ca, switches) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, switches))),
+        Change::CaAndSwitches(ca, controls) => Some(wan::follow_response::Change::Ca(ca_to_wire(ca, controls))),
         Change::CaAndSettings(ca, controls, settings) => {
             let rotation_settings = Some(rotation_settings::to_wire(settings));
             Some(wan::follow_response::Change::Ca(wan::CaTable { rotation_settings, ..ca_to_wire(ca, controls) }))
@@ -175,7 +175,9 @@ pub fn follow_response_to_wire(
             }))
         }
     };
-    let (to, primary_revision) = (Some(cursor_to_wire(to)), primary_revision.0);
+
+    let to = Some(cursor_to_wire(to));
+    let primary_revision = primary_revision.0;
     wan::FollowResponse { to, primary_revision, is_all, change, ..wan::FollowResponse::default() }
 }
 
@@ -184,7 +186,9 @@ pub fn follow_response_to_wire(
 pub fn follow_response_from_wire(
     response: wan::FollowResponse,
 ) -> Result<(Change, Cursor, bool, Revision), MalformedMessage> {
-    let (to, is_all) = (cursor_from_wire(response.to)?, response.is_all);
+    let to = cursor_from_wire(response.to)?;
+    let is_all = response.is_all;
+
     let change = match response.change {
         None => Change::Nothing,
         Some(wan::follow_response::Change::Ca(mut ca)) => {
@@ -221,10 +225,11 @@ pub fn follow_response_from_wire(
             deleted: uuids_from_wire("deleted intention", &change.deleted)?.into_iter().map(IntentionKey).collect(),
         },
     };
+
     Ok((change, to, is_all, Revision(response.primary_revision)))
 }
 
-fn ca_to_wire(ca: &CaTable, switches: &EmergencyControls) -> wan::CaTable {
+fn ca_to_wire(ca: &CaTable, controls: &EmergencyControls) -> wan::CaTable {
     let config = &ca.config;
     wan::CaTable {
         trust_domain: ca.trust_domain.to_string(),
@@ -238,8 +243,8 @@ fn ca_to_wire(ca: &CaTable, switches: &EmergencyControls) -> wan::CaTable {
         }),
         roots: ca.roots.iter().map(root_to_wire).collect(),
         activation: ca.activation,
-        is_halted: switches.is_halted,
-        tainted: switches.tainted.iter().map(tainted_to_wire).collect(),
+        is_halted: controls.is_halted,
+        tainted: controls.tainted.iter().map(tainted_to_wire).collect(),
         rotation_settings: None,
     }
 }
@@ -262,15 +267,15 @@ fn ca_from_wire(ca: wan::CaTable) -> Result<CaTable, MalformedMessage> {
 }
 
 fn root_to_wire(root: &Root) -> wan::Root {
-    let made = &root.material;
+    let material = &root.material;
     wan::Root {
-        id: Bytes::copy_from_slice(&made.id.0),
-        provider: made.provider.clone(),
-        certificate: der_to_wire(&made.certificate),
-        chain: made.chain.iter().map(der_to_wire).collect(),
-        key_kind: made.key_kind.to_string(),
-        not_before_ms: made.not_before.0,
-        not_after_ms: made.not_after.0,
+        id: Bytes::copy_from_slice(&material.id.0),
+        provider: material.provider.clone(),
+        certificate: der_to_wire(&material.certificate),
+        chain: material.chain.iter().map(der_to_wire).collect(),
+        key_kind: material.key_kind.to_string(),
+        not_before_ms: material.not_before.0,
+        not_after_ms: material.not_after.0,
         phase: match root.phase {
             RootPhase::Prepared => wan::RootPhase::Prepared,
             RootPhase::Active => wan::RootPhase::Active,
@@ -278,11 +283,11 @@ fn root_to_wire(root: &Root) -> wan::Root {
         }
         .into(),
         activation: root.activation,
-        cross_cert: root.cross_cert.as_ref().map(|bridge| wan::CrossCert {
-            certificate: der_to_wire(&bridge.certificate),
-            signed_by: Bytes::copy_from_slice(&bridge.signed_by.0),
-            not_before_ms: bridge.not_before.0,
-            not_after_ms: bridge.not_after.0,
+        cross_cert: root.cross_cert.as_ref().map(|cross_cert| wan::CrossCert {
+            certificate: der_to_wire(&cross_cert.certificate),
+            signed_by: Bytes::copy_from_slice(&cross_cert.signed_by.0),
+            not_before_ms: cross_cert.not_before.0,
+            not_after_ms: cross_cert.not_after.0,
         }),
     }
 }
@@ -294,14 +299,16 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
         wan::RootPhase::Retired => RootPhase::Retired,
         wan::RootPhase::Unspecified => return Err(malformed_field("root", format!("unknown phase {}", root.phase))),
     };
-    let bridge = root.cross_cert.map(|bridge| {
+
+    let cross_cert = root.cross_cert.map(|cross_cert| {
         Ok::<_, MalformedMessage>(CrossCert {
-            certificate: der_from_wire(&bridge.certificate),
-            signed_by: key_id_from_wire("cross-signed certificate", &bridge.signed_by)?,
-            not_before: Timestamp(bridge.not_before_ms),
-            not_after: Timestamp(bridge.not_after_ms),
+            certificate: der_from_wire(&cross_cert.certificate),
+            signed_by: key_id_from_wire("cross-signed certificate", &cross_cert.signed_by)?,
+            not_before: Timestamp(cross_cert.not_before_ms),
+            not_after: Timestamp(cross_cert.not_after_ms),
         })
     });
+
     Ok(Root {
         material: NewRoot {
             id: key_id_from_wire("root", &root.id)?,
@@ -315,7 +322,7 @@ fn root_from_wire(root: wan::Root) -> Result<Root, MalformedMessage> {
         },
         phase,
         activation: root.activation,
-        cross_cert: bridge.transpose()?,
+        cross_cert: cross_cert.transpose()?,
         phase_since: Timestamp::EPOCH,
         created: Revision(0),
         modified: Revision(0),

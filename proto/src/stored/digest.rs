@@ -10,12 +10,15 @@ use super::envelope::{EncodeError, Kind, Schema, encode_with};
 /// state's feature level.
 pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
     let schema = Schema::for_level(state.cluster().feature_level());
-    let (mut hash, mut bytes) = (Sha256::new(), Vec::new());
+    let mut hash = Sha256::new();
+    let mut bytes = Vec::new();
+
     for record in state.to_records() {
         bytes.clear();
         encode_with(&mut bytes, Kind::SnapshotRecords, schema, &[record])?;
         hash.update(&bytes);
     }
+
     Ok(Digest(hash.finalize().into()))
 }
 
@@ -26,13 +29,16 @@ pub fn state_digest(state: &State) -> Result<Digest, EncodeError> {
 /// count covers the unexpired ones.
 pub fn summary_digest(state: &State) -> Result<Digest, EncodeError> {
     let schema = Schema::for_level(state.cluster().feature_level());
-    let (mut sum, mut bytes) = (UnorderedDigest::default(), Vec::new());
+    let mut sum = UnorderedDigest::default();
+    let mut bytes = Vec::new();
+
     sum.add(&state.issuance().log().unexpired().to_le_bytes());
     for record in state.to_records_with_issuances_after(u64::MAX) {
         bytes.clear();
         encode_with(&mut bytes, Kind::SnapshotRecords, schema, &record)?;
         sum.add(&bytes);
     }
+
     Ok(sum.digest())
 }
 

@@ -204,12 +204,14 @@ pub fn encode_with<T: Serialize + ?Sized>(
         bytes.truncate(start);
         return Err(EncodeError::Payload(error));
     }
+
     let (header, payload) = bytes[start..].split_at_mut(HEADER_BYTES);
     let length = u32::try_from(payload.len()).expect("the payload size limit fits in a u32");
     header[0..2].copy_from_slice(&MAGIC.to_le_bytes());
     header[2..4].copy_from_slice(&schema.0.to_le_bytes());
     header[4] = kind as u8;
     header[6..10].copy_from_slice(&length.to_le_bytes());
+
     let checksum = checksum(header, payload);
     header[CHECKSUM_OFFSET..].copy_from_slice(&checksum.to_le_bytes());
     Ok(())
@@ -242,6 +244,7 @@ pub fn open(kind: Kind, bytes: &[u8]) -> Result<(Schema, &[u8]), DecodeError> {
     if payload.len() > length {
         return Err(DecodeError::TrailingBytes { bytes: payload.len() - length });
     }
+
     check_checksum(header, payload)?;
     let schema = check_header_fields(kind, header)?;
     Ok((schema, payload))
@@ -252,10 +255,12 @@ fn payload_length(bytes: &[u8]) -> Result<usize, DecodeError> {
     if bytes.len() < HEADER_BYTES {
         return Err(DecodeError::Truncated { needed: HEADER_BYTES, found: bytes.len() });
     }
+
     let magic = u16::from_le_bytes([bytes[0], bytes[1]]);
     if magic != MAGIC {
         return Err(DecodeError::BadMagic { found: magic });
     }
+
     let length = u32::from_le_bytes([bytes[6], bytes[7], bytes[8], bytes[9]]) as usize;
     if length > PAYLOAD_BYTES_MAX {
         return Err(DecodeError::TooLong { length });
@@ -275,6 +280,7 @@ fn check_header_fields(kind: Kind, header: &[u8]) -> Result<Schema, DecodeError>
     if schema < Schema::FIRST || schema > newest {
         return Err(DecodeError::UnknownSchema { found: schema.0, newest: newest.0 });
     }
+
     if Kind::from_number(header[4]) != Some(kind) {
         return Err(DecodeError::WrongKind { found: header[4], expected: kind });
     }
@@ -316,16 +322,17 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn envelope_round_trips() {
         assert_eq!(decode::<(u64, String)>(Kind::Committed, &sample()).unwrap(), (7, "text".to_owned()));
     }
 
     #[test]
-    fn every_cut_and_every_flipped_bit_is_an_error() {
+    fn truncation_and_bit_flips_are_detected() {
         let bytes = sample();
         for length in 0..bytes.len() {
             assert!(matches!(error_of(&bytes[..length]), DecodeError::Truncated { .. }), "cut at {length}");
         }
+
         for bit in 0..bytes.len() * 8 {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
@@ -341,9 +348,11 @@ mod tests {
         assert!(matches!(error_of(&forged(4, 5)), DecodeError::WrongKind { found: 5, .. }));
         assert!(matches!(error_of(&forged(5, 1)), DecodeError::UnknownFlags { found: 1 }));
         assert!(matches!(error_of(&forged(9, 0xff)), DecodeError::TooLong { .. }));
+
         let mut long = sample();
         long.push(0);
         assert!(matches!(error_of(&long), DecodeError::TrailingBytes { bytes: 1 }));
+
         let mut damaged = sample();
         *damaged.last_mut().unwrap() ^= 1;
         assert!(matches!(error_of(&damaged), DecodeError::ChecksumMismatch { .. }));
@@ -356,15 +365,16 @@ mod tests {
     }
 
     #[test]
-    fn a_value_above_the_bound_is_not_written() {
+    fn encoding_fails_above_the_payload_size_limit() {
         let bytes = vec![0_u8; PAYLOAD_BYTES_MAX + 1];
         assert!(encode(Kind::Committed, Schema::FIRST, &bytes).is_err());
     }
 
     #[test]
-    fn envelopes_can_follow_each_other() {
+    fn concatenated_envelopes_are_split_by_length() {
         let mut bytes = sample();
         encode_with(&mut bytes, Kind::Purged, Schema::FIRST, &9_u64).unwrap();
+
         let (first, second) = bytes.split_at(length(&bytes).unwrap());
         assert_eq!(decode::<(u64, String)>(Kind::Committed, first).unwrap().0, 7);
         assert_eq!((length(second).unwrap(), decode::<u64>(Kind::Purged, second).unwrap()), (second.len(), 9));

@@ -83,6 +83,7 @@ pub(in crate::convert) fn rule_to_wire(rule: &Rule) -> wan::Rule {
 pub(in crate::convert) fn rule_from_wire(rule: wan::Rule) -> Result<Rule, MalformedMessage> {
     let resource = RESOURCES.iter().find(|(_, name)| *name == rule.resource).map(|(resource, _)| *resource);
     let access = ACCESSES.into_iter().find(|access| access.to_string() == rule.access);
+
     Ok(Rule {
         resource: resource
             .ok_or_else(|| malformed_field("rule", format!("unknown resource `{}`", rule.resource.escape_debug())))?,
@@ -124,7 +125,7 @@ pub(super) fn token_to_wire(token: &Token) -> wan::Token {
         policies: token.policies.iter().map(|id| uuid_to_wire(id.0)).collect(),
         service_identities: token.service_identities.iter().map(service_to_wire).collect(),
         node_identities: token.node_identities.iter().map(node_to_wire).collect(),
-        expires_at_ms: token.expires_at.map(|end| end.0),
+        expires_at_ms: token.expires_at.map(|time| time.0),
         created_at_ms: token.created_at.0,
         roles: token.roles.iter().map(|id| uuid_to_wire(id.0)).collect(),
         auth_method: token.auth_method.as_ref().map(Name::to_string).unwrap_or_default(),
@@ -134,6 +135,7 @@ pub(super) fn token_to_wire(token: &Token) -> wan::Token {
 pub(super) fn token_from_wire(token: wan::Token) -> Result<Token, MalformedMessage> {
     let secret =
         <[u8; 32]>::try_from(&*token.secret_digest).map_err(|error| malformed_field("token secret digest", error))?;
+
     Ok(Token {
         accessor: AccessorId(uuid_from_wire("token", &token.accessor)?),
         secret: Digest(secret),
@@ -174,7 +176,7 @@ fn namespace_to_wire(namespace: &Namespace) -> wan::Namespace {
         deletion: namespace.deletion.as_ref().map(|deletion| wan::Deletion {
             at_ms: deletion.at.0,
             unconfirmed: deletion.unconfirmed.iter().map(Name::to_string).collect(),
-            free_at_ms: deletion.free_at.map(|end| end.0),
+            free_at_ms: deletion.free_at.map(|time| time.0),
         }),
     }
 }
@@ -187,6 +189,7 @@ fn namespace_from_wire(namespace: &wan::Namespace) -> Result<Namespace, Malforme
             free_at: deletion.free_at_ms.map(Timestamp),
         })
     });
+
     Ok(Namespace {
         roles: uuids_from_wire("role of a namespace", &namespace.roles)?.into_iter().map(RoleId).collect(),
         meta: namespace.meta.iter().map(|pair| (pair.key.clone(), pair.value.clone())).collect(),

@@ -28,26 +28,40 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
     let mut sum = UnorderedDigest::default();
     match table {
         Table::Policies => {
-            let policies = state.access().acl().policies().filter(|policy| is_readable(&***policy, reads));
-            policies.for_each(|policy| sum.add(&policy_to_wire(policy).encode_to_vec()));
-            let roles = state.access().acl().roles().filter(|_| reads >= ROLES);
-            roles.for_each(|role| sum.add(&role_to_wire(role).encode_to_vec()));
-            let names = state.issuance().named_services().all().filter(|_| reads >= SERVICE_NAMES);
-            names.for_each(|record| {
-                sum.add(&service_names_to_wire(&(**record).clone().readable_at(reads)).encode_to_vec())
-            });
-            let keys = state.issuance().jwt_keys().filter(|_| reads >= TRUST);
-            keys.for_each(|key| sum.add(&jwt_key_to_wire(key).encode_to_vec()));
-            let bundles = state.federation().federated_bundles().filter(|_| reads >= TRUST);
-            bundles.for_each(|bundle| sum.add(&bundle_to_wire(bundle).encode_to_vec()));
+            for policy in state.access().acl().policies().filter(|policy| is_readable(&***policy, reads)) {
+                sum.add(&policy_to_wire(policy).encode_to_vec());
+            }
+
+            if reads >= ROLES {
+                for role in state.access().acl().roles() {
+                    sum.add(&role_to_wire(role).encode_to_vec());
+                }
+            }
+
+            if reads >= SERVICE_NAMES {
+                for record in state.issuance().named_services().all() {
+                    let readable = (**record).clone().readable_at(reads);
+                    sum.add(&service_names_to_wire(&readable).encode_to_vec());
+                }
+            }
+
+            if reads >= TRUST {
+                for key in state.issuance().jwt_keys() {
+                    sum.add(&jwt_key_to_wire(key).encode_to_vec());
+                }
+                for bundle in state.federation().federated_bundles() {
+                    sum.add(&bundle_to_wire(bundle).encode_to_vec());
+                }
+            }
         }
-        Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_none()),
+        Table::Tokens => add_tokens(&mut sum, state, reads, &|expiry| expiry.is_none()),
         Table::Intentions => {
             let intentions = state.access().intentions().all().filter(|intention| is_readable(&***intention, reads));
             intentions.for_each(|intention| sum.add(&intention_to_wire(intention).encode_to_vec()));
         }
         Table::Ca | Table::Datacenters | Table::Revocations | Table::RevokedIssuers => return None,
     }
+
     Some(sum.digest())
 }
 
@@ -58,27 +72,31 @@ pub fn replicated_table_digest(state: &State, table: Table, reads: FeatureLevel)
 pub fn expiring_records_digest(state: &State, table: Table, reads: FeatureLevel, after: Timestamp) -> Option<Digest> {
     let mut sum = UnorderedDigest::default();
     match table {
-        Table::Tokens => add_tokens(&mut sum, state, reads, &|end| end.is_some_and(|end| end > after)),
+        Table::Tokens => add_tokens(&mut sum, state, reads, &|expiry| expiry.is_some_and(|expiry| expiry > after)),
         Table::Revocations => {
-            let revocations = state
-                .revocation()
-                .revoked_leaves()
-                .all()
-                .filter(|it| it.until > after && !state.revocation().is_unforwarded(&it.serial));
+            let revocations = state.revocation().revoked_leaves().all().filter(|revocation| {
+                revocation.until > after && !state.revocation().is_unforwarded(&revocation.serial)
+            });
             revocations.for_each(|revocation| sum.add(&revocation_to_wire(revocation).encode_to_vec()));
         }
         Table::Ca | Table::Datacenters | Table::Policies | Table::Intentions | Table::RevokedIssuers => return None,
     }
+
     Some(sum.digest())
 }
 
-fn add_tokens(sum: &mut UnorderedDigest, state: &State, reads: FeatureLevel, ends: &dyn Fn(Option<Timestamp>) -> bool) {
-    let tokens = state
-        .access()
-        .acl()
-        .tokens()
-        .filter(|token| !token.is_local)
-        .chain(state.access().shadowed_tokens(state.cluster()));
-    let tokens = tokens.filter(|token| ends(token.expires_at) && is_token_readable(token, reads));
-    tokens.for_each(|token| sum.add(&token_to_wire(token).encode_to_vec()));
+fn add_tokens(
+    sum: &mut UnorderedDigest,
+    state: &State,
+    reads: FeatureLevel,
+    includes_expiry: &dyn Fn(Option<Timestamp>) -> bool,
+) {
+    let global = state.access().acl().tokens().filter(|token| !token.is_local);
+    let shadowed = state.access().shadowed_tokens(state.cluster());
+
+    for token in global.chain(shadowed) {
+        if includes_expiry(token.expires_at) && is_token_readable(token, reads) {
+            sum.add(&token_to_wire(token).encode_to_vec());
+        }
+    }
 }

@@ -22,6 +22,7 @@ pub(in crate::convert) fn intention_to_wire(intention: &Intention) -> wan::Inten
         Effect::Permissions(_) => "",
     };
     let pair = |(key, value): (&String, &String)| wan::MetaPair { key: key.clone(), value: value.clone() };
+
     wan::Intention {
         destination: intention.destination.to_string(),
         source: intention.source.to_string(),
@@ -50,11 +51,14 @@ pub(in crate::convert) fn intention_from_wire(intention: wan::Intention) -> Resu
             ));
         }
     };
-    let legacy_id = match intention.legacy_id.is_empty() {
-        true => None,
-        false => Some(uuid_from_wire("ID of an intention", &intention.legacy_id)?),
+
+    let legacy_id = if intention.legacy_id.is_empty() {
+        None
+    } else {
+        Some(uuid_from_wire("ID of an intention", &intention.legacy_id)?)
     };
     let meta: BTreeMap<_, _> = intention.meta.into_iter().map(|pair| (pair.key, pair.value)).collect();
+
     Ok(Intention {
         destination: party_from_wire("destination of an intention", &intention.destination)?,
         source: party_from_wire("source of an intention", &intention.source)?,
@@ -86,6 +90,7 @@ fn permission_to_wire(permission: &Permission) -> wan::Permission {
         PathTest::Prefix(path) => Some(wan::permission::Path::PathPrefix(path.clone())),
         PathTest::Regex(pattern) => Some(wan::permission::Path::PathRegex(pattern.as_str().into())),
     };
+
     wan::Permission {
         action: permission.action.as_str().into(),
         headers: permission.headers.iter().map(header_to_wire).collect(),
@@ -102,15 +107,16 @@ fn permission_from_wire(permission: wan::Permission) -> Result<Permission, Malfo
         Some(wan::permission::Path::PathPrefix(path)) => PathTest::Prefix(path),
         Some(wan::permission::Path::PathRegex(text)) => PathTest::Regex(Pattern::new(&text)),
     };
-    let method = |name: &String| {
+    let parse_method = |name: &String| {
         Method::from_name(name)
             .ok_or_else(|| malformed_field("permission", format!("unknown HTTP method `{}`", name.escape_debug())))
     };
+
     Ok(Permission {
         action: action_from_wire(&permission.action)?,
         path,
         headers: permission.headers.into_iter().map(header_from_wire).collect::<Result<_, _>>()?,
-        methods: permission.methods.iter().map(method).collect::<Result<_, _>>()?,
+        methods: permission.methods.iter().map(parse_method).collect::<Result<_, _>>()?,
         jwt: permission.jwt.map(jwt_from_wire),
     })
 }
@@ -124,6 +130,7 @@ fn header_to_wire(test: &HeaderTest) -> wan::HeaderTest {
         ValueTest::Contains(text) => wan::header_test::Value::Contains(text.clone()),
         ValueTest::Regex(pattern) => wan::header_test::Value::Regex(pattern.as_str().into()),
     };
+
     wan::HeaderTest {
         name: test.name.clone(),
         value: Some(value),
@@ -142,6 +149,7 @@ fn header_from_wire(test: wan::HeaderTest) -> Result<HeaderTest, MalformedMessag
         Some(wan::header_test::Value::Regex(text)) => ValueTest::Regex(Pattern::new(&text)),
         None => return Err(malformed_field("permission", "an HTTP header condition has no value to match")),
     };
+
     Ok(HeaderTest { name: test.name, value, is_inverted: test.is_inverted, ignores_case: test.ignores_case })
 }
 

@@ -12,19 +12,23 @@ use super::{MalformedMessage, key_id_from_wire, malformed_field};
 use crate::wan;
 
 pub(super) fn tainted_to_wire(tainted: &TaintedRoot) -> wan::TaintedRoot {
-    let root = Bytes::copy_from_slice(&tainted.root.0);
-    let (reason, is_compromised) = (tainted.reason.clone(), tainted.is_compromised);
-    wan::TaintedRoot { root, reason, tainted_at_ms: tainted.tainted_at.0, is_compromised }
+    wan::TaintedRoot {
+        root: Bytes::copy_from_slice(&tainted.root.0),
+        reason: tainted.reason.clone(),
+        tainted_at_ms: tainted.tainted_at.0,
+        is_compromised: tainted.is_compromised,
+    }
 }
 
 pub(super) fn tainted_from_wire(tainted: &wan::TaintedRoot) -> Result<TaintedRoot, MalformedMessage> {
-    let (root, tainted_at) = (key_id_from_wire("tainted root", &tainted.root)?, Timestamp(tainted.tainted_at_ms));
+    let root = key_id_from_wire("tainted root", &tainted.root)?;
+    let tainted_at = Timestamp(tainted.tainted_at_ms);
     Ok(TaintedRoot { root, reason: tainted.reason.clone(), tainted_at, is_compromised: tainted.is_compromised })
 }
 
 /// Converts a datacenter's report of its root rotation progress to its protobuf form.
-pub fn rotation_progress_to_wire(standing: &RotationProgress) -> wan::StandRequest {
-    let roots = standing.roots.iter().map(|root| wan::RootProgress {
+pub fn rotation_progress_to_wire(progress: &RotationProgress) -> wan::StandRequest {
+    let roots = progress.roots.iter().map(|root| wan::RootProgress {
         root: Bytes::copy_from_slice(&root.root.0),
         is_acknowledged: root.is_acknowledged,
         has_issuers: root.has_issuers,
@@ -32,24 +36,26 @@ pub fn rotation_progress_to_wire(standing: &RotationProgress) -> wan::StandReque
         unexpired: root.unexpired,
         last_not_after_ms: root.last_not_after.0,
     });
+
     wan::StandRequest {
-        activation: standing.activation,
-        is_halted: standing.is_halted,
+        activation: progress.activation,
+        is_halted: progress.is_halted,
         roots: roots.collect(),
-        absent: standing.absent,
-        lagging: standing.lagging,
+        absent: progress.absent,
+        lagging: progress.lagging,
         proxies: None,
     }
 }
 
 /// Converts a datacenter's report of its Linkerd and Istio certificates to its protobuf form.
 pub fn proxy_report_to_wire(report: &ProxyReport) -> wan::ProxyReport {
-    let count = |it: ProxyCount| Some(wan::ProxyCount { count: it.count, until_ms: it.until.0 });
-    let roots = report.roots.iter().map(|it| wan::RootProxies {
-        root: Bytes::copy_from_slice(&it.root.0),
-        in_use: it.in_use,
-        istio_without_root: count(it.istio_without_root),
+    let count = |proxies: ProxyCount| Some(wan::ProxyCount { count: proxies.count, until_ms: proxies.until.0 });
+    let roots = report.roots.iter().map(|proxies| wan::RootProxies {
+        root: Bytes::copy_from_slice(&proxies.root.0),
+        in_use: proxies.in_use,
+        istio_without_root: count(proxies.istio_without_root),
     });
+
     wan::ProxyReport {
         linkerd: count(report.linkerd),
         istio: count(report.istio),
@@ -62,13 +68,17 @@ pub fn proxy_report_to_wire(report: &ProxyReport) -> wan::ProxyReport {
 /// Parses a datacenter's report of its Linkerd and Istio certificates.
 pub fn proxy_report_from_wire(report: wan::ProxyReport) -> Result<ProxyReport, MalformedMessage> {
     check_root_count("proxy report", report.roots.len())?;
-    let count = |it: Option<wan::ProxyCount>| {
-        it.map(|it| ProxyCount { count: it.count, until: Timestamp(it.until_ms) }).unwrap_or_default()
+
+    let count = |proxies: Option<wan::ProxyCount>| {
+        proxies
+            .map(|proxies| ProxyCount { count: proxies.count, until: Timestamp(proxies.until_ms) })
+            .unwrap_or_default()
     };
-    let roots = report.roots.into_iter().map(|it| {
-        let root = key_id_from_wire("root", &it.root)?;
-        Ok(RootProxies { root, in_use: it.in_use, istio_without_root: count(it.istio_without_root) })
+    let roots = report.roots.into_iter().map(|proxies| {
+        let root = key_id_from_wire("root", &proxies.root)?;
+        Ok(RootProxies { root, in_use: proxies.in_use, istio_without_root: count(proxies.istio_without_root) })
     });
+
     Ok(ProxyReport {
         linkerd: count(report.linkerd),
         istio: count(report.istio),
@@ -89,6 +99,7 @@ fn check_root_count(field: &'static str, count: usize) -> Result<(), MalformedMe
 /// Parses a datacenter's report of its root rotation progress.
 pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<RotationProgress, MalformedMessage> {
     check_root_count("root rotation progress", request.roots.len())?;
+
     let roots = request.roots.into_iter().map(|root| {
         Ok(RootProgress {
             root: key_id_from_wire("root", &root.root)?,
@@ -99,6 +110,7 @@ pub fn rotation_progress_from_wire(request: wan::StandRequest) -> Result<Rotatio
             last_not_after: Timestamp(root.last_not_after_ms),
         })
     });
+
     Ok(RotationProgress {
         activation: request.activation,
         is_halted: request.is_halted,

@@ -46,9 +46,10 @@ fn tombstone_to_wire(tombstone: &Tombstone) -> wan::Tombstone {
         Withdrawn::JwtKey(id) => Subject::JwtKey(id.0.to_vec().into()),
         Withdrawn::RootKey(id) => Subject::RootKey(id.0.to_vec().into()),
         Withdrawn::Root(id) => Subject::Root(id.0.to_vec().into()),
-        Withdrawn::Partner { trust_domain, received_at: came_at } => {
-            Subject::Partner(wan::DeletedPartner { trust_domain: trust_domain.to_string(), stored_at_ms: came_at.0 })
-        }
+        Withdrawn::Partner { trust_domain, received_at } => Subject::Partner(wan::DeletedPartner {
+            trust_domain: trust_domain.to_string(),
+            stored_at_ms: received_at.0,
+        }),
         Withdrawn::Revisions { cluster, after, before } => {
             Subject::Revisions(wan::LostRevisions { cluster: uuid_to_wire(*cluster), after: after.0, before: before.0 })
         }

@@ -41,6 +41,7 @@ pub(super) fn bundle_to_wire(bundle: &FederatedBundle) -> wan::FederatedBundle {
         BundleProfile::Web => None,
         BundleProfile::Spiffe(id) => Some(id.clone()),
     });
+
     wan::FederatedBundle {
         trust_domain: bundle.trust_domain.to_string(),
         document: bundle.document.clone(),
@@ -55,6 +56,7 @@ pub(super) fn bundle_from_wire(bundle: &wan::FederatedBundle) -> Result<Federate
         "" => BundleProfile::Web,
         id => BundleProfile::Spiffe(id.into()),
     };
+
     Ok(FederatedBundle {
         trust_domain: bundle.trust_domain.parse().map_err(|error| malformed_field("trust domain", error))?,
         document: bundle.document.clone(),
