@@ -11,7 +11,7 @@ use crate::replica::Replica;
 pub trait AgentRegistry: Send + Sync {
     /// Receives the list of agents connected to another server. Returns those that are also connected to this server
     /// from a different process, and answers the query about the agents' trust bundles.
-    fn find_cloned_agents(&self, told: AgentsHere) -> AgentsHere;
+    fn find_cloned_agents(&self, peer_agents: AgentsHere) -> AgentsHere;
 }
 
 impl Replica {
@@ -24,10 +24,11 @@ impl Replica {
 
     /// Sends the list of agents connected to this server to all other servers. Returns the responses of the reachable
     /// ones.
-    pub async fn broadcast_agents(&self, here: &AgentsHere) -> Vec<AgentsHere> {
+    pub async fn broadcast_agents(&self, local_agents: &AgentsHere) -> Vec<AgentsHere> {
         let membership = self.subscribe().borrow().membership.clone();
         let others = membership.addresses.iter().filter(|(node, _)| **node != self.node());
-        let told = others.map(|(node, address)| self.core.links.exchange_agents(node.0, address, here.clone()));
-        join_all(told).await.into_iter().flatten().collect()
+        let exchanges =
+            others.map(|(node, address)| self.core.channels.exchange_agents(node.0, address, local_agents.clone()));
+        join_all(exchanges).await.into_iter().flatten().collect()
     }
 }

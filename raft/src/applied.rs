@@ -40,15 +40,18 @@ pub(crate) struct StatePublisher {
     current: ArcSwap<AppliedState>,
     index: watch::Sender<u64>,
     watchers: Watchers,
-    changing: ChangeFeed,
+    change_feed: ChangeFeed,
 }
 
 impl StatePublisher {
     pub(crate) fn new(index: u64, term: u64, state: State) -> Self {
         let first = AppliedState { index, term, state, published_at: Instant::now() };
-        let current = ArcSwap::from_pointee(first);
-        let (index, watchers, changing) = (watch::Sender::new(index), Watchers::default(), ChangeFeed::new());
-        Self { current, index, watchers, changing }
+        Self {
+            current: ArcSwap::from_pointee(first),
+            index: watch::Sender::new(index),
+            watchers: Watchers::default(),
+            change_feed: ChangeFeed::new(),
+        }
     }
 
     pub(crate) fn current(&self) -> Arc<AppliedState> {
@@ -66,16 +69,17 @@ impl StatePublisher {
     ) {
         self.current.store(Arc::new(AppliedState { index, term, state, published_at: Instant::now() }));
         self.index.send_replace(index);
+
         match touched {
             Some(touched) => self.watchers.wake(touched),
             None => self.watchers.wake_all(),
         }
-        self.changing.notify(touched);
+        self.change_feed.notify(touched);
     }
 
     /// Subscribes to future state changes.
     pub(crate) fn changes(&self) -> ChangeSubscription {
-        self.changing.subscribe()
+        self.change_feed.subscribe()
     }
 
     /// Waits until log entry `index` is applied and returns the current state. Returns `None` if the deadline passes

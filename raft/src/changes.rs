@@ -35,6 +35,7 @@ impl ChangeFeed {
         if self.0.receiver_count() == 0 || touched.is_some_and(BTreeSet::is_empty) {
             return;
         }
+
         let changed = touched.map_or(StateChange::Everything, |touched| StateChange::Keys(Arc::new(touched.clone())));
         // Sending fails only if the last subscriber was just dropped.
         drop(self.0.send(changed));
@@ -66,20 +67,23 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_follower_is_told_each_group_in_order_and_a_slow_one_that_anything_may_have_changed() {
-        let changing = ChangeFeed::new();
-        changing.notify(Some(&keys(WatchKey::Members)));
-        let mut changes = changing.subscribe();
-        changing.notify(Some(&keys(WatchKey::Policies)));
-        changing.notify(Some(&BTreeSet::new()));
-        changing.notify(None);
+    async fn subscriber_gets_changes_in_order_and_everything_after_lagging() {
+        let feed = ChangeFeed::new();
+        feed.notify(Some(&keys(WatchKey::Members)));
+        let mut changes = feed.subscribe();
+
+        feed.notify(Some(&keys(WatchKey::Policies)));
+        feed.notify(Some(&BTreeSet::new()));
+        feed.notify(None);
         assert_eq!(changes.next().await, Some(StateChange::Keys(Arc::new(keys(WatchKey::Policies)))));
         assert_eq!(changes.next().await, Some(StateChange::Everything));
+
         for _ in 0..=QUEUED_CHANGES_MAX {
-            changing.notify(Some(&keys(WatchKey::Members)));
+            feed.notify(Some(&keys(WatchKey::Members)));
         }
         assert_eq!(changes.next().await, Some(StateChange::Everything));
-        drop(changing);
+
+        drop(feed);
         while changes.next().await.is_some() {}
     }
 }

@@ -17,9 +17,9 @@ pub(crate) struct DiskShortages(Mutex<BTreeMap<NodeId, String>>);
 impl DiskShortages {
     /// Records a server's description of its disk space shortage. An empty string means no shortage. Returns `true` if
     /// a shortage began or ended.
-    pub(crate) fn record(&self, node: NodeId, lack: String) -> bool {
-        let mut lacking = self.lock();
-        if lack.is_empty() { lacking.remove(&node).is_some() } else { lacking.insert(node, lack).is_none() }
+    pub(crate) fn record(&self, node: NodeId, shortage: String) -> bool {
+        let mut shortages = self.lock();
+        if shortage.is_empty() { shortages.remove(&node).is_some() } else { shortages.insert(node, shortage).is_none() }
     }
 
     /// Returns the disk space shortage that `node` reported, if any.
@@ -38,18 +38,19 @@ impl DiskShortages {
         voters: &BTreeSet<NodeId>,
         name: impl Fn(NodeId) -> String,
     ) -> Option<String> {
-        let lacking = self.lock();
-        let lacks: Vec<String> = lacking
+        let shortages = self.lock();
+        let descriptions: Vec<String> = shortages
             .iter()
             .filter(|(node, _)| voters.contains(node))
-            .map(|(node, lack)| format!("on server {}, {lack}", name(*node)))
+            .map(|(node, shortage)| format!("on server {}, {shortage}", name(*node)))
             .collect();
-        let needed = voters.len() / 2 + 1;
-        (!lacks.is_empty() && voters.len() - lacks.len() < needed).then(|| {
+
+        let quorum = voters.len() / 2 + 1;
+        (!descriptions.is_empty() && voters.len() - descriptions.len() < quorum).then(|| {
             format!(
                 "new records are rejected by the Raft log because the servers' disks are nearly full: {}; free up \
                  disk space or enlarge the file system",
-                lacks.join("; ")
+                descriptions.join("; ")
             )
         })
     }
@@ -69,33 +70,34 @@ impl DiskShortages {
 mod tests {
     use super::*;
 
-    fn refuses(voters: &[u64], lacking: &[u64]) -> bool {
-        let room = DiskShortages::default();
-        for node in lacking {
-            assert!(room.record(NodeId(*node), "1 MiB is free".to_owned()));
+    fn refuses(voters: &[u64], short_of_space: &[u64]) -> bool {
+        let shortages = DiskShortages::default();
+        for node in short_of_space {
+            assert!(shortages.record(NodeId(*node), "1 MiB is free".to_owned()));
         }
-        room.rejection_reason(&voters.iter().copied().map(NodeId).collect(), |node| node.to_string()).is_some()
+        shortages.rejection_reason(&voters.iter().copied().map(NodeId).collect(), |node| node.to_string()).is_some()
     }
 
     #[test]
-    fn new_records_are_taken_while_a_majority_has_space_for_them() {
+    fn new_records_are_accepted_while_a_majority_has_disk_space() {
         assert!(!refuses(&[1], &[]));
         assert!(refuses(&[1], &[1]));
         assert!(refuses(&[1, 2], &[2]));
         assert!(!refuses(&[1, 2, 3], &[2]));
         assert!(refuses(&[1, 2, 3], &[2, 3]));
-        assert!(!refuses(&[1, 2, 3], &[3, 4, 5]), "learners and strangers do not count");
-        assert!(!refuses(&[], &[1]), "before a cluster begins there is nothing to refuse");
+        assert!(!refuses(&[1, 2, 3], &[3, 4, 5]), "learners and non-members must not count");
+        assert!(!refuses(&[], &[1]), "a cluster without voters must not reject records");
     }
 
     #[test]
-    fn who_has_space_again_is_heard() {
-        let room = DiskShortages::default();
-        assert!(room.record(NodeId(1), "1 MiB is free".to_owned()));
-        assert!(!room.record(NodeId(1), "2 MiB are free".to_owned()));
-        assert_eq!(room.for_node(NodeId(1)).as_deref(), Some("2 MiB are free"));
-        assert!(room.record(NodeId(1), String::new()));
-        assert!(!room.record(NodeId(1), String::new()));
-        assert!(room.all().is_empty());
+    fn empty_report_clears_a_shortage() {
+        let shortages = DiskShortages::default();
+        assert!(shortages.record(NodeId(1), "1 MiB is free".to_owned()));
+        assert!(!shortages.record(NodeId(1), "2 MiB are free".to_owned()));
+        assert_eq!(shortages.for_node(NodeId(1)).as_deref(), Some("2 MiB are free"));
+
+        assert!(shortages.record(NodeId(1), String::new()));
+        assert!(!shortages.record(NodeId(1), String::new()));
+        assert!(shortages.all().is_empty());
     }
 }

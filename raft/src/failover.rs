@@ -29,7 +29,7 @@ const CAMPAIGN_SPACING: Duration = Duration::from_millis(50);
 /// The background task that detects that the leader has exited.
 pub(crate) struct FailoverTask {
     pub(crate) raft: Raft,
-    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) channels: Arc<PeerChannels>,
     pub(crate) contact: Arc<LeaderContact>,
     pub(crate) vote_lock: Arc<Mutex<()>>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -40,7 +40,12 @@ impl FailoverTask {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
         let probe_after = self.tuning.heartbeat * MISSED_HEARTBEATS;
-        while self.leadership.wait_for(|now| now.role == Role::Follower && now.leader.is_some()).await.is_ok() {
+        while self
+            .leadership
+            .wait_for(|leadership| leadership.role == Role::Follower && leadership.leader.is_some())
+            .await
+            .is_ok()
+        {
             let vote = self.raft.metrics().borrow_watched().vote;
             let leader = NodeId(vote.leader_id.node_id);
             let silence = self.contact.since(leader).unwrap_or_default();
@@ -48,6 +53,7 @@ impl FailoverTask {
                 sleep(probe_after - silence).await;
                 continue;
             }
+
             // Once the lease has expired, openraft's election timer takes over.
             let has_lease = vote.committed && silence < self.tuning.election_max;
             if has_lease && self.has_exited(leader).await && self.campaign(vote).await.is_err() {
@@ -60,9 +66,8 @@ impl FailoverTask {
     async fn has_exited(&self, leader: NodeId) -> bool {
         let address = self.leadership.borrow().membership.addresses.get(&leader).cloned();
         let Some(address) = address else { return false };
-        let Err(status) = self.links.read_clock(leader.0, &address).await else { return false };
-        let mut causes = std::iter::successors(status.source(), |error| (*error).source());
-        causes.any(|it| it.downcast_ref::<io::Error>().is_some_and(|it| it.kind() == io::ErrorKind::ConnectionRefused))
+        let Err(status) = self.channels.read_clock(leader.0, &address).await else { return false };
+        is_connection_refused(&status)
             && self.contact.since(leader).is_some_and(|silence| silence >= self.tuning.heartbeat * MISSED_HEARTBEATS)
     }
 
@@ -70,21 +75,36 @@ impl FailoverTask {
     async fn campaign(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
         let leader = vote.leader_id.node_id;
         tracing::info!(leader, "the leader refuses connections; starting an election before its lease expires");
+
         self.contact.release_lease();
         // In openraft, only a leadership transfer releases a lease. A transfer to another server has no other effect.
         if let Err(error) = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader, None)).await? {
             tracing::warn!(%error, "cannot release the leader's lease; waiting for it to expire");
         }
+
         // The highest node ID goes first, because it wins if two servers campaign in the same term.
         let delay = {
-            let now = self.leadership.borrow();
-            now.membership.voters.range(now.node..).filter(|voter| voter.0 != leader).map(|_| CAMPAIGN_SPACING).sum()
+            let leadership = self.leadership.borrow();
+            leadership
+                .membership
+                .voters
+                .range(leadership.node..)
+                .filter(|voter| voter.0 != leader)
+                .map(|_| CAMPAIGN_SPACING)
+                .sum()
         };
         sleep(delay).await;
+
         // A campaign after a vote for another follower would depose that follower. The metrics cannot rule this out,
         // because they report a vote only after it is on disk.
         let _no_vote_in_between = self.vote_lock.lock().await;
         let current = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
         if current == vote { self.raft.trigger().elect(true).await } else { Ok(()) }
     }
+}
+
+fn is_connection_refused(status: &tonic::Status) -> bool {
+    std::iter::successors(status.source(), |error| (*error).source())
+        .filter_map(|cause| cause.downcast_ref::<io::Error>())
+        .any(|error| error.kind() == io::ErrorKind::ConnectionRefused)
 }

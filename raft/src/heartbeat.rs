@@ -17,7 +17,7 @@ use crate::{
 /// openraft keeps at most one heartbeat in flight per follower, and still suppresses heartbeats after it has lost its
 /// quorum.
 pub(crate) async fn send_heartbeats(raft: Raft, mut leadership: watch::Receiver<Leadership>, interval: Duration) {
-    while leadership.wait_for(|now| now.role == Role::Leader).await.is_ok() {
+    while leadership.wait_for(|current| current.role == Role::Leader).await.is_ok() {
         if raft.trigger().heartbeat().await.is_err() {
             return;
         }

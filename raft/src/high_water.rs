@@ -78,6 +78,7 @@ impl HighWaterFile {
     fn write(&mut self, content: HighWater) -> Result<(), HighWaterError> {
         let bytes = stored::encode(Kind::HighWater, Schema::FIRST, &content).map_err(HighWaterError::Encode)?;
         self.files.replace(NAME, &bytes).map_err(HighWaterError::Write)?;
+
         self.written = content;
         self.written_at = Instant::now();
         Ok(())

@@ -55,25 +55,25 @@ struct TrackerState {
     /// The peers that have reported their own exclusion or whose state differs from the majority's, with the reason.
     withdrawn: BTreeMap<NodeId, String>,
     /// The error message if the servers' states have diverged and no majority shows which state is correct.
-    differing: Option<String>,
+    unresolved_divergence: Option<String>,
 }
 
 /// Tracks the incarnations of this server and its peers, and decides which servers are excluded from the cluster.
 pub(crate) struct IncarnationTracker {
     me: NodeId,
     start: Incarnation,
-    began_at: u64,
+    start_index: u64,
     log: LogStore,
     published: Arc<StatePublisher>,
     digests: Arc<StateDigests>,
     pub(crate) disk_shortages: DiskShortages,
     files: Arc<dyn Files>,
     workers: Arc<dyn Workers>,
-    seen: Mutex<TrackerState>,
+    state: Mutex<TrackerState>,
     /// The content last written to the incarnations file. The lock serializes writes.
     written: tokio::sync::Mutex<v1::StoredIncarnations>,
     /// Wakes the announcement task when there is something new to send, such as a peer's new incarnation.
-    is_new: Notify,
+    announcement_due: Notify,
 }
 
 impl IncarnationTracker {
@@ -90,16 +90,19 @@ impl IncarnationTracker {
         let mut id = [0; 8];
         entropy.fill(&mut id);
         let id = u64::from_le_bytes(id);
-        let opened = files.clone();
+
+        let worker_files = files.clone();
         let content = on_worker(&*workers, move || {
-            let mut content = next_incarnation(read(&*opened, me)?, id);
+            let mut content = next_incarnation(read(&*worker_files, me)?, id);
             if forgets_others {
-                (content.refusal, content.others) = (None, BTreeMap::new());
+                content.refusal = None;
+                content.others.clear();
             }
-            write(&*opened, &content)?;
+            write(&*worker_files, &content)?;
             Ok(content)
         });
         let content = content.await?;
+
         if let Some(refusal) = &content.refusal {
             tracing::error!("{refusal}");
         }
@@ -111,35 +114,39 @@ impl IncarnationTracker {
                  directory will go undetected"
             );
         }
+
         // After a snapshot install, the log may still end before the snapshot's index.
-        let (start, began_at) = (content.own, log.durable_index().max(published.current().index));
-        let seen = TrackerState {
+        let start = content.own;
+        let start_index = log.durable_index().max(published.current().index);
+        let state = TrackerState {
             content: content.clone(),
             refused: BTreeMap::new(),
             withdrawn: BTreeMap::new(),
-            differing: None,
+            unresolved_divergence: None,
         };
-        let (seen, written) = (Mutex::new(seen), tokio::sync::Mutex::new(content));
+        let state = Mutex::new(state);
+        let written = tokio::sync::Mutex::new(content);
+
         Ok(Arc::new(Self {
             me,
             start,
-            began_at,
+            start_index,
             log,
             published,
             digests,
             disk_shortages: DiskShortages::default(),
             files,
             workers,
-            seen,
+            state,
             written,
-            is_new: Notify::new(),
+            announcement_due: Notify::new(),
         }))
     }
 
     /// Returns the incarnation and log position that this server presents to its peers.
     pub(crate) fn local_claim(&self) -> IncarnationClaim {
-        let has = self.log.durable_index().min(self.published.current().index);
-        IncarnationClaim { start: self.start, start_index: self.began_at, durable_index: has }
+        let durable_index = self.log.durable_index().min(self.published.current().index);
+        IncarnationClaim { start: self.start, start_index: self.start_index, durable_index }
     }
 
     /// Returns the recorded incarnation of another server.
@@ -147,9 +154,9 @@ impl IncarnationTracker {
         self.lock_state().content.others.get(&node).copied()
     }
 
-    /// Returns the recorded incarnation of `peer` that `shown` would replace.
-    pub(crate) fn predecessor_of(&self, peer: NodeId, shown: &IncarnationClaim) -> Option<KnownIncarnation> {
-        self.known(peer.0).filter(|known| known.start != shown.start && !shown.is_stale(known))
+    /// Returns the recorded incarnation of `peer` that `claim` would replace.
+    pub(crate) fn predecessor_of(&self, peer: NodeId, claim: &IncarnationClaim) -> Option<KnownIncarnation> {
+        self.known(peer.0).filter(|known| known.start != claim.start && !claim.is_stale(known))
     }
 
     /// Returns the recorded incarnations of all other servers.
@@ -164,7 +171,7 @@ impl IncarnationTracker {
 
     /// Clears this server's exclusion during single-server recovery, when no server with newer data remains.
     pub(crate) async fn clear_exclusion(&self) -> Result<(), IncarnationsFileError> {
-        // Clear the in-memory value first, because `change` preserves an exclusion that it finds there.
+        // Clear the in-memory value first, because `update_and_persist` preserves an exclusion that it finds there.
         if self.lock_state().content.refusal.take().is_some() {
             tracing::warn!(
                 "recovering as the only server: this server is no longer excluded from the cluster, and its state \
@@ -182,52 +189,54 @@ impl IncarnationTracker {
     /// Returns the excluded peers with the reason: those that this server rejects and those that reported their own
     /// exclusion.
     pub(crate) fn excluded_peers(&self) -> BTreeMap<NodeId, String> {
-        let seen = self.lock_state();
-        seen.withdrawn.iter().chain(&seen.refused).map(|(node, why)| (*node, why.clone())).collect()
+        let state = self.lock_state();
+        state.withdrawn.iter().chain(&state.refused).map(|(node, reason)| (*node, reason.clone())).collect()
     }
 
     /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
     pub(crate) fn unresolved_divergence(&self) -> Option<String> {
-        self.lock_state().differing.clone()
+        self.lock_state().unresolved_divergence.clone()
     }
 
     /// Wakes the announcement task, so that it sends an update to the other servers.
     pub(crate) fn request_announcement(&self) {
-        self.is_new.notify_one();
+        self.announcement_due.notify_one();
     }
 
     /// Records, on the leader, that incarnation `start` of `node` has acknowledged the log up to `index`.
     pub(crate) fn record_acknowledgement(&self, node: u64, start: Incarnation, index: u64) {
         // Count only committed entries, because the next leader may truncate the rest.
-        let has = index.min(self.published.current().index);
+        let durable_index = index.min(self.published.current().index);
         // Update only the same incarnation. An earlier one had fewer entries, and a later one reports its own log
         // position.
         if let Some(known) = self.lock_state().content.others.get_mut(&node).filter(|known| known.start == start) {
-            known.durable_index = known.durable_index.max(has);
+            known.durable_index = known.durable_index.max(durable_index);
         }
     }
 
-    /// Checks a peer's incarnation (`shown`) and the peer's record of this server (`knows`). Call it before accepting a
-    /// request or a response from the peer. A new incarnation is persisted before this returns.
+    /// Checks a peer's incarnation (`claim`) and the peer's record of this server (`record_of_self`). Call it before
+    /// accepting a request or a response from the peer. A new incarnation is persisted before this returns.
     pub(crate) async fn check_peer(
         &self,
         peer: NodeId,
-        shown: Option<IncarnationClaim>,
-        knows: Option<KnownIncarnation>,
+        claim: Option<IncarnationClaim>,
+        record_of_self: Option<KnownIncarnation>,
     ) -> Result<(), IncarnationCheckError> {
-        if let Some(known) = knows {
+        if let Some(known) = record_of_self {
             self.check_record_of_self(peer, known).await?;
         }
         self.check_not_excluded()?;
+
         // Releases at feature level 1 do not send an incarnation.
-        let Some(shown) = shown else { return Ok(()) };
-        if self.is_known(peer, &shown)? {
+        let Some(claim) = claim else { return Ok(()) };
+        if self.is_known(peer, &claim)? {
             return Ok(());
         }
-        self.update_and_persist(|content| record_incarnation(content, peer.0, &shown)).await?;
-        self.is_new.notify_one();
+
+        self.update_and_persist(|content| record_incarnation(content, peer.0, &claim)).await?;
+        self.announcement_due.notify_one();
         // Check again: another process with the same node ID may have been recorded first.
-        self.is_known(peer, &shown).map(drop)
+        self.is_known(peer, &claim).map(drop)
     }
 
     /// Compares the incarnation that `from` has recorded for this server with the current one. Excludes this server if
@@ -243,6 +252,7 @@ impl IncarnationTracker {
         if !self.local_claim().is_stale(&known) {
             return Ok(());
         }
+
         self.exclude_self(format!(
             "this server runs from an old copy of its data directory, or is running twice: server {from} has \
              recorded this server's incarnation {} with a log up to entry {}, but this process is {} \
@@ -252,7 +262,7 @@ impl IncarnationTracker {
             known.start.number,
             known.durable_index,
             format_incarnation(self.start, known.start),
-            self.began_at,
+            self.start_index,
             rejoin_instructions(self.me)
         ))
         .await;
@@ -273,37 +283,41 @@ impl IncarnationTracker {
     /// Compares the state digests of all servers and excludes the servers that differ from the majority. `voters` comes
     /// from the latest membership known to this server.
     async fn check_state_digests(&self, voters: &BTreeSet<NodeId>) {
-        let differing = self.digests.find_divergence(voters);
-        let compared = |differing: &StateDivergence| {
-            let nodes: Vec<String> = differing.compared.iter().map(ToString::to_string).collect();
+        let divergence = self.digests.find_divergence(voters);
+        let describe = |divergence: &StateDivergence| {
+            let nodes: Vec<String> = divergence.compared.iter().map(ToString::to_string).collect();
             format!(
                 "the replicated states of servers {} differ at entry {} of the Raft log",
                 nodes.join(", "),
-                differing.index
+                divergence.index
             )
         };
-        let is_undecided = |differing: &&StateDivergence| differing.odd.is_empty();
-        let undecided = differing.as_ref().filter(is_undecided).map(|differing| {
+
+        let is_undecided = |divergence: &&StateDivergence| divergence.outliers.is_empty();
+        let undecided = divergence.as_ref().filter(is_undecided).map(|divergence| {
             format!(
                 "{}, and no majority of the voters has the same state. Certificates are still being issued: run \
                  `carrack ca halt` to stop that. Start the servers that are down, because they may complete a \
                  majority. Keep every data directory, keep every server running, and compare the output of \
                  {COMPARED} on each. Then run `carrack members remove` for each server with the wrong state, before \
                  any of them rejoins (docs/operations/data-directories.md)",
-                compared(differing)
+                describe(divergence)
             )
         });
+
         // Log only the first message, because each comparison names a different log index.
-        let before = std::mem::replace(&mut self.lock_state().differing, undecided.clone());
+        let before = std::mem::replace(&mut self.lock_state().unresolved_divergence, undecided.clone());
         if let (None, Some(text)) = (before, undecided) {
             tracing::error!("{text}");
         }
-        let Some(differing) = differing else { return };
-        for node in &differing.odd {
-            let (compared, next) = (compared(&differing), divergence_instructions(*node));
+
+        let Some(divergence) = divergence else { return };
+        for node in &divergence.outliers {
+            let compared = describe(&divergence);
+            let instructions = divergence_instructions(*node);
             let text = format!(
                 "{compared}, and the state of server {node} does not match the majority. Server {node} is now \
-                 excluded from the cluster. {next}"
+                 excluded from the cluster. {instructions}"
             );
             if *node == self.me {
                 self.exclude_self(text).await;
@@ -317,10 +331,12 @@ impl IncarnationTracker {
         if self.exclusion_reason().is_some() {
             return;
         }
+
         tracing::error!("{text}");
         self.lock_state().content.refusal = Some(text.clone());
+
         // Announce the exclusion to the other servers.
-        self.is_new.notify_one();
+        self.announcement_due.notify_one();
         if let Err(error) = self.update_and_persist(|content| content.refusal = Some(text)).await {
             tracing::warn!(%error, "cannot persist this server's exclusion from the cluster");
         }
@@ -329,10 +345,10 @@ impl IncarnationTracker {
     /// Records the exclusion reason that a peer reported about itself. An empty string means that the peer is not
     /// excluded.
     fn record_peer_exclusion(&self, from: NodeId, refusal: String) {
-        let mut seen = self.lock_state();
+        let mut state = self.lock_state();
         if refusal.is_empty() {
-            seen.withdrawn.remove(&from);
-        } else if seen.withdrawn.insert(from, refusal.clone()).is_none() {
+            state.withdrawn.remove(&from);
+        } else if state.withdrawn.insert(from, refusal.clone()).is_none() {
             tracing::error!("server {from} is excluded from the cluster, and reports: {refusal}");
         }
     }
@@ -345,12 +361,12 @@ impl IncarnationTracker {
         let me = self.me.0;
         self.update_and_persist(|content| {
             for (node, known) in others.iter().filter(|(node, _)| **node != me) {
-                let is_newer = |found: &KnownIncarnation| known.start.number > found.start.number;
+                let is_newer = |recorded: &KnownIncarnation| known.start.number > recorded.start.number;
                 match content.others.get_mut(node) {
-                    Some(found) if found.start == known.start => {
-                        found.durable_index = found.durable_index.max(known.durable_index)
+                    Some(recorded) if recorded.start == known.start => {
+                        recorded.durable_index = recorded.durable_index.max(known.durable_index)
                     }
-                    Some(found) if is_newer(found) => *found = *known,
+                    Some(recorded) if is_newer(recorded) => *recorded = *known,
                     Some(_) => {}
                     None => drop(content.others.insert(*node, *known)),
                 }
@@ -370,9 +386,9 @@ impl IncarnationTracker {
     /// Drops the records of servers that are no longer members, and persists pending changes.
     async fn retain_members(&self, is_member: impl Fn(u64) -> bool) -> Result<(), IncarnationsFileError> {
         {
-            let mut seen = self.lock_state();
-            seen.refused.retain(|node, _| is_member(node.0));
-            seen.withdrawn.retain(|node, _| is_member(node.0));
+            let mut state = self.lock_state();
+            state.refused.retain(|node, _| is_member(node.0));
+            state.withdrawn.retain(|node, _| is_member(node.0));
         }
         self.disk_shortages.retain_members(|node| is_member(node.0));
         self.update_and_persist(|content| content.others.retain(|node, _| is_member(*node))).await
@@ -380,35 +396,37 @@ impl IncarnationTracker {
 
     fn lock_state(&self) -> MutexGuard<'_, TrackerState> {
         // Lock poisoning is harmless: each update is a single operation on a map or a field.
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns `true` if `shown` is the incarnation already recorded for `peer`. Fails if the peer has lost
+    /// Returns `true` if `claim` is the incarnation already recorded for `peer`. Fails if the peer has lost
     /// acknowledged data.
-    fn is_known(&self, peer: NodeId, shown: &IncarnationClaim) -> Result<bool, IncarnationCheckError> {
-        let mut seen = self.lock_state();
-        let Some(known) = seen.content.others.get_mut(&peer.0) else { return Ok(false) };
-        if shown.is_stale(known) {
+    fn is_known(&self, peer: NodeId, claim: &IncarnationClaim) -> Result<bool, IncarnationCheckError> {
+        let mut state = self.lock_state();
+        let Some(known) = state.content.others.get_mut(&peer.0) else { return Ok(false) };
+
+        if claim.is_stale(known) {
             let known = *known;
             let text = format!(
                 "server {peer} runs from an old copy of its data directory, or is running twice: it reports its \
                  incarnation {} with a log up to entry {}, but this server has recorded {} with a log up \
                  to entry {}. Server {peer} has lost data that it acknowledged, so this server rejects it: {}",
-                shown.start.number,
-                shown.start_index,
-                format_incarnation(known.start, shown.start),
+                claim.start.number,
+                claim.start_index,
+                format_incarnation(known.start, claim.start),
                 known.durable_index,
                 rejoin_instructions(peer)
             );
-            if seen.refused.insert(peer, text.clone()).is_none() {
+            if state.refused.insert(peer, text.clone()).is_none() {
                 tracing::error!("{text}");
             }
             return Err(IncarnationCheckError::PeerStale { text, known });
         }
-        let is_same = known.start == shown.start;
+
+        let is_same = known.start == claim.start;
         if is_same {
-            known.durable_index = known.durable_index.max(shown.durable_index);
-            seen.refused.remove(&peer);
+            known.durable_index = known.durable_index.max(claim.durable_index);
+            state.refused.remove(&peer);
         }
         Ok(is_same)
     }
@@ -420,21 +438,24 @@ impl IncarnationTracker {
         let mut written = self.written.lock().await;
         let mut content = self.lock_state().content.clone();
         change(&mut content);
+
         if content != *written {
-            let (files, new) = (self.files.clone(), content.clone());
+            let files = self.files.clone();
+            let new = content.clone();
             on_worker(&*self.workers, move || write(&*files, &new)).await?;
             *written = content.clone();
         }
-        let mut seen = self.lock_state();
+
+        let mut state = self.lock_state();
         // This server may have been excluded while the file was being written.
-        content.refusal = content.refusal.or(seen.content.refusal.take());
+        content.refusal = content.refusal.or(state.content.refusal.take());
         // Peers may have acknowledged more entries while the file was being written.
         for (node, known) in &mut content.others {
-            if let Some(meanwhile) = seen.content.others.get(node).filter(|meanwhile| meanwhile.start == known.start) {
-                known.durable_index = known.durable_index.max(meanwhile.durable_index);
+            if let Some(latest) = state.content.others.get(node).filter(|latest| latest.start == known.start) {
+                known.durable_index = known.durable_index.max(latest.durable_index);
             }
         }
-        seen.content = content;
+        state.content = content;
         Ok(())
     }
 }
@@ -454,7 +475,7 @@ fn divergence_instructions(node: NodeId) -> String {
     )
 }
 
-/// Formats the incarnation `start` as "start N" for an error message that also mentions the incarnation `other`.
+/// Formats the incarnation `start` as "incarnation N" for an error message that also mentions the incarnation `other`.
 /// Prefixes "another" if both have the same number.
 fn format_incarnation(start: Incarnation, other: Incarnation) -> String {
     let another = if start.number == other.number { "another " } else { "" };
@@ -462,11 +483,11 @@ fn format_incarnation(start: Incarnation, other: Incarnation) -> String {
 }
 
 /// Records a peer's incarnation, unless it is stale compared with the one already recorded.
-fn record_incarnation(content: &mut v1::StoredIncarnations, node: u64, shown: &IncarnationClaim) {
+fn record_incarnation(content: &mut v1::StoredIncarnations, node: u64, claim: &IncarnationClaim) {
     let known = content.others.get(&node);
-    if known.is_none_or(|known| !shown.is_stale(known)) {
-        let has = known.map_or(0, |known| known.durable_index).max(shown.durable_index);
-        content.others.insert(node, KnownIncarnation { start: shown.start, durable_index: has });
+    if known.is_none_or(|known| !claim.is_stale(known)) {
+        let durable_index = known.map_or(0, |known| known.durable_index).max(claim.durable_index);
+        content.others.insert(node, KnownIncarnation { start: claim.start, durable_index });
     }
 }
 
@@ -475,7 +496,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_starts_with_one_number_are_told_apart() {
+    fn incarnations_with_the_same_number_are_distinguished_in_messages() {
         let start = |number, id| Incarnation { number, id };
         assert_eq!(format_incarnation(start(2, 7), start(2, 8)), "another incarnation 2");
         assert_eq!(format_incarnation(start(3, 7), start(2, 8)), "incarnation 3");

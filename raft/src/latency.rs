@@ -36,6 +36,7 @@ impl SlowLinks {
         // Three round trips, rounded up to a tenth of a second, leave a margin above `Tuning::round_trip_max`.
         let tenths = u32::try_from((slowest * 3).as_millis().div_ceil(100)).unwrap_or(u32::MAX);
         let election_min = tuning.election_min.max(Duration::from_millis(100) * tenths);
+
         Some(Self {
             round_trips,
             round_trip_max: tuning.round_trip_max(),
@@ -57,13 +58,16 @@ impl Replica {
 
     /// Returns the round-trip time to a server if it exceeds the supported maximum.
     async fn probe(&self, node: NodeId, address: &str) -> Option<Duration> {
-        let (links, limit) = (&self.core.links, self.core.tuning.round_trip_max());
+        let channels = &self.core.channels;
+        let limit = self.core.tuning.round_trip_max();
+
         let sent_at = Instant::now();
-        if links.read_clock(node.0, address).await.is_ok() && sent_at.elapsed() <= limit {
+        if channels.read_clock(node.0, address).await.is_ok() && sent_at.elapsed() <= limit {
             return None;
         }
+
         // The timeouts of the shared connection may be shorter than one round trip.
-        let mut client = links.connect_for_probe(node.0, address.to_owned(), PROBE_TIMEOUT);
+        let mut client = channels.connect_for_probe(node.0, address.to_owned(), PROBE_TIMEOUT);
         let mut fastest = Duration::MAX;
         for _ in 0..SAMPLES {
             let sent_at = Instant::now();
@@ -89,9 +93,11 @@ mod tests {
                 Tuning { heartbeat: ms(heartbeat), election_min: ms(min), election_max: ms(max), ..Tuning::default() };
             assert!(tuning.config().is_ok());
             assert_eq!(SlowLinks::new(BTreeMap::new(), &tuning), None);
+
             for slowest in [tuning.round_trip_max() + ms(1), ms(4000)] {
                 let slow = SlowLinks::new([(NodeId(1), ms(1)), (NodeId(2), slowest)].into(), &tuning).unwrap();
-                let (election_min, election_max) = (slow.suggested_election_min, slow.suggested_election_max);
+                let election_min = slow.suggested_election_min;
+                let election_max = slow.suggested_election_max;
                 assert!(Tuning { election_min, election_max, ..tuning.clone() }.round_trip_max() > slowest);
             }
         }

@@ -39,7 +39,7 @@ pub struct ClockStatus {
 
 /// The clock that timestamps log entries. It runs only while this server is the leader.
 pub(crate) struct LeaderClock {
-    ticking: Mutex<Option<RunningClock>>,
+    running: Mutex<Option<RunningClock>>,
     status: watch::Sender<ClockStatus>,
 }
 
@@ -66,8 +66,8 @@ impl RunningClock {
     fn reading(&self, now: Instant) -> Timestamp {
         let elapsed = now.saturating_duration_since(self.since);
         let slewed = self.correction.min(elapsed / SLEW_DIVISOR);
-        let counted = self.base.plus(elapsed);
-        let corrected = if self.is_behind { counted.plus(slewed) } else { counted.minus(slewed) };
+        let uncorrected = self.base.plus(elapsed);
+        let corrected = if self.is_behind { uncorrected.plus(slewed) } else { uncorrected.minus(slewed) };
         corrected.max(self.last)
     }
 
@@ -82,16 +82,16 @@ impl RunningClock {
 
 impl LeaderClock {
     pub(crate) fn new() -> Self {
-        Self { ticking: Mutex::new(None), status: watch::Sender::new(ClockStatus::default()) }
+        Self { running: Mutex::new(None), status: watch::Sender::new(ClockStatus::default()) }
     }
 
     /// Returns this leader's ID and the timestamp for a new log entry, or `None` if the clock is not running.
     pub(crate) fn stamp(&self) -> Option<(LeaderId, Timestamp)> {
-        let mut ticking = self.lock();
-        let ticking = ticking.as_mut()?;
-        let stamp = ticking.reading(Instant::now());
-        ticking.last = stamp;
-        Some((ticking.leader, stamp))
+        let mut running = self.lock();
+        let running = running.as_mut()?;
+        let stamp = running.reading(Instant::now());
+        running.last = stamp;
+        Some((running.leader, stamp))
     }
 
     /// Subscribes to the clock's status.
@@ -99,8 +99,8 @@ impl LeaderClock {
         self.status.subscribe()
     }
 
-    fn start(&self, ticking: RunningClock) {
-        *self.lock() = Some(ticking);
+    fn start(&self, running: RunningClock) {
+        *self.lock() = Some(running);
         self.status.send_replace(ClockStatus { is_ready: true, has_majority: true, median_ahead_ms: 0 });
     }
 
@@ -112,18 +112,21 @@ impl LeaderClock {
     /// Slews the leader clock toward `median`, the median of the voters' wall clocks, and publishes the current offset
     /// in the clock's status.
     fn slew_toward(&self, median: Timestamp, has_majority: bool) {
-        let mut ticking = self.lock();
-        let Some(ticking) = ticking.as_mut() else { return };
+        let mut running = self.lock();
+        let Some(running) = running.as_mut() else { return };
+
         let now = Instant::now();
-        let shown = ticking.reading(now);
-        ticking.slew_toward(median, now);
-        let (ahead, behind) = (millis(median.since(shown)), millis(shown.since(median)));
+        let reading = running.reading(now);
+        running.slew_toward(median, now);
+
+        let ahead = millis(median.since(reading));
+        let behind = millis(reading.since(median));
         self.status.send_replace(ClockStatus { is_ready: true, has_majority, median_ahead_ms: ahead - behind });
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<RunningClock>> {
         // Lock poisoning is harmless: each update is a single assignment.
-        self.ticking.lock().unwrap_or_else(PoisonError::into_inner)
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -147,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn it_counts_monotonic_time() {
+    fn clock_advances_with_monotonic_time() {
         let (start, clock) = clock();
         assert_eq!(clock.reading(start + seconds(30)), HOUR.plus(seconds(30)));
     }
 
     #[test]
-    fn it_runs_faster_until_it_has_caught_up() {
+    fn clock_behind_the_median_speeds_up_until_it_catches_up() {
         let (start, mut clock) = clock();
         clock.slew_toward(HOUR.plus(seconds(2)), start);
         assert_eq!(clock.reading(start + seconds(20)), HOUR.plus(seconds(21)));
@@ -162,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn it_runs_slower_and_never_backwards_when_it_is_ahead() {
+    fn clock_ahead_of_the_median_slows_down_but_never_goes_backwards() {
         let (start, mut clock) = clock();
         clock.slew_toward(Timestamp(0), start);
         let readings: Vec<Timestamp> = (0..100).map(|step| clock.reading(start + seconds(step))).collect();
@@ -171,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stamp_is_never_below_one_that_was_given() {
+    fn reading_is_never_before_the_last_issued_timestamp() {
         let (start, mut clock) = clock();
         clock.last = HOUR.plus(seconds(9));
         assert_eq!(clock.reading(start), HOUR.plus(seconds(9)));

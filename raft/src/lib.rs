@@ -1,4 +1,21 @@
 //! The Raft-replicated log and state of one datacenter, built on openraft and sled. The entry point is [`Replica`].
+//!
+//! # The path of a write
+//!
+//! 1. `proposer` batches commands. A follower forwards each batch to the leader.
+//! 2. The leader timestamps the batch with `leader_clock`, and submits it to openraft as one log entry.
+//! 3. openraft replicates the entry over `network`. On each server, `log_store` writes it to an [`engine`].
+//! 4. `state_machine` applies the committed entry, and publishes a new [`AppliedState`].
+//!
+//! Readers load the latest [`AppliedState`]. For a linearizable read, `reads` first gets a read index from the leader.
+//!
+//! # Detecting lost data
+//!
+//! Raft assumes that a server never loses what it has acknowledged. `high_water` detects a truncated log,
+//! `incarnations` detects a server that runs from an old copy of its data directory, and `state_digests` detects
+//! replicas whose states have diverged.
+//!
+//! Start with `replica.rs` for the API, and `replica/open.rs` for how the parts are connected.
 
 mod agent_registry;
 mod applied;

@@ -73,7 +73,7 @@ struct Shared {
     /// Index of the last entry purged from disk since startup.
     purged: Arc<watch::Sender<Option<u64>>>,
     durable: Arc<AtomicU64>,
-    weakness: Option<String>,
+    durability_warning: Option<String>,
 }
 
 /// The in-memory copy of the unpurged log entries and the log's metadata.
@@ -91,28 +91,39 @@ impl LogStore {
     pub(crate) async fn open(owner: LogOwner, ports: LogPorts) -> Result<Self, LogError> {
         let (jobs, queue) = mpsc::channel(JOBS_MAX);
         let (opened, result) = oneshot::channel();
-        let (size_on_disk, durable) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(0)));
-        let (files, fatal, size, synced) = (ports.files, ports.fatal, size_on_disk.clone(), durable.clone());
+        let size_on_disk = Arc::new(AtomicU64::new(0));
+        let durable = Arc::new(AtomicU64::new(0));
+        let LogPorts { engine, files, workers, fatal } = ports;
+        let size = size_on_disk.clone();
+        let synced = durable.clone();
         let work = async move {
-            match open::open(owner, ports.engine, files).await {
+            match open::open(owner, engine, files).await {
                 Ok((window, engine, high_water)) => {
-                    let weakness = engine.durability_warning();
-                    if let Some(weakness) = &weakness {
-                        tracing::warn!("{weakness}");
+                    let warning = engine.durability_warning();
+                    if let Some(warning) = &warning {
+                        tracing::warn!("{warning}");
                     }
+
                     synced.store(window.last_index().unwrap_or_default(), Ordering::Relaxed);
                     let writer = Writer::new(engine, high_water, fatal, size, synced);
-                    if opened.send(Ok((window, weakness))).is_ok() {
+                    if opened.send(Ok((window, warning))).is_ok() {
                         writer.run(queue).await;
                     }
                 }
                 Err(error) => drop(opened.send(Err(error))),
             }
         };
-        ports.workers.run("raft-log", Box::pin(work)).map_err(LogError::Worker)?;
-        let (window, weakness) = result.await.map_err(|_| LogError::WorkerGone)??;
-        let (window, purged) = (Mutex::new(window), Arc::default());
-        let shared = Shared { window, jobs, size_on_disk, purged, durable, weakness };
+        workers.run("raft-log", Box::pin(work)).map_err(LogError::Worker)?;
+
+        let (window, durability_warning) = result.await.map_err(|_| LogError::WorkerGone)??;
+        let shared = Shared {
+            window: Mutex::new(window),
+            jobs,
+            size_on_disk,
+            purged: Arc::default(),
+            durable,
+            durability_warning,
+        };
         Ok(Self { shared: Arc::new(shared) })
     }
 
@@ -133,7 +144,7 @@ impl LogStore {
 
     /// Returns a warning with advice if synced data could be lost on power failure.
     pub(crate) fn durability_warning(&self) -> Option<&str> {
-        self.shared.weakness.as_deref()
+        self.shared.durability_warning.as_deref()
     }
 
     /// Returns the total size in bytes of the commands held in memory.
@@ -202,8 +213,8 @@ impl Window {
     }
 
     fn truncate_after(&mut self, last: Option<u64>) {
-        let gone = self.entries.split_off(&last.map_or(0, |last| last + 1));
-        self.bytes -= gone.values().map(entry_bytes).sum::<usize>();
+        let removed = self.entries.split_off(&last.map_or(0, |last| last + 1));
+        self.bytes -= removed.values().map(entry_bytes).sum::<usize>();
     }
 
     fn purge(&mut self, last: LogId) {
@@ -235,6 +246,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             bytes += entry_bytes(entry).max(1);
             is_first || bytes <= READ_BYTES_MAX
         };
+
         Ok(window.entries.range(start..end).map(|(_, entry)| entry).take_while(fits).cloned().collect())
     }
 }
@@ -282,6 +294,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             }
             window.committed
         };
+
         self.send(Job::Append { entries, committed, callback }).await
     }
 

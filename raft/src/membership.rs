@@ -53,6 +53,7 @@ pub(crate) fn add_learner(
         let reason = format!("server {node} is already a member, with address {known}");
         return if *known == address { Ok(None) } else { Err(MembershipError::Refused { reason }) };
     }
+
     check_not_joint(view)?;
     Ok(Some(ChangeMembers::AddNodes(BTreeMap::from([(node.0, BasicNode { addr: address })]))))
 }
@@ -70,6 +71,7 @@ pub(crate) fn promote(view: &MembershipView, node: NodeId) -> Result<Option<Chan
 
 pub(crate) fn remove(view: &MembershipView, node: NodeId) -> Result<Option<Change>, MembershipError> {
     check_not_joint(view)?;
+
     let node_set = BTreeSet::from([node.0]);
     if view.learners.contains(&node) {
         return Ok(Some(ChangeMembers::RemoveNodes(node_set)));

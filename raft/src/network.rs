@@ -80,7 +80,7 @@ impl ForwardResult {
     fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Applied(index, outcome) => Self::Applied(index, outcome.readable_at(level)),
-            answer => answer,
+            other => other,
         }
     }
 }

@@ -137,6 +137,7 @@ impl Proposer {
         if bytes > bytes_max {
             return Err(ProposeError::TooLarge { bytes, bytes_max });
         }
+
         let (reply, outcome) = oneshot::channel();
         let bytes =
             bytes + origin.as_ref().map_or(0, |origin| stored::encoded_length(origin).unwrap_or(ENTRY_BYTES_MAX));
@@ -151,10 +152,12 @@ impl Proposer {
             deadline,
             reply,
         };
+
         self.queue.try_send(pending).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => ProposeError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ProposeError::Stopped,
         })?;
+
         match timeout_at(deadline + GRACE, outcome).await {
             Ok(Ok(result)) => result,
             Ok(Err(_)) | Err(_) => Err(ProposeError::OutcomeUnknown),

@@ -12,15 +12,15 @@ impl Replica {
     /// maximum election timeout if a voter is unreachable.
     pub async fn reachable_voters(&self) -> BTreeSet<NodeId> {
         let membership = self.subscribe().borrow().membership.clone();
-        let asked = membership.voters.iter().map(|voter| {
+        let probes = membership.voters.iter().map(|voter| {
             let address = membership.addresses.get(voter).cloned().unwrap_or_default();
             async move { self.is_reachable(*voter, &address).await.then_some(*voter) }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(probes).await.into_iter().flatten().collect()
     }
 
     /// Returns whether the server `node` responds at its Raft address now.
     pub async fn is_reachable(&self, node: NodeId, address: &str) -> bool {
-        node == self.node() || self.core.links.read_clock(node.0, address).await.is_ok()
+        node == self.node() || self.core.channels.read_clock(node.0, address).await.is_ok()
     }
 }

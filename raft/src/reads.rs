@@ -60,8 +60,8 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub(crate) fn new() -> (Self, mpsc::Receiver<PendingRead>) {
-        let (queue, readings) = mpsc::channel(QUEUE_MAX);
-        (Self { queue }, readings)
+        let (queue, reads) = mpsc::channel(QUEUE_MAX);
+        (Self { queue }, reads)
     }
 
     /// Returns a state that reflects every write completed before this call, and whose cluster time is current.
@@ -75,6 +75,7 @@ impl Reader {
             mpsc::error::TrySendError::Full(_) => ReadError::Overloaded,
             mpsc::error::TrySendError::Closed(_) => ReadError::Stopped,
         })?;
+
         let needed = timeout_at(deadline, index).await.ok().and_then(Result::ok).ok_or(ReadError::NoLeader)?;
         let applied = published.wait_index(needed, deadline).await;
         applied.ok_or_else(|| ReadError::Lagging { applied: published.current().index, needed })
@@ -85,32 +86,31 @@ impl Reader {
 pub(crate) struct ReadTask {
     pub(crate) queue: mpsc::Receiver<PendingRead>,
     pub(crate) raft: Raft,
-    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) channels: Arc<PeerChannels>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
 
 impl ReadTask {
     /// Runs until the queue is closed.
     pub(crate) async fn run(mut self) {
-        let mut readings = Vec::new();
-        while self.queue.recv_many(&mut readings, QUEUE_MAX).await > 0 {
-            while !readings.is_empty() {
-                match self.fetch_read_index().await {
-                    Some(index) => {
-                        for reading in readings.drain(..) {
-                            // The caller may have stopped waiting.
-                            let _ = reading.reply.send(index);
-                        }
+        let mut reads = Vec::new();
+        while self.queue.recv_many(&mut reads, QUEUE_MAX).await > 0 {
+            while !reads.is_empty() {
+                if let Some(index) = self.fetch_read_index().await {
+                    for read in reads.drain(..) {
+                        // The caller may have stopped waiting.
+                        let _ = read.reply.send(index);
                     }
-                    None => {
-                        let now = Instant::now();
-                        readings.retain(|reading| reading.deadline > now && !reading.reply.is_closed());
-                        // Retry after the delay or on a leadership change, whichever comes first. A closed channel
-                        // means that the replica has stopped.
-                        if let Ok(Err(_)) = timeout(RETRY_DELAY, self.leadership.changed()).await {
-                            return;
-                        }
-                    }
+                    break;
+                }
+
+                let now = Instant::now();
+                reads.retain(|read| read.deadline > now && !read.reply.is_closed());
+
+                // Retry after the delay or on a leadership change, whichever comes first. A closed channel means that
+                // the replica has stopped.
+                if let Ok(Err(_)) = timeout(RETRY_DELAY, self.leadership.changed()).await {
+                    return;
                 }
             }
         }
@@ -126,8 +126,9 @@ impl ReadTask {
             }
             return read_index(&self.raft).await;
         }
+
         let (node, address) = leadership.leader_and_address()?;
-        let index = self.links.read_index(node, &address).await;
+        let index = self.channels.read_index(node, &address).await;
         index.inspect_err(|status| tracing::debug!(status = %carrack_ports::error_chain::describe(status), leader = node, "cannot get a read index from the leader")).ok()
     }
 }

@@ -77,25 +77,25 @@ pub(crate) struct Core {
     pub(crate) supports: FeatureLevel,
     log: LogStore,
     published: Arc<StatePublisher>,
-    pub(crate) starts: Arc<IncarnationTracker>,
+    pub(crate) incarnations: Arc<IncarnationTracker>,
     proposer: Proposer,
     reader: Reader,
-    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) channels: Arc<PeerChannels>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     directory: Arc<dyn PeerDirectory>,
     pub(crate) fatal: FatalHook,
-    pub(crate) receiving_places: Semaphore,
+    pub(crate) receive_permits: Semaphore,
     /// Incoming snapshot transfers.
     pub(crate) receiving: Arc<Transfers>,
     /// Maximum time that a snapshot transfer may make no progress.
     pub(crate) snapshot_silence: Duration,
     sending: Arc<Transfers>,
-    pub(crate) heard: Arc<LeaderContact>,
+    pub(crate) leader_contact: Arc<LeaderContact>,
     /// Held while this server handles a vote request or starts an early election, so that the two do not interleave.
     pub(crate) vote_lock: Arc<tokio::sync::Mutex<()>>,
     pub(crate) tuning: Tuning,
     /// Time without contact after which this server considers the leader unreachable.
-    silent_after: Duration,
+    leader_contact_timeout: Duration,
     /// The registry of the agents that are connected to this server.
     pub(crate) agents: OnceLock<Arc<dyn AgentRegistry>>,
     /// The replica's background tasks. Dropping the set aborts them.
@@ -126,6 +126,7 @@ impl Replica {
     /// Bootstraps a cluster with this server as its only member. A second call fails.
     pub async fn initialize(&self, address: &str) -> Result<(), InitializeError> {
         use openraft::errors::RaftError;
+
         let members = BTreeMap::from([(self.node().0, BasicNode { addr: address.to_owned() })]);
         self.core.raft.initialize(members).await.map_err(|error| match error {
             RaftError::APIError(error) => InitializeError::NotAllowed { reason: error.to_string() },
@@ -156,13 +157,15 @@ impl Replica {
     ) -> Result<ProposalResult, ProposeError> {
         // An excluded server must not propose, even if it still acts as leader. The other servers have elected their
         // own leader or soon will.
-        self.core.starts.check_not_excluded().map_err(|_| ProposeError::NoLeader)?;
+        self.core.incarnations.check_not_excluded().map_err(|_| ProposeError::NoLeader)?;
+
         if let Some(refused) = self.refuse_above_level(&command, deadline).await? {
             return Ok(refused);
         }
-        if let Some(lack) = self.disk_shortage_error().filter(|_| self.state().state.adds_record(&command)) {
-            return Err(ProposeError::InsufficientDiskSpace(lack));
+        if let Some(shortage) = self.disk_shortage_error().filter(|_| self.state().state.adds_record(&command)) {
+            return Err(ProposeError::InsufficientDiskSpace(shortage));
         }
+
         self.core.proposer.propose(command, origin, self.node(), false, deadline).await
     }
 
@@ -174,12 +177,14 @@ impl Replica {
         if self.state().state.cluster().check_level(command).is_ok() {
             return Ok(None);
         }
+
         // The feature level may have been raised in an entry that this server has not applied yet.
         let read = self.read_linearizable(deadline).await.map_err(|error| match error {
             ReadError::NoLeader | ReadError::Lagging { .. } => ProposeError::NoLeader,
             ReadError::Overloaded => ProposeError::Overloaded,
             ReadError::Stopped => ProposeError::Stopped,
         })?;
+
         let refused = read.state.cluster().check_level(command).err();
         Ok(refused.map(|refused| ProposalResult { index: read.index, outcome: Outcome::Rejected(refused) }))
     }
@@ -266,23 +271,23 @@ impl Replica {
     /// Returns the reason why this server is excluded from the cluster, or `None` if it is not. A server is excluded if
     /// it runs from a stale copy of its data directory, or if its log or state conflicts with that of the others.
     pub fn exclusion_reason(&self) -> Option<String> {
-        self.core.starts.exclusion_reason()
+        self.core.incarnations.exclusion_reason()
     }
 
     /// Excludes this server from the cluster, also after restarts. It no longer votes, replicates or issues.
     pub async fn exclude(&self, reason: String) {
-        self.core.starts.exclude_self(reason).await;
+        self.core.incarnations.exclude_self(reason).await;
     }
 
     /// Returns the other servers that are known to be excluded from the cluster, each with the reason and recovery
     /// instructions.
     pub fn excluded_peers(&self) -> BTreeMap<NodeId, String> {
-        self.core.starts.excluded_peers()
+        self.core.incarnations.excluded_peers()
     }
 
     /// Returns an error message if the servers' states have diverged and no majority shows which state is correct.
     pub fn unresolved_divergence(&self) -> Option<String> {
-        self.core.starts.unresolved_divergence()
+        self.core.incarnations.unresolved_divergence()
     }
 
     /// Returns a warning with advice if acknowledged data could be lost on power failure, or `None` if the storage is
@@ -291,11 +296,11 @@ impl Replica {
         self.core.log.durability_warning()
     }
 
-    /// Reports this server's disk space shortage to all servers, which show it in their status. `lack` describes the
+    /// Reports this server's disk space shortage to all servers, which show it in their status. `shortage` describes the
     /// shortage, or is empty if there is enough space for new records.
-    pub fn report_disk_shortage(&self, lack: String) {
-        if self.core.starts.disk_shortages.record(self.node(), lack) {
-            self.core.starts.request_announcement();
+    pub fn report_disk_shortage(&self, shortage: String) {
+        if self.core.incarnations.disk_shortages.record(self.node(), shortage) {
+            self.core.incarnations.request_announcement();
         }
     }
 
@@ -305,7 +310,7 @@ impl Replica {
         let name = |node| {
             applied.state.cluster().member(node).map_or_else(|| node.to_string(), |member| member.name.to_string())
         };
-        self.core.starts.disk_shortages.rejection_reason(&self.core.leadership.borrow().membership.voters, name)
+        self.core.incarnations.disk_shortages.rejection_reason(&self.core.leadership.borrow().membership.voters, name)
     }
 
     /// Returns the size of the newest snapshot in bytes. Writing the next snapshot needs about that much additional
@@ -316,7 +321,7 @@ impl Replica {
 
     /// Returns the servers that have too little disk space for new records, each with a description of the shortage.
     pub fn disk_shortages(&self) -> BTreeMap<NodeId, String> {
-        self.core.starts.disk_shortages.all()
+        self.core.incarnations.disk_shortages.all()
     }
 
     /// Returns the gRPC service for the Raft port. Each request's extensions must hold the connection's
@@ -375,20 +380,21 @@ impl Replica {
     pub async fn transfer_leadership(&self, to: NodeId, deadline: Instant) -> Result<(), MembershipError> {
         let mut leadership = self.subscribe();
         loop {
-            let now = leadership.borrow_and_update().clone();
-            if now.role != Role::Leader {
-                return Err(MembershipError::NotLeader { leader: now.leader });
+            let current = leadership.borrow_and_update().clone();
+            if current.role != Role::Leader {
+                return Err(MembershipError::NotLeader { leader: current.leader });
             }
-            if !now.membership.voters.contains(&to) {
+            if !current.membership.voters.contains(&to) {
                 return Err(MembershipError::Refused { reason: format!("server {to} is not a voter") });
             }
             if to == self.node() {
                 return Ok(());
             }
+
             self.core.raft.trigger().transfer_leader(to.0).await.map_err(|_| MembershipError::Stopped)?;
-            let gone = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != self.node()));
-            match timeout_at(deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL), gone).await {
-                Ok(gone) => return gone.map(drop).map_err(|_| MembershipError::Stopped),
+            let new_leader = leadership.wait_for(|current| current.leader.is_some_and(|leader| leader != self.node()));
+            match timeout_at(deadline.min(Instant::now() + TRANSFER_RETRY_INTERVAL), new_leader).await {
+                Ok(new_leader) => return new_leader.map(drop).map_err(|_| MembershipError::Stopped),
                 Err(_) if Instant::now() >= deadline => return Err(MembershipError::OutcomeUnknown),
                 // Retry: the transfer request was lost, or this server lost and regained leadership in the meantime.
                 Err(_) => {}
@@ -406,6 +412,7 @@ impl Replica {
         if let Err(error) = self.core.raft.try_shutdown().await {
             tracing::warn!(%error, "openraft did not shut down cleanly");
         }
+
         let mut tasks = std::mem::take(&mut *self.core.tasks.lock().unwrap_or_else(PoisonError::into_inner));
         tasks.shutdown().await;
         self.core.log.stop().await;
@@ -456,11 +463,12 @@ impl Core {
         let applied = self.published.current().index;
         let ids = append.prev_log_id.iter().copied().chain(append.entries.iter().map(|entry| entry.log_id));
         let mut committed = ids.take_while(|id| id.index <= applied);
-        let other = committed.find(|id| self.log.id_at(id.index).is_some_and(|found| found != *id))?;
+        let conflicting = committed.find(|id| self.log.id_at(id.index).is_some_and(|found| found != *id))?;
+
         // A leader from an earlier term may hold uncommitted entries that were since overwritten, which is not
         // divergence. The response informs it of the newer term.
         let is_current = self.log.vote().is_none_or(|vote| append.vote >= vote);
-        is_current.then_some(other.index)
+        is_current.then_some(conflicting.index)
     }
 
     /// Waits until the replica is shut down.
@@ -481,22 +489,27 @@ impl Core {
     /// responded recently.
     fn reachable_leader(&self, metrics: &Metrics) -> Option<NodeId> {
         let leader = metrics.current_leader.map(NodeId)?;
-        let silence = match leader.0 == metrics.id {
-            true if metrics.membership_config.membership().voter_ids().count() == 1 => Some(Duration::ZERO),
-            true => metrics.last_quorum_acked.map(|at| at.elapsed()),
-            false => self.heard.since(leader),
+        let silence = if leader.0 != metrics.id {
+            self.leader_contact.since(leader)
+        } else if metrics.membership_config.membership().voter_ids().count() == 1 {
+            Some(Duration::ZERO)
+        } else {
+            metrics.last_quorum_acked.map(|at| at.elapsed())
         };
-        silence.is_some_and(|silence| silence < self.silent_after).then_some(leader)
+
+        silence.is_some_and(|silence| silence < self.leader_contact_timeout).then_some(leader)
     }
 
     fn status(&self) -> Status {
         let clock = self.leadership.borrow().clock;
         let receiver = self.raft.metrics();
         let metrics = receiver.borrow_watched();
+
         let index = |id: &Option<crate::type_config::LogId>| id.as_ref().map(|id| id.index);
         let applied = self.published.current().index;
         // openraft's metrics may lag slightly. An applied entry is always in the log and committed.
         let at_least_applied = |found: Option<u64>| found.max(Some(applied).filter(|applied| *applied > 0));
+
         Status {
             leadership: leadership_from_metrics(&metrics, clock),
             last_log: at_least_applied(metrics.last_log_index),

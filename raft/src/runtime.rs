@@ -115,15 +115,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn openraft_s_own_runtime_suite_passes() {
+    fn runtime_passes_the_openraft_test_suite() {
         // openraft's test suite allows sleeps a tolerance of 10 to 20 ms of real time, which a stalled machine
         // occasionally exceeds.
         let passes = |_| std::panic::catch_unwind(openraft_rt::testing::Suite::<Runtime>::test_all).is_ok();
-        assert!((0..3).any(passes), "it failed three times");
+        assert!((0..3).any(passes), "openraft's runtime test suite failed three times");
     }
 
     #[test]
-    fn no_two_generators_start_alike() {
+    fn consecutive_seeds_are_distinct() {
         let seeds: std::collections::BTreeSet<u64> = (0..1000).map(|_| next_seed()).collect();
         assert_eq!(seeds.len(), 1000);
     }

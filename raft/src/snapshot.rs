@@ -79,6 +79,7 @@ impl Snapshots {
         let files = snapshots.files.clone();
         let loaded = snapshots.on_worker("raft-snapshot", move || load_newest(&*files)).await??;
         let Some((name, LoadedSnapshot { meta, state, bytes })) = loaded else { return Ok((snapshots, None)) };
+
         snapshots.set_current(&meta, name, bytes);
         Ok((snapshots, Some((meta, state))))
     }
@@ -101,6 +102,7 @@ impl Snapshots {
         let is_ours = Arc::ptr_eq(&stored.files, &self.files);
         let loaded = self.on_worker("raft-snapshot", move || load(&*stored.files, &stored.name)).await??;
         let LoadedSnapshot { meta, state, .. } = loaded;
+
         if !is_ours {
             self.builder(meta.clone(), state.clone()).build().await?;
         }
@@ -113,33 +115,41 @@ impl Snapshots {
         received: ReceivedSnapshot,
     ) -> Result<(SnapshotMeta, State), SnapshotError> {
         let ReceivedSnapshot { meta, state, file, bytes } = received;
-        let (name, files) = (snapshot_file_name(&meta), self.files.clone());
+        let name = snapshot_file_name(&meta);
+        let files = self.files.clone();
         self.on_worker("raft-snapshot", move || {
             file.commit().map_err(SnapshotError::Io)?;
             delete_old(&*files)
         })
         .await??;
+
         self.set_current(&meta, name, bytes);
         Ok((meta, state))
     }
 
     /// Streams a snapshot file in chunks.
     pub(crate) fn stream_chunks(&self, stored: StoredSnapshot) -> Result<SnapshotChunks, SnapshotError> {
-        let (pieces, queue) = mpsc::channel(CHUNKS_QUEUED_MAX);
+        let (chunks, queue) = mpsc::channel(CHUNKS_QUEUED_MAX);
         let work = async move {
             let mut file = match stored.files.open(&stored.name) {
                 Ok(file) => file,
-                Err(error) => return drop(pieces.send(Err(error)).await),
+                Err(error) => return drop(chunks.send(Err(error)).await),
             };
+
             loop {
-                let mut piece = Vec::with_capacity(CHUNK_BYTES);
-                let read = io::Read::read_to_end(&mut io::Read::take(&mut file, CHUNK_BYTES as u64), &mut piece);
-                let is_end = matches!(read, Ok(0) | Err(_));
-                if matches!(read, Ok(0)) || pieces.send(read.map(|_| piece)).await.is_err() || is_end {
+                let mut chunk = Vec::with_capacity(CHUNK_BYTES);
+                let read = io::Read::read_to_end(&mut io::Read::take(&mut file, CHUNK_BYTES as u64), &mut chunk);
+                if matches!(read, Ok(0)) {
+                    return;
+                }
+
+                let has_failed = read.is_err();
+                if chunks.send(read.map(|_| chunk)).await.is_err() || has_failed {
                     return;
                 }
             }
         };
+
         self.workers.run("raft-snapshot", Box::pin(work)).map_err(SnapshotError::Io)?;
         Ok(queue)
     }
@@ -147,18 +157,20 @@ impl Snapshots {
     /// Starts a worker that writes and verifies the chunks of an incoming snapshot. The result is sent once the chunk
     /// sender is dropped.
     pub(crate) fn receive(&self, meta: SnapshotMeta) -> Result<SnapshotReceiveChannels, SnapshotError> {
-        let (pieces, mut queue) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED_MAX);
+        let (chunks, mut queue) = mpsc::channel::<Vec<u8>>(CHUNKS_QUEUED_MAX);
         let (done, received) = oneshot::channel();
         let file = self.files.create(&snapshot_file_name(&meta)).map_err(SnapshotError::Io)?;
+
         let work = async move {
             let mut reader = Reader::new(Some(file));
             let mut result = Ok(());
-            while let Some(piece) = queue.recv().await {
-                result = reader.push_chunk(&piece);
+            while let Some(chunk) = queue.recv().await {
+                result = reader.push_chunk(&chunk);
                 if result.is_err() {
                     break;
                 }
             }
+
             let bytes = reader.bytes();
             let received = result.and_then(|()| reader.finish()).and_then(|(found, state, file)| {
                 let file = file.ok_or(SnapshotError::Empty)?;
@@ -168,11 +180,13 @@ impl Snapshots {
                     Err(SnapshotError::MetadataMismatch)
                 }
             });
+
             // If the transfer was cancelled, dropping the result deletes the temporary file.
             drop(done.send(received));
         };
+
         self.workers.run("raft-snapshot", Box::pin(work)).map_err(SnapshotError::Io)?;
-        Ok((pieces, received))
+        Ok((chunks, received))
     }
 
     /// Returns a builder that writes a snapshot of `state`.
@@ -230,9 +244,13 @@ impl Builder {
         if let Some((audit, last)) = self.audit.as_ref().zip(self.meta.last_log_id) {
             audit.checkpoint(last.index).await;
         }
-        let (meta, state, files) = (self.meta.clone(), self.state.clone(), self.snapshots.files.clone());
+
+        let meta = self.meta.clone();
+        let state = self.state.clone();
+        let files = self.snapshots.files.clone();
         let name = snapshot_file_name(&meta);
-        let (file_name, workers) = (name.clone(), self.snapshots.workers.clone());
+        let file_name = name.clone();
+        let workers = self.snapshots.workers.clone();
         let work = move || {
             workers.lower_priority();
             let mut writer = Writer::new(files.create(&file_name).map_err(SnapshotError::Io)?);
@@ -241,6 +259,7 @@ impl Builder {
             file.commit().map_err(SnapshotError::Io)?;
             delete_old(&*files).map(|()| bytes)
         };
+
         let bytes = self.snapshots.on_worker("raft-snapshot", work).await??;
         let stored = self.snapshots.set_current(&self.meta, name, bytes);
         Ok(Snapshot { meta: self.meta.clone(), snapshot: SnapshotData::Stored(stored) })
@@ -282,14 +301,15 @@ fn load_newest(files: &dyn Files) -> Result<Option<(String, LoadedSnapshot)>, Sn
 fn load(files: &dyn Files, name: &str) -> Result<LoadedSnapshot, SnapshotError> {
     let mut file = files.open(name).map_err(SnapshotError::Io)?;
     let mut reader = Reader::new(None);
-    let mut piece = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let length = file.read(&mut piece).map_err(SnapshotError::Io)?;
+        let length = file.read(&mut chunk).map_err(SnapshotError::Io)?;
         if length == 0 {
             break;
         }
-        reader.push_chunk(&piece[..length])?;
+        reader.push_chunk(&chunk[..length])?;
     }
+
     let bytes = reader.bytes();
     let (meta, state, _) = reader.finish()?;
     Ok(LoadedSnapshot { meta, state, bytes })

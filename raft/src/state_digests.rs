@@ -30,7 +30,7 @@ const RETAINED_DIGESTS: usize = 5;
 pub(crate) struct StateDivergence {
     pub(crate) index: u64,
     /// The servers whose state differs from the majority's. Empty if no majority has the same state.
-    pub(crate) odd: BTreeSet<NodeId>,
+    pub(crate) outliers: BTreeSet<NodeId>,
     /// The servers that have reported a digest for this index.
     pub(crate) compared: BTreeSet<NodeId>,
 }
@@ -40,26 +40,26 @@ type ByNode = BTreeMap<NodeId, Digest>;
 /// The recent state digests of this server and its peers.
 pub(crate) struct StateDigests {
     me: NodeId,
-    every: Duration,
+    interval: Duration,
     /// The log index and state for which the next digest is to be computed.
-    taken: Mutex<Option<(u64, State)>>,
-    is_taken: Notify,
+    scheduled: Mutex<Option<(u64, State)>>,
+    on_scheduled: Notify,
     known: Mutex<BTreeMap<u64, ByNode>>,
 }
 
 impl StateDigests {
-    /// Creates a tracker that takes one digest per interval `every` of cluster time.
-    pub(crate) fn new(me: NodeId, every: Duration) -> Self {
-        Self { me, every, taken: Mutex::default(), is_taken: Notify::new(), known: Mutex::default() }
+    /// Creates a tracker that takes one digest per `interval` of cluster time.
+    pub(crate) fn new(me: NodeId, interval: Duration) -> Self {
+        Self { me, interval, scheduled: Mutex::default(), on_scheduled: Notify::new(), known: Mutex::default() }
     }
 
     /// Schedules a state digest if log entry `index` moved cluster time into a new digest interval. `before` is the
     /// cluster time before that entry.
     pub(crate) fn on_entry_applied(&self, index: u64, before: Timestamp, after: &State) {
-        let period = |time: Timestamp| u128::from(time.0) / self.every.as_millis().max(1);
+        let period = |time: Timestamp| u128::from(time.0) / self.interval.as_millis().max(1);
         if period(before) != period(after.now()) {
-            *lock(&self.taken) = Some((index, after.clone()));
-            self.is_taken.notify_one();
+            *lock(&self.scheduled) = Some((index, after.clone()));
+            self.on_scheduled.notify_one();
         }
     }
 
@@ -70,8 +70,8 @@ impl StateDigests {
     }
 
     /// Records the digests that another server reported.
-    pub(crate) fn record_peer_digests(&self, from: NodeId, told: impl IntoIterator<Item = (u64, Digest)>) {
-        told.into_iter().take(RETAINED_DIGESTS).for_each(|(index, digest)| self.record(from, index, digest));
+    pub(crate) fn record_peer_digests(&self, from: NodeId, digests: impl IntoIterator<Item = (u64, Digest)>) {
+        digests.into_iter().take(RETAINED_DIGESTS).for_each(|(index, digest)| self.record(from, index, digest));
     }
 
     /// Returns the divergence at the latest log index where the digests differ, if any.
@@ -80,10 +80,11 @@ impl StateDigests {
     }
 
     /// Computes the scheduled digests on a worker thread until the replica stops.
-    pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, starts: Arc<IncarnationTracker>) {
+    pub(crate) async fn run(self: Arc<Self>, workers: Arc<dyn Workers>, incarnations: Arc<IncarnationTracker>) {
         loop {
-            self.is_taken.notified().await;
-            let Some((index, state)) = lock(&self.taken).take() else { continue };
+            self.on_scheduled.notified().await;
+            let Some((index, state)) = lock(&self.scheduled).take() else { continue };
+
             let (done, digest) = oneshot::channel();
             // The replica may have stopped, in which case the result is not needed.
             let work = async move { drop(done.send(summary_digest(&state))) };
@@ -91,10 +92,11 @@ impl StateDigests {
                 tracing::warn!(%error, "cannot start the state digest worker; skipping this comparison with the other servers");
                 continue;
             }
+
             match digest.await {
                 Ok(Ok(digest)) => {
                     self.record(self.me, index, digest);
-                    starts.request_announcement();
+                    incarnations.request_announcement();
                 }
                 Ok(Err(error)) => tracing::error!(index, %error, "cannot compute the state digest"),
                 Err(_) => return,
@@ -117,21 +119,21 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 fn compare(index: u64, digests: &ByNode, voters: &BTreeSet<NodeId>) -> Option<StateDivergence> {
-    let mut having: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
+    let mut nodes_by_digest: BTreeMap<Digest, BTreeSet<NodeId>> = BTreeMap::new();
     for (node, digest) in digests {
-        having.entry(*digest).or_default().insert(*node);
+        nodes_by_digest.entry(*digest).or_default().insert(*node);
     }
-    if having.len() < 2 {
+    if nodes_by_digest.len() < 2 {
         return None;
     }
+
     let is_majority = |nodes: &BTreeSet<NodeId>| nodes.intersection(voters).count() * 2 > voters.len();
-    let right = having.values().find(|nodes| is_majority(nodes));
-    let odd = |right: &BTreeSet<NodeId>| digests.keys().filter(|node| !right.contains(node)).copied().collect();
-    Some(StateDivergence {
-        index,
-        odd: right.map(odd).unwrap_or_default(),
-        compared: digests.keys().copied().collect(),
-    })
+    let outliers = match nodes_by_digest.values().find(|nodes| is_majority(nodes)) {
+        Some(majority) => digests.keys().filter(|node| !majority.contains(node)).copied().collect(),
+        None => BTreeSet::new(),
+    };
+
+    Some(StateDivergence { index, outliers, compared: digests.keys().copied().collect() })
 }
 
 #[cfg(test)]
@@ -142,32 +144,33 @@ mod tests {
         nodes.into_iter().map(NodeId).collect()
     }
 
-    fn differing<const N: usize>(digests: [(u64, u8); N]) -> Option<StateDivergence> {
+    fn divergence<const N: usize>(digests: [(u64, u8); N]) -> Option<StateDivergence> {
         let digests = digests.into_iter().map(|(node, digest)| (NodeId(node), Digest([digest; 32]))).collect();
         compare(7, &digests, &nodes([1, 2, 3]))
     }
 
     #[test]
-    fn a_majority_of_the_voters_says_who_is_odd() {
-        assert_eq!(differing([(1, 1), (2, 1), (3, 1), (4, 1)]), None);
-        assert_eq!(differing([(1, 1)]), None);
-        assert_eq!(differing([(1, 1), (2, 2), (3, 1)]).unwrap().odd, nodes([2]));
+    fn outliers_are_identified_only_by_a_majority_of_voters() {
+        assert_eq!(divergence([(1, 1), (2, 1), (3, 1), (4, 1)]), None);
+        assert_eq!(divergence([(1, 1)]), None);
+        assert_eq!(divergence([(1, 1), (2, 2), (3, 1)]).unwrap().outliers, nodes([2]));
         // A learner can also diverge, but it does not count toward any majority.
-        assert_eq!(differing([(1, 1), (2, 1), (4, 2), (5, 2)]).unwrap().odd, nodes([4, 5]));
-        assert_eq!(differing([(1, 1), (2, 2), (4, 2)]).unwrap().odd, nodes([]));
-        assert_eq!(differing([(1, 1), (2, 2), (3, 3)]).unwrap().odd, nodes([]));
+        assert_eq!(divergence([(1, 1), (2, 1), (4, 2), (5, 2)]).unwrap().outliers, nodes([4, 5]));
+        assert_eq!(divergence([(1, 1), (2, 2), (4, 2)]).unwrap().outliers, nodes([]));
+        assert_eq!(divergence([(1, 1), (2, 2), (3, 3)]).unwrap().outliers, nodes([]));
     }
 
     #[test]
-    fn a_state_is_taken_when_the_log_s_time_passes_a_period() {
+    fn digest_is_scheduled_when_cluster_time_enters_a_new_interval() {
         let digests = StateDigests::new(NodeId(1), Duration::from_secs(60));
         let mut state = State::default();
         let mut apply = |index: u64, stamp: u64| {
             let before = state.now();
             state.apply(index, &carrack_authority::command::Entry { stamp: Timestamp(stamp), proposals: Vec::new() });
             digests.on_entry_applied(index, before, &state);
-            lock(&digests.taken).take().map(|(index, _)| index)
+            lock(&digests.scheduled).take().map(|(index, _)| index)
         };
+
         assert_eq!(apply(1, 59_999), None);
         assert_eq!(apply(2, 60_000), Some(2));
         assert_eq!(apply(3, 119_999), None);

@@ -55,7 +55,9 @@ impl StateMachine {
         if let Some(observer) = &observer {
             observer.installed(index, &state);
         }
-        let (last, membership) = (meta.last_log_id, meta.last_membership);
+
+        let last = meta.last_log_id;
+        let membership = meta.last_membership;
         Self { state, supports, last, membership, published, snapshots, digests, observer, audit: None, fatal }
     }
 
@@ -90,6 +92,7 @@ impl StateMachine {
                 })?;
                 let needs = commands.proposals.iter().map(|proposal| proposal.command.level()).max();
                 self.check_level(&format!("Raft log entry {}", log_id.index), needs.unwrap_or(levels::FIRST))?;
+
                 let before = self.state.now();
                 let mut transitions = self.audit.as_ref().map(|_| Vec::new());
                 let mut applied = self.state.apply_audited(log_id.index, &commands, transitions.as_mut());
@@ -98,15 +101,18 @@ impl StateMachine {
                     origin: origins.get_mut(transition.position).and_then(Option::take),
                     transition,
                 }));
+
                 self.digests.on_entry_applied(log_id.index, before, &self.state);
                 touched.append(&mut applied.touched);
                 if let Some(observer) = &self.observer {
                     observer.applied(log_id.index, &commands, &applied.outcomes, &self.state);
                 }
+
                 self.check_level("the datacenter", self.state.cluster().feature_level())?;
                 applied.outcomes
             }
         };
+
         self.last = Some(log_id);
         Ok(outcomes)
     }
@@ -117,6 +123,7 @@ impl StateMachine {
         if needs <= self.supports {
             return Ok(());
         }
+
         let supports = self.supports;
         let text = format!(
             "{what} needs feature level {needs}, but this carrack release only supports level {supports}: start a \
@@ -149,24 +156,27 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let mut touched = BTreeSet::new();
-        let mut answers: Vec<(ApplyResponder<TypeConfig>, EntryOutcomes)> = Vec::new();
+        let mut responses: Vec<(ApplyResponder<TypeConfig>, EntryOutcomes)> = Vec::new();
+
         while let Some((entry, responder)) = entries.try_next().await? {
             let mut changes = Vec::new();
             let outcomes = self.apply_entry(entry, &mut touched, &mut changes)?;
+
             if let Some(audit) = &self.audit {
                 for change in changes {
                     audit.applied(change).await;
                 }
             }
             if let Some(responder) = responder {
-                answers.push((responder, EntryOutcomes { outcomes }));
+                responses.push((responder, EntryOutcomes { outcomes }));
             }
             // Yield regularly, so that catching up on a long log does not starve heartbeat handling on this thread.
             tokio::task::consume_budget().await;
         }
+
         self.publish(Some(&touched));
-        for (responder, answer) in answers {
-            responder.send(answer);
+        for (responder, response) in responses {
+            responder.send(response);
         }
         Ok(())
     }
@@ -189,12 +199,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             ));
         }
         self.check_level("the leader's snapshot", state.cluster().feature_level())?;
+
         if let Some(audit) = &self.audit {
             audit.installed(index_and_term(self.last).0 + 1..=index_and_term(meta.last_log_id).0, &state).await;
         }
+
         self.state = state;
         self.last = meta.last_log_id;
         self.membership = meta.last_membership.clone();
+
         if let Some(observer) = &self.observer {
             observer.installed(index_and_term(self.last).0, &self.state);
         }
@@ -218,14 +231,16 @@ mod tests {
     use super::*;
     use crate::type_config::{Commands as Bytes, LeaderId};
 
-    async fn machine(place: &std::path::Path) -> (StateMachine, Arc<Mutex<Vec<String>>>) {
-        let files = Arc::new(Directory::open(place).unwrap());
+    async fn machine(directory: &std::path::Path) -> (StateMachine, Arc<Mutex<Vec<String>>>) {
+        let files = Arc::new(Directory::open(directory).unwrap());
         let (snapshots, loaded) = Snapshots::open(files, Arc::new(NamedThreads)).await.unwrap();
-        let told = Arc::new(Mutex::new(Vec::new()));
-        let reasons = told.clone();
+
+        let fatal_errors = Arc::new(Mutex::new(Vec::new()));
+        let reasons = fatal_errors.clone();
         let fatal: FatalHook = Arc::new(move |reason| reasons.lock().unwrap().push(reason.to_owned()));
+
         let digests = Arc::new(StateDigests::new(NodeId(1), std::time::Duration::from_secs(60)));
-        (StateMachine::new(loaded, FeatureLevel::SUPPORTED, snapshots, digests, None, fatal), told)
+        (StateMachine::new(loaded, FeatureLevel::SUPPORTED, snapshots, digests, None, fatal), fatal_errors)
     }
 
     fn entry(index: u64, bytes: Vec<u8>) -> Result<EntryResponder<TypeConfig>, io::Error> {
@@ -239,28 +254,33 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_group_of_entries_becomes_one_version() {
-        let place = tempfile::tempdir().unwrap();
-        let (mut machine, _) = machine(place.path()).await;
+    async fn batch_of_entries_is_published_as_one_version() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut machine, _) = machine(directory.path()).await;
         let published = machine.published();
         let before = published.current();
+
         machine.apply(futures::stream::iter([entry(4, stamp(10)), entry(5, stamp(20))])).await.unwrap();
         let after = published.current();
+
         assert_eq!((before.index, before.state.now()), (0, Timestamp::EPOCH));
         assert_eq!((after.index, after.term, after.state.now()), (5, 3, Timestamp(20)));
     }
 
     #[tokio::test]
-    async fn an_entry_of_a_newer_build_ends_the_process_before_it_is_applied() {
-        let place = tempfile::tempdir().unwrap();
-        let (mut machine, told) = machine(place.path()).await;
+    async fn entry_with_a_newer_schema_is_fatal_and_is_not_applied() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut machine, fatal_errors) = machine(directory.path()).await;
+
         let mut newer = stamp(30);
         newer[2] = 200;
         let (header, payload) = newer.split_at_mut(HEADER_BYTES);
         let sum = crc32c::crc32c_append(crc32c::crc32c(&header[..10]), payload);
         header[10..].copy_from_slice(&sum.to_le_bytes());
+
         machine.apply(futures::stream::iter([entry(7, newer)])).await.unwrap_err();
-        let reasons = told.lock().unwrap();
+
+        let reasons = fatal_errors.lock().unwrap();
         assert!(reasons[0].contains("entry 7") && reasons[0].contains("schema version 200"), "{reasons:?}");
         assert_eq!(machine.published().current().index, 0);
     }

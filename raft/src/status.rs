@@ -188,9 +188,9 @@ pub(crate) fn replication_from_metrics(metrics: &Metrics) -> BTreeMap<NodeId, Re
     let replication = followers.map(|(node, matched)| {
         let matched = matched.as_ref().map(|matched| matched.index);
         let behind = last.saturating_sub(matched.map_or(0, |index| index + 1));
-        let answered =
-            metrics.heartbeat.as_ref().and_then(|answers| answers.get(node)?.as_ref().map(|at| at.elapsed()));
-        (NodeId(*node), Replication { matched, behind, since_last_ack: answered })
+        let since_last_ack =
+            metrics.heartbeat.as_ref().and_then(|acks| acks.get(node)?.as_ref().map(|at| at.elapsed()));
+        (NodeId(*node), Replication { matched, behind, since_last_ack })
     });
     replication.collect()
 }

@@ -30,7 +30,7 @@ struct WatchRegistry {
 /// A registered watch on one key.
 pub(crate) struct Watch {
     watchers: Watchers,
-    place: (WatchKey, u64),
+    id: (WatchKey, u64),
     woken: oneshot::Receiver<()>,
 }
 
@@ -42,11 +42,12 @@ impl Watchers {
         if waiting.by_key.len() >= WATCHERS_MAX {
             return Err(TooManyWatchers);
         }
-        let place = (key, waiting.next);
+
+        let id = (key, waiting.next);
         waiting.next += 1;
-        waiting.by_key.insert(place, wake);
+        waiting.by_key.insert(id, wake);
         drop(waiting);
-        Ok(Watch { watchers: self.clone(), place, woken })
+        Ok(Watch { watchers: self.clone(), id, woken })
     }
 
     /// Wakes the watches on any of the keys in `touched`.
@@ -55,11 +56,12 @@ impl Watchers {
         if waiting.by_key.is_empty() {
             return;
         }
+
         for key in touched {
-            let places: Vec<_> = waiting.by_key.range((*key, 0)..=(*key, u64::MAX)).map(|(place, _)| *place).collect();
-            for place in places {
+            let ids: Vec<_> = waiting.by_key.range((*key, 0)..=(*key, u64::MAX)).map(|(id, _)| *id).collect();
+            for id in ids {
                 // Sending fails only if the watch was just dropped.
-                waiting.by_key.remove(&place).map(|wake| wake.send(()));
+                waiting.by_key.remove(&id).map(|wake| wake.send(()));
             }
         }
     }
@@ -93,7 +95,7 @@ impl Watch {
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        self.watchers.lock().by_key.remove(&self.place);
+        self.watchers.lock().by_key.remove(&self.id);
     }
 }
 
@@ -104,24 +106,28 @@ mod tests {
     #[tokio::test]
     async fn only_the_touched_key_wakes_its_waiters() {
         let watchers = Watchers::default();
-        let (members, issuers) =
-            (watchers.register(WatchKey::Members).unwrap(), watchers.register(WatchKey::Issuers).unwrap());
+        let members = watchers.register(WatchKey::Members).unwrap();
+        let issuers = watchers.register(WatchKey::Issuers).unwrap();
+
         watchers.wake(&BTreeSet::from([WatchKey::Members]));
         members.woken().await;
         assert_eq!(watchers.count(), 1);
+
         drop(issuers);
         assert_eq!(watchers.count(), 0);
     }
 
     #[tokio::test]
-    async fn the_number_of_waiters_is_bounded_and_comes_back() {
+    async fn watcher_limit_is_enforced_and_woken_watches_free_their_slots() {
         let watchers = Watchers::default();
         let all: Vec<Watch> = (0..WATCHERS_MAX).map(|_| watchers.register(WatchKey::Tokens).unwrap()).collect();
         assert_eq!(watchers.register(WatchKey::Tokens).err(), Some(TooManyWatchers));
+
         watchers.wake_all();
         for watch in all {
             watch.woken().await;
         }
+
         watchers.register(WatchKey::Tokens).unwrap();
         assert_eq!(watchers.count(), 0);
     }

@@ -113,6 +113,7 @@ impl Engine for MemoryEngine {
             if content.fails {
                 return Err(EngineError::Sync(std::io::Error::other("no space")));
             }
+
             content.durable = content.written.clone();
             content.syncs += 1;
             Ok(())

@@ -46,35 +46,38 @@ pub struct SledEngine {
     log: sled::Tree,
     slots: sled::Tree,
     durable: File,
-    weakness: Option<String>,
+    durability_warning: Option<String>,
 }
 
 impl SledEngine {
     /// Opens the database in `path`, creating it if needed.
     pub fn open(path: &Path) -> Result<Self, EngineError> {
-        let broken = |reason: String| EngineError::Open { path: path.display().to_string(), reason };
+        let open_error = |reason: String| EngineError::Open { path: path.display().to_string(), reason };
         let damaged = |reason: String| EngineError::Unreadable { path: path.display().to_string(), reason };
-        let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
-        made.map_err(|error| broken(error.to_string()))?;
-        wait_until_closed(path).map_err(|error| broken(error.to_string()))?;
-        remove_partial_snapshots(path).map_err(|error| broken(error.to_string()))?;
-        remove_orphaned_settings(path).map_err(|error| broken(error.to_string()))?;
+
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(path);
+        created.map_err(|error| open_error(error.to_string()))?;
+        wait_until_closed(path).map_err(|error| open_error(error.to_string()))?;
+        remove_partial_snapshots(path).map_err(|error| open_error(error.to_string()))?;
+        remove_orphaned_settings(path).map_err(|error| open_error(error.to_string()))?;
         order_writes(path);
+
         // sled panics on some kinds of corruption. Catching the panic is safe because no sled state is used afterwards.
         let opened = catch_unwind(AssertUnwindSafe(|| open_database(path)));
         let (database, log, slots) = match opened {
             Ok(Ok(opened)) => opened,
             Ok(Err(error @ sled::Error::Corruption { .. })) => return Err(damaged(error.to_string())),
-            Ok(Err(error)) => return Err(broken(error.to_string())),
+            Ok(Err(error)) => return Err(open_error(error.to_string())),
             Err(_) => {
                 return Err(damaged("the sled storage engine panicked while reading the database files".to_owned()));
             }
         };
-        let durable = File::open(path.join("db")).map_err(|error| broken(error.to_string()))?;
+
+        let durable = File::open(path.join("db")).map_err(|error| open_error(error.to_string()))?;
         // Set the synchronous-write flag again: on some file systems, such as btrfs, new files do not inherit it.
-        let weakness = order_writes(path);
+        let durability_warning = order_writes(path);
         sync_directories(path).map_err(EngineError::Sync)?;
-        Ok(Self { database, log, slots, durable, weakness })
+        Ok(Self { database, log, slots, durable, durability_warning })
     }
 
     /// Returns the log index and part number of every key from index `first` onward.
@@ -93,6 +96,7 @@ impl SledEngine {
         if let Some(purged) = purged {
             self.delete_purged(purged)?;
         }
+
         let mut entries: Vec<IndexedEntry> = Vec::new();
         let mut unfinished: Vec<(u64, u16)> = Vec::new();
         let mut pairs = self.log.iter().peekable();
@@ -103,13 +107,16 @@ impl SledEngine {
                 unfinished.push((index, part));
                 continue;
             }
-            let next = entries.last().map(|(last, _)| last + 1).or(purged.map(|purged| purged + 1)).unwrap_or(index);
+
+            let previous = entries.last().map(|(last, _)| *last).or(purged);
+            let next = previous.map_or(index, |previous| previous + 1);
             if let Some((missing, _)) = unfinished.first() {
                 return Err(EngineError::Gap { missing: *missing, found: index });
             }
             if index != next {
                 return Err(EngineError::Gap { missing: next, found: index });
             }
+
             let mut entry = Reassembly::begin(index, &key, &value)?;
             while !entry.is_complete() {
                 let (key, value) = match pairs.next() {
@@ -120,6 +127,7 @@ impl SledEngine {
             }
             entries.push((index, entry.finish()?));
         }
+
         if !unfinished.is_empty() {
             tracing::warn!(parts = unfinished.len(), "deleting an incompletely written Raft log entry");
             self.delete(unfinished.into_iter())?;
@@ -177,6 +185,7 @@ impl Engine for SledEngine {
         let Some(value) = self.slots.get(slot.name()).map_err(failed("read a metadata record"))? else {
             return Ok(None);
         };
+
         let damaged = |reason: String| EngineError::Damaged { location: slot.name().to_owned(), reason };
         let Some((found, record)) = value.split_first_chunk() else {
             return Err(damaged(format!(
@@ -184,7 +193,9 @@ impl Engine for SledEngine {
                 value.len()
             )));
         };
-        let (found, computed) = (u32::from_le_bytes(*found), checksum(slot.name().as_bytes(), record));
+
+        let found = u32::from_le_bytes(*found);
+        let computed = checksum(slot.name().as_bytes(), record);
         if found != computed {
             return Err(damaged(format!("checksum mismatch: stored {found:#010x}, computed {computed:#010x}")));
         }
@@ -202,7 +213,7 @@ impl Engine for SledEngine {
     }
 
     fn durability_warning(&self) -> Option<String> {
-        self.weakness.clone()
+        self.durability_warning.clone()
     }
 }
 
@@ -211,15 +222,18 @@ fn split_into_parts(index: u64, bytes: &[u8]) -> impl Iterator<Item = (Key, Vec<
     let parts = bytes.len().div_ceil(PART_BYTES_MAX).max(1);
     let count = u16::try_from(parts).expect("the envelope size limit keeps the number of parts within a u16");
     let length = u32::try_from(bytes.len()).expect("the envelope size limit keeps the entry length within a u32");
+
     (0..count).rev().map(move |part| {
         let start = usize::from(part) * PART_BYTES_MAX;
         let piece = &bytes[start..bytes.len().min(start + PART_BYTES_MAX)];
         let key = part_key(index, part);
+
         let mut value = Vec::with_capacity(PART_HEADER_BYTES + piece.len());
         value.extend_from_slice(&[0; 4]);
         value.extend_from_slice(&count.to_le_bytes());
         value.extend_from_slice(&length.to_le_bytes());
         value.extend_from_slice(piece);
+
         let sum = checksum(&key, &value[4..]);
         value[..4].copy_from_slice(&sum.to_le_bytes());
         (key, value)
@@ -248,6 +262,7 @@ impl Reassembly {
         if (index, part) != (self.index, self.next) {
             return Err(self.missing_part_error());
         }
+
         let (parts, length) = check_part(index, key, value)?;
         if (parts, length) != (self.parts, self.length) {
             return Err(damaged(
@@ -255,6 +270,7 @@ impl Reassembly {
                 "the stored parts of the log entry disagree on its total length or number of parts".to_owned(),
             ));
         }
+
         self.bytes.extend_from_slice(&value[PART_HEADER_BYTES..]);
         self.next += 1;
         Ok(())
@@ -286,11 +302,13 @@ fn check_part(index: u64, key: &[u8], value: &[u8]) -> Result<(u16, usize), Engi
             format!("a stored part of the log entry is only {} bytes long, shorter than its header", value.len()),
         ));
     }
+
     let found = u32::from_le_bytes([value[0], value[1], value[2], value[3]]);
     let computed = checksum(key, &value[4..]);
     if found != computed {
         return Err(damaged(index, format!("checksum mismatch: stored {found:#010x}, computed {computed:#010x}")));
     }
+
     let length = u32::from_le_bytes([value[6], value[7], value[8], value[9]]);
     Ok((u16::from_le_bytes([value[4], value[5]]), length as usize))
 }
@@ -307,13 +325,14 @@ fn parse_key(key: &[u8]) -> Result<(u64, u16), EngineError> {
         location: "the Raft log".to_owned(),
         reason: format!("a database key has {} bytes instead of 10", key.len()),
     })?;
+
     let (index, part) = key.split_at(8);
     let index = u64::from_be_bytes(index.try_into().expect("the index is eight bytes long"));
     Ok((index, u16::from_be_bytes(part.try_into().expect("the part number is two bytes long"))))
 }
 
-fn checksum(place: &[u8], bytes: &[u8]) -> u32 {
-    crc32c::crc32c_append(crc32c::crc32c(place), bytes)
+fn checksum(key: &[u8], bytes: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(key), bytes)
 }
 
 fn damaged(index: u64, reason: String) -> EngineError {
@@ -336,10 +355,11 @@ fn order_writes(path: &Path) -> Option<String> {
             path.display()
         ));
     }
-    let refused = synchronous_writes::write_synchronously(path).err()?;
+
+    let flag_error = synchronous_writes::write_synchronously(path).err()?;
     let error = fsync_fallback::sync_each_write().err()?;
     Some(format!(
-        "{} is on a file system ({kind}) that does not support synchronous writes ({refused}), and the \
+        "{} is on a file system ({kind}) that does not support synchronous writes ({flag_error}), and the \
          seccomp-based fallback failed ({error}): a power failure can lose certificate records, tokens and deletions \
          that this server has acknowledged; allow carrack to use the seccomp system call, or move the data directory \
          to ext4 or xfs",

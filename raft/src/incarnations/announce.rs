@@ -36,10 +36,12 @@ impl IncarnationTracker {
             has: known.durable_index,
         };
         let servers = self.all_known().into_iter().map(known).collect();
+
         let digest = |(index, digest): (u64, Digest)| wire::StateDigest { index, digest: digest.0.to_vec().into() };
         let digests = self.digests.local_digests().into_iter().map(digest).collect();
-        let (refusal, lack) =
-            (self.exclusion_reason().unwrap_or_default(), self.disk_shortages.for_node(self.me).unwrap_or_default());
+
+        let refusal = self.exclusion_reason().unwrap_or_default();
+        let lack = self.disk_shortages.for_node(self.me).unwrap_or_default();
         Introduction { servers, refusal, digests, lack }
     }
 
@@ -47,23 +49,29 @@ impl IncarnationTracker {
     pub(crate) async fn receive_announcement(
         &self,
         from: NodeId,
-        told: Introduction,
+        announcement: Introduction,
     ) -> Result<(), IncarnationsFileError> {
-        let known = |told: wire::KnownStart| {
+        let known = |announcement: wire::KnownStart| {
             (
-                told.node,
-                KnownIncarnation { start: Incarnation { number: told.number, id: told.id }, durable_index: told.has },
+                announcement.node,
+                KnownIncarnation {
+                    start: Incarnation { number: announcement.number, id: announcement.id },
+                    durable_index: announcement.has,
+                },
             )
         };
-        let servers: BTreeMap<u64, KnownIncarnation> = told.servers.into_iter().take(SERVERS_MAX).map(known).collect();
+        let servers: BTreeMap<u64, KnownIncarnation> =
+            announcement.servers.into_iter().take(SERVERS_MAX).map(known).collect();
         if let Some(known) = servers.get(&self.me.0) {
             self.check_record_of_self(from, *known).await?;
         }
-        self.record_peer_exclusion(from, told.refusal);
-        self.disk_shortages.record(from, told.lack);
-        let digests = told.digests.into_iter();
-        let digests = digests.filter_map(|told| Some((told.index, Digest(told.digest.as_ref().try_into().ok()?))));
+
+        self.record_peer_exclusion(from, announcement.refusal);
+        self.disk_shortages.record(from, announcement.lack);
+        let digests = announcement.digests.into_iter();
+        let digests = digests.filter_map(|entry| Some((entry.index, Digest(entry.digest.as_ref().try_into().ok()?))));
         self.digests.record_peer_digests(from, digests);
+
         // Merging is safe even if the sender runs from a stale copy: its records of other servers are outdated but not
         // wrong.
         self.merge_known(&servers).await
@@ -72,45 +80,48 @@ impl IncarnationTracker {
 
 /// Sends announcements until the replica stops.
 pub(crate) async fn run_announcements(
-    starts: Arc<IncarnationTracker>,
-    links: Arc<PeerChannels>,
+    tracker: Arc<IncarnationTracker>,
+    channels: Arc<PeerChannels>,
     mut leadership: watch::Receiver<Leadership>,
-    every: Duration,
+    interval: Duration,
 ) {
     loop {
         let (members, voters) = {
             let leadership = leadership.borrow_and_update();
             (leadership.membership.addresses.clone(), leadership.membership.voters.clone())
         };
-        let others = members.iter().filter(|(node, _)| **node != starts.me);
-        let told = others.map(|(node, address)| announce_to(&starts, &links, *node, address));
-        let is_everybody_told = join_all(told).await.into_iter().all(|is_told| is_told);
-        starts.check_state_digests(&voters).await;
+
+        let others = members.iter().filter(|(node, _)| **node != tracker.me);
+        let exchanges = others.map(|(node, address)| announce_to(&tracker, &channels, *node, address));
+        let all_succeeded = join_all(exchanges).await.into_iter().all(|succeeded| succeeded);
+        tracker.check_state_digests(&voters).await;
+
         // The membership is empty until openraft publishes its first metrics. Keep all records until then.
-        let kept = starts.retain_members(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
-        if let Err(error) = kept {
+        let persisted = tracker.retain_members(|node| members.is_empty() || members.contains_key(&NodeId(node))).await;
+        if let Err(error) = persisted {
             tracing::warn!(%error, "cannot persist the incarnations (start counters) of the other servers");
         }
-        let again = Instant::now() + if is_everybody_told { every } else { every / RETRY_INTERVAL_DIVISOR };
-        let others_are_there = leadership.wait_for(|now| now.membership.addresses != members);
-        let is_end = tokio::select! {
+
+        let next_round_at = Instant::now() + if all_succeeded { interval } else { interval / RETRY_INTERVAL_DIVISOR };
+        let membership_changed = leadership.wait_for(|current| current.membership.addresses != members);
+        let has_stopped = tokio::select! {
             biased;
-            changed = timeout_at(again, others_are_there) => changed.is_ok_and(|changed| changed.is_err()),
-            () = starts.is_new.notified() => false,
+            changed = timeout_at(next_round_at, membership_changed) => changed.is_ok_and(|changed| changed.is_err()),
+            () = tracker.announcement_due.notified() => false,
         };
-        if is_end {
+        if has_stopped {
             return;
         }
     }
 }
 
 /// Exchanges announcements with one server. Returns `false` if the exchange should be retried soon.
-async fn announce_to(starts: &IncarnationTracker, links: &Arc<PeerChannels>, node: NodeId, address: &str) -> bool {
-    let answer = match links.exchange_announcements(node.0, address, starts.announcement()).await {
-        Ok(answer) => answer,
+async fn announce_to(tracker: &IncarnationTracker, channels: &Arc<PeerChannels>, node: NodeId, address: &str) -> bool {
+    let response = match channels.exchange_announcements(node.0, address, tracker.announcement()).await {
+        Ok(response) => response,
         Err(status) => {
             if let Some(known) = known_incarnation_from_status(&status)
-                && let Err(error) = starts.check_record_of_self(node, known).await
+                && let Err(error) = tracker.check_record_of_self(node, known).await
             {
                 tracing::warn!(%error, "cannot persist a peer's report about this server's incarnation (start \
                     counter)");
@@ -120,11 +131,12 @@ async fn announce_to(starts: &IncarnationTracker, links: &Arc<PeerChannels>, nod
             return status.code() == tonic::Code::Unimplemented;
         }
     };
-    let taken = match starts.receive_announcement(node, answer).await {
-        Ok(()) => starts.mark_announced().await,
+
+    let persisted = match tracker.receive_announcement(node, response).await {
+        Ok(()) => tracker.mark_announced().await,
         Err(error) => Err(error),
     };
-    taken
+    persisted
         .inspect_err(|error| {
             tracing::warn!(%error, "cannot persist the server incarnations (start counters) that a \
         peer announced")

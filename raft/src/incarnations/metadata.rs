@@ -28,8 +28,8 @@ impl IncarnationClaim {
     }
 
     pub(crate) fn to_text(self) -> String {
-        let Self { start, start_index: began_at, durable_index: has } = self;
-        format!("{}-{:016x}-{began_at}-{has}", start.number, start.id)
+        let Self { start, start_index, durable_index } = self;
+        format!("{}-{:016x}-{start_index}-{durable_index}", start.number, start.id)
     }
 
     pub(crate) fn from_text(text: &str) -> Option<Self> {
@@ -63,28 +63,30 @@ fn parse_number<'a>(parts: &mut impl Iterator<Item = &'a str>) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn shown(number: u64, id: u64, began_at: u64) -> IncarnationClaim {
-        IncarnationClaim { start: Incarnation { number, id }, start_index: began_at, durable_index: began_at }
+    fn claim(number: u64, id: u64, start_index: u64) -> IncarnationClaim {
+        IncarnationClaim { start: Incarnation { number, id }, start_index, durable_index: start_index }
     }
 
     #[test]
-    fn an_older_start_another_one_of_the_same_number_and_a_shorter_log_have_forgotten_something() {
+    fn claim_is_stale_with_a_lower_number_a_different_id_or_a_shorter_log() {
         let known = KnownIncarnation { start: Incarnation { number: 5, id: 7 }, durable_index: 100 };
-        assert!(shown(4, 7, 200).is_stale(&known));
-        assert!(shown(5, 8, 200).is_stale(&known));
-        assert!(shown(6, 8, 99).is_stale(&known));
-        assert!(!shown(6, 8, 100).is_stale(&known));
+        assert!(claim(4, 7, 200).is_stale(&known));
+        assert!(claim(5, 8, 200).is_stale(&known));
+        assert!(claim(6, 8, 99).is_stale(&known));
+        assert!(!claim(6, 8, 100).is_stale(&known));
         // Within one incarnation, the log may have been shorter at startup than it is now.
-        assert!(!shown(5, 7, 3).is_stale(&known));
+        assert!(!claim(5, 7, 3).is_stale(&known));
     }
 
     #[test]
-    fn what_is_said_is_understood_with_more_behind_it_and_nothing_else_is() {
-        let one = shown(3, 0xabcd, 9);
-        assert_eq!(one.to_text(), "3-000000000000abcd-9-9");
-        assert_eq!(IncarnationClaim::from_text(&(one.to_text() + "-more")), Some(one));
-        let known = KnownIncarnation { start: one.start, durable_index: 4 };
+    fn parser_ignores_trailing_fields_and_rejects_malformed_text() {
+        let original = claim(3, 0xabcd, 9);
+        assert_eq!(original.to_text(), "3-000000000000abcd-9-9");
+        assert_eq!(IncarnationClaim::from_text(&(original.to_text() + "-more")), Some(original));
+
+        let known = KnownIncarnation { start: original.start, durable_index: 4 };
         assert_eq!(known_from_text(&(known_to_text(&known) + "-more")), Some(known));
+
         for bad in ["", "3", "3-x-9-9", "3-abcd-9", "-3-abcd-9-9", "99999999999999999999-1-1-1"] {
             assert_eq!(IncarnationClaim::from_text(bad), None, "{bad}");
         }

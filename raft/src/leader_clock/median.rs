@@ -41,44 +41,45 @@ pub(crate) struct ClockReadings {
     /// Total number of voters, including those that did not respond.
     pub(super) voters: usize,
     /// The node ID and clock reading of each voter that responded.
-    pub(super) answers: Vec<(u64, Timestamp)>,
+    pub(super) responses: Vec<(u64, Timestamp)>,
 }
 
 impl ClockReadings {
     /// Returns the lower median of the voters' clock readings, or `None` unless a majority responded. With three
     /// readings, a single wrong clock cannot determine the result. With two, the earlier one is used.
     pub(super) fn lower_median(&self) -> Option<Timestamp> {
-        if !self.is_majority(self.answers.len()) {
+        if !self.is_majority(self.responses.len()) {
             return None;
         }
-        let mut clocks: Vec<Timestamp> = self.answers.iter().map(|(_, clock)| *clock).collect();
+
+        let mut clocks: Vec<Timestamp> = self.responses.iter().map(|(_, clock)| *clock).collect();
         clocks.sort();
         clocks.get((clocks.len() - 1) / 2).copied()
     }
 
     /// Returns `true` if the clocks of a majority are within `distance` of `stamp`.
     pub(super) fn has_majority_near(&self, stamp: Timestamp, distance: Duration) -> bool {
-        let near = self.answers.iter().filter(|(_, clock)| time_difference(*clock, stamp) <= distance);
+        let near = self.responses.iter().filter(|(_, clock)| time_difference(*clock, stamp) <= distance);
         self.is_majority(near.count())
     }
 
     /// Returns the voters whose clocks are within `distance` of `stamp`.
     pub(super) fn near(&self, stamp: Timestamp, distance: Duration) -> impl Iterator<Item = u64> + '_ {
-        let near = self.answers.iter().filter(move |(_, clock)| time_difference(*clock, stamp) <= distance);
+        let near = self.responses.iter().filter(move |(_, clock)| time_difference(*clock, stamp) <= distance);
         near.map(|(node, _)| *node)
     }
 
     /// Applies the conversion `to` to every voter's clock reading.
     pub(super) fn map(self, to: impl Fn(Timestamp) -> Timestamp) -> Self {
-        Self { answers: self.answers.into_iter().map(|(node, clock)| (node, to(clock))).collect(), ..self }
+        Self { responses: self.responses.into_iter().map(|(node, clock)| (node, to(clock))).collect(), ..self }
     }
 
     /// Summarizes the readings for operators, including whether a majority of all voters agrees on the time.
     pub(crate) fn summary(&self) -> VoterClocks {
         let agreed = self.lower_median().filter(|median| self.has_majority_near(*median, CLOCK_SKEW_MAX));
-        let mut read: Vec<_> = self.answers.iter().map(|(node, clock)| (NodeId(*node), *clock)).collect();
+        let mut read: Vec<_> = self.responses.iter().map(|(node, clock)| (NodeId(*node), *clock)).collect();
         read.sort();
-        VoterClocks { voters: self.voters, responding: self.answers.len(), agreed, read }
+        VoterClocks { voters: self.voters, responding: self.responses.len(), agreed, read }
     }
 
     fn is_majority(&self, count: usize) -> bool {
@@ -96,11 +97,11 @@ mod tests {
     use super::*;
 
     fn readings(voters: usize, clocks: &[u64]) -> ClockReadings {
-        ClockReadings { voters, answers: (1..).zip(clocks.iter().map(|clock| Timestamp(*clock))).collect() }
+        ClockReadings { voters, responses: (1..).zip(clocks.iter().map(|clock| Timestamp(*clock))).collect() }
     }
 
     #[test]
-    fn the_lower_median_of_a_majority_counts() {
+    fn lower_median_requires_readings_from_a_majority() {
         let cases: [(usize, &[u64], Option<u64>); 8] = [
             (1, &[7], Some(7)),
             (3, &[5], None),

@@ -41,7 +41,7 @@ pub(crate) struct ClockTask {
     pub(crate) published: Arc<StatePublisher>,
     pub(crate) leadership: watch::Receiver<Leadership>,
     /// Interval between polls of the voters' clocks.
-    pub(crate) ask_every: Duration,
+    pub(crate) poll_interval: Duration,
     /// Minimum time that a server stays leader before it transfers leadership because of clock skew.
     pub(crate) lead_at_least: Duration,
 }
@@ -58,15 +58,16 @@ impl ClockTask {
     /// Runs until the replica stops.
     pub(crate) async fn run(mut self) {
         loop {
-            let leading = |leadership: &Leadership| leadership.role == Role::Leader;
-            let Ok(term) = self.leadership.wait_for(leading).await.map(|leadership| leadership.term) else { return };
-            let mut ended = self.leadership.clone();
+            let is_leader = |leadership: &Leadership| leadership.role == Role::Leader;
+            let Ok(term) = self.leadership.wait_for(is_leader).await.map(|leadership| leadership.term) else { return };
+
+            let mut leadership_changes = self.leadership.clone();
             tokio::select! {
                 biased;
-                gone = ended.wait_for(|now| now.role != Role::Leader || now.term != term) => {
-                    let is_end = gone.is_err();
+                term_ended = leadership_changes.wait_for(|current| current.role != Role::Leader || current.term != term) => {
+                    let has_stopped = term_ended.is_err();
                     self.clock.stop();
-                    if is_end {
+                    if has_stopped {
                         return;
                     }
                 }
@@ -79,13 +80,14 @@ impl ClockTask {
     async fn lead(&self, term: u64) {
         let leader = LeaderId { term, node_id: self.me.0 };
         loop {
-            let Some((first, news)) = self.first_stamp().await else { return };
+            let Some((first, proposals)) = self.first_stamp().await else { return };
             let since = Instant::now();
-            if !self.write(leader, first, news).await {
+            if !self.write(leader, first, proposals).await {
                 // The term is over, or openraft does not consider it started yet. Retry to find out which.
                 sleep(POLL_RETRY_DELAY).await;
                 continue;
             }
+
             self.clock.start(RunningClock::begin(leader, self.start_time(first, since), Instant::now()));
             match self.maintain(leader).await {
                 ClockStopReason::LeadershipLost => return,
@@ -122,33 +124,36 @@ impl ClockTask {
     /// lost or the clock must restart.
     async fn maintain(&self, leader: LeaderId) -> ClockStopReason {
         let started = Instant::now();
-        let mut ask_at = started + self.ask_every;
+        let mut poll_at = started + self.poll_interval;
         loop {
             let idle_at = self.published.current().published_at + IDLE_MAX;
-            sleep_until(idle_at.min(ask_at)).await;
+            sleep_until(idle_at.min(poll_at)).await;
+
             let is_idle = self.published.current().published_at + IDLE_MAX <= Instant::now();
             if is_idle && !self.write_stamp(leader, |_| Vec::new()).await {
                 return ClockStopReason::LeadershipLost;
             }
-            if ask_at <= Instant::now() {
+
+            if poll_at <= Instant::now() {
                 let readings = self.poll_clocks().await;
-                ask_at = Instant::now() + self.ask_every;
+                poll_at = Instant::now() + self.poll_interval;
                 if self.slew_and_check_skew(&readings) && started.elapsed() >= self.lead_at_least {
                     return self.transfer_leadership(&readings).await;
                 }
+
                 let Some(median) = readings.lower_median() else { continue };
-                let has_news =
+                let offset_changed =
                     self.clock.stamp().is_some_and(|(_, stamp)| !self.offset_proposals(stamp, median).is_empty());
-                if has_news && !self.write_stamp(leader, |stamp| self.offset_proposals(stamp, median)).await {
+                if offset_changed && !self.write_stamp(leader, |stamp| self.offset_proposals(stamp, median)).await {
                     return ClockStopReason::LeadershipLost;
                 }
             }
         }
     }
 
-    async fn write_stamp(&self, leader: LeaderId, news: impl Fn(Timestamp) -> Vec<Proposal>) -> bool {
+    async fn write_stamp(&self, leader: LeaderId, proposals_at: impl Fn(Timestamp) -> Vec<Proposal>) -> bool {
         match self.clock.stamp() {
-            Some((_, stamp)) => self.write(leader, stamp, news(stamp)).await,
+            Some((_, stamp)) => self.write(leader, stamp, proposals_at(stamp)).await,
             None => false,
         }
     }
@@ -163,6 +168,7 @@ impl ClockTask {
         if has_majority {
             return false;
         }
+
         tracing::warn!(%stamp, %median, "no majority of the servers' clocks is within 5 s of cluster time");
         // A new leader would start no earlier than the log's last timestamp. That timestamp lags by up to `IDLE_MAX`,
         // which must not cause repeated leadership transfers.
@@ -173,6 +179,7 @@ impl ClockTask {
         let Some(median) = readings.lower_median() else { return ClockStopReason::Restart };
         let successor = readings.near(median, CLOCK_SKEW_MAX).find(|node| *node != self.me.0);
         let Some(successor) = successor else { return ClockStopReason::Restart };
+
         tracing::warn!(
             successor,
             "transferring leadership: this leader's timestamps disagree with the clocks of a majority of the servers"
@@ -191,11 +198,13 @@ impl ClockTask {
         let entry = Entry { stamp, proposals };
         let bytes = stored::encode(Kind::Commands, Schema::for_level(level), &entry)
             .expect("an entry with at most one command is below the size limit");
+
         let (done, written) = oneshot::channel();
         let completion = Completion::new(move |result: ClientWriteResult<TypeConfig>| {
             // The receiving task may have been cancelled.
             let _ = done.send(result.is_ok());
         });
+
         let sent = self.raft.write(Commands(bytes.into())).with_leader(leader).responder(completion).await;
         sent.is_ok() && written.await.unwrap_or(false)
     }
@@ -216,7 +225,7 @@ impl ClockTask {
     /// Returns a proposal that records how far the log timestamp `stamp` is ahead of `median`, the median of the
     /// voters' clocks. Returns no proposal if the offset in the replicated state is up to date.
     fn offset_proposals(&self, stamp: Timestamp, median: Timestamp) -> Vec<Proposal> {
-        let news = self.published.current().state.cluster().clock_skew_update(stamp.since(median));
-        news.map(|command| Proposal { proposer: self.me, command }).into_iter().collect()
+        let update = self.published.current().state.cluster().clock_skew_update(stamp.since(median));
+        update.map(|command| Proposal { proposer: self.me, command }).into_iter().collect()
     }
 }

@@ -21,7 +21,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
 #[derive(Clone)]
 pub(crate) struct VoterClockPoller {
     pub(crate) me: NodeId,
-    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) channels: Arc<PeerChannels>,
     pub(crate) wall_clock: Arc<dyn WallClock>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
@@ -33,29 +33,34 @@ impl VoterClockPoller {
             let leadership = self.leadership.borrow();
             (leadership.membership.voters.clone(), leadership.membership.addresses.clone())
         };
-        let mut readings = ClockReadings { voters: voters.len(), answers: Vec::new() };
-        let mut asked = self.poll_others(&voters.iter().map(|node| node.0).collect::<Vec<_>>(), &addresses);
-        let mut answers: Vec<(u64, Timestamp, Instant)> = Vec::new();
+        let mut readings = ClockReadings { voters: voters.len(), responses: Vec::new() };
+
+        let mut polls = self.poll_others(&voters.iter().map(|node| node.0).collect::<Vec<_>>(), &addresses);
+        let mut responses: Vec<(u64, Timestamp, Instant)> = Vec::new();
         if voters.contains(&self.me) {
-            answers.push((self.me.0, self.wall_clock.now(), Instant::now()));
+            responses.push((self.me.0, self.wall_clock.now(), Instant::now()));
         }
-        let mut until = None;
+
+        let mut deadline = None;
         loop {
-            if until.is_none() && answers.len() * 2 > readings.voters {
-                until = Some(Instant::now() + STRAGGLER_WAIT);
+            if deadline.is_none() && responses.len() * 2 > readings.voters {
+                deadline = Some(Instant::now() + STRAGGLER_WAIT);
             }
-            let next = match until {
-                Some(until) => timeout_at(until, asked.next()).await.unwrap_or(None),
-                None => asked.next().await,
+            let next = match deadline {
+                Some(deadline) => timeout_at(deadline, polls.next()).await.unwrap_or(None),
+                None => polls.next().await,
             };
             match next {
-                Some(answer) => answers.extend(answer),
+                Some(response) => responses.extend(response),
                 None => break,
             }
         }
+
         let now = Instant::now();
-        readings.answers =
-            answers.into_iter().map(|(node, clock, at)| (node, clock.plus(now.duration_since(at)))).collect();
+        readings.responses = responses
+            .into_iter()
+            .map(|(node, clock, read_at)| (node, clock.plus(now.duration_since(read_at))))
+            .collect();
         readings
     }
 
@@ -65,18 +70,19 @@ impl VoterClockPoller {
         addresses: &BTreeMap<NodeId, String>,
     ) -> FuturesUnordered<impl Future<Output = Option<(u64, Timestamp, Instant)>> + use<>> {
         let others = voters.iter().copied().filter(|node| *node != self.me.0);
-        let asked = others.filter_map(|node| {
+        let polls = others.filter_map(|node| {
             let address = addresses.get(&NodeId(node))?.clone();
-            let links = self.links.clone();
+            let channels = self.channels.clone();
             Some(async move {
                 let sent = Instant::now();
-                let clock = links.read_clock(node, &address).await;
+                let clock = channels.read_clock(node, &address).await;
                 let clock = clock.inspect_err(|status| tracing::debug!(node, status = %carrack_ports::error_chain::describe(status), "cannot read a voter's clock"));
+
                 // The voter read its clock at some point during the round trip. The midpoint is the best estimate.
                 let read_at = sent + sent.elapsed() / 2;
                 Some((node, Timestamp(clock.ok()?), read_at))
             })
         });
-        asked.collect()
+        polls.collect()
     }
 }

@@ -83,6 +83,7 @@ pub(super) async fn open(owner: LogOwner, engine: OpenEngine, files: Arc<dyn Fil
     let identity: Option<StoreIdentity> = read_record(&*engine, Slot::Identity, Kind::StoreIdentity)?;
     let mut window = read_window(&mut *engine)?;
     let last = window.last_index();
+
     let content = match (identity, file) {
         (Some(identity), Some(file)) => {
             owner.check(identity)?;
@@ -99,6 +100,7 @@ pub(super) async fn open(owner: LogOwner, engine: OpenEngine, files: Arc<dyn Fil
         (identity, None) => return create_store(owner, identity, engine, window, files).await,
     };
     window.vote = content.vote.map(vote_from_stored);
+
     // After a kill or a disk error, the previous process may have left entries, a vote or directory entries only in the
     // OS page cache. Sync them now, because this server relies on them from here on.
     engine.sync().await?;
@@ -118,8 +120,10 @@ async fn create_store(
 ) -> Result<OpenedLog, LogError> {
     let identity = identity.unwrap_or(StoreIdentity { store: owner.store, node: owner.node.0 });
     owner.check(identity)?;
+
     engine.put(Slot::Identity, &stored::encode(Kind::StoreIdentity, Schema::FIRST, &identity)?)?;
     engine.sync().await?;
+
     let content = HighWater { store: identity.store, vote: None, last_index: None };
     let mut high_water = HighWaterFile::new(files, content);
     high_water.rewrite(None)?;
@@ -143,10 +147,12 @@ fn read_window(engine: &mut dyn Engine) -> Result<Window, LogError> {
     let purged: Option<v1::LogId> = read_record(engine, Slot::Purged, Kind::Purged)?;
     let committed: Option<v1::LogId> = read_record(engine, Slot::Committed, Kind::Committed)?;
     let mut window = Window { purged: purged.map(log_id_from_stored), ..Window::default() };
+
     let entries = engine.recover(purged.map(|purged| purged.index))?;
     if let Some((found, _)) = entries.first().filter(|(first, _)| purged.is_none() && *first != 0) {
         return Err(EngineError::Gap { missing: 0, found: *found }.into());
     }
+
     for (index, bytes) in entries {
         let entry: v1::LogEntry =
             stored::decode(Kind::LogEntry, &bytes).map_err(|source| LogError::Entry { index, source })?;
@@ -155,6 +161,7 @@ fn read_window(engine: &mut dyn Engine) -> Result<Window, LogError> {
         }
         window.insert(entry_from_stored(entry).map_err(|reason| LogError::Membership { index, reason })?);
     }
+
     window.committed = committed.map(log_id_from_stored).and_then(|committed| window.clamp_committed(committed));
     Ok(window)
 }

@@ -40,8 +40,8 @@ impl LogStore {
     /// Waits until every entry up to `last` is purged from disk. Returns `false` if that takes longer than `within`.
     pub(crate) async fn wait_until_purged(&self, last: u64, within: Duration) -> bool {
         let mut purged: watch::Receiver<Option<u64>> = self.shared.purged.subscribe();
-        let gone = purged.wait_for(|purged| purged.is_some_and(|purged| purged >= last));
-        tokio::time::timeout(within, gone).await.is_ok_and(|gone| gone.is_ok())
+        let reached = purged.wait_for(|purged| purged.is_some_and(|purged| purged >= last));
+        tokio::time::timeout(within, reached).await.is_ok_and(|reached| reached.is_ok())
     }
 }
 
@@ -55,17 +55,21 @@ impl Window {
         let (first, _) = self.entries.first_key_value()?;
         let mut entries = (snapshot + 1).saturating_sub(*first);
         let mut bytes = self.bytes.saturating_sub(self.bytes_between(Some(snapshot), u64::MAX));
-        let (mut last, mut step) = (None, 0);
+
+        let mut last = None;
+        let mut step_bytes = 0;
         for (index, entry) in self.entries.range(..=snapshot).take(STEP_ENTRIES) {
             let is_needed = needed_after.is_some_and(|after| *index > after) && bytes <= keep.bytes_for_slow;
-            if is_needed || (entries <= keep.entries && bytes <= keep.bytes) || step >= STEP_BYTES {
+            if is_needed || (entries <= keep.entries && bytes <= keep.bytes) || step_bytes >= STEP_BYTES {
                 break;
             }
+
             last = Some(*index);
             entries -= 1;
             bytes -= entry_bytes(entry);
-            step += entry_bytes(entry);
+            step_bytes += entry_bytes(entry);
         }
+
         last
     }
 }
@@ -96,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_no_snapshot_stays_and_does_not_count() {
+    fn entries_after_the_snapshot_are_neither_purged_nor_counted() {
         let window = window([100; 50]);
         assert_eq!(window.next_to_purge(19, None, ALL), None);
         assert_eq!(window.next_to_purge(19, None, LogRetention { entries: 4, ..ALL }), Some(15));
@@ -106,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_slow_follower_lacks_stays_within_its_bound() {
+    fn entries_for_a_slow_follower_are_retained_up_to_the_limit() {
         let window = window([100; 50]);
         assert_eq!(window.next_to_purge(39, Some(20), LogRetention { bytes_for_slow: 5000, ..NOTHING }), Some(20));
         assert_eq!(window.next_to_purge(39, Some(20), LogRetention { bytes_for_slow: 500, ..NOTHING }), Some(34));
@@ -114,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_go_in_steps_that_are_bounded_in_number_and_bytes() {
+    fn purge_step_is_limited_by_entry_count_and_size() {
         assert_eq!(window([1; 1000]).next_to_purge(1009, None, NOTHING), Some(9 + STEP_ENTRIES as u64));
         assert_eq!(window([STEP_BYTES / 2; 9]).next_to_purge(18, None, NOTHING), Some(11));
         assert_eq!(window([3 * STEP_BYTES; 9]).next_to_purge(18, None, NOTHING), Some(10));

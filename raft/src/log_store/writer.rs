@@ -77,6 +77,7 @@ impl Writer {
     pub(super) async fn run(mut self, mut jobs: mpsc::Receiver<Job>) {
         let mut queue = Vec::new();
         self.update_size_on_disk();
+
         while jobs.recv_many(&mut queue, JOBS_PER_COMMIT_MAX).await > 0 {
             match self.process_jobs(&mut queue).await {
                 Ok(None) => {}
@@ -98,6 +99,7 @@ impl Writer {
             if let Job::Append { committed, .. } | Job::Tick { committed } | Job::Stop { committed, .. } = job {
                 self.committed = self.committed.max(committed);
             }
+
             match job {
                 Job::Append { entries, callback, .. } => group.add(&entries, callback)?,
                 other => {
@@ -108,6 +110,7 @@ impl Writer {
                 }
             }
         }
+
         self.commit(group).await?;
         Ok(None)
     }
@@ -142,6 +145,7 @@ impl Writer {
             }
             Job::Append { .. } => {}
         }
+
         Ok(None)
     }
 
@@ -149,12 +153,14 @@ impl Writer {
         if group.is_empty() {
             return Ok(());
         }
+
         if let Err(error) = self.write(&group).await {
             for callback in group.callbacks {
                 callback.io_completed(Err(std::io::Error::other(format_chain(&error))));
             }
             return Err(error);
         }
+
         let last = group.entries.last().map(|(index, _)| *index);
         if let Some(last) = last {
             self.durable.store(last, Ordering::Relaxed);
@@ -162,6 +168,7 @@ impl Writer {
         for callback in group.callbacks {
             callback.io_completed(Ok(()));
         }
+
         self.high_water.raise(last)?;
         Ok(())
     }
@@ -188,6 +195,7 @@ impl Writer {
         let record = stored::encode(Kind::Purged, Schema::FIRST, &log_id_to_stored(&last))?;
         self.engine.purge(last.index, &record)?;
         self.engine.sync().await?;
+
         self.durable.fetch_max(last.index, Ordering::Relaxed);
         self.high_water.raise(Some(last.index))?;
         Ok(())

@@ -59,10 +59,10 @@ pub(crate) struct PeerTimeouts {
 /// Creates and caches gRPC channels to the other servers.
 pub(crate) struct PeerChannels {
     me: Identity,
-    starts: Arc<IncarnationTracker>,
+    incarnations: Arc<IncarnationTracker>,
     dialer: Arc<dyn Dialer>,
     directory: Arc<dyn PeerDirectory>,
-    timings: PeerTimeouts,
+    timeouts: PeerTimeouts,
     /// The channels for short RPCs, votes and heartbeats. Log entries and snapshots use separate channels, so they
     /// never delay these.
     control: Mutex<BTreeMap<u64, (String, Client)>>,
@@ -71,24 +71,24 @@ pub(crate) struct PeerChannels {
 impl PeerChannels {
     pub(crate) fn new(
         me: Identity,
-        starts: Arc<IncarnationTracker>,
+        incarnations: Arc<IncarnationTracker>,
         dialer: Arc<dyn Dialer>,
         directory: Arc<dyn PeerDirectory>,
-        timings: PeerTimeouts,
+        timeouts: PeerTimeouts,
     ) -> Self {
-        Self { me, starts, dialer, directory, timings, control: Mutex::default() }
+        Self { me, incarnations, dialer, directory, timeouts, control: Mutex::default() }
     }
 
     /// Creates a channel to `node`. `address` comes from the Raft membership. If the peer directory has another
     /// address, the channel dials both, because either can be outdated until the next commit.
     pub(crate) fn connect(self: &Arc<Self>, node: u64, address: String) -> Client {
-        self.channel(node, address, self.timings.connect, self.timings.keep_alive)
+        self.channel(node, address, self.timeouts.connect, self.timeouts.keep_alive)
     }
 
     /// Creates a channel for a snapshot transfer. It has a longer keepalive timeout, because on a slow link a ping
     /// queues behind the snapshot data.
     pub(crate) fn connect_for_snapshot(self: &Arc<Self>, node: u64, address: String) -> Client {
-        self.channel(node, address, self.timings.connect, self.timings.snapshot_silence / 2)
+        self.channel(node, address, self.timeouts.connect, self.timeouts.snapshot_silence / 2)
     }
 
     /// Creates a channel that tolerates any latency up to `timeout`, regardless of the election timeouts.
@@ -98,22 +98,24 @@ impl PeerChannels {
 
     /// Returns the timeout for opening a connection, including the TLS handshake.
     pub(crate) fn connect_timeout(&self) -> Duration {
-        self.timings.connect
+        self.timeouts.connect
     }
 
     /// Returns the maximum time that a snapshot transfer may make no progress.
     pub(crate) fn snapshot_stall_timeout(&self) -> Duration {
-        self.timings.snapshot_silence
+        self.timeouts.snapshot_silence
     }
 
     fn channel(self: &Arc<Self>, node: u64, address: String, connect: Duration, keep_alive: Duration) -> Client {
-        let links = self.clone();
+        let channels = self.clone();
         let dial = tower::service_fn(move |_: Uri| {
             let node = NodeId(node);
-            let recorded = links.directory.address(node).filter(|recorded| *recorded != address);
-            let connecting = select_ok(recorded.iter().chain([&address]).map(|it| links.dialer.dial(node, it)));
+            let recorded = channels.directory.address(node).filter(|recorded| *recorded != address);
+            let connecting =
+                select_ok(recorded.iter().chain([&address]).map(|candidate| channels.dialer.dial(node, candidate)));
             async move { Ok::<_, io::Error>(TokioIo::new(connecting.await?.0)) }
         });
+
         let endpoint = Endpoint::from_static("http://server")
             .connect_timeout(connect)
             .http2_keep_alive_interval(keep_alive)
@@ -121,8 +123,9 @@ impl PeerChannels {
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+
         let channel = endpoint.connect_with_connector_lazy(dial);
-        RaftClient::with_interceptor(channel, Credentials::new(&self.me, node, self.starts.clone()))
+        RaftClient::with_interceptor(channel, Credentials::new(&self.me, node, self.incarnations.clone()))
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
@@ -144,16 +147,16 @@ impl PeerChannels {
     pub(crate) async fn read_index(self: &Arc<Self>, node: u64, address: &str) -> Result<u64, Status> {
         let mut client = self.control(node, address);
         let call = client.read_index(ReadIndexRequest {});
-        let answered = tokio::time::timeout(self.timings.call, call).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().index)
+        let response = tokio::time::timeout(self.timeouts.call, call).await;
+        Ok(response.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().index)
     }
 
     /// Reads a server's wall clock, in milliseconds since the Unix epoch.
     pub(crate) async fn read_clock(self: &Arc<Self>, node: u64, address: &str) -> Result<u64, Status> {
         let mut client = self.control(node, address);
         let call = client.read_clock(ReadClockRequest {});
-        let answered = tokio::time::timeout(self.timings.call, call).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().unix_ms)
+        let response = tokio::time::timeout(self.timeouts.call, call).await;
+        Ok(response.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner().unix_ms)
     }
 
     /// Returns the incarnation of the server at `address`. Returns `None` if it is unreachable or runs an older release.
@@ -166,11 +169,11 @@ impl PeerChannels {
         self: &Arc<Self>,
         node: u64,
         address: &str,
-        here: AgentsHere,
+        local_agents: AgentsHere,
     ) -> Result<AgentsHere, Status> {
         let mut client = self.control(node, address);
-        let answered = tokio::time::timeout(self.timings.call, client.meet_agents(here)).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner())
+        let response = tokio::time::timeout(self.timeouts.call, client.meet_agents(local_agents)).await;
+        Ok(response.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner())
     }
 
     /// Sends this server's incarnation announcement to a peer and returns the peer's announcement.
@@ -178,11 +181,11 @@ impl PeerChannels {
         self: &Arc<Self>,
         node: u64,
         address: &str,
-        told: Introduction,
+        announcement: Introduction,
     ) -> Result<Introduction, Status> {
         let mut client = self.control(node, address);
-        let answered = tokio::time::timeout(self.timings.call, client.introduce(told)).await;
-        Ok(answered.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner())
+        let response = tokio::time::timeout(self.timeouts.call, client.introduce(announcement)).await;
+        Ok(response.map_err(|_| Status::deadline_exceeded("the request timed out"))??.into_inner())
     }
 }
 
@@ -198,6 +201,7 @@ pub(crate) fn was_not_processed(status: &Status) -> bool {
     if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument) {
         return true;
     }
+
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
         if error.is::<ConnectError>() {
@@ -216,17 +220,17 @@ pub(crate) struct Credentials {
     cluster: MetadataValue<Ascii>,
     /// Node ID of the receiver.
     to: u64,
-    starts: Arc<IncarnationTracker>,
+    incarnations: Arc<IncarnationTracker>,
 }
 
 impl Credentials {
-    fn new(me: &Identity, to: u64, starts: Arc<IncarnationTracker>) -> Self {
+    fn new(me: &Identity, to: u64, incarnations: Arc<IncarnationTracker>) -> Self {
         Self {
             node: metadata_value(me.node.to_string()),
             store: metadata_value(me.store.to_string()),
             cluster: metadata_value(me.cluster.to_string()),
             to,
-            starts,
+            incarnations,
         }
     }
 }
@@ -239,12 +243,13 @@ pub(super) fn metadata_value(text: String) -> MetadataValue<Ascii> {
 impl Interceptor for Credentials {
     fn call(&mut self, mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
         let method = request.extensions().get::<GrpcMethod<'static>>().map(GrpcMethod::method);
-        if let Some(refusal) = self.starts.exclusion_reason().filter(|_| method != Some(INTRODUCE)) {
+        if let Some(refusal) = self.incarnations.exclusion_reason().filter(|_| method != Some(INTRODUCE)) {
             return Err(Status::failed_precondition(refusal));
         }
+
         let metadata = request.metadata_mut();
-        metadata.insert(INCARNATION_KEY, metadata_value(self.starts.local_claim().to_text()));
-        if let Some(known) = self.starts.known(self.to) {
+        metadata.insert(INCARNATION_KEY, metadata_value(self.incarnations.local_claim().to_text()));
+        if let Some(known) = self.incarnations.known(self.to) {
             metadata.insert(KNOWN_INCARNATION_KEY, metadata_value(known_to_text(&known)));
         }
         metadata.insert(NODE_KEY, self.node.clone());

@@ -48,31 +48,31 @@ use crate::{
 
 /// The factory that creates openraft's clients for other servers.
 pub(crate) struct Network {
-    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) channels: Arc<PeerChannels>,
     pub(crate) snapshots: Snapshots,
     pub(crate) published: Arc<StatePublisher>,
     /// Outgoing snapshot transfers.
     pub(crate) sending: Arc<Transfers>,
     /// Last log index of a pending purge that is blocked because a follower is still streaming those entries.
     pub(crate) purging: Arc<AtomicU64>,
-    pub(crate) starts: Arc<IncarnationTracker>,
+    pub(crate) incarnations: Arc<IncarnationTracker>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, node, self.links.connect(target, node.addr.clone()))
+        self.peer(target, node, self.channels.connect(target, node.addr.clone()))
     }
 
     /// Creates a heartbeat client on the shared connection that is already open, because a new leader's first heartbeat
     /// must arrive before its voters start another election.
     async fn new_heartbeat_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, node, self.links.control(target, &node.addr))
+        self.peer(target, node, self.channels.control(target, &node.addr))
     }
 
     async fn new_snapshot_client(&mut self, target: u64, node: &BasicNode) -> Peer {
-        self.peer(target, node, self.links.connect_for_snapshot(target, node.addr.clone()))
+        self.peer(target, node, self.channels.connect_for_snapshot(target, node.addr.clone()))
     }
 }
 
@@ -81,14 +81,14 @@ impl Network {
         Peer {
             node: NodeId(target),
             client,
-            control: self.links.control(target, &node.addr),
-            connect_timeout: self.links.connect_timeout(),
-            silence_max: self.links.snapshot_stall_timeout(),
+            control: self.channels.control(target, &node.addr),
+            connect_timeout: self.channels.connect_timeout(),
+            stall_timeout: self.channels.snapshot_stall_timeout(),
             snapshots: self.snapshots.clone(),
             published: self.published.clone(),
             sending: self.sending.clone(),
             purging: self.purging.clone(),
-            starts: self.starts.clone(),
+            incarnations: self.incarnations.clone(),
         }
     }
 }
@@ -101,12 +101,12 @@ pub(crate) struct Peer {
     /// new connection would take two more round trips.
     control: Client,
     connect_timeout: Duration,
-    silence_max: Duration,
+    stall_timeout: Duration,
     snapshots: Snapshots,
     published: Arc<StatePublisher>,
     sending: Arc<Transfers>,
     purging: Arc<AtomicU64>,
-    starts: Arc<IncarnationTracker>,
+    incarnations: Arc<IncarnationTracker>,
 }
 
 /// The reason why this server aborted a log stream or a snapshot transfer to a follower.
@@ -124,10 +124,10 @@ enum ReplicationAbort {
         purging: u64,
     },
     /// The snapshot transfer has stalled.
-    #[error("the snapshot transfer has made no progress for {}", carrack_authority::time::format_short_duration(*.silence_max))]
+    #[error("the snapshot transfer has made no progress for {}", carrack_authority::time::format_short_duration(*.stall_timeout))]
     SnapshotStalled {
         /// The stall timeout that was exceeded.
-        silence_max: Duration,
+        stall_timeout: Duration,
     },
 }
 
@@ -140,15 +140,15 @@ fn unreachable<E: Error + 'static>(error: E) -> RPCError<TypeConfig> {
 /// Waits for a response until openraft's hard timeout, and decodes it.
 async fn call<T: DeserializeOwned + Wire>(
     option: &RPCOption,
-    answer: impl Future<Output = Result<Response<Message>, Status>>,
+    response: impl Future<Output = Result<Response<Message>, Status>>,
 ) -> RpcResult<T> {
-    let answer = timeout(option.hard_ttl(), answer).await.map_err(unreachable)?.map_err(unreachable)?;
-    decode(answer.into_inner()).map_err(unreachable)
+    let response = timeout(option.hard_ttl(), response).await.map_err(unreachable)?.map_err(unreachable)?;
+    decode(response.into_inner()).map_err(unreachable)
 }
 
 /// Returns the responder's incarnation from the response metadata. Releases at feature level 1 do not send it.
-pub(super) fn responder_incarnation<T>(answers: &Response<T>) -> Option<IncarnationClaim> {
-    IncarnationClaim::from_text(answers.metadata().get(INCARNATION_KEY)?.to_str().ok()?)
+pub(super) fn responder_incarnation<T>(response: &Response<T>) -> Option<IncarnationClaim> {
+    IncarnationClaim::from_text(response.metadata().get(INCARNATION_KEY)?.to_str().ok()?)
 }
 
 /// Returns the message encoding that every server can read at the current feature level.
@@ -177,28 +177,35 @@ impl NetStreamAppend<TypeConfig> for Peer {
             // stream.
             let Some(first) = input.next().await else { return Ok(Box::pin(stream::empty()) as _) };
             let requests = stream::iter([first]).chain(input);
+
             // A request that cannot be encoded ends the stream, and openraft starts another.
             let published = self.published.clone();
             let messages = requests.map(move |request| current_encoding(&published).encode(&request));
             let messages = messages.take_while(is_ok).filter_map(ok);
+
             // Opening a stream includes the handshake. openraft never cancels an open stream, so only the channel's
             // keepalive ends a stream to a peer that has stopped responding.
-            let answers = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
-            let answers = answers.map_err(unreachable)?.map_err(unreachable)?;
-            let shown = responder_incarnation(&answers);
-            self.starts.check_peer(self.node, shown, None).await.map_err(unreachable)?;
-            let (node, starts, purging) = (self.node.0, self.starts.clone(), self.purging.clone());
-            let answers = answers.into_inner().map(move |answer| {
+            let responses = timeout(self.connect_timeout, self.client.stream_append(messages)).await;
+            let responses = responses.map_err(unreachable)?.map_err(unreachable)?;
+
+            let claim = responder_incarnation(&responses);
+            self.incarnations.check_peer(self.node, claim, None).await.map_err(unreachable)?;
+
+            let node = self.node.0;
+            let incarnations = self.incarnations.clone();
+            let purging = self.purging.clone();
+            let responses = responses.into_inner().map(move |response| {
                 // A leader that has been excluded from the cluster must not commit entries, so it ends the stream.
-                starts.check_not_excluded().map_err(unreachable)?;
-                let answer: StreamAppendResult<TypeConfig> = answer.and_then(decode).map_err(unreachable)?;
-                if let (Ok(Some(last)), Some(shown)) = (&answer, shown) {
-                    starts.record_acknowledgement(node, shown.start, last.index);
+                incarnations.check_not_excluded().map_err(unreachable)?;
+
+                let response: StreamAppendResult<TypeConfig> = response.and_then(decode).map_err(unreachable)?;
+                if let (Ok(Some(last)), Some(claim)) = (&response, claim) {
+                    incarnations.record_acknowledgement(node, claim.start, last.index);
                 }
-                check_not_left_behind(&answer, purging.load(Ordering::Relaxed)).map_err(unreachable)?;
-                Ok(answer.map_err(Into::into))
+                check_not_left_behind(&response, purging.load(Ordering::Relaxed)).map_err(unreachable)?;
+                Ok(response.map_err(Into::into))
             });
-            Ok(Box::pin(answers) as _)
+            Ok(Box::pin(responses) as _)
         })
     }
 }
@@ -234,30 +241,34 @@ impl NetSnapshot<TypeConfig> for Peer {
         let SnapshotData::Stored(stored) = snapshot.snapshot else {
             return Err(to_streaming_error(SnapshotError::Empty));
         };
-        let (server, bytes) = (self.node, stored.bytes);
+
+        let server = self.node;
+        let bytes = stored.bytes;
         let last = snapshot.meta.last_log_id.map_or(0, |last| last.index);
-        let under_way = self.sending.begin(server, last, Some(bytes));
+        let transfer = self.sending.begin(server, last, Some(bytes));
         let messages =
-            self.snapshot_messages(vote, snapshot.meta, stored, under_way.progress()).map_err(to_streaming_error)?;
+            self.snapshot_messages(vote, snapshot.meta, stored, transfer.progress()).map_err(to_streaming_error)?;
         tracing::info!(%server, last, bytes, "sending a snapshot to a server that is too far behind to catch up from the log");
-        let silence_max = self.silence_max;
-        let answer = tokio::select! {
+
+        let stall_timeout = self.stall_timeout;
+        let response = tokio::select! {
             biased;
             closed = cancel => return Err(StreamingError::Closed(closed)),
             // The transfer has no overall deadline. It is aborted only if it stalls.
-            () = under_way.wait_for_stall(silence_max) => Err(unreachable(ReplicationAbort::SnapshotStalled { silence_max })),
-            answer = self.client.install_snapshot(messages) => {
-                answer.map_err(unreachable).and_then(|answer| decode(answer.into_inner()).map_err(unreachable))
+            () = transfer.wait_for_stall(stall_timeout) => Err(unreachable(ReplicationAbort::SnapshotStalled { stall_timeout })),
+            response = self.client.install_snapshot(messages) => {
+                response.map_err(unreachable).and_then(|response| decode(response.into_inner()).map_err(unreachable))
             }
         };
-        match &answer {
+
+        match &response {
             Ok(_) => {
-                under_way.mark_completed();
+                transfer.mark_completed();
                 tracing::info!(%server, last, bytes, "snapshot transfer completed");
             }
             Err(error) => tracing::warn!(%server, last, bytes, %error, "snapshot transfer failed and will be retried"),
         }
-        answer.map_err(|error| match error {
+        response.map_err(|error| match error {
             RPCError::Unreachable(error) => StreamingError::Unreachable(error),
             other => StreamingError::Unreachable(Unreachable::new(&other)),
         })
@@ -285,25 +296,27 @@ impl Peer {
         vote: Vote,
         meta: SnapshotMeta,
         stored: StoredSnapshot,
-        moving: Arc<TransferProgress>,
+        progress: Arc<TransferProgress>,
     ) -> Result<impl Stream<Item = Message> + Send + 'static, SnapshotError> {
-        let spoken = current_encoding(&self.published);
-        let head = spoken.encode(&(vote, meta))?;
-        let pieces = ReceiverStream::new(self.snapshots.stream_chunks(stored)?);
+        let encoding = current_encoding(&self.published);
+        let head = encoding.encode(&(vote, meta))?;
+
+        let chunks = ReceiverStream::new(self.snapshots.stream_chunks(stored)?);
         // A read error ends the stream early. The receiver detects that the snapshot is truncated.
-        let pieces = pieces.map(move |piece| {
-            let piece =
-                piece.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot file to send it")).ok()?;
-            moving.add(piece.len());
-            spoken.encode(&bytes::Bytes::from(piece)).ok()
+        let chunks = chunks.map(move |chunk| {
+            let chunk =
+                chunk.inspect_err(|error| tracing::error!(%error, "cannot read the snapshot file to send it")).ok()?;
+            progress.add(chunk.len());
+            encoding.encode(&bytes::Bytes::from(chunk)).ok()
         });
-        let pieces = pieces.take_while(|piece| std::future::ready(piece.is_some())).filter_map(std::future::ready);
-        Ok(stream::iter([head]).chain(pieces))
+        let chunks = chunks.take_while(|chunk| std::future::ready(chunk.is_some())).filter_map(std::future::ready);
+
+        Ok(stream::iter([head]).chain(chunks))
     }
 }
 
-fn check_not_left_behind(answer: &StreamAppendResult<TypeConfig>, purging: u64) -> Result<(), ReplicationAbort> {
-    match answer {
+fn check_not_left_behind(response: &StreamAppendResult<TypeConfig>, purging: u64) -> Result<(), ReplicationAbort> {
+    match response {
         Ok(Some(matched)) if matched.index < purging => {
             Err(ReplicationAbort::FollowerTooFarBehind { matched: matched.index, purging })
         }

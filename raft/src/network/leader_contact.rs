@@ -46,7 +46,9 @@ impl LeaderContact {
     /// Returns whether the leader has sent a message within `lease`, and after this server had released its lease.
     /// openraft does not renew a released lease until the next term.
     pub(crate) fn is_lease_renewed(&self, lease: Duration) -> bool {
-        self.lock().is_some_and(|last| last.released_at.is_some_and(|it| it < last.at) && last.at.elapsed() < lease)
+        self.lock().is_some_and(|last| {
+            last.released_at.is_some_and(|released_at| released_at < last.at) && last.at.elapsed() < lease
+        })
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Contact>> {
@@ -60,20 +62,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_leader_counts_and_its_silence_grows() {
-        let heard = LeaderContact::default();
-        assert_eq!(heard.since(NodeId(1)), None);
-        heard.record(NodeId(1));
+    async fn time_since_contact_is_tracked_only_for_the_latest_leader() {
+        let contact = LeaderContact::default();
+        assert_eq!(contact.since(NodeId(1)), None);
+
+        contact.record(NodeId(1));
         tokio::time::advance(Duration::from_secs(3)).await;
-        assert_eq!(heard.since(NodeId(1)), Some(Duration::from_secs(3)));
-        heard.record(NodeId(2));
-        assert_eq!((heard.since(NodeId(1)), heard.since(NodeId(2))), (None, Some(Duration::ZERO)));
+        assert_eq!(contact.since(NodeId(1)), Some(Duration::from_secs(3)));
+
+        contact.record(NodeId(2));
+        assert_eq!((contact.since(NodeId(1)), contact.since(NodeId(2))), (None, Some(Duration::ZERO)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_message_after_a_false_alarm_renews_the_lease() {
-        let (contact, lease) = (LeaderContact::default(), Duration::from_secs(1));
+        let contact = LeaderContact::default();
+        let lease = Duration::from_secs(1);
         contact.record(NodeId(1));
+
         for _ in 0..2 {
             contact.release_lease();
             assert!(!contact.is_lease_renewed(lease));
@@ -81,6 +87,7 @@ mod tests {
             contact.record(NodeId(1));
             assert!(contact.is_lease_renewed(lease));
         }
+
         tokio::time::advance(lease).await;
         assert!(!contact.is_lease_renewed(lease));
     }

@@ -68,6 +68,7 @@ mod tests {
             let message = VoteMessage { vote: Vote::new(term, 2), last_log_id: None, is_transfer };
             message.into_request(current).leadership_transfer_from
         };
+
         assert_eq!(transfer_from(5, true), Some(current));
         assert_eq!(transfer_from(5, false), None);
         assert_eq!(transfer_from(4, true), None, "a delayed transfer from the previous leader");

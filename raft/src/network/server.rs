@@ -81,14 +81,19 @@ impl RpcService {
     /// later.
     fn peer<'a, T>(&'a self, request: &Request<T>) -> impl Future<Output = Result<NodeId, Status>> + Send + use<'a, T> {
         let caller = self.caller(request);
-        let shown = metadata_text(request, INCARNATION_KEY).and_then(IncarnationClaim::from_text);
-        let knows = metadata_text(request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
+        let claim = metadata_text(request, INCARNATION_KEY).and_then(IncarnationClaim::from_text);
+        let record_of_self = metadata_text(request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
+
         async move {
             let peer = caller?;
-            if let Some(known) = shown.and_then(|shown| self.core.starts.predecessor_of(peer, &shown)) {
+            if let Some(known) = claim.and_then(|claim| self.core.incarnations.predecessor_of(peer, &claim)) {
                 Box::pin(self.refuse_clone(peer, known)).await?;
             }
-            self.core.starts.check_peer(peer, shown, knows).await.map_err(incarnation_error_to_status)?;
+            self.core
+                .incarnations
+                .check_peer(peer, claim, record_of_self)
+                .await
+                .map_err(incarnation_error_to_status)?;
             Ok(peer)
         }
     }
@@ -98,10 +103,11 @@ impl RpcService {
     async fn refuse_clone(&self, peer: NodeId, known: KnownIncarnation) -> Result<(), Status> {
         let address = self.core.leadership.borrow().membership.addresses.get(&peer).cloned().unwrap_or_default();
         // The caller's request must not time out while the previous address of a moved server is probed.
-        let running = timeout(self.core.tuning.round_trip_max(), self.core.links.read_incarnation(peer.0, &address));
+        let running = timeout(self.core.tuning.round_trip_max(), self.core.channels.read_incarnation(peer.0, &address));
         if running.await.ok().flatten().is_none_or(|running| running.start != known.start) {
             return Ok(());
         }
+
         let text = format!("server {peer} is already running, so the caller runs from a copy of its data directory");
         Err(incarnation_error_to_status(IncarnationCheckError::PeerStale { text, known }))
     }
@@ -113,6 +119,7 @@ impl RpcService {
         let peer = peer
             .ok_or_else(|| Status::unauthenticated("the connection was not authenticated with a server certificate"))?
             .node;
+
         let node: u64 = parse_metadata(request, NODE_KEY)?;
         if NodeId(node) != peer {
             let text = format!(
@@ -120,8 +127,9 @@ impl RpcService {
             );
             return Err(Status::permission_denied(text));
         }
-        let (store, cluster): (StoreId, Uuid) =
-            (parse_metadata(request, STORE_KEY)?, parse_metadata(request, CLUSTER_KEY)?);
+
+        let store: StoreId = parse_metadata(request, STORE_KEY)?;
+        let cluster: Uuid = parse_metadata(request, CLUSTER_KEY)?;
         self.directory.check(peer, store, cluster).map_err(|refusal| Status::permission_denied(refusal.to_string()))?;
         Ok(peer)
     }
@@ -130,21 +138,23 @@ impl RpcService {
         &self,
         meta: SnapshotMeta,
         mut messages: Streaming<Message>,
-        moving: &TransferProgress,
+        progress: &TransferProgress,
     ) -> Result<ReceivedSnapshot, Status> {
-        let place = self.core.receiving_places.try_acquire();
-        let _place = place.map_err(|_| {
+        let permit = self.core.receive_permits.try_acquire();
+        let _permit = permit.map_err(|_| {
             Status::resource_exhausted("this server is already receiving the maximum number of snapshots")
         })?;
-        let (pieces, received) = self.core.snapshots.receive(meta).map_err(internal)?;
+
+        let (chunks, received) = self.core.snapshots.receive(meta).map_err(internal)?;
         while let Some(message) = self.next_snapshot_message(&mut messages).await? {
-            let piece: Bytes = decode(message)?;
-            moving.add(piece.len());
-            if pieces.send(piece.into()).await.is_err() {
+            let chunk: Bytes = decode(message)?;
+            progress.add(chunk.len());
+            if chunks.send(chunk.into()).await.is_err() {
                 break;
             }
         }
-        drop(pieces);
+        drop(chunks);
+
         let received = received.await.map_err(internal)?;
         received.map_err(|error| {
             if error.is_from_newer_build() {
@@ -156,11 +166,11 @@ impl RpcService {
 
     /// Receives the next message of a snapshot transfer. The transfer has no overall deadline, but fails if it stalls.
     async fn next_snapshot_message(&self, messages: &mut Streaming<Message>) -> Result<Option<Message>, Status> {
-        let silence_max = self.core.snapshot_silence;
-        timeout(silence_max, messages.message()).await.unwrap_or_else(|_| {
+        let stall_timeout = self.core.snapshot_silence;
+        timeout(stall_timeout, messages.message()).await.unwrap_or_else(|_| {
             Err(Status::deadline_exceeded(format!(
                 "no snapshot data has arrived for {}",
-                carrack_authority::time::format_short_duration(silence_max)
+                carrack_authority::time::format_short_duration(stall_timeout)
             )))
         })
     }
@@ -223,21 +233,18 @@ fn internal(error: impl std::fmt::Display) -> Status {
 impl Core {
     /// Decodes a Raft message. Also returns its encoding, which the response must use.
     fn read<T: DeserializeOwned + Wire>(&self, message: Message) -> Result<(WireEncoding, T), Status> {
-        let spoken = WireEncoding::from_message(&message);
-        if spoken > WireEncoding::for_level(self.supports) {
+        let encoding = WireEncoding::from_message(&message);
+        if encoding > WireEncoding::for_level(self.supports) {
             return Err(Status::invalid_argument("the message is encoded in a format from a newer carrack release"));
         }
-        Ok((spoken, decode(message)?))
+        Ok((encoding, decode(message)?))
     }
-}
-
-impl Core {
     /// Rejects an append if the leader's log conflicts with a committed entry, or if this server is excluded from the
     /// cluster. It runs for every message, because a stream can outlive the check made when it opened.
     async fn check_history(&self, leader: NodeId, append: &AppendEntriesRequest<TypeConfig>) -> Result<(), Status> {
-        self.starts.check_not_excluded().map_err(incarnation_error_to_status)?;
+        self.incarnations.check_not_excluded().map_err(incarnation_error_to_status)?;
         let Some(index) = self.find_committed_conflict(append) else { return Ok(()) };
-        self.starts.exclude_for_log_conflict(leader, index).await;
+        self.incarnations.exclude_for_log_conflict(leader, index).await;
         Err(Status::failed_precondition(format!(
             "the leader's log entry {index} conflicts with the entry that the follower has committed"
         )))
@@ -246,11 +253,11 @@ impl Core {
 
 /// Returns `message` if `vote` names the authenticated peer. This prevents a peer from impersonating another server.
 fn check_sender<T>(peer: NodeId, vote: &Vote, message: T) -> Result<T, Status> {
-    let speaker = NodeId(vote.leader_id.node_id);
-    if speaker == peer {
+    let sender = NodeId(vote.leader_id.node_id);
+    if sender == peer {
         return Ok(message);
     }
-    Err(Status::permission_denied(format!("server {peer} sent a message that claims to come from server {speaker}")))
+    Err(Status::permission_denied(format!("server {peer} sent a message that claims to come from server {sender}")))
 }
 
 #[tonic::async_trait]
@@ -259,38 +266,42 @@ impl Raft for RpcService {
 
     async fn append(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (spoken, append) = self.core.read::<AppendEntriesRequest<TypeConfig>>(request.into_inner())?;
+        let (encoding, append) = self.core.read::<AppendEntriesRequest<TypeConfig>>(request.into_inner())?;
         let vote = append.vote;
         let append = check_sender(peer, &vote, append)?;
         self.core.check_history(peer, &append).await?;
-        self.core.heard.record(peer);
-        let answer = AppendResponse::from(self.core.raft.append_entries(append).await.map_err(internal)?);
-        Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
+
+        self.core.leader_contact.record(peer);
+        let response = AppendResponse::from(self.core.raft.append_entries(append).await.map_err(internal)?);
+        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
     }
 
     async fn stream_append(&self, request: Request<Streaming<Message>>) -> GrpcResult<ResponseStream> {
         let peer = self.peer(&request).await?;
         let mut messages = request.into_inner();
+
         let refused = Arc::new(Mutex::new(None));
-        let (refusal, core) = (refused.clone(), self.core.clone());
+        let refusal = refused.clone();
+        let core = self.core.clone();
         // Responses use the encoding of the latest request. A leader that has sent protobuf can read both encodings.
-        let is_new_form = Arc::new(AtomicBool::new(false));
-        let answers_new_form = is_new_form.clone();
+        let received_protobuf = Arc::new(AtomicBool::new(false));
+        let respond_in_protobuf = received_protobuf.clone();
+
         let requests = async_stream::stream! {
             while let Some(message) = messages.next().await {
                 let append = message.and_then(|message| core.read::<AppendEntriesRequest<TypeConfig>>(message));
-                let append = append.and_then(|(spoken, append)| {
+                let append = append.and_then(|(encoding, append)| {
                     let vote = append.vote;
-                    Ok((spoken, check_sender(peer, &vote, append)?))
+                    Ok((encoding, check_sender(peer, &vote, append)?))
                 });
                 let append = match append {
-                    Ok((spoken, append)) => core.check_history(peer, &append).await.map(|()| (spoken, append)),
+                    Ok((encoding, append)) => core.check_history(peer, &append).await.map(|()| (encoding, append)),
                     refused => refused,
                 };
                 match append {
-                    Ok((spoken, append)) => {
-                        is_new_form.store(spoken == WireEncoding::Protobuf, Ordering::Relaxed);
-                        core.heard.record(peer);
+                    Ok((encoding, append)) => {
+                        received_protobuf.store(encoding == WireEncoding::Protobuf, Ordering::Relaxed);
+                        core.leader_contact.record(peer);
                         yield append;
                     }
                     Err(status) => {
@@ -300,45 +311,50 @@ impl Raft for RpcService {
                 }
             }
         };
+
         // End the streams on shutdown. openraft notices its own shutdown only on the next message, and the leader may
         // have none to send.
         let requests = requests.take_until(self.core.stopped());
-        let answers = self.core.raft.stream_append(Box::pin(requests)).take_until(self.core.stopped());
-        let answers = async_stream::stream! {
-            let mut answers = std::pin::pin!(answers);
-            while let Some(answer) = answers.next().await {
-                let spoken = if answers_new_form.load(Ordering::Relaxed) { WireEncoding::Protobuf } else { WireEncoding::Envelopes };
+        let responses = self.core.raft.stream_append(Box::pin(requests)).take_until(self.core.stopped());
+
+        let responses = async_stream::stream! {
+            let mut responses = std::pin::pin!(responses);
+            while let Some(response) = responses.next().await {
+                let encoding = if respond_in_protobuf.load(Ordering::Relaxed) { WireEncoding::Protobuf } else { WireEncoding::Envelopes };
                 // The released message has no conflict hint, so the leader finds the matching entry by binary search.
-                let answer = answer.map(|answer| -> StreamAppendResult<TypeConfig> { answer.map_err(Into::into) });
-                yield answer.map_err(internal).and_then(|answer| spoken.encode(&answer).map_err(internal));
+                let response = response.map(|response| -> StreamAppendResult<TypeConfig> { response.map_err(Into::into) });
+                yield response.map_err(internal).and_then(|response| encoding.encode(&response).map_err(internal));
             }
             let refused = refused.lock().unwrap_or_else(PoisonError::into_inner).take();
             if let Some(status) = refused {
                 yield Err(status);
             }
         };
-        let mut response: Response<ResponseStream> = Response::new(Box::pin(answers));
-        response.metadata_mut().insert(INCARNATION_KEY, metadata_value(self.core.starts.local_claim().to_text()));
+
+        let mut response: Response<ResponseStream> = Response::new(Box::pin(responses));
+        response.metadata_mut().insert(INCARNATION_KEY, metadata_value(self.core.incarnations.local_claim().to_text()));
         Ok(response)
     }
 
     async fn vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (spoken, vote) = self.core.read::<VoteMessage>(request.into_inner())?;
+        let (encoding, vote) = self.core.read::<VoteMessage>(request.into_inner())?;
         let vote = check_sender(peer, &vote.vote, vote)?;
+
         let _no_campaign_in_between = self.core.vote_lock.lock().await;
         let current = self.core.raft.with_raft_state(|state| *state.vote_ref()).await.map_err(internal)?;
-        let answer = self.core.raft.vote(vote.into_request(current)).await.map_err(internal)?;
-        Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
+        let response = self.core.raft.vote(vote.into_request(current)).await.map_err(internal)?;
+        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (spoken, VoteMessage { vote, last_log_id, .. }) = self.core.read(request.into_inner())?;
+        let (encoding, VoteMessage { vote, last_log_id, .. }) = self.core.read(request.into_inner())?;
         let request = check_sender(peer, &vote, VoteRequest::new(vote, last_log_id))?;
-        let mut answer = self.core.raft.pre_vote(request).await.map_err(internal)?;
-        answer.vote_granted &= !self.core.heard.is_lease_renewed(self.core.tuning.election_max);
-        Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
+
+        let mut response = self.core.raft.pre_vote(request).await.map_err(internal)?;
+        response.vote_granted &= !self.core.leader_contact.is_lease_renewed(self.core.tuning.election_max);
+        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
     }
 
     async fn install_snapshot(&self, request: Request<Streaming<Message>>) -> GrpcResult<Message> {
@@ -346,32 +362,36 @@ impl Raft for RpcService {
         let mut messages = request.into_inner();
         let head = self.next_snapshot_message(&mut messages).await?;
         let head = head.ok_or_else(|| Status::invalid_argument("the snapshot stream is empty"))?;
-        let (spoken, (vote, meta)) = self.core.read::<(Vote, SnapshotMeta)>(head)?;
+        let (encoding, (vote, meta)) = self.core.read::<(Vote, SnapshotMeta)>(head)?;
         check_sender(peer, &vote, ())?;
+
         let last = meta.last_log_id.map_or(0, |last| last.index);
-        let under_way = self.core.receiving.begin(peer, last, None);
-        let received = self.receive(meta.clone(), messages, &under_way.progress()).await;
+        let transfer = self.core.receiving.begin(peer, last, None);
+        let received = self.receive(meta.clone(), messages, &transfer.progress()).await;
         let received = received.inspect_err(|status| {
             tracing::warn!(from = %peer, last, reason = status.message(), "received an incomplete snapshot; the leader will send it again");
         })?;
+
         let snapshot = openraft::Snapshot { meta, snapshot: SnapshotData::Received(Box::new(received)) };
-        let answer: SnapshotResponse<TypeConfig> =
+        let response: SnapshotResponse<TypeConfig> =
             self.core.raft.install_full_snapshot(vote, snapshot).await.map_err(internal)?;
-        Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
+        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
     }
 
     async fn transfer_leader(&self, request: Request<Message>) -> GrpcResult<Message> {
         let peer = self.peer(&request).await?;
-        let (spoken, transfer) = self.core.read::<TransferLeaderRequest<TypeConfig>>(request.into_inner())?;
+        let (encoding, transfer) = self.core.read::<TransferLeaderRequest<TypeConfig>>(request.into_inner())?;
         let from = *transfer.from_leader();
         let transfer = check_sender(peer, &from, transfer)?;
-        let answer = self.core.raft.handle_transfer_leader(transfer).await.map_err(internal)?;
-        Ok(Response::new(spoken.encode(&answer).map_err(internal)?))
+
+        let response = self.core.raft.handle_transfer_leader(transfer).await.map_err(internal)?;
+        Ok(Response::new(encoding.encode(&response).map_err(internal)?))
     }
 
     async fn forward(&self, request: Request<ForwardRequest>) -> GrpcResult<ForwardResponse> {
         let peer = self.peer(&request).await?;
         let ForwardRequest { commands, wait_ms, reads, origins } = request.into_inner();
+
         let commands: Vec<Command> =
             stored::decode(Kind::Forward, &commands).map_err(|error| Status::invalid_argument(error.to_string()))?;
         if commands.len() > FORWARD_COMMANDS_MAX {
@@ -384,12 +404,14 @@ impl Raft for RpcService {
                 "the request contains a command that only the leader may propose, and that cannot be forwarded",
             ));
         }
+
         let origins = if origins.is_empty() { Ok(Vec::new()) } else { stored::decode(Kind::Origins, &origins) };
         let origins = origins.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let answers = self.forward_all(peer, commands, origins, Duration::from_millis(wait_ms.into())).await;
+
+        let results = self.forward_all(peer, commands, origins, Duration::from_millis(wait_ms.into())).await;
         let level = self.core.level().max(FeatureLevel(reads));
-        let answers: Vec<ForwardResult> = answers.into_iter().map(|answer| answer.readable_at(level)).collect();
-        let outcomes = stored::encode(Kind::Outcomes, Schema::FIRST, &answers).map_err(internal)?;
+        let results: Vec<ForwardResult> = results.into_iter().map(|result| result.readable_at(level)).collect();
+        let outcomes = stored::encode(Kind::Outcomes, Schema::FIRST, &results).map_err(internal)?;
         Ok(Response::new(ForwardResponse { outcomes: outcomes.into() }))
     }
 
@@ -402,13 +424,15 @@ impl Raft for RpcService {
 
     async fn read_clock(&self, request: Request<ReadClockRequest>) -> GrpcResult<ReadClockResponse> {
         // `refuse_clone` sends this RPC, so it must not start another probe. It records no new incarnation either.
-        let (peer, starts) = (self.caller(&request)?, &self.core.starts);
-        let shown = metadata_text(&request, INCARNATION_KEY).and_then(IncarnationClaim::from_text);
-        let shown = shown.filter(|shown| starts.predecessor_of(peer, shown).is_none());
-        let knows = metadata_text(&request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
-        starts.check_peer(peer, shown, knows).await.map_err(incarnation_error_to_status)?;
+        let peer = self.caller(&request)?;
+        let incarnations = &self.core.incarnations;
+        let claim = metadata_text(&request, INCARNATION_KEY).and_then(IncarnationClaim::from_text);
+        let claim = claim.filter(|claim| incarnations.predecessor_of(peer, claim).is_none());
+        let record_of_self = metadata_text(&request, KNOWN_INCARNATION_KEY).and_then(known_from_text);
+        incarnations.check_peer(peer, claim, record_of_self).await.map_err(incarnation_error_to_status)?;
+
         let mut response = Response::new(ReadClockResponse { unix_ms: self.core.wall_clock.now().0 });
-        response.metadata_mut().insert(INCARNATION_KEY, metadata_value(starts.local_claim().to_text()));
+        response.metadata_mut().insert(INCARNATION_KEY, metadata_value(incarnations.local_claim().to_text()));
         Ok(response)
     }
 
@@ -422,10 +446,10 @@ impl Raft for RpcService {
     async fn introduce(&self, request: Request<Introduction>) -> GrpcResult<Introduction> {
         let peer = self.peer(&request).await?;
         self.core
-            .starts
+            .incarnations
             .receive_announcement(peer, request.into_inner())
             .await
             .map_err(|error| incarnation_error_to_status(error.into()))?;
-        Ok(Response::new(self.core.starts.announcement()))
+        Ok(Response::new(self.core.incarnations.announcement()))
     }
 }

@@ -31,9 +31,9 @@ pub struct Transfer {
 /// The active snapshot transfers in one direction, outgoing or incoming. There is at most one per peer.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    moving: Mutex<BTreeMap<NodeId, Arc<TransferProgress>>>,
+    active: Mutex<BTreeMap<NodeId, Arc<TransferProgress>>>,
     /// When each peer last finished receiving a snapshot.
-    arrived: Mutex<BTreeMap<NodeId, Instant>>,
+    completed_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 /// The progress counters of one snapshot transfer.
@@ -41,10 +41,10 @@ pub(crate) struct Transfers {
 pub(crate) struct TransferProgress {
     last: u64,
     bytes_in_all: Option<u64>,
-    began_at: Instant,
+    started_at: Instant,
     bytes: AtomicU64,
     /// When the snapshot transfer last made progress, in milliseconds since it began.
-    moved_ms: AtomicU64,
+    last_progress_ms: AtomicU64,
 }
 
 /// A guard that keeps a snapshot transfer registered until it is dropped.
@@ -52,30 +52,33 @@ pub(crate) struct TransferProgress {
 pub(crate) struct TransferGuard {
     transfers: Arc<Transfers>,
     peer: NodeId,
-    moving: Arc<TransferProgress>,
+    progress: Arc<TransferProgress>,
 }
 
 impl Transfers {
     /// Registers a new snapshot transfer to or from `peer`.
     pub(crate) fn begin(self: &Arc<Self>, peer: NodeId, last: u64, bytes_in_all: Option<u64>) -> TransferGuard {
-        let (bytes, moved_ms) = (AtomicU64::new(0), AtomicU64::new(0));
-        let moving = Arc::new(TransferProgress { last, bytes_in_all, began_at: Instant::now(), bytes, moved_ms });
-        self.lock().insert(peer, moving.clone());
-        TransferGuard { transfers: self.clone(), peer, moving }
+        let bytes = AtomicU64::new(0);
+        let last_progress_ms = AtomicU64::new(0);
+        let progress =
+            Arc::new(TransferProgress { last, bytes_in_all, started_at: Instant::now(), bytes, last_progress_ms });
+
+        self.lock().insert(peer, progress.clone());
+        TransferGuard { transfers: self.clone(), peer, progress }
     }
 
     /// Returns the active transfers, by peer.
     pub(crate) fn all(&self) -> BTreeMap<NodeId, Transfer> {
-        self.lock().iter().map(|(peer, moving)| (*peer, moving.transfer())).collect()
+        self.lock().iter().map(|(peer, progress)| (*peer, progress.transfer())).collect()
     }
 
     /// Returns the time since `peer` last finished receiving a snapshot, or `None` if it never has.
     pub(crate) fn time_since_completed(&self, peer: NodeId) -> Option<Duration> {
-        lock(&self.arrived).get(&peer).map(Instant::elapsed)
+        lock(&self.completed_at).get(&peer).map(Instant::elapsed)
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Arc<TransferProgress>>> {
-        lock(&self.moving)
+        lock(&self.active)
     }
 }
 
@@ -83,7 +86,7 @@ impl TransferProgress {
     /// Records that `bytes` more bytes were transferred.
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.moved_ms.store(millis(self.began_at.elapsed()), Ordering::Relaxed);
+        self.last_progress_ms.store(millis(self.started_at.elapsed()), Ordering::Relaxed);
     }
 
     fn transfer(&self) -> Transfer {
@@ -91,40 +94,43 @@ impl TransferProgress {
             last: self.last,
             bytes: self.bytes.load(Ordering::Relaxed),
             bytes_in_all: self.bytes_in_all,
-            since: self.began_at.elapsed(),
+            since: self.started_at.elapsed(),
         }
     }
 
     fn time_since_progress(&self) -> Duration {
-        self.began_at.elapsed().saturating_sub(Duration::from_millis(self.moved_ms.load(Ordering::Relaxed)))
+        self.started_at.elapsed().saturating_sub(Duration::from_millis(self.last_progress_ms.load(Ordering::Relaxed)))
     }
 }
 
 impl TransferGuard {
     /// Returns the transfer's progress counters.
     pub(crate) fn progress(&self) -> Arc<TransferProgress> {
-        self.moving.clone()
+        self.progress.clone()
     }
 
     /// Records that the peer has received the whole snapshot.
     pub(crate) fn mark_completed(&self) {
-        lock(&self.transfers.arrived).insert(self.peer, Instant::now());
+        lock(&self.transfers.completed_at).insert(self.peer, Instant::now());
     }
 
-    /// Logs the transfer's progress periodically, and returns once it has made no progress for `silence_max`.
+    /// Logs the transfer's progress periodically, and returns once it has made no progress for `stall_timeout`.
     ///
     /// After the last byte is sent, the receiver still has to read and store the snapshot. It is given as long as the
-    /// transfer took, if that is longer than `silence_max`.
-    pub(crate) async fn wait_for_stall(&self, silence_max: Duration) {
+    /// transfer took, if that is longer than `stall_timeout`.
+    pub(crate) async fn wait_for_stall(&self, stall_timeout: Duration) {
         loop {
-            sleep(PROGRESS_LOG_INTERVAL.min(silence_max / 4)).await;
-            let Transfer { last, bytes, bytes_in_all, since } = self.moving.transfer();
+            sleep(PROGRESS_LOG_INTERVAL.min(stall_timeout / 4)).await;
+
+            let Transfer { last, bytes, bytes_in_all, since } = self.progress.transfer();
             let is_all_sent = bytes_in_all.is_some_and(|all| bytes >= all);
-            let silence = self.moving.time_since_progress();
-            if silence >= if is_all_sent { silence_max.max(since / 2) } else { silence_max } {
+            let allowed = if is_all_sent { stall_timeout.max(since / 2) } else { stall_timeout };
+            if self.progress.time_since_progress() >= allowed {
                 return;
             }
-            let (server, seconds) = (self.peer, since.as_secs());
+
+            let server = self.peer;
+            let seconds = since.as_secs();
             tracing::info!(%server, last, bytes, bytes_in_all, seconds, "snapshot transfer in progress");
         }
     }
@@ -133,7 +139,7 @@ impl TransferGuard {
 impl Drop for TransferGuard {
     fn drop(&mut self) {
         let mut all = self.transfers.lock();
-        if all.get(&self.peer).is_some_and(|moving| Arc::ptr_eq(moving, &self.moving)) {
+        if all.get(&self.peer).is_some_and(|progress| Arc::ptr_eq(progress, &self.progress)) {
             all.remove(&self.peer);
         }
     }

@@ -167,7 +167,8 @@ impl Wire for VoteMessage {
 
     fn from_form(form: Form) -> Option<Self> {
         let Form::Vote(request) = form else { return None };
-        let (vote, last_log_id) = (vote_from_wire(request.vote?), request.last.map(id_from_wire));
+        let vote = vote_from_wire(request.vote?);
+        let last_log_id = request.last.map(id_from_wire);
         Some(Self { vote, last_log_id, is_transfer: request.is_transfer })
     }
 }
@@ -183,7 +184,8 @@ impl Wire for VoteResponse<TypeConfig> {
 
     fn from_form(form: Form) -> Option<Self> {
         let Form::Voted(response) = form else { return None };
-        let (vote, last_log_id) = (vote_from_wire(response.vote?), response.last.map(id_from_wire));
+        let vote = vote_from_wire(response.vote?);
+        let last_log_id = response.last.map(id_from_wire);
         Some(Self { vote, vote_granted: response.is_granted, last_log_id })
     }
 }
@@ -256,11 +258,13 @@ impl Wire for TransferLeaderResponse<TypeConfig> {
         let result = match self {
             Ok(()) => transfer_response::Result::Accepted(wire::Nothing {}),
             Err(TransferLeaderError::VoteChanged { expected, actual }) => {
-                let (expected, found) = (Some(vote_to_wire(expected)), Some(vote_to_wire(actual)));
+                let expected = Some(vote_to_wire(expected));
+                let found = Some(vote_to_wire(actual));
                 transfer_response::Result::VoteChanged(wire::VoteChanged { expected, found })
             }
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => {
-                let (expected, found) = (expected.as_ref().map(id_to_wire), actual.as_ref().map(id_to_wire));
+                let expected = expected.as_ref().map(id_to_wire);
+                let found = actual.as_ref().map(id_to_wire);
                 transfer_response::Result::LogNotFlushed(wire::LogNotFlushed { expected, found })
             }
         };
@@ -272,11 +276,13 @@ impl Wire for TransferLeaderResponse<TypeConfig> {
         Some(match response.result? {
             transfer_response::Result::Accepted(_) => Ok(()),
             transfer_response::Result::VoteChanged(votes) => {
-                let (expected, actual) = (vote_from_wire(votes.expected?), vote_from_wire(votes.found?));
+                let expected = vote_from_wire(votes.expected?);
+                let actual = vote_from_wire(votes.found?);
                 Err(TransferLeaderError::VoteChanged { expected, actual })
             }
             transfer_response::Result::LogNotFlushed(ids) => {
-                let (expected, actual) = (ids.expected.map(id_from_wire), ids.found.map(id_from_wire));
+                let expected = ids.expected.map(id_from_wire);
+                let actual = ids.found.map(id_from_wire);
                 Err(TransferLeaderError::LogNotFlushed { expected, actual })
             }
         })

@@ -48,13 +48,14 @@ impl ProposalQueue {
             }
             count += 1;
         }
+
         self.queue.drain(..count).collect()
     }
 
     /// Removes and returns the first proposal that can be forwarded to probe whether a server is the leader.
     pub(super) fn take_for_probe(&mut self) -> Option<PendingProposal> {
-        let may_go = |pending: &PendingProposal| !pending.is_forwarded && pending.command.is_forwardable();
-        let position = self.queue.iter().position(may_go)?;
+        let can_forward = |pending: &PendingProposal| !pending.is_forwarded && pending.command.is_forwardable();
+        let position = self.queue.iter().position(can_forward)?;
         self.queue.remove(position)
     }
 
@@ -63,13 +64,14 @@ impl ProposalQueue {
         self.fail_if(|pending| pending.deadline <= now, ProposeError::NoLeader);
     }
 
-    /// Removes the proposals that match `is_out` and fails them with `error`.
-    pub(super) fn fail_if(&mut self, is_out: impl Fn(&PendingProposal) -> bool, error: ProposeError) {
-        if !self.queue.iter().any(&is_out) {
+    /// Removes the proposals that match `should_fail` and fails them with `error`.
+    pub(super) fn fail_if(&mut self, should_fail: impl Fn(&PendingProposal) -> bool, error: ProposeError) {
+        if !self.queue.iter().any(&should_fail) {
             return;
         }
+
         for pending in std::mem::take(&mut self.queue) {
-            if is_out(&pending) { pending.fail(error.clone()) } else { self.queue.push_back(pending) }
+            if should_fail(&pending) { pending.fail(error.clone()) } else { self.queue.push_back(pending) }
         }
     }
 }

@@ -47,7 +47,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) struct Dispatcher {
     pub(crate) queue: mpsc::Receiver<PendingProposal>,
     pub(crate) raft: Raft,
-    pub(crate) links: Arc<PeerChannels>,
+    pub(crate) channels: Arc<PeerChannels>,
     pub(crate) clock: Arc<LeaderClock>,
     pub(crate) published: Arc<StatePublisher>,
     pub(crate) leadership: watch::Receiver<Leadership>,
@@ -59,7 +59,7 @@ pub(crate) struct Dispatcher {
 struct DispatchLoop {
     dispatcher: Dispatcher,
     waiting: ProposalQueue,
-    ended: mpsc::Sender<BatchCompletion>,
+    completions: mpsc::Sender<BatchCompletion>,
     entries: usize,
     forwards: usize,
     paused_until: Option<Instant>,
@@ -70,32 +70,33 @@ struct DispatchLoop {
 impl Dispatcher {
     /// Runs until the queue is closed.
     pub(crate) async fn run(self) {
-        let places = self.limits.entries + self.limits.forwards;
-        let (ended, mut ends) = mpsc::channel(places);
+        let in_flight_max = self.limits.entries + self.limits.forwards;
+        let (completions, mut completed) = mpsc::channel(in_flight_max);
         let mut running = DispatchLoop {
             dispatcher: self,
             waiting: ProposalQueue::default(),
-            ended,
+            completions,
             entries: 0,
             forwards: 0,
             paused_until: None,
             linger: None,
             leader_probe: LeaderProbe::default(),
         };
+
         let mut arrived = Vec::new();
         loop {
-            let room = QUEUE_MAX.saturating_sub(running.waiting.len());
+            let capacity = QUEUE_MAX.saturating_sub(running.waiting.len());
             let wake_at = running.wake_at();
             tokio::select! {
                 biased;
-                Some(end) = ends.recv() => running.complete_batch(end),
+                Some(completion) = completed.recv() => running.complete_batch(completion),
                 changed = running.dispatcher.leadership.changed() => {
                     if changed.is_err() {
                         return;
                     }
                     running.paused_until = None;
                 }
-                count = running.dispatcher.queue.recv_many(&mut arrived, room), if room > 0 => {
+                count = running.dispatcher.queue.recv_many(&mut arrived, capacity), if capacity > 0 => {
                     if count == 0 {
                         return;
                     }
@@ -103,6 +104,7 @@ impl Dispatcher {
                 }
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
             }
+
             running.dispatch().await;
         }
     }
@@ -111,27 +113,30 @@ impl Dispatcher {
 impl DispatchLoop {
     /// Returns the next time at which the loop must wake without an event: a deadline, a retry or a leader probe.
     fn wake_at(&self) -> Option<Instant> {
-        let has_place = self.forwards < self.dispatcher.limits.forwards;
-        let leader_probe_at = self.leader_probe.wake_at().filter(|_| has_place);
+        let can_forward = self.forwards < self.dispatcher.limits.forwards;
+        let leader_probe_at = self.leader_probe.wake_at().filter(|_| can_forward);
         let linger_until = self.linger.map(|linger| linger.deadline);
         let resume_at = self.paused_until.or(linger_until).or(leader_probe_at).filter(|_| !self.waiting.is_empty());
         self.waiting.next_deadline().into_iter().chain(resume_at).min()
     }
 
-    fn complete_batch(&mut self, end: BatchCompletion) {
-        match end.way {
+    fn complete_batch(&mut self, completion: BatchCompletion) {
+        match completion.route {
             BatchRoute::Entry => self.entries -= 1,
             BatchRoute::Forward => self.forwards -= 1,
         }
+
         let now = Instant::now();
-        if end.again.is_empty() {
-            self.linger = Linger::after_batch(end.size + self.waiting.len(), now - end.dispatched_at, now);
+        if completion.again.is_empty() {
+            self.linger =
+                Linger::after_batch(completion.size + self.waiting.len(), now - completion.dispatched_at, now);
             self.leader_probe.reset();
             return;
         }
-        self.waiting.requeue(end.again);
+
+        self.waiting.requeue(completion.again);
         self.paused_until = Some(now + RETRY_DELAY);
-        if end.way == BatchRoute::Forward {
+        if completion.route == BatchRoute::Forward {
             self.leader_probe.mark_stuck(self.dispatcher.leadership.borrow().leader, now);
         }
     }
@@ -139,20 +144,24 @@ impl DispatchLoop {
     async fn dispatch(&mut self) {
         let now = Instant::now();
         self.waiting.expire(now);
+
         if self.paused_until.is_some_and(|until| until > now) {
             return;
         }
         self.paused_until = None;
+
         self.linger.take_if(|linger| linger.is_over(self.waiting.len(), now));
         if self.linger.is_some() {
             return;
         }
+
         let leadership = self.dispatcher.leadership.borrow().clone();
         if leadership.role == Role::Leader {
             self.leader_probe.reset();
             self.write_entries().await;
             return;
         }
+
         self.probe_for_leader(&leadership, now);
         if let Some((node, address)) = leadership.leader_and_address() {
             self.waiting.fail_if(|pending| pending.is_forwarded, ProposeError::NotLeader);
@@ -166,6 +175,7 @@ impl DispatchLoop {
         if leadership.leader.is_none() && !self.waiting.is_empty() {
             self.leader_probe.mark_stuck(None, now);
         }
+
         if self.forwards >= self.dispatcher.limits.forwards {
             return;
         }
@@ -185,7 +195,8 @@ impl DispatchLoop {
             if batch.is_empty() {
                 continue;
             }
-            let flight = InFlightBatch::new(BatchRoute::Entry, batch, self.ended.clone());
+
+            let flight = InFlightBatch::new(BatchRoute::Entry, batch, self.completions.clone());
             self.entries += 1;
             match encode_entry(stamp, flight.pending(), applied.state.cluster().feature_level()) {
                 Ok(bytes) => write(&self.dispatcher.raft, leader, bytes, flight).await,
@@ -207,12 +218,14 @@ impl DispatchLoop {
     }
 
     fn send(&mut self, node: u64, address: &str, batch: Vec<PendingProposal>) {
-        let flight = InFlightBatch::new(BatchRoute::Forward, batch, self.ended.clone());
+        let flight = InFlightBatch::new(BatchRoute::Forward, batch, self.completions.clone());
         self.forwards += 1;
-        let links = self.dispatcher.links.clone();
+
+        let channels = self.dispatcher.channels.clone();
         let address = address.to_owned();
-        let (longest, reads) = (self.dispatcher.limits.forward_timeout, self.dispatcher.supports);
-        tokio::spawn(async move { forward(&links, node, &address, longest, reads, flight).await });
+        let wait_max = self.dispatcher.limits.forward_timeout;
+        let reads = self.dispatcher.supports;
+        tokio::spawn(async move { forward(&channels, node, &address, wait_max, reads, flight).await });
     }
 }
 
@@ -253,6 +266,7 @@ pub(super) fn encode_entry(
     let proposals =
         pending.iter().map(|pending| BorrowedProposal { proposer: pending.proposer, command: &pending.command });
     let entry = BorrowedEntry { stamp, proposals: proposals.collect() };
+
     let bytes = match origins(pending) {
         // A proposer that attaches an origin has applied the upgrade, possibly before this server.
         Some(origins) => {
@@ -277,6 +291,7 @@ async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: InFlightBatc
         Err(ClientWriteError::ForwardToLeader(_) | ClientWriteError::PreconditionFailed(_)) => flight.retry_all(),
         Err(ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::ChangeMembershipError(_)) => drop(flight),
     });
+
     let written = raft.write(Commands(bytes)).with_leader(leader).responder(completion).await;
     if let Err(error) = written {
         tracing::warn!(%error, "openraft has stopped");
@@ -285,35 +300,32 @@ async fn write(raft: &Raft, leader: LeaderId, bytes: Bytes, flight: InFlightBatc
 
 /// Forwards a batch to the leader and waits for the results.
 async fn forward(
-    links: &Arc<PeerChannels>,
+    channels: &Arc<PeerChannels>,
     node: u64,
     address: &str,
-    longest: Duration,
+    wait_max: Duration,
     reads: FeatureLevel,
     flight: InFlightBatch,
 ) {
-    let commands: Vec<&Command> = flight.pending().iter().map(|pending| &pending.command).collect();
-    let origins =
-        origins(flight.pending()).map(|origins| stored::encode(Kind::Origins, Schema::for_level(AUDIT), &origins));
-    let (commands, origins) = match encode_commands(&commands).and_then(|commands| Ok((commands, origins.transpose()?)))
-    {
-        Ok((commands, origins)) => (commands, origins.unwrap_or_default().into()),
+    let (commands, origins) = match encode_forwarded(flight.pending()) {
+        Ok(encoded) => encoded,
         Err(error) => {
             tracing::error!(%error, "cannot encode commands for forwarding to the leader");
             return;
         }
     };
+
     let now = Instant::now();
     let wait = flight.pending().iter().map(|pending| pending.deadline.duration_since(now)).max().unwrap_or_default();
-    let wait = wait.min(longest);
+    let wait = wait.min(wait_max);
     let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
-    let mut client = links.control(node, address);
+
+    let mut client = channels.control(node, address);
+    let request = ForwardRequest { commands, wait_ms, reads: reads.0, origins };
     // The leader responds by its deadline at the latest, so wait only slightly longer than that.
-    match timeout(wait + RETRY_DELAY, client.forward(ForwardRequest { commands, wait_ms, reads: reads.0, origins }))
-        .await
-    {
+    match timeout(wait + RETRY_DELAY, client.forward(request)).await {
         Ok(Ok(response)) => match stored::decode::<Vec<ForwardResult>>(Kind::Outcomes, &response.get_ref().outcomes) {
-            Ok(answers) => flight.complete_forwarded(answers),
+            Ok(results) => flight.complete_forwarded(results),
             Err(error) => {
                 tracing::error!(%error, leader = node, "cannot decode the leader's response to forwarded commands")
             }
@@ -327,4 +339,17 @@ async fn forward(
         }
         Err(_) => tracing::debug!(leader = node, "timed out waiting for the leader's response to forwarded commands"),
     }
+}
+
+/// Encodes the commands of a batch and their origins. The origins are empty if no command has one.
+fn encode_forwarded(pending: &[PendingProposal]) -> Result<(Bytes, Bytes), stored::EncodeError> {
+    let commands: Vec<&Command> = pending.iter().map(|pending| &pending.command).collect();
+    let commands = encode_commands(&commands)?;
+
+    let origins = match origins(pending) {
+        Some(origins) => stored::encode(Kind::Origins, Schema::for_level(AUDIT), &origins)?,
+        None => Vec::new(),
+    };
+
+    Ok((commands, origins.into()))
 }

@@ -17,7 +17,7 @@ pub(super) enum BatchRoute {
 
 /// The notification that a batch has completed, with the proposals to retry.
 pub(super) struct BatchCompletion {
-    pub(super) way: BatchRoute,
+    pub(super) route: BatchRoute,
     pub(super) size: usize,
     pub(super) dispatched_at: Instant,
     pub(super) again: Vec<PendingProposal>,
@@ -25,18 +25,22 @@ pub(super) struct BatchCompletion {
 
 /// A batch of proposals in flight. When it is dropped, the outcome of its remaining proposals counts as unknown.
 pub(super) struct InFlightBatch {
-    way: BatchRoute,
+    route: BatchRoute,
     size: usize,
     dispatched_at: Instant,
     pending: Vec<PendingProposal>,
     again: Vec<PendingProposal>,
     /// The completion channel. It has capacity for every batch that can be in flight.
-    ended: mpsc::Sender<BatchCompletion>,
+    completions: mpsc::Sender<BatchCompletion>,
 }
 
 impl InFlightBatch {
-    pub(super) fn new(way: BatchRoute, pending: Vec<PendingProposal>, ended: mpsc::Sender<BatchCompletion>) -> Self {
-        Self { way, size: pending.len(), dispatched_at: Instant::now(), pending, again: Vec::new(), ended }
+    pub(super) fn new(
+        route: BatchRoute,
+        pending: Vec<PendingProposal>,
+        completions: mpsc::Sender<BatchCompletion>,
+    ) -> Self {
+        Self { route, size: pending.len(), dispatched_at: Instant::now(), pending, again: Vec::new(), completions }
     }
 
     pub(super) fn pending(&self) -> &[PendingProposal] {
@@ -52,10 +56,10 @@ impl InFlightBatch {
     }
 
     /// Completes the proposals with the leader's results. A proposal without a result has an unknown outcome.
-    pub(super) fn complete_forwarded(mut self, answers: Vec<ForwardResult>) {
+    pub(super) fn complete_forwarded(mut self, results: Vec<ForwardResult>) {
         let mut pending = std::mem::take(&mut self.pending).into_iter();
-        for (answer, pending) in answers.into_iter().zip(&mut pending) {
-            match answer {
+        for (result, pending) in results.into_iter().zip(&mut pending) {
+            match result {
                 ForwardResult::Applied(index, outcome) => pending.finish(Ok(ProposalResult { index, outcome })),
                 ForwardResult::NotProposed => self.again.push(pending),
                 ForwardResult::Unknown => self.again.extend(retry_if_safe(pending)),
@@ -73,10 +77,16 @@ impl InFlightBatch {
 impl Drop for InFlightBatch {
     fn drop(&mut self) {
         self.again.extend(std::mem::take(&mut self.pending).into_iter().filter_map(retry_if_safe));
-        let Self { way, size, dispatched_at, .. } = *self;
+
+        let Self { route, size, dispatched_at, .. } = *self;
         // The channel is never full. It is closed only if the dispatcher has exited, and callers then see their reply
         // channels close.
-        drop(self.ended.try_send(BatchCompletion { way, size, dispatched_at, again: std::mem::take(&mut self.again) }));
+        drop(self.completions.try_send(BatchCompletion {
+            route,
+            size,
+            dispatched_at,
+            again: std::mem::take(&mut self.again),
+        }));
     }
 }
 
@@ -87,6 +97,7 @@ fn retry_if_safe(mut pending: PendingProposal) -> Option<PendingProposal> {
         pending.is_maybe_proposed = true;
         return Some(pending);
     }
+
     pending.finish(Err(ProposeError::OutcomeUnknown));
     None
 }

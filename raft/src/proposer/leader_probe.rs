@@ -21,7 +21,7 @@ pub(super) struct LeaderProbe {
     /// When commands became stuck, and the leader known at that time.
     stuck: Option<(Instant, Option<NodeId>)>,
     next: usize,
-    asked_at: Option<Instant>,
+    last_probe_at: Option<Instant>,
 }
 
 impl LeaderProbe {
@@ -40,7 +40,7 @@ impl LeaderProbe {
     /// Returns the time of the next probe, or `None` if commands are not stuck.
     pub(super) fn wake_at(&self) -> Option<Instant> {
         let (since, _) = self.stuck?;
-        Some((since + PROBE_DELAY).max(self.asked_at.map_or(since, |asked| asked + PROBE_INTERVAL)))
+        Some((since + PROBE_DELAY).max(self.last_probe_at.map_or(since, |probed_at| probed_at + PROBE_INTERVAL)))
     }
 
     /// Returns the node ID and address of the server to probe, if a probe is due.
@@ -48,8 +48,10 @@ impl LeaderProbe {
         if self.wake_at().is_none_or(|at| at > now) {
             return None;
         }
+
         // Set this even if there is no server to probe. Otherwise the dispatcher would busy-loop.
-        self.asked_at = Some(now);
+        self.last_probe_at = Some(now);
+
         let view = &leadership.membership;
         let others: Vec<_> = view.addresses.iter().filter(|(node, _)| **node != leadership.node).collect();
         let (node, address) = others.get(self.next % others.len().max(1))?;
@@ -78,48 +80,56 @@ mod tests {
             addresses: BTreeMap::from([1, 2, 3].map(address)),
             is_joint: false,
         };
-        let (role, clock) = (Role::Follower, ClockStatus::default());
+        let role = Role::Follower;
+        let clock = ClockStatus::default();
         Leadership { node: NodeId(2), role, term: 1, leader: leader.map(NodeId), membership, clock }
     }
 
     #[tokio::test]
-    async fn the_others_are_asked_in_turn_after_an_election_would_have_ended() {
-        let (start, leaderless) = (Instant::now(), follower(None));
+    async fn other_servers_are_probed_in_turn_after_the_delay() {
+        let start = Instant::now();
+        let leaderless = follower(None);
         let mut leader_probe = LeaderProbe::default();
         assert_eq!(leader_probe.next_target(&leaderless, start + PROBE_DELAY), None, "nothing is stuck");
+
         leader_probe.mark_stuck(None, start);
         leader_probe.mark_stuck(None, start + PROBE_INTERVAL);
         assert_eq!(leader_probe.next_target(&leaderless, start + PROBE_DELAY - PROBE_INTERVAL), None);
-        let mut asked = Vec::new();
+
+        let mut targets = Vec::new();
         for step in 0..6 {
-            asked.extend(
+            targets.extend(
                 leader_probe
                     .next_target(&leaderless, start + PROBE_DELAY + PROBE_INTERVAL / 2 * step)
                     .map(|(node, _)| node),
             );
         }
-        assert_eq!(asked, [1, 3, 1], "never this server itself, and not faster than the pause");
+        assert_eq!(targets, [1, 3, 1], "probes must skip this server and respect the interval");
+
         leader_probe.reset();
         assert_eq!(leader_probe.next_target(&leaderless, start + PROBE_DELAY * 2), None);
     }
 
     #[tokio::test]
-    async fn a_server_that_knows_no_other_looks_again_after_the_pause_and_not_at_once() {
-        let (start, mut alone) = (Instant::now(), follower(None));
+    async fn server_without_peers_waits_for_the_interval_instead_of_spinning() {
+        let start = Instant::now();
+        let mut alone = follower(None);
         alone.membership.addresses.clear();
         let mut leader_probe = LeaderProbe::default();
         leader_probe.mark_stuck(None, start);
+
         let now = start + PROBE_DELAY;
         assert_eq!(leader_probe.next_target(&alone, now), None);
         assert_eq!(leader_probe.wake_at(), Some(now + PROBE_INTERVAL));
     }
 
     #[tokio::test]
-    async fn a_new_leader_gets_its_time_first() {
+    async fn leader_change_restarts_the_probe_delay() {
         let start = Instant::now();
         let mut leader_probe = LeaderProbe::default();
         leader_probe.mark_stuck(Some(NodeId(1)), start);
         leader_probe.mark_stuck(Some(NodeId(3)), start + PROBE_DELAY);
+
         assert_eq!(leader_probe.next_target(&follower(Some(3)), start + PROBE_DELAY + PROBE_INTERVAL), None);
         assert!(leader_probe.next_target(&follower(Some(3)), start + PROBE_DELAY * 2).is_some());
     }

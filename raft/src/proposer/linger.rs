@@ -42,11 +42,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_batch_is_delayed_only_under_load_and_for_a_bounded_time() {
-        let (now, commit_time) = (Instant::now(), Duration::from_millis(2));
+        let now = Instant::now();
+        let commit_time = Duration::from_millis(2);
         assert!(Linger::after_batch(CONCURRENCY_MIN - 1, commit_time, now).is_none());
+
         let linger = Linger::after_batch(64, commit_time, now).unwrap();
         assert!(!linger.is_over(47, now));
         assert!(linger.is_over(48, now) && linger.is_over(1, now + commit_time));
+
         let overloaded = Linger::after_batch(5000, Duration::from_secs(1), now).unwrap();
         assert!(overloaded.is_over(ENTRY_PROPOSALS_MAX, now) && overloaded.is_over(1, now + DELAY_MAX));
     }

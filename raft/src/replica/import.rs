@@ -52,6 +52,7 @@ impl StoreImport {
     pub async fn write(self, state: State) -> Result<State, ImportError> {
         let Self { node, store, address, engine, files, workers, fatal } = self;
         let leader_id = LeaderId { term: FIRST_TERM, node_id: node.0 };
+
         let ports = LogPorts { engine, files: files.clone(), workers: workers.clone(), fatal };
         let mut log = LogStore::open(LogOwner { node, store, may_create: true }, ports).await?;
         let voted = log.save_vote(&Vote { leader_id, committed: false }).await;
@@ -63,8 +64,10 @@ impl StoreImport {
         let membership = membership.map_err(|error| io::Error::other(error.to_string()))?;
         let last_log_id = Some(LogId { leader_id, index: state.index() });
         let meta = SnapshotMeta { last_log_id, last_membership: StoredMembership::new(last_log_id, membership) };
+
         let (snapshots, _) = Snapshots::open(files.clone(), workers.clone()).await?;
         snapshots.builder(meta, state).build_snapshot().await?;
+
         let (_, loaded) = Snapshots::open(files, workers).await?;
         Ok(loaded.ok_or(SnapshotError::Empty)?.1)
     }

@@ -48,21 +48,22 @@ pub(super) struct LogCompactor {
     /// Limits on the entries retained after a snapshot covers them.
     pub(super) keep: LogRetention,
     /// No entries are retained for a follower that has not responded within this time.
-    pub(super) answers_within: Duration,
+    pub(super) follower_timeout: Duration,
 }
 
 impl LogCompactor {
     /// Runs until openraft stops.
     pub(super) async fn run(self) {
-        let mut look_at = Instant::now();
+        let mut check_at = Instant::now();
         while self.raft.metrics().borrow_watched().running_state.is_ok() {
-            if Instant::now() >= look_at {
+            if Instant::now() >= check_at {
                 self.log.tick();
                 self.take_snapshot().await;
-                look_at = Instant::now() + CHECK_INTERVAL;
+                check_at = Instant::now() + CHECK_INTERVAL;
             }
+
             let pause = self.purge_step().await;
-            sleep_until(pause.map_or(look_at, |pause| look_at.min(Instant::now() + pause))).await;
+            sleep_until(pause.map_or(check_at, |pause| check_at.min(Instant::now() + pause))).await;
         }
     }
 
@@ -74,6 +75,7 @@ impl LogCompactor {
             let metrics = metrics.borrow_watched();
             (metrics.snapshot.as_ref().map(|last| last.index), metrics.last_applied.as_ref().map(|last| last.index))
         };
+
         let share = usize::try_from(self.snapshots.current_bytes() / SNAPSHOT_TO_LOG_RATIO).unwrap_or(usize::MAX);
         let threshold = self.snapshot_at_bytes.max(share);
         let is_due = applied.is_some_and(|applied| self.log.bytes_between(snapshot, applied) > threshold);
@@ -91,14 +93,16 @@ impl LogCompactor {
             self.purging.store(0, Ordering::Relaxed);
             return None;
         };
-        let began = Instant::now();
+
+        let started_at = Instant::now();
         if let Err(error) = self.raft.trigger().purge_log(last).await {
             tracing::debug!(%error, "skipping the log purge because the replica is stopping");
         }
+
         // openraft postpones purging entries that it is still sending to a follower.
-        let is_gone = self.log.wait_until_purged(last, CHECK_INTERVAL).await;
-        self.purging.store(if is_gone { 0 } else { last }, Ordering::Relaxed);
-        is_gone.then(|| began.elapsed().max(PAUSE_MIN))
+        let is_purged = self.log.wait_until_purged(last, CHECK_INTERVAL).await;
+        self.purging.store(if is_purged { 0 } else { last }, Ordering::Relaxed);
+        is_purged.then(|| started_at.elapsed().max(PAUSE_MIN))
     }
 
     /// Returns, on the leader, the index after which the slowest responsive follower still needs the log.
@@ -108,10 +112,10 @@ impl LogCompactor {
             let after_snapshot = sending.get(&node).map(|transfer| transfer.last);
             // A server does not respond to other requests while it installs a snapshot, so a completed transfer also
             // counts as contact.
-            let answered =
+            let since_contact =
                 [replication.since_last_ack, self.sending.time_since_completed(node)].into_iter().flatten().min();
-            let is_there = answered.is_some_and(|ago| ago < self.answers_within);
-            after_snapshot.or_else(|| is_there.then_some(replication.matched.unwrap_or_default()))
+            let is_responsive = since_contact.is_some_and(|ago| ago < self.follower_timeout);
+            after_snapshot.or_else(|| is_responsive.then_some(replication.matched.unwrap_or_default()))
         });
         needed.min()
     }

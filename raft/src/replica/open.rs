@@ -150,85 +150,106 @@ impl Replica {
         let mut seed = [0; 8];
         ports.entropy.fill(&mut seed);
         runtime::seed(u64::from_le_bytes(seed));
+
         let config = options.tuning.config().map_err(|error| OpenError::Tuning { reason: error.to_string() })?;
         let config = Arc::new(config);
         let ReplicaOptions { node, store, cluster, may_create, is_restored, supports, tuning } = options;
-        let (files, workers, fatal) = (ports.files, ports.workers, ports.fatal);
+        let ReplicaPorts { files, workers, fatal, .. } = ports;
         let log_ports =
             LogPorts { engine: ports.engine, files: files.clone(), workers: workers.clone(), fatal: fatal.clone() };
         let (log, snapshots) = futures::join!(
             LogStore::open(LogOwner { node, store, may_create }, log_ports),
             Snapshots::open(files.clone(), workers.clone())
         );
-        let mut log = log.map_err(|error| match error.is_permanent_loss() {
-            true => OpenError::DataLost { node, lost: Box::new(error) },
-            false => OpenError::Log(error),
+        let mut log = log.map_err(|error| {
+            if error.is_permanent_loss() {
+                OpenError::DataLost { node, lost: Box::new(error) }
+            } else {
+                OpenError::Log(error)
+            }
         })?;
-        let advise = |error: SnapshotError| match error.is_permanent_loss() {
-            true => OpenError::DataLost { node, lost: Box::new(error) },
-            false => OpenError::Snapshot(error),
+        let snapshot_error = |error: SnapshotError| {
+            if error.is_permanent_loss() {
+                OpenError::DataLost { node, lost: Box::new(error) }
+            } else {
+                OpenError::Snapshot(error)
+            }
         };
-        let (snapshots, loaded) = snapshots.map_err(advise)?;
-        check_snapshot(&log, loaded.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index))
-            .map_err(advise)?;
-        if let Some(level) =
-            loaded.as_ref().map(|(_, state)| state.cluster().feature_level()).filter(|level| *level > supports)
-        {
+        let (snapshots, loaded) = snapshots.map_err(snapshot_error)?;
+
+        let snapshot_index = loaded.as_ref().and_then(|(meta, _)| meta.last_log_id).map(|last| last.index);
+        check_snapshot(&log, snapshot_index).map_err(snapshot_error)?;
+        let level = loaded.as_ref().map(|(_, state)| state.cluster().feature_level());
+        if let Some(level) = level.filter(|level| *level > supports) {
             return Err(OpenError::TooOld { level, supports });
         }
-        let is_alone = ports.survivor.is_some();
-        if let Some(answers) = ports.survivor {
+
+        let is_sole_survivor = ports.survivor.is_some();
+        if let Some(is_listening) = ports.survivor {
             let applied = loaded.as_ref().map(|(meta, _)| &meta.last_membership);
-            recover_as_single_server(node, &mut log, applied, answers).await?;
+            recover_as_single_server(node, &mut log, applied, is_listening).await?;
         }
+
         let digests = Arc::new(StateDigests::new(node, tuning.announcement_interval));
-        let (compared, observer) = (digests.clone(), ports.observer);
-        let mut machine = StateMachine::new(loaded, supports, snapshots.clone(), compared, observer, fatal.clone());
+        let mut machine =
+            StateMachine::new(loaded, supports, snapshots.clone(), digests.clone(), ports.observer, fatal.clone());
         if let Some(audit) = ports.audit {
             machine.set_audit_sink(audit, log.durable_index());
         }
         let published = machine.published();
+
         let identity = Identity { node, store, cluster };
-        let (sending, purging) = (Arc::<Transfers>::default(), Arc::<AtomicU64>::default());
+        let sending = Arc::<Transfers>::default();
+        let purging = Arc::<AtomicU64>::default();
+
         let applied = (log.clone(), published.clone(), digests.clone());
-        let starts =
+        let incarnations =
             IncarnationTracker::open((node, is_restored), (files, workers.clone()), &*ports.entropy, applied).await?;
-        if is_alone {
-            starts.clear_exclusion().await?;
+        if is_sole_survivor {
+            incarnations.clear_exclusion().await?;
         }
-        let links =
-            PeerChannels::new(identity, starts.clone(), ports.dialer, ports.directory.clone(), tuning.peer_timeouts());
-        let links = Arc::new(links);
+
+        let channels = PeerChannels::new(
+            identity,
+            incarnations.clone(),
+            ports.dialer,
+            ports.directory.clone(),
+            tuning.peer_timeouts(),
+        );
+        let channels = Arc::new(channels);
         let network = Network {
-            links: links.clone(),
+            channels: channels.clone(),
             snapshots: snapshots.clone(),
             published: published.clone(),
             sending: sending.clone(),
             purging: purging.clone(),
-            starts: starts.clone(),
+            incarnations: incarnations.clone(),
         };
         let raft = Raft::new(node.0, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|error| OpenError::Start { reason: error.to_string() })?;
 
         let clock = Arc::new(LeaderClock::new());
         let first = leadership_from_metrics(&raft.metrics().borrow_watched(), ClockStatus::default());
-        let (leadership, follow) = watch::channel(first);
+        let (leadership_sender, leadership_updates) = watch::channel(first);
         let (proposer, queue) = Proposer::new();
-        let (reader, readings) = Reader::new();
+        let (reader, reads) = Reader::new();
+
         let mut tasks = JoinSet::new();
-        tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership, fatal.clone()));
-        tasks.spawn(send_heartbeats(raft.clone(), follow.clone(), tuning.heartbeat));
+        tasks.spawn(watch_leadership(raft.clone(), clock.status(), leadership_sender, fatal.clone()));
+        tasks.spawn(send_heartbeats(raft.clone(), leadership_updates.clone(), tuning.heartbeat));
+
         let contact = Arc::<LeaderContact>::default();
         let vote_lock = Arc::<tokio::sync::Mutex<()>>::default();
         let failover = FailoverTask {
             raft: raft.clone(),
-            links: links.clone(),
+            channels: channels.clone(),
             contact: contact.clone(),
             vote_lock: vote_lock.clone(),
-            leadership: follow.clone(),
+            leadership: leadership_updates.clone(),
             tuning: tuning.clone(),
         };
         tasks.spawn(failover.run());
+
         let compactor = LogCompactor {
             raft: raft.clone(),
             log: log.clone(),
@@ -237,30 +258,43 @@ impl Replica {
             purging,
             snapshot_at_bytes: tuning.snapshot_at_bytes,
             keep: tuning.log_retention(),
-            answers_within: tuning.snapshot_silence,
+            follower_timeout: tuning.snapshot_silence,
         };
         tasks.spawn(compactor.run());
+
         let dispatcher = Dispatcher {
             queue,
             raft: raft.clone(),
-            links: links.clone(),
+            channels: channels.clone(),
             clock: clock.clone(),
             published: published.clone(),
-            leadership: follow.clone(),
+            leadership: leadership_updates.clone(),
             supports,
             limits: tuning.in_flight_limits(),
         };
         tasks.spawn(dispatcher.run());
-        let read_task =
-            ReadTask { queue: readings, raft: raft.clone(), links: links.clone(), leadership: follow.clone() };
+
+        let read_task = ReadTask {
+            queue: reads,
+            raft: raft.clone(),
+            channels: channels.clone(),
+            leadership: leadership_updates.clone(),
+        };
         tasks.spawn(read_task.run());
-        tasks.spawn(run_announcements(starts.clone(), links.clone(), follow.clone(), tuning.announcement_interval));
-        tasks.spawn(digests.run(workers, starts.clone()));
+
+        tasks.spawn(run_announcements(
+            incarnations.clone(),
+            channels.clone(),
+            leadership_updates.clone(),
+            tuning.announcement_interval,
+        ));
+        tasks.spawn(digests.run(workers, incarnations.clone()));
+
         let voters = VoterClockPoller {
             me: node,
-            links: links.clone(),
+            channels: channels.clone(),
             wall_clock: ports.wall_clock.clone(),
-            leadership: follow.clone(),
+            leadership: leadership_updates.clone(),
         };
         let clock_task = ClockTask {
             me: node,
@@ -268,11 +302,12 @@ impl Replica {
             raft: raft.clone(),
             voters: voters.clone(),
             published: published.clone(),
-            leadership: follow.clone(),
-            ask_every: tuning.clock_poll_interval,
+            leadership: leadership_updates.clone(),
+            poll_interval: tuning.clock_poll_interval,
             lead_at_least: tuning.clock_transfer_delay,
         };
         tasks.spawn(clock_task.run());
+
         let core = Core {
             raft,
             snapshots,
@@ -282,20 +317,20 @@ impl Replica {
             supports,
             log,
             published,
-            starts,
+            incarnations,
             proposer,
             reader,
-            links,
-            leadership: follow,
+            channels,
+            leadership: leadership_updates,
             directory: ports.directory,
             fatal,
-            receiving_places: Semaphore::new(INCOMING_SNAPSHOTS_MAX),
+            receive_permits: Semaphore::new(INCOMING_SNAPSHOTS_MAX),
             receiving: Arc::default(),
             snapshot_silence: tuning.snapshot_silence,
             sending,
-            heard: contact,
+            leader_contact: contact,
             vote_lock,
-            silent_after: LEADER_CONTACT_TIMEOUT_MIN.max(tuning.election_max * 2),
+            leader_contact_timeout: LEADER_CONTACT_TIMEOUT_MIN.max(tuning.election_max * 2),
             tuning,
             agents: OnceLock::new(),
             tasks: Mutex::new(tasks),
@@ -328,20 +363,25 @@ async fn watch_leadership(
     let mut last = leadership.borrow().clone();
     loop {
         let clock_now = *clock.borrow_and_update();
-        let (news, running_state) = {
-            let seen = metrics.borrow_watched();
-            let news = (!last.matches_metrics(&seen, clock_now)).then(|| leadership_from_metrics(&seen, clock_now));
-            (news, seen.running_state.clone())
+        let (update, running_state) = {
+            let current = metrics.borrow_watched();
+            let update =
+                (!last.matches_metrics(&current, clock_now)).then(|| leadership_from_metrics(&current, clock_now));
+            (update, current.running_state.clone())
         };
-        if let Some(news) = news {
-            match news.leader {
+
+        if let Some(update) = update {
+            match update.leader {
                 leader if leader == last.leader => {}
-                Some(leader) => tracing::info!(leader = leader.0, term = news.term, "the datacenter has a new leader"),
-                None => tracing::info!(term = news.term, "this server no longer knows a leader"),
+                Some(leader) => {
+                    tracing::info!(leader = leader.0, term = update.term, "the datacenter has a new leader")
+                }
+                None => tracing::info!(term = update.term, "this server no longer knows a leader"),
             }
-            last = news.clone();
-            leadership.send_replace(news);
+            last = update.clone();
+            leadership.send_replace(update);
         }
+
         match running_state {
             Ok(()) | Err(openraft::errors::Fatal::Stopped) => {}
             // Exit, because a server without Raft would look alive but serve no requests. Wait first: a tokio runtime
@@ -352,12 +392,13 @@ async fn watch_leadership(
                 return fatal(&format!("Raft stopped after a fatal error: {failure}"));
             }
         }
-        let is_end = tokio::select! {
+
+        let has_stopped = tokio::select! {
             biased;
             changed = metrics.changed() => changed.is_err(),
             changed = clock.changed() => changed.is_err(),
         };
-        if is_end {
+        if has_stopped {
             return;
         }
     }

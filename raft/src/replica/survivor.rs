@@ -54,7 +54,7 @@ pub(super) async fn recover_as_single_server(
     me: NodeId,
     log: &mut LogStore,
     applied: Option<&StoredMembership>,
-    answers: ListenerProbe,
+    is_listening: ListenerProbe,
 ) -> Result<(), SurvivorError> {
     let entries = log.try_get_log_entries(0..u64::MAX).await?;
     let logged = entries.into_iter().rev().find_map(|entry| match entry.payload {
@@ -63,31 +63,39 @@ pub(super) async fn recover_as_single_server(
     });
     let current =
         logged.or_else(|| applied.map(|stored| stored.membership().clone())).ok_or(SurvivorError::NotVoter)?;
+
     let own = current.get_node(&me.0).filter(|_| current.voter_ids().any(|voter| voter == me.0));
     let own = own.ok_or(SurvivorError::NotVoter)?.clone();
-    let others: Vec<(NodeId, String)> =
-        current.nodes().filter(|(node, _)| **node != me.0).map(|(node, at)| (NodeId(*node), at.addr.clone())).collect();
+    let others: Vec<(NodeId, String)> = current
+        .nodes()
+        .filter(|(node, _)| **node != me.0)
+        .map(|(node, member)| (NodeId(*node), member.addr.clone()))
+        .collect();
     if others.is_empty() {
         return Ok(());
     }
-    let answers = &answers;
-    let answering = others.iter().cloned().map(|(node, address)| async move {
-        let is_there = timeout(PEER_PROBE_TIMEOUT, answers(&address)).await == Ok(true);
-        is_there.then_some(SurvivorError::PeerReachable { node, address })
+
+    let is_listening = &is_listening;
+    let probes = others.iter().cloned().map(|(node, address)| async move {
+        let is_reachable = timeout(PEER_PROBE_TIMEOUT, is_listening(&address)).await == Ok(true);
+        is_reachable.then_some(SurvivorError::PeerReachable { node, address })
     });
-    if let Some(found) = join_all(answering).await.into_iter().flatten().next() {
-        return Err(found);
+    if let Some(error) = join_all(probes).await.into_iter().flatten().next() {
+        return Err(error);
     }
+
     tracing::warn!(
         others = others.iter().map(|(node, address)| format!("{node} at {address}")).collect::<Vec<_>>().join(", "),
         "recovering the datacenter from this server alone: committed changes that this server did not receive are \
          lost, and the other servers must not be started again"
     );
+
     let last = log.get_log_state().await?.last_log_id;
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));
     let term = term.max(log.vote().map_or(0, |vote| vote.leader_id.term)) + 1;
     let leader_id = LeaderId { term, node_id: me.0 };
     log.save_vote(&Vote { leader_id, committed: false }).await?;
+
     let alone = Membership::new(vec![BTreeSet::from([me.0])], BTreeMap::from([(me.0, own)]));
     let alone = alone.map_err(|error| io::Error::other(error.to_string()))?;
     let entry = Entry { log_id: LogId { leader_id, index: index + 1 }, payload: EntryPayload::Membership(alone) };

@@ -129,20 +129,24 @@ pub fn write_in_batches<E: From<EncodeError>>(
     state: &State,
     mut write: impl FnMut(&[StateRecord]) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (mut together, mut bytes) = (Vec::with_capacity(RECORDS_PER_ENVELOPE), 0);
+    let mut batch = Vec::with_capacity(RECORDS_PER_ENVELOPE);
+    let mut bytes = 0;
+
     for record in state.to_records() {
         let length = stored::encoded_length(&record)?;
         let is_large = bytes + length > RECORDS_BYTES_PER_ENVELOPE;
-        let is_full = together.len() >= RECORDS_PER_ENVELOPE || is_large;
-        if is_full && !together.is_empty() {
-            write(&together)?;
-            together.clear();
+        let is_full = batch.len() >= RECORDS_PER_ENVELOPE || is_large;
+        if is_full && !batch.is_empty() {
+            write(&batch)?;
+            batch.clear();
             bytes = 0;
         }
+
         bytes += length;
-        together.push(record);
+        batch.push(record);
     }
-    write(&together)
+
+    write(&batch)
 }
 
 /// Writes a snapshot file.
@@ -205,12 +209,12 @@ type VerifiedSnapshot = (SnapshotMeta, State, Option<Box<dyn NewFile>>);
 pub(super) struct Reader {
     file: Option<Box<dyn NewFile>>,
     pending: Vec<u8>,
-    good_bytes: u64,
+    valid_bytes: u64,
     checksum: u32,
     head: Option<SnapshotHead>,
     state: StateBuilder,
     records: u64,
-    is_ended: bool,
+    has_trailer: bool,
 }
 
 impl Reader {
@@ -218,52 +222,57 @@ impl Reader {
         Self {
             file,
             pending: Vec::new(),
-            good_bytes: 0,
+            valid_bytes: 0,
             checksum: 0,
             head: None,
             state: StateBuilder::default(),
             records: 0,
-            is_ended: false,
+            has_trailer: false,
         }
     }
 
-    pub(super) fn push_chunk(&mut self, piece: &[u8]) -> Result<(), SnapshotError> {
-        if self.is_ended && !piece.is_empty() {
+    pub(super) fn push_chunk(&mut self, chunk: &[u8]) -> Result<(), SnapshotError> {
+        if self.has_trailer && !chunk.is_empty() {
             return Err(SnapshotError::Trailing);
         }
+
         if let Some(file) = &mut self.file {
-            file.write_all(piece).map_err(SnapshotError::Io)?;
+            file.write_all(chunk).map_err(SnapshotError::Io)?;
         }
-        self.pending.extend_from_slice(piece);
+        self.pending.extend_from_slice(chunk);
+
         let mut start = 0;
         while let Some(length) = self.next_length(start)? {
             let envelope = start..start + length;
             self.decode_envelope(envelope.clone())?;
             self.checksum = crc32c::crc32c_append(self.checksum, &self.pending[envelope]);
-            self.good_bytes += length as u64;
+            self.valid_bytes += length as u64;
             start += length;
-            if self.good_bytes > BYTES_MAX {
+
+            if self.valid_bytes > BYTES_MAX {
                 return Err(SnapshotError::TooLarge);
             }
-            if self.is_ended && start < self.pending.len() {
+            if self.has_trailer && start < self.pending.len() {
                 return Err(SnapshotError::Trailing);
             }
         }
+
         self.pending.drain(..start);
         Ok(())
     }
 
     /// Returns the number of valid bytes read so far.
     pub(super) fn bytes(&self) -> u64 {
-        self.good_bytes
+        self.valid_bytes
     }
 
     /// Checks that the snapshot is complete and returns it.
     pub(super) fn finish(self) -> Result<VerifiedSnapshot, SnapshotError> {
         let Some(head) = self.head else { return Err(SnapshotError::Empty) };
-        if !self.is_ended {
+        if !self.has_trailer {
             return Err(SnapshotError::Truncated { records: self.records });
         }
+
         let meta = meta_from_head(head)?;
         let state = self.state.finish().map_err(SnapshotError::Records)?;
         Ok((meta, state, self.file))
@@ -279,12 +288,13 @@ impl Reader {
         Ok((bytes.len() >= length).then_some(length))
     }
 
-    fn decode_envelope(&mut self, place: std::ops::Range<usize>) -> Result<(), SnapshotError> {
-        let bytes = &self.pending[place];
+    fn decode_envelope(&mut self, range: std::ops::Range<usize>) -> Result<(), SnapshotError> {
+        let bytes = &self.pending[range];
         if self.head.is_none() {
             self.head = Some(stored::decode(Kind::SnapshotHead, bytes).map_err(|source| self.damaged(source))?);
             return Ok(());
         }
+
         match stored::decode::<Vec<StateRecord>>(Kind::SnapshotRecords, bytes) {
             Ok(records) => {
                 self.records += records.len() as u64;
@@ -296,17 +306,18 @@ impl Reader {
             }
             Err(source) => return Err(self.damaged(source)),
         }
+
         if self.records > RECORDS_MAX { Err(SnapshotError::TooManyRecords) } else { Ok(()) }
     }
 
     fn check_trailer(&mut self, expected: SnapshotEnd) -> Result<(), SnapshotError> {
         let found = SnapshotEnd { records: self.records, checksum: self.checksum };
-        self.is_ended = true;
+        self.has_trailer = true;
         if expected == found { Ok(()) } else { Err(SnapshotError::TrailerMismatch { expected, found }) }
     }
 
     fn damaged(&self, source: DecodeError) -> SnapshotError {
-        SnapshotError::Damaged { bytes: self.good_bytes, source }
+        SnapshotError::Damaged { bytes: self.valid_bytes, source }
     }
 }
 

@@ -18,9 +18,9 @@ pub(super) fn is_in_memory(kind: &str) -> bool {
 /// last one wins. `mounts` has the format of proc_pid_mountinfo(5).
 fn kind_in<'a>(mounts: &'a str, path: &Path) -> Option<&'a str> {
     let mounts = mounts.lines().filter_map(|line| {
-        let (place, kind) = line.split_once(" - ")?;
-        let place = place.split(' ').nth(4)?.replace("\\040", " ");
-        path.starts_with(&place).then_some((place.len(), kind.split(' ').next()?))
+        let (mount_fields, kind) = line.split_once(" - ")?;
+        let mount_point = mount_fields.split(' ').nth(4)?.replace("\\040", " ");
+        path.starts_with(&mount_point).then_some((mount_point.len(), kind.split(' ').next()?))
     });
     mounts.max_by_key(|(length, _)| *length).map(|(_, kind)| kind)
 }
@@ -37,7 +37,7 @@ mod tests {
 ";
 
     #[test]
-    fn the_innermost_and_last_mount_holds_a_directory() {
+    fn innermost_and_last_mount_determines_the_file_system_type() {
         let kind = |path: &str| kind_in(MOUNTS, Path::new(path));
         assert_eq!(kind("/var/library"), Some("ext4"));
         assert_eq!(kind("/var/lib/carrack/log"), Some("btrfs"));
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernel_knows_its_own() {
+    fn procfs_is_detected_from_the_real_mount_table() {
         assert_eq!(kind(Path::new("/proc/self")).as_deref(), Some("proc"));
     }
 }

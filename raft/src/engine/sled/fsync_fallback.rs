@@ -17,20 +17,20 @@ pub(super) static IS_DONE: Mutex<bool> = Mutex::new(false);
 
 /// Installs the seccomp filter. Afterwards, each sled write is durable before a later write depends on it.
 pub(super) fn sync_each_write() -> Result<(), seccompiler::Error> {
-    let mut is_done = IS_DONE.lock().unwrap_or_else(PoisonError::into_inner);
-    if !*is_done {
+    let mut is_installed = IS_DONE.lock().unwrap_or_else(PoisonError::into_inner);
+    if !*is_installed {
         block_system_call(libc::SYS_sync_file_range, Errno::NOSYS)?;
-        *is_done = true;
+        *is_installed = true;
     }
     Ok(())
 }
 
 /// Installs a seccomp filter that makes `system_call` fail with `error` in all threads of this process.
 fn block_system_call(system_call: i64, error: Errno) -> Result<(), seccompiler::Error> {
-    let answer = SeccompAction::Errno(error.raw_os_error().unsigned_abs());
+    let on_match = SeccompAction::Errno(error.raw_os_error().unsigned_abs());
     let rules = BTreeMap::from([(system_call, Vec::new())]);
     let architecture: TargetArch = ARCH.try_into()?;
-    let filter = SeccompFilter::new(rules, SeccompAction::Allow, answer, architecture)?;
+    let filter = SeccompFilter::new(rules, SeccompAction::Allow, on_match, architecture)?;
     let program: BpfProgram = filter.try_into()?;
     apply_filter_all_threads(&program)
 }
@@ -48,21 +48,24 @@ mod tests {
     #[test]
     fn sled_syncs_each_write_where_there_is_no_sync_file_range() {
         if std::env::var_os(ALONE).is_none() {
-            let mut alone = Command::new(std::env::current_exe().unwrap());
-            let ended =
-                alone.arg("sled_syncs_each_write_where_there_is_no_sync_file_range").env(ALONE, "1").output().unwrap();
-            let output = String::from_utf8_lossy(&ended.stdout);
-            assert!(ended.status.success() && output.contains("1 passed"), "{ended:?}");
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            let result =
+                child.arg("sled_syncs_each_write_where_there_is_no_sync_file_range").env(ALONE, "1").output().unwrap();
+            let output = String::from_utf8_lossy(&result.stdout);
+            assert!(result.status.success() && output.contains("1 passed"), "{result:?}");
             return;
         }
-        let place = tempfile::tempdir().unwrap();
-        let database = sled::open(place.path()).unwrap();
+
+        let directory = tempfile::tempdir().unwrap();
+        let database = sled::open(directory.path()).unwrap();
         let write = |value: &str| {
             database.insert("key", value).unwrap();
             database.flush()
         };
+
         block_system_call(libc::SYS_fsync, Errno::IO).unwrap();
         write("with sync_file_range alone").unwrap();
+
         sync_each_write().unwrap();
         sync_each_write().unwrap();
         assert!(write("with fsync").unwrap_err().to_string().contains("Input/output error"));

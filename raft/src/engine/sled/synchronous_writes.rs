@@ -31,6 +31,7 @@ fn set_sync_flag(path: &Path) -> io::Result<()> {
     if !flags.contains(IFlags::SYNC) {
         ioctl_setflags(&file, flags | IFlags::SYNC)?;
     }
+
     if !is_synchronous(path)? {
         return Err(io::Error::other("the file system accepts the synchronous-write flag but does not store it"));
     }
