@@ -148,17 +148,21 @@ pub trait PrimaryPort: Send + Sync {
     fn sign_issuer<'a>(
         &'a self,
         primary: &'a Datacenter,
-        asked: IssuerSigningRequest,
+        request: IssuerSigningRequest,
     ) -> BoxFuture<'a, Result<Der, WanError>>;
 
     /// Reports this datacenter's addresses, server CA roots and server list.
-    fn announce<'a>(&'a self, primary: &'a Datacenter, told: Announcement) -> BoxFuture<'a, Result<(), WanError>>;
+    fn announce<'a>(
+        &'a self,
+        primary: &'a Datacenter,
+        announcement: Announcement,
+    ) -> BoxFuture<'a, Result<(), WanError>>;
 
     /// Reports this datacenter's root rotation status, with its proxy certificates in the same state.
     fn report_rotation_status<'a>(
         &'a self,
         primary: &'a Datacenter,
-        standing: RotationProgress,
+        progress: RotationProgress,
         proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>>;
 

@@ -70,23 +70,27 @@ pub fn stream_table(
     async_stream::try_stream! {
         let mut cursor = from;
         let mut state = confirmed_primary_state(&*log).await?;
+
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        let heard = cursor.revision.max(cursor.reading.unwrap_or_default());
-        if !log.applied(heard.0, deadline).await {
+        let replicated = cursor.revision.max(cursor.reading.unwrap_or_default());
+        if !log.applied(replicated.0, deadline).await {
             // A majority has confirmed this state, so the revisions that the secondary received are lost. This happens
             // when all servers are restored from backups.
             let index = state.index();
-            tracing::warn!(%table, %heard, index, "a secondary's replication cursor is ahead of the primary's log; \
-                restarting replication with a full resync of the table");
+            tracing::warn!(%table, heard = %replicated, index, "a secondary's replication cursor is ahead of the \
+                primary's log; restarting replication with a full resync of the table");
+
             state = confirmed_primary_state(&*log).await?;
             cursor = Cursor::default();
             let primary_revision = Revision(state.index());
             let digests = TableDigests::default();
             yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: false, primary_revision, digests };
         }
+
         // Send the first message immediately, so that the secondary knows that the stream is open.
-        let mut due = Instant::now();
-        let (began, mut compared_at) = (Instant::now(), None::<Instant>);
+        let mut heartbeat_at = Instant::now();
+        let opened_at = Instant::now();
+        let mut last_digest_at: Option<Instant> = None;
         loop {
             // A switchover can make this datacenter a secondary while the stream is open.
             require_primary(&state)?;
@@ -94,39 +98,44 @@ pub fn stream_table(
             let primary_revision = Revision(state.index());
             if let Some(TableUpdate { change, to, is_all }) = next_update(&state, table, &cursor) {
                 cursor = to;
-                due = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
+                heartbeat_at = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
                 let change = change.readable_at(reads);
                 yield ReplicationMessage { change, to, is_all, primary_revision, digests: TableDigests::default() };
+
                 // A constantly changing table never sends the heartbeats that carry digests, so send them here. They
                 // follow the change so that they do not delay it.
-                if compared_at.unwrap_or(began).elapsed() >= DIGEST_INTERVAL && next_update(&state, table, &cursor).is_none() {
-                    compared_at = Some(Instant::now());
+                let is_digest_due = last_digest_at.unwrap_or(opened_at).elapsed() >= DIGEST_INTERVAL;
+                if is_digest_due && next_update(&state, table, &cursor).is_none() {
+                    last_digest_at = Some(Instant::now());
                     let digests = compute_digests(&*log, &state, table, reads).await;
                     if digests != TableDigests::default() {
                         yield ReplicationMessage { change: Change::Nothing, to, is_all: true, primary_revision, digests };
                     }
                 }
+
                 if table == Table::Datacenters {
                     sleep(DATACENTERS_UPDATE_INTERVAL).await;
                 }
                 state = log.state();
                 continue;
             }
-            if Instant::now() < due {
+
+            if Instant::now() < heartbeat_at {
                 // Changes to other tables must not postpone the heartbeat.
-                let seen = table_keys(table).iter().map(|key| (*key, state.modified(key))).collect();
-                log.changed(seen, due).await;
+                let revisions = table_keys(table).iter().map(|key| (*key, state.modified(key))).collect();
+                log.changed(revisions, heartbeat_at).await;
                 state = log.state();
                 continue;
             }
+
             state = confirmed_primary_state(&*log).await?;
             if next_update(&state, table, &cursor).is_none() {
-                due = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
+                heartbeat_at = Instant::now() + STREAM_HEARTBEAT_INTERVAL;
                 let primary_revision = Revision(state.index());
                 let mut digests = TableDigests::default();
-                if compared_at.is_none_or(|at| at.elapsed() >= DIGEST_INTERVAL) {
+                if last_digest_at.is_none_or(|at| at.elapsed() >= DIGEST_INTERVAL) {
                     digests = compute_digests(&*log, &state, table, reads).await;
-                    compared_at = Some(Instant::now());
+                    last_digest_at = Some(Instant::now());
                 }
                 yield ReplicationMessage { change: Change::Nothing, to: cursor, is_all: true, primary_revision, digests };
             }
@@ -136,9 +145,9 @@ pub fn stream_table(
 
 async fn compute_digests(log: &dyn Log, state: &State, table: Table, reads: FeatureLevel) -> TableDigests {
     let after = log.cluster_time().max(state.now()).plus(DIGEST_EXPIRY_MARGIN);
-    let lasting = log.digest(state.clone(), table, reads, None).await;
-    let ending = log.digest(state.clone(), table, reads, Some(after)).await;
-    TableDigests { permanent: lasting, expiring: ending.map(|digest| (after, digest)) }
+    let permanent = log.digest(state.clone(), table, reads, None).await;
+    let expiring = log.digest(state.clone(), table, reads, Some(after)).await;
+    TableDigests { permanent, expiring: expiring.map(|digest| (after, digest)) }
 }
 
 async fn confirmed_primary_state(log: &dyn Log) -> Result<State, PrimaryError> {
@@ -166,12 +175,14 @@ fn require_primary(state: &State) -> Result<(), PrimaryError> {
             switchover.to
         )));
     }
+
     if let Some(promoted) = state.cluster().superseded_by() {
         return Err(refused(format!(
             "`{promoted}` was promoted and has replaced this primary; reattach with a federation token from \
              `{promoted}`, as described in docs/runbooks/reattach.md"
         )));
     }
+
     match state.cluster().primary() {
         Some(primary) => Err(refused(format!("this datacenter is a secondary; the primary is `{primary}`"))),
         None if state.cluster().identity().is_none() => {
@@ -187,29 +198,34 @@ pub async fn sign_issuer(
     log: &dyn Log,
     signer: &dyn IssuerSigner,
     datacenter: &Name,
-    asked: IssuerSigningRequest,
+    request: IssuerSigningRequest,
 ) -> Result<Der, PrimaryError> {
     let state = confirmed_primary_state(log).await?;
     if state.federation().datacenter(datacenter).is_none() {
         return Err(refused(format!("the datacenter `{datacenter}` is not a member of this federation")));
     }
-    let csr = VerifiedIssuerCsr::verify(asked.csr.as_bytes(), &CsrLimits::default());
+
+    let csr = VerifiedIssuerCsr::verify(request.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| refused(error.to_string()))?;
     let cluster = state
         .cluster()
         .identity()
         .ok_or_else(|| PrimaryError::Unavailable("this datacenter is not bootstrapped".into()))?;
     if *csr.trust_domain() != cluster.trust_domain {
-        let (asked, own) = (csr.trust_domain(), &cluster.trust_domain);
+        let requested = csr.trust_domain();
+        let own = &cluster.trust_domain;
         return Err(refused(format!(
-            "the CSR is for trust domain `{asked}`, but the primary's trust domain is `{own}`"
+            "the CSR is for trust domain `{requested}`, but the primary's trust domain is `{own}`"
         )));
     }
-    if let Some(answer) = existing_issuer_response(&state, datacenter, &asked, &csr) {
-        return answer;
+
+    if let Some(response) = existing_issuer_response(&state, datacenter, &request, &csr) {
+        return response;
     }
-    if !state.federation().has_reported_server(datacenter, asked.node) {
-        let (name, node) = (&asked.node_name, asked.node);
+
+    if !state.federation().has_reported_server(datacenter, request.node) {
+        let name = &request.node_name;
+        let node = request.node;
         return Err(match state.federation().servers_of(datacenter) {
             Some(servers) if servers.is_removed(node) => {
                 refused(format!("server {name} ({node}) has been removed from datacenter `{datacenter}`"))
@@ -221,32 +237,36 @@ pub async fn sign_issuer(
     }
     state
         .revocation()
-        .check_may_have_issuer(datacenter, asked.node)
+        .check_may_have_issuer(datacenter, request.node)
         .map_err(|rejection| refused(rejection.to_string()))?;
-    let root = state.roots().mesh().find(&asked.root).cloned();
-    let root = root.ok_or_else(|| refused(format!("there is no root {} in the trust bundle", asked.root)))?;
+
+    let root = state.roots().mesh().find(&request.root).cloned();
+    let root = root.ok_or_else(|| refused(format!("there is no root {} in the trust bundle", request.root)))?;
     if root.phase == RootPhase::Retired {
         return Err(refused(format!(
             "root {} is retired and can no longer sign issuers (intermediate CAs)",
-            asked.root
+            request.root
         )));
     }
+
     let (now, ttl) =
         state.cluster().clock().ca_validity(log.cluster_time(), state.roots().ca_config().config.intermediate_ttl);
     let key = csr.public_key().id;
     let to_sign =
-        IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: asked.node_name.clone(), now, ttl };
+        IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: request.node_name.clone(), now, ttl };
     let signed = signer.sign(&root, to_sign).await.map_err(PrimaryError::Unavailable)?;
+
     let issuer = RemoteIssuer {
         id: key,
         datacenter: datacenter.clone(),
-        node: asked.node,
-        root: asked.root,
+        node: request.node,
+        root: request.root,
         certificate: signed.der.clone(),
         not_before: signed.facts.not_before,
         not_after: signed.facts.not_after,
         created: Revision(0),
     };
+
     match log.propose(Command::RecordRemoteIssuer(Box::new(issuer)), RECORD_TIMEOUT).await?.into_result() {
         Ok(Outcome::Done) => Ok(signed.der),
         Ok(other) => Err(PrimaryError::Unavailable(format!(
@@ -256,7 +276,7 @@ pub async fn sign_issuer(
         // Another server has concurrently signed an issuer for the same key.
         Err(Rejection::AlreadyExists { what }) => {
             let state = confirmed_primary_state(log).await?;
-            existing_issuer_response(&state, datacenter, &asked, &csr)
+            existing_issuer_response(&state, datacenter, &request, &csr)
                 .unwrap_or_else(|| Err(refused(format!("{what} already exists"))))
         }
         Err(rejection @ (Rejection::Halted | Rejection::LimitReached { .. })) => {
@@ -270,18 +290,18 @@ pub async fn sign_issuer(
 fn existing_issuer_response(
     state: &State,
     datacenter: &Name,
-    asked: &IssuerSigningRequest,
+    request: &IssuerSigningRequest,
     csr: &VerifiedIssuerCsr,
 ) -> Option<Result<Der, PrimaryError>> {
-    let found = state.issuance().remote_issuer(&csr.public_key().id)?;
-    let is_same = found.datacenter == *datacenter && found.node == asked.node && found.root == asked.root;
-    Some(match is_same {
-        true => Ok(found.certificate.clone()),
-        false => Err(refused(format!(
-            "the key {} is already used by an issuer of another server or under another root",
-            found.id
-        ))),
-    })
+    let existing = state.issuance().remote_issuer(&csr.public_key().id)?;
+    let is_same = existing.datacenter == *datacenter && existing.node == request.node && existing.root == request.root;
+    if is_same {
+        return Some(Ok(existing.certificate.clone()));
+    }
+
+    let reason =
+        format!("the key {} is already used by an issuer of another server or under another root", existing.id);
+    Some(Err(refused(reason)))
 }
 
 #[cfg(test)]

@@ -142,55 +142,55 @@ struct Stream {
 #[derive(Debug, Default)]
 struct PendingIssuer {
     /// The revision of the issuer request that is being signed by the primary or committed locally.
-    asked: Option<Revision>,
+    in_flight: Option<Revision>,
     retry: Retry,
 }
 
 /// The state of a report that is sent to the primary whenever its content changes.
 #[derive(Debug)]
 struct ReportSender<T> {
-    is_under_way: bool,
+    is_in_flight: bool,
     /// The last report that was sent successfully, and when.
-    told: Option<(T, Instant)>,
+    last_sent: Option<(T, Instant)>,
     retry: Retry,
 }
 
 impl<T> Default for ReportSender<T> {
     fn default() -> Self {
-        Self { is_under_way: false, told: None, retry: Retry::default() }
+        Self { is_in_flight: false, last_sent: None, retry: Retry::default() }
     }
 }
 
 impl<T> ReportSender<T> {
     /// Returns whether to send the report to the primary now, and marks it as in flight if so. Otherwise schedules a
-    /// wakeup. The `again` callback receives the last report and its send time, and returns when to resend, or `None`
-    /// to send immediately.
+    /// wakeup. The `resend_at` callback receives the last report and its send time, and returns when to resend, or
+    /// `None` to send immediately.
     fn is_due(
         &mut self,
         now: Instant,
-        verdict: &mut MachineOutput,
-        again: impl FnOnce(&T, Instant) -> Option<Instant>,
+        output: &mut MachineOutput,
+        resend_at: impl FnOnce(&T, Instant) -> Option<Instant>,
     ) -> bool {
-        if self.is_under_way {
+        if self.is_in_flight {
             return false;
         }
-        let again = self.told.as_ref().and_then(|(told, at)| again(told, *at)).filter(|again| *again > now);
-        if let Some(again) = again {
-            wake(verdict, again);
+        let next_send_at = self.last_sent.as_ref().and_then(|(report, sent_at)| resend_at(report, *sent_at));
+        if let Some(at) = next_send_at.filter(|at| *at > now) {
+            wake(output, at);
         } else if self.retry.is_due(now) {
-            self.is_under_way = true;
+            self.is_in_flight = true;
         } else if let Some(at) = self.retry.at {
-            wake(verdict, at);
+            wake(output, at);
         }
-        self.is_under_way
+        self.is_in_flight
     }
 
     /// Records the result of sending a report. Returns the error message if it failed.
-    fn record_result(&mut self, now: Instant, told: T, result: Result<(), WanError>) -> Option<String> {
-        self.is_under_way = false;
+    fn record_result(&mut self, now: Instant, report: T, result: Result<(), WanError>) -> Option<String> {
+        self.is_in_flight = false;
         match result {
             Ok(()) => {
-                self.told = Some((told, now));
+                self.last_sent = Some((report, now));
                 self.retry = Retry::default();
                 None
             }
@@ -208,7 +208,7 @@ pub struct SecondaryMachine {
     streams: BTreeMap<Table, Stream>,
     signing: BTreeMap<NodeId, PendingIssuer>,
     announcing: ReportSender<Announcement>,
-    standing: ReportSender<RotationProgress>,
+    progress_report: ReportSender<RotationProgress>,
     presence: Presence,
     /// The cluster time of the latest observation.
     cluster_time: Timestamp,
@@ -231,49 +231,58 @@ impl SecondaryMachine {
     }
 
     /// Handles an input and returns the resulting actions.
-    pub fn handle_input(&mut self, state: &State, log_time: Timestamp, now: Instant, input: Input) -> MachineOutput {
+    pub fn handle_input(
+        &mut self,
+        state: &State,
+        cluster_time: Timestamp,
+        now: Instant,
+        input: Input,
+    ) -> MachineOutput {
         let mut actions = self.check_level_change(state);
         actions.extend(self.check_activation_change(state));
+
         match input {
-            Input::Received(table, heard) => actions.extend(self.on_message(state, now, table, heard)),
+            Input::Received(table, message) => actions.extend(self.on_message(state, now, table, message)),
             Input::DigestMismatch(table, cursor) => actions.extend(self.start_resync(state, table, cursor)),
             Input::StreamClosed(table, reason) => self.on_stream_closed(now, table, reason),
             Input::UpdateCommitted(table, result) => actions.push(self.on_update_committed(now, table, result)),
             Input::Signed(node, revision, result) => {
-                actions.extend(self.on_issuer_signed(state, log_time, now, node, revision, result));
+                actions.extend(self.on_issuer_signed(state, cluster_time, now, node, revision, result));
             }
             Input::Recorded(node, result) => self.on_issuer_recorded(now, node, result),
-            Input::Announced(told, result) => {
-                self.status.unannounced = self.announcing.record_result(now, told, result)
+            Input::Announced(report, result) => {
+                self.status.unannounced = self.announcing.record_result(now, report, result)
             }
-            Input::StatusReported(told, result) => {
-                self.status.report_error = self.standing.record_result(now, told, result)
+            Input::StatusReported(report, result) => {
+                self.status.report_error = self.progress_report.record_result(now, report, result)
             }
         }
-        let mut verdict = self.poll(state, now);
-        actions.append(&mut verdict.actions);
-        MachineOutput { actions, wake_at: verdict.wake_at }
+
+        let mut output = self.poll(state, now);
+        actions.append(&mut output.actions);
+        MachineOutput { actions, wake_at: output.wake_at }
     }
 
     /// Returns the actions that are due for the current state and time.
     pub fn poll(&mut self, state: &State, now: Instant) -> MachineOutput {
-        let mut verdict = MachineOutput { actions: self.check_level_change(state), wake_at: None };
-        verdict.actions.extend(self.check_activation_change(state));
+        let mut output = MachineOutput { actions: self.check_level_change(state), wake_at: None };
+        output.actions.extend(self.check_activation_change(state));
         if primary(state).is_none() {
-            return verdict;
+            return output;
         }
+
         for table in Table::ALL {
-            self.poll_stream(state, now, table, &mut verdict);
+            self.poll_stream(state, now, table, &mut output);
         }
-        self.poll_announcement(state, now, &mut verdict);
-        self.poll_issuer_requests(state, now, &mut verdict);
+        self.poll_announcement(state, now, &mut output);
+        self.poll_issuer_requests(state, now, &mut output);
 
         let progress = Waits::new(state, self.cluster_time.max(state.now()), &self.presence).progress_report();
         if progress.roots.len() > 1 && progress.roots.iter().any(|root| !root.is_acknowledged) {
-            wake(&mut verdict, now + DEADLINE_CHECK_INTERVAL);
+            wake(&mut output, now + DEADLINE_CHECK_INTERVAL);
         }
-        self.poll_status_report(progress, now, &mut verdict);
-        verdict
+        self.poll_status_report(progress, now, &mut output);
+        output
     }
 
     /// Closes all streams after the feature level is raised. They reopen at the cursors that `State::apply` has reset,
@@ -283,6 +292,7 @@ impl SecondaryMachine {
         if std::mem::replace(&mut self.level, level) == level {
             return Vec::new();
         }
+
         let open =
             self.streams.iter_mut().filter_map(|(table, stream)| stream.since.take().map(|_| Action::Close(*table)));
         open.collect()
@@ -298,18 +308,21 @@ impl SecondaryMachine {
         if before == activation || before == 0 {
             return None;
         }
+
         let stream = self.streams.get_mut(&Table::Ca)?;
         stream.since.take().map(|_| Action::Close(Table::Ca))
     }
 
-    fn poll_stream(&mut self, state: &State, now: Instant, table: Table, verdict: &mut MachineOutput) {
+    fn poll_stream(&mut self, state: &State, now: Instant, table: Table, output: &mut MachineOutput) {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
+
         if let Some(since) = stream.since {
-            let silent_since = status.last_contact.map_or(since, |heard| heard.max(since));
+            let silent_since = status.last_contact.map_or(since, |last_contact| last_contact.max(since));
             if now < silent_since + STREAM_IDLE_TIMEOUT {
-                return wake(verdict, silent_since + STREAM_IDLE_TIMEOUT);
+                return wake(output, silent_since + STREAM_IDLE_TIMEOUT);
             }
+
             stream.since = None;
             stream.retry.failed(now);
             status.is_open = false;
@@ -317,9 +330,10 @@ impl SecondaryMachine {
                 "no message was received from the primary for {} s",
                 STREAM_IDLE_TIMEOUT.as_secs()
             )));
-            verdict.actions.push(Action::AvoidServer(table));
-            verdict.actions.push(Action::Close(table));
+            output.actions.push(Action::AvoidServer(table));
+            output.actions.push(Action::Close(table));
         }
+
         if stream.retry.is_due(now) {
             stream.since = Some(now);
             // Always fetch these tables in full: each fits in one message and has no digest. A primary that was
@@ -327,47 +341,56 @@ impl SecondaryMachine {
             let is_read_in_full = matches!(table, Table::Ca | Table::Datacenters | Table::RevokedIssuers);
             let from =
                 if is_read_in_full { Cursor::default() } else { state.federation().replication_progress(table).cursor };
-            verdict.actions.push(Action::Open(table, from));
-            wake(verdict, now + STREAM_IDLE_TIMEOUT);
+            output.actions.push(Action::Open(table, from));
+            wake(output, now + STREAM_IDLE_TIMEOUT);
         } else if let Some(at) = stream.retry.at {
-            wake(verdict, at);
+            wake(output, at);
         }
     }
 
-    fn on_message(&mut self, state: &State, now: Instant, table: Table, heard: ReplicationMessage) -> Option<Action> {
+    fn on_message(&mut self, state: &State, now: Instant, table: Table, message: ReplicationMessage) -> Option<Action> {
         // Ignore messages from a stream that has since been closed.
         self.streams.get(&table)?.since?;
-        let heard = self.without_refused_roots(state, heard);
+        let message = self.without_refused_roots(state, message);
+
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
-        (status.is_open, status.last_contact, status.primary_revision) = (true, Some(now), heard.primary_revision);
-        status.lag = if heard.is_all { 0 } else { heard.primary_revision.0.saturating_sub(heard.to.revision.0) };
+        status.is_open = true;
+        status.last_contact = Some(now);
+        status.primary_revision = message.primary_revision;
+        status.lag = if message.is_all { 0 } else { message.primary_revision.0.saturating_sub(message.to.revision.0) };
+
         let progress = state.federation().replication_progress(table);
-        let is_news = heard.change != Change::Nothing || heard.to != progress.cursor;
+        let has_changed = message.change != Change::Nothing || message.to != progress.cursor;
         let is_due = state.now().since(progress.last_contact) >= SYNC_RECORD_INTERVAL;
-        if !is_news && !is_due && progress.last_contact != Timestamp::EPOCH {
+        if !has_changed && !is_due && progress.last_contact != Timestamp::EPOCH {
             stream.retry = Retry::default();
             status.last_error = None;
             return Some(Action::Continue(table));
         }
-        if is_first_resync_page(&heard.change) {
+
+        if is_first_resync_page(&message.change) {
             let revision = progress.cursor.revision;
             tracing::info!(%table, %revision, "starting a full resync of a table from the primary");
         }
+
         let primary = primary(state)?.cluster;
-        let ReplicationMessage { change, to, is_all, .. } = heard;
-        let followed = ReplicationUpdate { primary, table, from: progress.cursor, to, change, is_all };
-        Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(followed))))
+        let ReplicationMessage { change, to, is_all, .. } = message;
+        let update = ReplicationUpdate { primary, table, from: progress.cursor, to, change, is_all };
+        Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(update))))
     }
 
     /// Removes rejected roots from a message but keeps the halt flag and the tainted roots, so that a global halt still
     /// applies here.
-    fn without_refused_roots(&mut self, state: &State, heard: ReplicationMessage) -> ReplicationMessage {
-        let (Change::CaAndSwitches(ca, switches) | Change::CaAndSettings(ca, switches, _)) = &heard.change else {
-            return heard;
+    fn without_refused_roots(&mut self, state: &State, message: ReplicationMessage) -> ReplicationMessage {
+        let (Change::CaAndSwitches(ca, controls) | Change::CaAndSettings(ca, controls, _)) = &message.change else {
+            return message;
         };
+
         let refused = state.roots().root_refusal(state.cluster(), ca);
-        let alone = refused.is_some().then(|| state.roots().switches_only_change(state.cluster(), ca, switches));
+        let controls_only =
+            refused.is_some().then(|| state.roots().switches_only_change(state.cluster(), ca, controls));
+
         if refused != self.status.refused_roots {
             if let Some(refused) = &refused {
                 tracing::error!(reason = %refused.reason, "this secondary rejected the primary's root certificates; \
@@ -375,9 +398,10 @@ impl SecondaryMachine {
             }
             self.status.refused_roots = refused;
         }
-        match alone {
-            Some(change) => ReplicationMessage { change, ..heard },
-            None => heard,
+
+        match controls_only {
+            Some(change) => ReplicationMessage { change, ..message },
+            None => message,
         }
     }
 
@@ -386,24 +410,29 @@ impl SecondaryMachine {
         let stream = self.streams.entry(table).or_default();
         stream.since?;
         stream.is_resyncing = true;
-        let trouble = format!(
+
+        let error = format!(
             "the local replica did not match the primary at revision {}; starting a full resync",
             from.revision
         );
-        tracing::error!(%table, "{trouble}");
-        self.status.streams.entry(table).or_default().last_error = Some(StreamError::Other(trouble));
-        let (primary, to, change) = (primary(state)?.cluster, Cursor::default(), Change::Nothing);
-        let followed = ReplicationUpdate { primary, table, from, to, change, is_all: false };
-        Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(followed))))
+        tracing::error!(%table, "{error}");
+        self.status.streams.entry(table).or_default().last_error = Some(StreamError::Other(error));
+        let primary = primary(state)?.cluster;
+        let update =
+            ReplicationUpdate { primary, table, from, to: Cursor::default(), change: Change::Nothing, is_all: false };
+        Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(update))))
     }
 
     fn on_update_committed(&mut self, now: Instant, table: Table, result: Result<(), String>) -> Action {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
         let is_resyncing = std::mem::take(&mut stream.is_resyncing);
+
         match result {
             Ok(()) if is_resyncing => {
-                (stream.since, stream.retry, status.is_open) = (None, Retry::default(), false);
+                stream.since = None;
+                stream.retry = Retry::default();
+                status.is_open = false;
                 Action::Close(table)
             }
             Ok(()) => {
@@ -427,35 +456,40 @@ impl SecondaryMachine {
         if stream.since.take().is_some() {
             stream.retry.failed(now);
             let status = self.status.streams.entry(table).or_default();
-            (status.is_open, status.last_error) = (false, Some(reason));
+            status.is_open = false;
+            status.last_error = Some(reason);
         }
     }
 
     /// Sends the pending issuer requests to the primary. They wait while a report of this datacenter's server list is
     /// in flight, because the primary signs only for servers in that list.
-    fn poll_issuer_requests(&mut self, state: &State, now: Instant, verdict: &mut MachineOutput) {
+    fn poll_issuer_requests(&mut self, state: &State, now: Instant, output: &mut MachineOutput) {
         let requests = requested_issuers(state);
         self.signing.retain(|node, signing| {
-            signing.asked.is_some() || requests.iter().any(|request| request.member.node == *node)
+            signing.in_flight.is_some() || requests.iter().any(|request| request.member.node == *node)
         });
         self.status.unsigned.retain(|node, _| requests.iter().any(|request| request.member.node == *node));
+
         for SignIssuer { member, request, root } in requests {
             let signing = self.signing.entry(member.node).or_default();
-            if signing.asked.is_some() || self.announcing.is_under_way {
+            if signing.in_flight.is_some() || self.announcing.is_in_flight {
                 continue;
             }
             if !signing.retry.is_due(now) {
                 if let Some(at) = signing.retry.at {
-                    wake(verdict, at);
+                    wake(output, at);
                 }
                 continue;
             }
-            signing.asked = Some(request.revision);
-            let (node, node_name, csr) = (member.node, member.name.clone(), request.csr.clone());
-            verdict.actions.push(Action::Sign(
-                request.revision,
-                IssuerSigningRequest { node, node_name, root: root.material.id, csr },
-            ));
+
+            signing.in_flight = Some(request.revision);
+            let signing_request = IssuerSigningRequest {
+                node: member.node,
+                node_name: member.name.clone(),
+                root: root.material.id,
+                csr: request.csr.clone(),
+            };
+            output.actions.push(Action::Sign(request.revision, signing_request));
         }
     }
 
@@ -464,7 +498,7 @@ impl SecondaryMachine {
     fn on_issuer_signed(
         &mut self,
         state: &State,
-        log_time: Timestamp,
+        cluster_time: Timestamp,
         now: Instant,
         node: NodeId,
         revision: Revision,
@@ -472,18 +506,20 @@ impl SecondaryMachine {
     ) -> Option<Action> {
         let signing = self.signing.entry(node).or_default();
         if result.as_ref().is_err_and(|error| signing.retry.is_throttled(error)) {
-            signing.asked = None;
+            signing.in_flight = None;
             signing.retry.failed(now);
             return None;
         }
+
         let verified = result.map_err(|error| error.to_string()).and_then(|certificate| {
             let request = requested_issuers(state).into_iter().find(|request| request.member.node == node);
             let request = request.filter(|request| request.request.revision == revision);
             let request = request.ok_or_else(|| {
                 "the request for an issuer certificate has been superseded by a newer request".to_owned()
             })?;
-            verify(state, log_time, &request, certificate)
+            verify(state, cluster_time, &request, certificate)
         });
+
         match verified {
             Ok(signed) => Some(Action::Record(node, Command::RecordIssuer(signed))),
             Err(reason) => {
@@ -505,8 +541,9 @@ impl SecondaryMachine {
 
     fn on_issuer_failed(&mut self, now: Instant, node: NodeId, reason: String) {
         let signing = self.signing.entry(node).or_default();
-        signing.asked = None;
+        signing.in_flight = None;
         signing.retry.failed(now);
+
         if self.status.unsigned.get(&node) != Some(&reason) {
             tracing::warn!(%node, %reason, "failed to obtain an issuer certificate from the primary datacenter; \
                 retrying");
@@ -514,9 +551,9 @@ impl SecondaryMachine {
         self.status.unsigned.insert(node, reason);
     }
 
-    fn poll_announcement(&mut self, state: &State, now: Instant, verdict: &mut MachineOutput) {
+    fn poll_announcement(&mut self, state: &State, now: Instant, output: &mut MachineOutput) {
         let Some(own) = state.own_datacenter() else { return };
-        let to_tell = Announcement {
+        let announcement = Announcement {
             facts: DatacenterInfo::from(own),
             servers: state.cluster().own_servers(),
             reads: state.cluster().feature_level(),
@@ -525,21 +562,23 @@ impl SecondaryMachine {
             refresh_hint: state.roots().longest_refresh_hint(),
             revoked_servers_without_ca_key: state.revoked_servers_without_ca_key(),
         };
-        if self.announcing.is_due(now, verdict, |told, at| (*told == to_tell).then(|| at + ANNOUNCE_INTERVAL)) {
-            verdict.actions.push(Action::Announce(to_tell));
+
+        if self.announcing.is_due(now, output, |sent, at| (*sent == announcement).then(|| at + ANNOUNCE_INTERVAL)) {
+            output.actions.push(Action::Announce(announcement));
         }
     }
 
     /// Reports the rotation status. Changes that a rotation waits for are sent immediately, changed leaf counts are
     /// rate limited, and an unchanged status is resent as a heartbeat.
-    fn poll_status_report(&mut self, standing: RotationProgress, now: Instant, verdict: &mut MachineOutput) {
-        let again = |told: &RotationProgress, at: Instant| match told {
-            told if told.differs_significantly(&standing) => None,
-            told if *told == standing => Some(at + PROGRESS_REPORT_INTERVAL),
+    fn poll_status_report(&mut self, progress: RotationProgress, now: Instant, output: &mut MachineOutput) {
+        let resend_at = |sent: &RotationProgress, at: Instant| match sent {
+            sent if sent.differs_significantly(&progress) => None,
+            sent if *sent == progress => Some(at + PROGRESS_REPORT_INTERVAL),
             _ => Some(at + COUNTS_REPORT_INTERVAL),
         };
-        if self.standing.is_due(now, verdict, again) {
-            verdict.actions.push(Action::ReportStatus(standing));
+
+        if self.progress_report.is_due(now, output, resend_at) {
+            output.actions.push(Action::ReportStatus(progress));
         }
     }
 }
@@ -556,29 +595,39 @@ const fn is_first_resync_page(change: &Change) -> bool {
     }
 }
 
-fn wake(verdict: &mut MachineOutput, at: Instant) {
-    verdict.wake_at = Some(verdict.wake_at.map_or(at, |other| other.min(at)));
+fn wake(output: &mut MachineOutput, at: Instant) {
+    output.wake_at = Some(output.wake_at.map_or(at, |other| other.min(at)));
 }
 
 fn primary(state: &State) -> Option<&Datacenter> {
     state.federation().datacenter(state.cluster().primary()?).map(|primary| &**primary)
 }
 
-fn verify(state: &State, log_time: Timestamp, request: &SignIssuer, certificate: Der) -> Result<SignedIssuer, String> {
-    let wrong = |error: &dyn std::error::Error| format!("the issuer certificate from the primary is refused: {error}");
+fn verify(
+    state: &State,
+    cluster_time: Timestamp,
+    request: &SignIssuer,
+    certificate: Der,
+) -> Result<SignedIssuer, String> {
+    let describe =
+        |error: &dyn std::error::Error| format!("the issuer certificate from the primary is refused: {error}");
     let cluster = state.cluster().identity().ok_or_else(|| "this datacenter is not bootstrapped".to_owned())?;
     let csr = VerifiedIssuerCsr::verify(request.request.csr.as_bytes(), &CsrLimits::default());
     let csr = csr.map_err(|error| format!("the local issuer CSR cannot be read: {error}"))?;
-    let root = CertificateFacts::read(request.root.material.certificate.as_bytes()).map_err(|error| wrong(&error))?;
+    let root =
+        CertificateFacts::read(request.root.material.certificate.as_bytes()).map_err(|error| describe(&error))?;
+
     let check = |at| check_issuer(certificate.as_bytes(), csr.public_key(), &root, &cluster.trust_domain, at);
-    let facts = check(log_time).map_err(|error| match check(state.cluster().clock().to_wall_time(log_time)) {
-        Ok(_) => format!(
-            "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run \
+    let facts =
+        check(cluster_time).map_err(|error| match check(state.cluster().clock().to_wall_time(cluster_time)) {
+            Ok(_) => format!(
+                "{}. The certificate is valid according to the servers' clocks, but cluster time is ahead of them; run \
              `carrack clock set-back` in this datacenter",
-            wrong(&error)
-        ),
-        Err(_) => wrong(&error),
-    })?;
+                describe(&error)
+            ),
+            Err(_) => describe(&error),
+        })?;
+
     Ok(SignedIssuer {
         node: request.member.node,
         expected: request.request.revision,

@@ -49,25 +49,27 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch
     let mut driver =
         Driver { log: log.clone(), primary, inputs, work: JoinSet::new(), streams: BTreeMap::new(), next_stream: 0 };
     let mut machine = SecondaryMachine::default();
+
     loop {
         let state = log.state();
         machine.observe(log.absent_servers(), log.cluster_time());
-        let verdict = machine.poll(&state, Instant::now());
-        let mut wake_at = driver.perform(&state, verdict);
+        let output = machine.poll(&state, Instant::now());
+        let mut wake_at = driver.perform(&state, output);
         publish(&status, &machine);
+
         loop {
             let deadline = wake_at.unwrap_or_else(|| Instant::now() + RECHECK_INTERVAL);
-            let seen = WATCHED.iter().map(|key| (*key, state.modified(key))).collect();
+            let revisions = WATCHED.iter().map(|key| (*key, state.modified(key))).collect();
             tokio::select! {
                 Some(input) = received.recv() => {
                     let Some(input) = driver.filter_stale(input) else { continue };
                     let state = log.state();
                     machine.observe(log.absent_servers(), log.cluster_time());
-                    let verdict = machine.handle_input(&state, log.cluster_time(), Instant::now(), input);
-                    wake_at = driver.perform(&state, verdict);
+                    let output = machine.handle_input(&state, log.cluster_time(), Instant::now(), input);
+                    wake_at = driver.perform(&state, output);
                     publish(&status, &machine);
                 }
-                () = log.changed(seen, deadline) => break,
+                () = log.changed(revisions, deadline) => break,
                 // Reap finished tasks.
                 Some(_) = driver.work.join_next() => {}
             }
@@ -76,10 +78,10 @@ pub async fn run(log: Arc<dyn Log>, primary: Arc<dyn PrimaryPort>, status: watch
 }
 
 fn publish(status: &watch::Sender<SecondaryStatus>, machine: &SecondaryMachine) {
-    status.send_if_modified(|shown| {
-        let is_new = shown != machine.status();
+    status.send_if_modified(|published| {
+        let is_new = published != machine.status();
         if is_new {
-            shown.clone_from(machine.status());
+            published.clone_from(machine.status());
         }
         is_new
     });
@@ -111,42 +113,44 @@ struct Driver {
 
 impl Driver {
     /// Returns the state machine input, or `None` if it comes from a replication stream that has since been closed.
-    fn filter_stale(&self, arrived: TaggedInput) -> Option<Input> {
-        let is_current = arrived
+    fn filter_stale(&self, tagged: TaggedInput) -> Option<Input> {
+        let is_current = tagged
             .stream
             .is_none_or(|(table, number)| self.streams.get(&table).is_some_and(|stream| stream.number == number));
-        is_current.then_some(arrived.input)
+        is_current.then_some(tagged.input)
     }
 
-    fn perform(&mut self, state: &State, verdict: MachineOutput) -> Option<Instant> {
-        for action in verdict.actions {
+    fn perform(&mut self, state: &State, output: MachineOutput) -> Option<Instant> {
+        for action in output.actions {
             match action {
                 Action::Open(table, from) => self.open(state, table, from),
                 Action::Close(table) => self.close(table),
                 Action::AvoidServer(table) => self.avoid_server(state, table),
                 Action::Continue(table) => self.proceed(table),
                 Action::CommitUpdate(table, command) => self.commit_update(table, command),
-                Action::Sign(revision, asked) => self.sign(state, revision, asked),
+                Action::Sign(revision, request) => self.sign(state, revision, request),
                 Action::Record(node, command) => self.record(node, command),
-                Action::Announce(told) => {
-                    let Some(known) = known_primary(state) else { continue };
+                Action::Announce(announcement) => {
+                    let Some(datacenter) = known_primary(state) else { continue };
                     let primary = self.primary.clone();
                     self.spawn(None, async move {
-                        let result = primary.announce(&known, told.clone()).await;
-                        Input::Announced(told, result)
+                        let result = primary.announce(&datacenter, announcement.clone()).await;
+                        Input::Announced(announcement, result)
                     });
                 }
-                Action::ReportStatus(standing) => {
-                    let Some(known) = known_primary(state) else { continue };
-                    let (primary, proxies) = (self.primary.clone(), state.own_proxy_report());
+                Action::ReportStatus(progress) => {
+                    let Some(datacenter) = known_primary(state) else { continue };
+                    let primary = self.primary.clone();
+                    let proxies = state.own_proxy_report();
                     self.spawn(None, async move {
-                        let result = primary.report_rotation_status(&known, standing.clone(), proxies).await;
-                        Input::StatusReported(standing, result)
+                        let result = primary.report_rotation_status(&datacenter, progress.clone(), proxies).await;
+                        Input::StatusReported(progress, result)
                     });
                 }
             }
         }
-        verdict.wake_at
+
+        output.wake_at
     }
 
     fn spawn(&mut self, stream: Option<(Table, u64)>, work: impl Future<Output = Input> + Send + 'static) {
@@ -160,9 +164,11 @@ impl Driver {
 
     fn open(&mut self, state: &State, table: Table, from: Cursor) {
         self.close(table);
-        let Some(known) = known_primary(state) else { return };
+        let Some(datacenter) = known_primary(state) else { return };
+
         self.next_stream += 1;
-        let (number, reads) = (self.next_stream, state.cluster().feature_level());
+        let number = self.next_stream;
+        let reads = state.cluster().feature_level();
         let (proceed, proceeds) = mpsc::channel(1);
         let server = Arc::new(OnceLock::new());
         let reader = StreamReader {
@@ -173,16 +179,17 @@ impl Driver {
             server: server.clone(),
             log: self.log.clone(),
         };
+
         let primary = self.primary.clone();
-        let reader = self.work.spawn(async move { reader.read(&*primary, &known, from, reads).await });
+        let reader = self.work.spawn(async move { reader.read(&*primary, &datacenter, from, reads).await });
         self.streams.insert(table, OpenStream { number, proceed, reader, server });
     }
 
     fn avoid_server(&self, state: &State, table: Table) {
         let server = self.streams.get(&table).and_then(|stream| stream.server.get());
         // If the stream never opened, the client that was opening it switches servers on its own.
-        if let (Some(known), Some(server)) = (known_primary(state), server) {
-            self.primary.avoid_server(&known, server);
+        if let (Some(datacenter), Some(server)) = (known_primary(state), server) {
+            self.primary.avoid_server(&datacenter, server);
         }
     }
 
@@ -202,8 +209,9 @@ impl Driver {
     }
 
     fn commit_update(&mut self, table: Table, command: Command) {
-        let (log, number) = (self.log.clone(), self.streams.get(&table).map(|stream| (table, stream.number)));
-        self.spawn(number, async move { Input::UpdateCommitted(table, propose(&*log, command).await) });
+        let log = self.log.clone();
+        let tag = self.streams.get(&table).map(|stream| (table, stream.number));
+        self.spawn(tag, async move { Input::UpdateCommitted(table, propose(&*log, command).await) });
     }
 
     fn record(&mut self, node: NodeId, command: Command) {
@@ -211,11 +219,12 @@ impl Driver {
         self.spawn(None, async move { Input::Recorded(node, propose(&*log, command).await) });
     }
 
-    fn sign(&mut self, state: &State, revision: Revision, asked: IssuerSigningRequest) {
-        let Some(known) = known_primary(state) else { return };
-        let (primary, node) = (self.primary.clone(), asked.node);
+    fn sign(&mut self, state: &State, revision: Revision, request: IssuerSigningRequest) {
+        let Some(datacenter) = known_primary(state) else { return };
+        let primary = self.primary.clone();
+        let node = request.node;
         self.spawn(None, async move {
-            let result = primary.sign_issuer(&known, asked).await;
+            let result = primary.sign_issuer(&datacenter, request).await;
             Input::Signed(node, revision, result)
         });
     }
@@ -240,8 +249,8 @@ struct StreamReader {
 }
 
 impl StreamReader {
-    async fn read(mut self, primary: &dyn PrimaryPort, known: &Datacenter, from: Cursor, reads: FeatureLevel) {
-        let reason = match self.forward_messages(primary, known, from, reads).await {
+    async fn read(mut self, primary: &dyn PrimaryPort, datacenter: &Datacenter, from: Cursor, reads: FeatureLevel) {
+        let reason = match self.forward_messages(primary, datacenter, from, reads).await {
             Ok(()) => StreamError::Other("the primary datacenter closed the replication stream".into()),
             Err(error) => StreamError::Wan(error),
         };
@@ -251,30 +260,35 @@ impl StreamReader {
     async fn forward_messages(
         &mut self,
         primary: &dyn PrimaryPort,
-        known: &Datacenter,
+        datacenter: &Datacenter,
         from: Cursor,
         reads: FeatureLevel,
     ) -> Result<(), WanError> {
-        let ReplicationStream { server, messages: mut heard } =
-            primary.watch_table(known, self.table, from, reads).await?;
+        let ReplicationStream { server, mut messages } =
+            primary.watch_table(datacenter, self.table, from, reads).await?;
         self.server.get_or_init(|| server);
-        while let Some(heard) = heard.next().await {
-            let heard = heard?;
-            let (mut digests, to) = (heard.digests, heard.to);
+
+        while let Some(message) = messages.next().await {
+            let message = message?;
+            let mut digests = message.digests;
+            let to = message.to;
             // Skip the digest of expiring records if the stream started from the beginning, because it has missed
             // nothing. Any remaining difference is due to revocations that a restored primary has lost, and no resync
             // removes those here.
             digests.expiring.take_if(|_| from == Cursor::default());
-            self.send(Input::Received(self.table, heard)).await;
+
+            self.send(Input::Received(self.table, message)).await;
             if self.proceeds.recv().await.is_none() {
                 return Ok(());
             }
+
             if digests != TableDigests::default() && self.has_digest_mismatch(digests, to, reads).await {
                 // The state machine closes this stream and reopens it from the beginning.
                 self.send(Input::DigestMismatch(self.table, to)).await;
                 self.proceeds.recv().await;
             }
         }
+
         Ok(())
     }
 
@@ -284,11 +298,13 @@ impl StreamReader {
         if state.federation().replication_progress(self.table).cursor != to {
             return false;
         }
-        let lasting = digests.permanent.map(|digest| (None, digest));
-        let ending =
+
+        let permanent = digests.permanent.map(|digest| (None, digest));
+        let expiring =
             digests.expiring.filter(|(after, _)| state.now() < *after).map(|(after, digest)| (Some(after), digest));
-        for (ending_after, digest) in lasting.into_iter().chain(ending) {
-            if self.log.digest(state.clone(), self.table, reads, ending_after).await.is_some_and(|own| own != digest) {
+        for (expiring_after, digest) in permanent.into_iter().chain(expiring) {
+            if self.log.digest(state.clone(), self.table, reads, expiring_after).await.is_some_and(|own| own != digest)
+            {
                 return true;
             }
         }

@@ -38,22 +38,25 @@ pub struct FencingRound {
 /// Sends a notice to every lost server that may still return.
 pub async fn fence_lost_servers(port: &dyn FencePort, state: &State) -> FencingRound {
     let mut attempts = Vec::new();
-    for takeover in state.recovery().takeovers().filter(|it| must_fence(state, it)) {
+    for takeover in state.recovery().takeovers().filter(|takeover| must_fence(state, takeover)) {
         attempts.push(async move {
             let is_free =
                 |address: &&String| state.cluster().members().all(|member| member.addresses.grpc != **address);
             let recorded = fence_all(port, &takeover.lost, takeover.addresses.iter().filter(is_free).collect());
+
             // The lost servers may have moved since their addresses were recorded, for example in an earlier recovery.
             let moved = async {
                 let configured = port.configured_addresses(&takeover.lost).await;
-                let others = configured.iter().filter(is_free).filter(|it| !takeover.addresses.contains(it));
+                let others = configured.iter().filter(is_free).filter(|address| !takeover.addresses.contains(address));
                 fence_all(port, &takeover.lost, others.collect()).await
             };
+
             let (recorded, moved) = join(recorded, moved).await;
             [recorded, moved].concat()
         });
     }
-    let is_urgent = state.recovery().takeover().is_some_and(|it| must_fence(state, it));
+
+    let is_urgent = state.recovery().takeover().is_some_and(|takeover| must_fence(state, takeover));
     let next = (!attempts.is_empty()).then_some(if is_urgent { DIAL_INTERVAL } else { REMEMBERED_DIAL_INTERVAL });
     FencingRound { fenced: join_all(attempts).await.concat(), next }
 }
@@ -78,6 +81,7 @@ pub async fn fence_all(port: &dyn FencePort, lost: &LostServers, addresses: BTre
             Some(address.clone())
         });
     }
+
     join_all(attempts).await.into_iter().flatten().collect()
 }
 

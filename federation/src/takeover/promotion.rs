@@ -85,20 +85,26 @@ pub async fn review(port: &dyn RolePort, state: &State, options: ReviewOptions) 
     if is_primary_reachable && !options.is_plan {
         return Err(PromotionError::PrimaryReachable(primary.name.clone()));
     }
+
     Ok(Promotion { root, primary: primary.clone(), is_primary_reachable })
 }
 
 /// Returns the secondaries in `state` that respond and act as a primary.
 pub async fn promoted_secondaries(port: &dyn RolePort, state: &State) -> Vec<Name> {
     // A primary's secondary that has handed back its records replicates from that primary.
-    let may_be_promoted =
-        |it: &Datacenter| state.cluster().primary().is_some() || state.recovery().awaits_handback(&it.name);
+    let may_be_promoted = |datacenter: &Datacenter| {
+        state.cluster().primary().is_some() || state.recovery().awaits_handback(&datacenter.name)
+    };
+
     let mut queries = Vec::new();
-    for other in state.federation().datacenters().filter(|it| !it.is_primary && may_be_promoted(it)) {
+    for other in
+        state.federation().datacenters().filter(|datacenter| !datacenter.is_primary && may_be_promoted(datacenter))
+    {
         queries.push(async move {
             let role = timeout(ROLE_TIMEOUT, port.is_primary(other)).await;
             role.is_ok_and(|role| role == Some(true)).then(|| other.name.clone())
         });
     }
+
     join_all(queries).await.into_iter().flatten().collect()
 }

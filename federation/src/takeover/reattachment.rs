@@ -115,6 +115,7 @@ impl Reattachment<'_> {
             }
             Ok(Err(rejection)) | Err(rejection) => return Ok(ignore_token(&rejection.to_string())),
         }
+
         // An earlier run may have switched already, and then recorded its position in the former primary's log.
         let current = state
             .cluster()
@@ -124,6 +125,7 @@ impl Reattachment<'_> {
         let is_successor = current.is_some_and(|current| current == primary.cluster || Some(current) == replaced);
         let name = primary.name.clone();
         self.commit(Command::Reattach { primary: Box::new(primary), is_successor }).await?;
+
         let roots = state.roots().mesh().bundle().into_iter().map(|root| root.material.id.to_string());
         tracing::warn!(
             primary = %name,
@@ -161,12 +163,14 @@ impl Reattachment<'_> {
     async fn join(&self, state: &State) -> Result<Phase, ReattachError> {
         let own = state.own_datacenter();
         let own = own.ok_or_else(|| ReattachError::Failed("the datacenter is not initialized yet".into()))?;
+
         // Replication shows that the primary admitted this datacenter, and that only the response was lost.
         if state.recovery().is_reattaching() {
             self.port.rejoin(own.into(), state.cluster().feature_level()).await?;
         }
+
         tracing::info!(
-            primary = state.cluster().primary().map(|it| it.as_str()),
+            primary = state.cluster().primary().map(|name| name.as_str()),
             "this datacenter has reattached to the primary"
         );
         Ok(Phase::Finished)
