@@ -37,6 +37,7 @@ impl Directory {
         let path = path.into();
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&path)?;
         let directory = Self { path };
+
         for name in directory.names()? {
             if name.starts_with(prefix) && name.ends_with(UNFINISHED) {
                 directory.remove(&name)?;
@@ -85,6 +86,7 @@ impl Files for Directory {
         let number = NEXT_TEMPORARY_NUMBER.fetch_add(1, Ordering::Relaxed);
         let unfinished = self.path.join(format!("{name}.{number}{UNFINISHED}"));
         let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&unfinished)?;
+
         let new = TemporaryFile {
             directory: self.clone(),
             file,
@@ -166,31 +168,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_is_there_whole_or_not_at_all() {
-        let place = tempfile::tempdir().unwrap();
-        let files = Directory::open(place.path().join("raft")).unwrap();
+    fn file_is_replaced_atomically_and_an_uncommitted_write_is_discarded() {
+        let scratch = tempfile::tempdir().unwrap();
+        let files = Directory::open(scratch.path().join("raft")).unwrap();
         assert_eq!(files.read("a").unwrap(), None);
+
         files.replace("a", b"one").unwrap();
         let mut file = files.create("a").unwrap();
         file.write_all(b"two").unwrap();
         assert_eq!(files.read("a").unwrap().unwrap(), b"one");
         drop(file);
         assert_eq!(files.list().unwrap(), ["a"]);
+
         files.replace("a", b"three").unwrap();
         assert_eq!(files.read("a").unwrap().unwrap(), b"three");
+
         files.remove("a").unwrap();
         files.remove("a").unwrap();
         assert_eq!(files.list().unwrap(), [""; 0]);
     }
 
     #[test]
-    fn only_the_owner_can_read_and_leftovers_go_at_start() {
-        let place = tempfile::tempdir().unwrap();
-        let files = Directory::open(place.path().join("raft")).unwrap();
+    fn files_are_owner_only_and_open_deletes_temporary_files() {
+        let scratch = tempfile::tempdir().unwrap();
+        let files = Directory::open(scratch.path().join("raft")).unwrap();
         files.replace("a", b"secret").unwrap();
         std::mem::forget(files.create("b").unwrap());
+
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         assert_eq!((mode(files.path()), mode(&files.path().join("a"))), (0o700, 0o600));
+
         Directory::open(files.path()).unwrap();
         assert_eq!(fs::read_dir(files.path()).unwrap().count(), 1);
     }

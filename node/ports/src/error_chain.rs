@@ -22,11 +22,13 @@ pub fn describe(error: &(dyn Error + 'static)) -> String {
 
 fn with_causes(mut text: String, source: Option<&(dyn Error + 'static)>) -> String {
     for cause in std::iter::successors(source, |&cause| cause.source()) {
-        let (raw, message) = (cause.to_string(), readable_message(cause));
+        let raw = cause.to_string();
+        let message = readable_message(cause);
         if raw != message {
             // The outer error may have included the cause in its own text.
             text = text.replace(&raw, &message);
         }
+
         if !text.ends_with(&message) {
             text.push_str(": ");
             text.push_str(&message);
@@ -74,8 +76,8 @@ fn tls_message(error: &rustls::Error) -> String {
         Tls::InappropriateMessage { .. } | Tls::InappropriateHandshakeMessage { .. } => {
             "the peer sent an unexpected TLS message".into()
         }
-        Tls::PeerIncompatible(why) => format!("the peer's TLS settings are incompatible: {}", variant_words(why)),
-        Tls::PeerMisbehaved(why) => format!("the peer violated the TLS protocol: {}", variant_words(why)),
+        Tls::PeerIncompatible(reason) => format!("the peer's TLS settings are incompatible: {}", variant_words(reason)),
+        Tls::PeerMisbehaved(reason) => format!("the peer violated the TLS protocol: {}", variant_words(reason)),
         Tls::InconsistentKeys(_) => "the private key does not match the certificate".into(),
         other => other.to_string(),
     }
@@ -126,36 +128,39 @@ mod tests {
 
     #[derive(Debug, thiserror::Error)]
     #[error("{0}")]
-    struct Says(&'static str, #[source] Option<Box<Says>>);
+    struct TestError(&'static str, #[source] Option<Box<TestError>>);
 
     #[test]
     fn errors_of_tonic_and_rustls_show_no_debug_text() {
         let unknown = || io::Error::other(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer));
         let expected = "invalid peer certificate: it is signed by an unknown CA";
         assert_eq!(describe(&unknown()), expected);
+
         let status = Status::from_error(Box::new(unknown()));
         assert_eq!(describe(&status), format!("the request failed: {expected}"));
         assert!(find_cause::<rustls::Error>(&status).is_some());
         assert_eq!(describe(&Status::unavailable("no leader")), "no leader");
 
-        let refusal = rustls::OtherError(std::sync::Arc::new(Says("it was removed", None)));
+        let refusal = rustls::OtherError(std::sync::Arc::new(TestError("it was removed", None)));
         assert_eq!(describe(&rustls::Error::InvalidCertificate(CertificateError::Other(refusal))), "it was removed");
     }
 
     #[test]
-    fn a_cause_that_the_outer_error_quotes_is_translated_there() {
+    fn cause_embedded_in_the_outer_message_gets_readable_text() {
         #[derive(Debug, thiserror::Error)]
         #[error("no connection: {0}")]
         struct Quotes(#[source] rustls::Error);
+
         let error = Quotes(rustls::Error::AlertReceived(AlertDescription::CertificateRequired));
         assert_eq!(format_chain(&error), "no connection: the peer requires a client certificate");
     }
 
     #[test]
-    fn causes_follow_and_what_was_said_already_is_not_repeated() {
-        let disk = Says("no space left", None);
-        let write = Says("the log cannot be written: no space left", Some(Box::new(disk)));
-        let error = Says("the vote was not kept", Some(Box::new(write)));
+    fn causes_are_appended_without_repetition() {
+        let disk = TestError("no space left", None);
+        let write = TestError("the log cannot be written: no space left", Some(Box::new(disk)));
+        let error = TestError("the vote was not kept", Some(Box::new(write)));
+
         assert_eq!(format_chain(&error), "the vote was not kept: the log cannot be written: no space left");
     }
 }

@@ -97,10 +97,12 @@ mod tests {
     fn only_the_calling_thread_gets_a_lower_priority() {
         let nice = || rustix::process::getpriority_process(None).unwrap();
         let before = nice();
+
         let worker = std::thread::spawn(move || {
             NamedThreads.lower_priority();
             nice()
         });
+
         assert_eq!((worker.join().unwrap(), nice()), ((before + 10).min(19), before));
     }
 }
