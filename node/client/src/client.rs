@@ -60,6 +60,7 @@ impl Refusal {
             "" => status.canonical_reason().unwrap_or("no reason given").to_owned(),
             text => replace_control_characters(text),
         };
+
         let status = status.as_u16();
         let reason = ErrorReason::from_response(headers.get(ERROR_REASON).map(HeaderValue::as_bytes), status, &text);
         let value = |name| headers.get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
@@ -78,7 +79,9 @@ pub struct Client {
 impl Client {
     /// Creates a client for an address such as `https://host:8501`. It trusts only the CAs in `roots`.
     pub fn new(address: &str, roots: rustls::RootCertStore) -> Result<Self, ClientError> {
-        Ok(Self::from_http(Self::http_builder(Self::tls_builder(roots)?.with_no_client_auth()).build()?, address))
+        let tls = Self::tls_builder(roots)?.with_no_client_auth();
+        let http = Self::http_builder(tls).build()?;
+        Ok(Self::from_http(http, address))
     }
 
     /// Creates a client from an HTTP client that was built with [`Self::http_builder`].
@@ -116,6 +119,7 @@ impl Client {
     pub async fn send_raw<R>(&self, request: Request<R>) -> Result<Response<()>, ClientError> {
         let request = request.header(header::TOKEN, self.token.clone());
         let url = format!("{}{}", self.address, request.target());
+
         let mut builder = self.http.request(request.operation.method.clone(), url).timeout(request.timeout);
         if let Some(body) = request.body {
             builder = builder.body(body);
@@ -123,19 +127,24 @@ impl Client {
                 builder = builder.header(CONTENT_TYPE, "application/json");
             }
         }
-        let builder = request.headers.into_iter().fold(builder, |builder, (name, value)| builder.header(name, value));
+        for (name, value) in request.headers {
+            builder = builder.header(name, value);
+        }
+
         execute(builder, request.response_bytes_max).await
     }
 }
 
 async fn execute(request: reqwest::RequestBuilder, bytes_max: usize) -> Result<Response<()>, ClientError> {
-    let (mut response, mut body) = (request.send().await?, Vec::new());
+    let mut response = request.send().await?;
+    let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         if body.len() + chunk.len() > bytes_max {
             return Err(ClientError::ResponseTooLarge { bytes_max });
         }
         body.extend_from_slice(&chunk);
     }
+
     match response.status() {
         StatusCode::ACCEPTED => {
             let reason = serde_json::from_slice::<String>(truncated(&body)).ok();
@@ -153,7 +162,7 @@ fn truncated(body: &[u8]) -> &[u8] {
 /// Replaces control characters with spaces so that they cannot reach a terminal. Newlines are kept, because some error
 /// responses include YAML to apply.
 fn replace_control_characters(text: &str) -> String {
-    text.chars().map(|it| if it.is_control() && it != '\n' { ' ' } else { it }).collect()
+    text.chars().map(|character| if character.is_control() && character != '\n' { ' ' } else { character }).collect()
 }
 
 #[cfg(test)]

@@ -71,7 +71,9 @@ impl<B: Default + Serialize, R> Endpoint<B, R> {
     /// rejects the fields that it does not know.
     pub fn with_body(&'static self, body: &B) -> Request<R> {
         let encode = |body: &B| serde_json::to_value(body).expect("request types have only string keys");
-        let (mut body, default) = (encode(body), encode(&B::default()));
+        let mut body = encode(body);
+        let default = encode(&B::default());
+
         if let Value::Object(fields) = &mut body {
             fields.retain(|name, value| default.get(name) != Some(value));
         }

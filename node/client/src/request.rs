@@ -65,7 +65,10 @@ impl<R> Request<R> {
 
     /// Adds a query parameter if it has a value.
     pub fn optional(self, name: &'static str, value: Option<impl ToString>) -> Self {
-        value.into_iter().fold(self, |request, value| request.query(name, value))
+        match value {
+            Some(value) => self.query(name, value),
+            None => self,
+        }
     }
 
     /// Adds a boolean query parameter if it is true.
@@ -157,12 +160,16 @@ impl<R: Clone + Serialize> Response<R> {
     pub fn edited(&self, edit: impl FnOnce(&mut R)) -> Value {
         let mut value = self.value.clone();
         edit(&mut value);
-        let (mut body, before, after) = (json!(self), json!(self.value), json!(value));
+
+        let mut body = json!(self);
+        let before = json!(self.value);
+        let after = json!(value);
         for name in [&before, &after].into_iter().filter_map(Value::as_object).flat_map(Map::keys) {
             if before[name] != after[name] {
                 body[name] = after[name].clone();
             }
         }
+
         body
     }
 }
@@ -233,7 +240,9 @@ mod tests {
     fn an_edit_changes_only_its_fields() {
         let sent = json!({ "Name": "a", "Description": "b", "Policies": [{ "ID": "c" }], "AddedLater": 1 });
         let role = Response::new(HeaderMap::new(), sent.to_string().into()).decode::<crate::acl::RoleEntry>().unwrap();
+
         let body = role.edited(|role| (role.description, role.policies) = Default::default());
+
         let expected = json!({ "Name": "a", "Description": "", "Policies": null, "AddedLater": 1 });
         assert_eq!(body, expected);
     }
@@ -243,6 +252,7 @@ mod tests {
         let sent = json!([{ "IssuerID": "aa", "AddedLater": 1 }]);
         let response = Response::new(HeaderMap::new(), sent.to_string().into());
         let response = response.decode::<Vec<Preserved<RevokedIssuerEntry>>>().unwrap();
+
         assert_eq!(response[0].issuer, "aa");
         assert_eq!((json!(response), json!(response.value)), (sent.clone(), sent));
     }

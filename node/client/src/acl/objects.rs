@@ -68,9 +68,12 @@ pub struct IdentityFields {
 impl IdentityFields {
     /// Returns the identities, including those of the templated policies.
     pub fn expanded(&self) -> (Vec<ServiceIdentityEntry>, Vec<NodeIdentityEntry>) {
-        let (mut services, mut nodes) = (self.service_identities.clone(), self.node_identities.clone());
+        let mut services = self.service_identities.clone();
+        let mut nodes = self.node_identities.clone();
+
         for template in &self.templated_policies {
-            let (name, datacenters) = (&template.template_variables.name, template.datacenters.clone());
+            let name = &template.template_variables.name;
+            let datacenters = template.datacenters.clone();
             if template.template_name == super::NODE_TEMPLATE {
                 nodes.extend(
                     datacenters.into_iter().map(|datacenter| NodeIdentityEntry { node_name: name.clone(), datacenter }),
@@ -79,6 +82,7 @@ impl IdentityFields {
                 services.push(ServiceIdentityEntry { service_name: name.clone(), datacenters });
             }
         }
+
         (services, nodes)
     }
 }

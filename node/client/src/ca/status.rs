@@ -68,8 +68,10 @@ impl RotationEntry {
         if !self.wait_details.is_empty() {
             return self.wait_details.clone();
         }
+
         let from_released_text = |message: &String| {
-            let datacenter = message.strip_prefix("datacenter ").and_then(|it| Some(it.split_once(' ')?.0.to_owned()));
+            let datacenter =
+                message.strip_prefix("datacenter ").and_then(|rest| Some(rest.split_once(' ')?.0.to_owned()));
             let kind = match &datacenter {
                 Some(_) => WaitKind::Datacenter,
                 None if message.contains(FORCE_ACTIVATE) => WaitKind::OperatorDecision,
@@ -144,13 +146,15 @@ impl CaStatus {
 
     /// Returns the number of certificates under retired roots that a kubelet or a mesh proxy renews on its own schedule.
     pub fn pod_certificates(&self) -> u64 {
-        let counts = |it: &CaRoot| [it.pod_certificates, it.linkerd_certificates, it.istio_certificates];
+        let counts = |root: &CaRoot| [root.pod_certificates, root.linkerd_certificates, root.istio_certificates];
         self.retired_roots().flat_map(counts).fold(0, u64::saturating_add)
     }
 
     /// Returns the most recent past rotation, if it was rolled back before it activated its root.
     pub fn abandoned_rotation(&self) -> Option<&RotationEntry> {
-        self.last_rolled_back.as_ref().filter(|it| self.last_rotation.as_ref().is_none_or(|last| last.id < it.id))
+        self.last_rolled_back
+            .as_ref()
+            .filter(|rolled_back| self.last_rotation.as_ref().is_none_or(|last| last.id < rolled_back.id))
     }
 
     /// Returns the other reachable datacenters that still use certificates under a retired root.
