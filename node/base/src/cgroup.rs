@@ -167,6 +167,7 @@ fn classify(path: &[&str], kubelet_root: &[&str], inspection: &Inspection) -> Op
     // In a cgroup namespace, the path is relative to the reader's cgroup, and omits the ancestors that both share.
     let levels_up = path.iter().take_while(|name| **name == "..").count();
     let names = &path[levels_up..];
+
     if inspection.pods {
         let names = names.strip_prefix(kubelet_root).filter(|_| levels_up == 0).unwrap_or(names);
         let is_anchored = levels_up >= LEVELS_TO_OTHER_PODS || names.first().is_some_and(|name| is_kubepods(name));
@@ -177,6 +178,7 @@ fn classify(path: &[&str], kubelet_root: &[&str], inspection: &Inspection) -> Op
             return None;
         }
     }
+
     let unit = parse_unit(names).filter(|_| inspection.units && levels_up == 0);
     Some(unit.map_or(Workload::Process, |name| Workload::Unit(name.into())))
 }
@@ -189,16 +191,20 @@ fn parse_pod(names: &[&str]) -> Option<Workload> {
         let class = name.strip_suffix(".slice").and_then(|slice| slice.rsplit_once("kubepods-"));
         matches!(class.map_or(*name, |(_, class)| class), "burstable" | "besteffort")
     });
-    let (pod, container) = (names.next()?, names.next()?);
+    let pod = names.next()?;
+    let container = names.next()?;
+
     let uid = match pod.strip_suffix(".slice") {
         Some(slice) => {
             slice.rsplit_once("-pod").filter(|(parents, _)| parents.contains("kubepods"))?.1.replace('_', "-")
         }
         None => pod.strip_prefix("pod")?.to_owned(),
     };
+
     let scope = container.strip_suffix(".scope").unwrap_or(container);
     let container =
         RUNTIME_PREFIXES.iter().filter_map(|prefix| scope.strip_prefix(prefix)).find(|id| is_container_id(id))?;
+
     let is_uid = Uuid::try_parse(&uid).is_ok_and(|parsed| parsed.to_string() == uid);
     is_uid.then(|| Workload::Pod { uid, container: container.into() })
 }

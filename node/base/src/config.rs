@@ -253,9 +253,9 @@ impl fmt::Display for LogFormat {
 
 /// Returns the server addresses to try when joining with a token: first those from `server_address`, then those in the
 /// token, without duplicates.
-pub fn join_addresses(configured: &[HostPort], of_token: &[String]) -> Vec<String> {
+pub fn join_addresses(configured: &[HostPort], from_token: &[String]) -> Vec<String> {
     let mut seen = BTreeSet::new();
-    let all = configured.iter().map(ToString::to_string).chain(of_token.iter().cloned());
+    let all = configured.iter().map(ToString::to_string).chain(from_token.iter().cloned());
     all.filter(|address| seen.insert(address.clone())).collect()
 }
 
@@ -282,11 +282,12 @@ pub struct LoadedConfig<C = Config> {
 impl<C> LoadedConfig<C> {
     /// Returns the names of the settings whose values differ in `other`.
     pub fn changed(&self, other: &Self) -> Vec<&'static str> {
-        let of = |loaded: &Self, name: &str| {
-            loaded.values.iter().find(|(of, _)| *of == name).map(|(_, value)| value.clone())
+        let value_of = |loaded: &Self, name: &str| {
+            loaded.values.iter().find(|(key, _)| *key == name).map(|(_, value)| value.clone())
         };
+
         let names: BTreeSet<&'static str> = self.values.iter().chain(&other.values).map(|(name, _)| *name).collect();
-        names.into_iter().filter(|name| of(self, name) != of(other, name)).collect()
+        names.into_iter().filter(|name| value_of(self, name) != value_of(other, name)).collect()
     }
 
     /// Returns `true` if the operator set `name` in the file, in the environment or with a flag.
@@ -295,8 +296,8 @@ impl<C> LoadedConfig<C> {
     }
 
     /// Returns a warning that the setting `name` has no effect, or `None` if the operator did not set it.
-    pub fn no_effect_warning(&self, name: &str, why: &str) -> Option<String> {
-        self.is_explicitly_set(name).then(|| format!("{name} ({}) has no effect: {why}", self.source(name)))
+    pub fn no_effect_warning(&self, name: &str, reason: &str) -> Option<String> {
+        self.is_explicitly_set(name).then(|| format!("{name} ({}) has no effect: {reason}", self.source(name)))
     }
 
     /// Returns the source of a setting's value.
@@ -323,12 +324,12 @@ fn load_as<C>(
     read: impl FnOnce(&mut read::Reader) -> Option<C>,
     values: impl FnOnce(&C) -> Vec<(&'static str, toml::Value)>,
 ) -> Result<LoadedConfig<C>, ConfigError> {
-    let overlay = layers::MergedSettings::read(layers, schema)?;
-    let tables = schema.tables.filter(|_| !overlay.tables.is_empty()).map(|name| (name, Source::File));
-    let sources =
-        overlay.settings.iter().map(|(name, setting)| (*name, setting.source.clone())).chain(tables).collect();
-    let warnings = [address_warnings::collect(&overlay), overlay.warnings].concat();
-    let mut reader = read::Reader::new(schema, overlay.settings, overlay.tables, overlay.problems);
+    let merged = layers::MergedSettings::read(layers, schema)?;
+    let tables = schema.tables.filter(|_| !merged.tables.is_empty()).map(|name| (name, Source::File));
+    let sources = merged.settings.iter().map(|(name, setting)| (*name, setting.source.clone())).chain(tables).collect();
+    let warnings = [address_warnings::collect(&merged), merged.warnings].concat();
+
+    let mut reader = read::Reader::new(schema, merged.settings, merged.tables, merged.problems);
     match read(&mut reader) {
         Some(config) if reader.problems.is_empty() => {
             let values = values(&config);

@@ -85,16 +85,24 @@ impl SocketSettings {
 
 impl AgentConfig {
     fn read(reader: &mut Reader) -> Option<Self> {
-        let (data_dir, http, log) = (validate::data_dir(reader), http(reader), validate::log(reader));
+        let data_dir = validate::data_dir(reader);
+        let http = http(reader);
+        let log = validate::log(reader);
         let server_addresses = validate::server_addresses(reader);
         let http_connections = validate::http_connections(reader);
-        let (http_names, staleness_max) = (validate::http_names(reader), validate::agent_staleness_max(reader));
-        let (socket, files) = (socket(reader), files::read(reader));
+        let http_names = validate::http_names(reader);
+        let staleness_max = validate::agent_staleness_max(reader);
+        let socket = socket(reader);
+        let files = files::read(reader);
+
         let metrics = listeners::listener(reader, "listen.metrics", None);
         let https = listeners::listener(reader, "listen.https", None);
-        https.flatten().into_iter().for_each(|address| require_loopback(reader, "listen.https", address));
+        if let Some(address) = https.flatten() {
+            require_loopback(reader, "listen.https", address);
+        }
         let all = [("listen.http", http), ("listen.https", https.flatten()), ("listen.metrics", metrics.flatten())];
         listeners::refuse_shared_ports(reader, &all);
+
         let leaf_key_kind = reader.read("leaf_key_type", "use ec-p256, which every peer supports", parse_leaf_key_type);
         Some(Self {
             leaf_key_kind: leaf_key_kind?,
@@ -114,42 +122,40 @@ impl AgentConfig {
 
     fn values(&self) -> Vec<(&'static str, toml::Value)> {
         let text = |value: &dyn ToString| toml::Value::String(value.to_string());
-        let servers = show::addresses(&self.server_addresses).map(|servers| ("server_address", servers));
-        let connections = show::connections(self.http_connections).map(|most| ("listen.http_connections", most));
-        let names = show::names(&self.http_names).map(|names| ("listen.http_names", names));
-        let optional = [("listen.https", self.https), ("listen.metrics", self.metrics)];
-        let optional = optional.map(|(name, address)| (name, address.map_or_else(|| text(&OFF), |it| text(&it))));
-        let listen = [("listen.http", text(&self.http))].into_iter().chain(connections).chain(names).chain(optional);
-        let own_path = |path: &PathBuf| toml::Value::String(path.display().to_string());
-        let path = self.socket.as_ref().map_or_else(|| text(&OFF), |socket| own_path(&socket.path));
-        let proof = self.socket.iter().flat_map(|socket| {
-            let file = socket.bearer_token_file.as_ref().map(|file| ("socket.bearer_token_file", own_path(file)));
-            let pods = socket.pod_auth_method.as_ref().map(|method| ("socket.pod_auth_method", text(method)));
-            let units = socket.identifies_units.then_some(("socket.systemd_units", toml::Value::Boolean(true)));
-            let cgroups: Vec<String> = socket.allowed_cgroups.iter().map(ToString::to_string).collect();
-            let cgroups = show::names(&cgroups).map(|paths| ("socket.allowed_cgroups", paths));
+        let mut values = vec![("data_dir", text(&self.data_dir.display()))];
+        values.extend(show::addresses(&self.server_addresses).map(|servers| ("server_address", servers)));
+        values.push(("staleness_max", show::duration_limit(self.staleness_max)));
+        values.push(("leaf_key_type", text(&self.leaf_key_kind)));
+        values.extend(files::to_toml_value(&self.files).map(|files| (files::TABLES, files)));
 
-            [("socket.auth_method", text(&socket.auth_method))]
-                .into_iter()
-                .chain(file)
-                .chain(pods)
-                .chain(units)
-                .chain(cgroups)
-        });
-        let socket = [("listen.socket", path)].into_iter().chain(proof);
-        let staleness = [("staleness_max", show::duration_limit(self.staleness_max))];
-        let files = files::to_toml_value(&self.files).map(|files| (files::TABLES, files));
-        let others = [("log.format", text(&self.log.format)), ("log.level", text(&self.log.level))];
-        [("data_dir", text(&self.data_dir.display()))]
-            .into_iter()
-            .chain(servers)
-            .chain(staleness)
-            .chain([("leaf_key_type", text(&self.leaf_key_kind))])
-            .chain(files)
-            .chain(listen)
-            .chain(socket)
-            .chain(others)
-            .collect()
+        values.push(("listen.http", text(&self.http)));
+        values.extend(show::connections(self.http_connections).map(|limit| ("listen.http_connections", limit)));
+        values.extend(show::names(&self.http_names).map(|names| ("listen.http_names", names)));
+        for (name, address) in [("listen.https", self.https), ("listen.metrics", self.metrics)] {
+            values.push((name, address.map_or_else(|| text(&OFF), |address| text(&address))));
+        }
+
+        if let Some(socket) = &self.socket {
+            values.push(("listen.socket", text(&socket.path.display())));
+            values.push(("socket.auth_method", text(&socket.auth_method)));
+            if let Some(file) = &socket.bearer_token_file {
+                values.push(("socket.bearer_token_file", text(&file.display())));
+            }
+            if let Some(method) = &socket.pod_auth_method {
+                values.push(("socket.pod_auth_method", text(method)));
+            }
+            if socket.identifies_units {
+                values.push(("socket.systemd_units", toml::Value::Boolean(true)));
+            }
+            let cgroups: Vec<String> = socket.allowed_cgroups.iter().map(ToString::to_string).collect();
+            values.extend(show::names(&cgroups).map(|paths| ("socket.allowed_cgroups", paths)));
+        } else {
+            values.push(("listen.socket", text(&OFF)));
+        }
+
+        values.push(("log.format", text(&self.log.format)));
+        values.push(("log.level", text(&self.log.level)));
+        values
     }
 }
 
@@ -169,9 +175,11 @@ fn socket(reader: &mut Reader) -> Option<Option<SocketSettings>> {
         OFF => Ok(None),
         text => parse_socket_address(text).map(Some),
     });
+
     let mut read_method =
         |name| reader.read(name, "use the name of an auth method", |text| Name::parse("auth method", text));
-    let (method, pod_auth_method) = (read_method("socket.auth_method"), read_method("socket.pod_auth_method"));
+    let method = read_method("socket.auth_method");
+    let pod_auth_method = read_method("socket.pod_auth_method");
     let identifies_units = reader.switch("socket.systemd_units");
     let allowed_cgroups = allowed_cgroups(reader);
     let bearer_token_file = reader.text("socket.bearer_token_file").map(PathBuf::from);
@@ -224,6 +232,7 @@ fn parse_socket_address(text: &str) -> Result<PathBuf, &'static str> {
     if !path.is_absolute() && (text.starts_with("unix:") || text.contains("://")) {
         return Err("a socket URI must use the unix: scheme and an absolute path");
     }
+
     // If the absolute path would be too long for a socket, keep the path relative to the working directory.
     let absolute = std::path::absolute(path).ok().filter(|path| path.as_os_str().len() <= SOCKET_PATH_BYTES_MAX);
     let path = absolute.unwrap_or_else(|| path.into());
@@ -239,23 +248,23 @@ fn parse_socket_address(text: &str) -> Result<PathBuf, &'static str> {
 
 fn http(reader: &mut Reader) -> Option<SocketAddr> {
     const NAME: &str = "listen.http";
-    let address = reader.read(NAME, "use an IP address and a port, such as 127.0.0.1:8500", |text| match text
-        .parse::<SocketAddr>()
-    {
+    let remedy = "use an IP address and a port, such as 127.0.0.1:8500";
+    let address = reader.read(NAME, remedy, |text| match text.parse::<SocketAddr>() {
         Ok(address) if address.port() == 0 => {
             Err("port 0 is not allowed, because the port would change on every start")
         }
         Ok(address) => Ok(address),
         Err(_) => Err("expected an IP address with a port"),
     })?;
+
     require_loopback(reader, NAME, address);
     Some(address)
 }
 
 fn require_loopback(reader: &mut Reader, name: &'static str, address: SocketAddr) {
     if !address.ip().is_loopback() {
-        let why = "the agent's HTTP responses contain private keys, so it must listen on a loopback address";
-        reader.add_problem(name, why, &format!("use 127.0.0.1:{}", address.port()));
+        let reason = "the agent's HTTP responses contain private keys, so it must listen on a loopback address";
+        reader.add_problem(name, reason, &format!("use 127.0.0.1:{}", address.port()));
     }
 }
 
@@ -271,14 +280,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_is_named_by_its_path_or_as_spiffe_does() {
+    fn socket_address_is_a_path_or_a_unix_uri() {
         for text in ["/run/a.sock", "unix:///run/a.sock", "unix:/run/a.sock"] {
             assert_eq!(parse_socket_address(text).unwrap(), Path::new("/run/a.sock"), "{text}");
         }
-        let here = std::env::current_dir().unwrap();
-        assert_eq!(parse_socket_address("run/a.sock").unwrap(), here.join("run/a.sock"));
+
+        let working_directory = std::env::current_dir().unwrap();
+        assert_eq!(parse_socket_address("run/a.sock").unwrap(), working_directory.join("run/a.sock"));
+
         let long = format!("{}/a.sock", "a".repeat(SOCKET_PATH_BYTES_MAX - "/a.sock".len()));
-        assert_eq!(parse_socket_address(&long).unwrap(), Path::new(&long), "it has worked before");
+        assert_eq!(parse_socket_address(&long).unwrap(), Path::new(&long), "a long path must stay relative");
+
         for bad in ["unix://run/a.sock", "unix:a.sock", "tcp://127.0.0.1:1", &format!("/{long}")] {
             parse_socket_address(bad).unwrap_err();
         }

@@ -24,7 +24,9 @@ pub struct AuditSettings {
 
 impl AuditSettings {
     pub(super) fn read(reader: &mut Reader) -> Option<Self> {
-        let (is_disabled, copies_to_stdout) = (reader.switch("audit.disabled"), reader.switch("audit.stdout"));
+        let is_disabled = reader.switch("audit.disabled");
+        let copies_to_stdout = reader.switch("audit.stdout");
+
         let remedy = format!(
             "use a size from {} to {}, such as 256MiB",
             size::format(*SIZE_RANGE.start()),
@@ -36,6 +38,7 @@ impl AuditSettings {
             Err(error) => Err(error.to_string()),
         });
         let min_age = reader.duration("audit.min_age");
+
         let blocks_on_failure = reader.read("audit.on_failure", "use continue or block", |text| match text {
             "continue" => Ok(false),
             "block" => Ok(true),
@@ -46,6 +49,7 @@ impl AuditSettings {
             path if path.starts_with('/') => Ok(Some(PathBuf::from(path))),
             _ => Err("the value is not an absolute path"),
         });
+
         let settings = Self {
             is_disabled: is_disabled?,
             size_max: size_max?,
@@ -54,11 +58,12 @@ impl AuditSettings {
             copies_to_stdout: copies_to_stdout?,
             syslog: syslog?,
         };
+
         if settings.is_disabled
             && (settings.blocks_on_failure || settings.copies_to_stdout || settings.syslog.is_some())
         {
-            let why = "audit.on_failure, audit.stdout and audit.syslog need the audit log";
-            reader.add_problem("audit.disabled", why, "enable the audit log, or remove those settings");
+            let reason = "audit.on_failure, audit.stdout and audit.syslog need the audit log";
+            reader.add_problem("audit.disabled", reason, "enable the audit log, or remove those settings");
         }
         Some(settings)
     }

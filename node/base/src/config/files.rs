@@ -43,6 +43,7 @@ impl FilesTableReader<'_> {
             value if name == "crl" => value.to_string(),
             _ => return self.add_problem(name, "expected a string", remedy),
         };
+
         match text.parse() {
             Ok(_) if text.is_empty() => self.add_problem(name, "the value is empty", remedy),
             Ok(value) => Some(value),
@@ -79,6 +80,7 @@ impl FilesTableReader<'_> {
                 &format!("valid settings are {}", KEYS.join(", ")),
             );
         }
+
         let service: Option<ServiceName> = self.require("service", "specify the service name, such as web");
         let directory = self
             .require("directory", "specify a directory that is used only for this service's certificate and key files");
@@ -87,26 +89,31 @@ impl FilesTableReader<'_> {
             "specify a file that contains the secret of an ACL token with permission to get certificates for the \
              service",
         );
+
         let owner = self.read("owner", "use USER or USER:GROUP");
         let mode = self.read("mode", "use \"0600\" or \"0640\"").unwrap_or_default();
+
         let command = self.read("exec", "use a command such as \"nginx -s reload\"").map(ReloadHook::Run);
         let signal = self.read("signal", "use SIGNAL:PIDFILE, such as \"HUP:/run/nginx.pid\"").map(ReloadHook::Signal);
         if command.is_some() && signal.is_some() {
             self.add_problem::<()>("signal", "signal and exec cannot both be set", "remove either signal or exec");
         }
+
         let pkcs12_password_file =
             self.read("pkcs12_password_file", "specify the file that contains the PKCS#12 password");
         let writes_crls = self.read("crl", "use true or false").unwrap_or_default();
+
         let access = FileAccess { owner, mode };
-        let (service, telling) = (service?.0, command.or(signal));
+        let service = service?.0;
         let files = LeafFileSettings {
             service,
             directory: directory?,
             access,
-            reload_hook: telling,
+            reload_hook: command.or(signal),
             pkcs12_password_file,
             writes_crls,
         };
+
         if let Err(error) = files.check_file_names() {
             self.add_problem::<()>("crl", &error.to_string(), "remove crl, or rename the service");
         }
@@ -128,7 +135,8 @@ impl FromStr for ServiceName {
 pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
     let tables = std::mem::take(&mut reader.tables);
     let mut problem = |why: String, remedy: &str| {
-        let (key, remedy) = (TABLES.to_owned(), remedy.to_owned());
+        let key = TABLES.to_owned();
+        let remedy = remedy.to_owned();
         reader.problems.push(Problem { key, value: None, source: Source::File, why, remedy });
     };
     if tables.len() > FILES_MAX {
@@ -138,7 +146,10 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
         );
         return Vec::new();
     }
-    let (mut all, mut directories, mut problems) = (Vec::new(), BTreeSet::new(), Vec::new());
+
+    let mut all = Vec::new();
+    let mut directories = BTreeSet::new();
+    let mut problems = Vec::new();
     for (number, table) in (1..).zip(&tables) {
         let mut entry = FilesTableReader { number, table, problems: Vec::new() };
         if let Some(files) = entry.read_all() {
@@ -153,6 +164,7 @@ pub(super) fn read(reader: &mut Reader) -> Vec<AgentFiles> {
         }
         problems.append(&mut entry.problems);
     }
+
     reader.problems.append(&mut problems);
     all
 }
@@ -162,10 +174,11 @@ pub(super) fn to_toml_value(all: &[AgentFiles]) -> Option<Value> {
     let table = |AgentFiles { files, token_file }: &AgentFiles| {
         let path = |path: &PathBuf| path.display().to_string();
         let (command, signal) = match &files.reload_hook {
-            Some(telling @ ReloadHook::Run(_)) => (Some(telling.to_string()), None),
-            Some(telling @ ReloadHook::Signal(_)) => (None, Some(telling.to_string())),
+            Some(hook @ ReloadHook::Run(_)) => (Some(hook.to_string()), None),
+            Some(hook @ ReloadHook::Signal(_)) => (None, Some(hook.to_string())),
             None => (None, None),
         };
+
         let values = [
             Some(files.service.to_string()),
             Some(path(&files.directory)),
@@ -180,5 +193,6 @@ pub(super) fn to_toml_value(all: &[AgentFiles]) -> Option<Value> {
             KEYS.into_iter().zip(values).filter_map(|(name, value)| Some((name.to_owned(), Value::String(value?))));
         Value::Table(set.chain(files.writes_crls.then(|| ("crl".to_owned(), Value::Boolean(true)))).collect())
     };
+
     (!all.is_empty()).then(|| Value::Array(all.iter().map(table).collect()))
 }

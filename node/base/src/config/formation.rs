@@ -34,6 +34,7 @@ impl FormationSettings {
         const EXPECT: &str = "bootstrap_expect";
         let expected_servers = reader.number(EXPECT, 1, MEMBERS_MAX as u64).and_then(|count| count.try_into().ok());
         let join_secret_file = reader.file("join_secret_file");
+
         if expected_servers.is_some() {
             if reader.text("join_secret_file").is_none() {
                 let remedy = "set join_secret_file to a file with the output of `openssl rand -base64 32`, the same on \
@@ -45,6 +46,7 @@ impl FormationSettings {
                 reader.add_problem(EXPECT, "the servers need each other's addresses", remedy);
             }
         }
+
         Self {
             expected_servers,
             marker_file: reader.file("bootstrap_marker_file"),
@@ -63,17 +65,22 @@ impl FormationSettings {
 /// Many hosts resolve their own name to a loopback address. A name therefore selects such an address only if every
 /// server is known to be on this host.
 pub fn local_address_for(servers: impl IntoIterator<Item = impl AsRef<str>>) -> Option<IpAddr> {
-    let (mut loopback, mut is_literal, mut are_all_local) = (None, false, true);
+    let mut loopback = None;
+    let mut is_literal = false;
+    let mut are_all_local = true;
+
     for server in servers {
         let sources =
             Vec::from_iter(server.as_ref().to_socket_addrs().into_iter().flatten().filter_map(source_address));
         if let Some(address) = sources.iter().find(|address| !address.is_loopback()) {
             return Some(*address);
         }
+
         are_all_local &= !sources.is_empty();
         is_literal |= !sources.is_empty() && server.as_ref().parse::<SocketAddr>().is_ok();
         loopback = loopback.or(sources.first().copied());
     }
+
     loopback.filter(|_| is_literal || are_all_local)
 }
 

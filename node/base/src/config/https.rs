@@ -31,8 +31,10 @@ impl HttpsSettings {
     pub(super) fn read(reader: &mut Reader) -> Self {
         const CHAIN: &str = "https.cert_file";
         const KEY: &str = "https.key_file";
+
         let remedy = "use a DNS name or an IP address without a port, such as carrack.example.org";
         let names = reader.read("https.names", remedy, parse_names).unwrap_or_default();
+
         for (set, missing) in [(CHAIN, KEY), (KEY, CHAIN)] {
             if reader.text(set).is_some() && reader.text(missing).is_none() {
                 reader.add_problem(set, "a certificate and its key are both required", &format!("also set {missing}"));
@@ -59,6 +61,7 @@ fn parse_names(text: &str) -> Result<HostNames, String> {
             names.dns.insert(name.parse().map_err(|error| format!("{error}"))?);
         }
     }
+
     match names.dns.len() + names.ips.len() {
         0..=NAMES_MAX => Ok(names),
         count => Err(format!("{count} names are listed, but the limit is {NAMES_MAX}")),

@@ -56,11 +56,13 @@ impl Schema {
         if name.len() > NAME_BYTES_MAX {
             return None;
         }
+
         let last = |name: &'static str| name.rsplit('.').next().unwrap_or(name);
         let distance = |key: &&Key| edit_distance(name, key.name).min(edit_distance(name, last(key.name)));
+
         // Allow fewer edits for short names, which would otherwise match almost anything.
-        let most = EDITS_MAX.min(name.len() / 3);
-        self.keys.iter().min_by_key(distance).filter(|key| distance(key) <= most)
+        let edits_max = EDITS_MAX.min(name.len() / 3);
+        self.keys.iter().min_by_key(distance).filter(|key| distance(key) <= edits_max)
     }
 
     /// Returns `true` if `name` is a TOML table that contains settings, such as `listen`.
@@ -71,8 +73,8 @@ impl Schema {
 
 /// Returns `true` if a server, an agent or the CLI reads the environment variable `name`.
 pub fn is_known_variable(name: &str) -> bool {
-    let is_of = |schema: &Schema| schema.keys.iter().any(|key| schema.variable(key) == name);
-    OTHER_VARIABLES.contains(&name) || is_of(&SERVER) || is_of(&AGENT)
+    let is_in = |schema: &Schema| schema.keys.iter().any(|key| schema.variable(key) == name);
+    OTHER_VARIABLES.contains(&name) || is_in(&SERVER) || is_in(&AGENT)
 }
 
 impl Key {
@@ -359,7 +361,8 @@ const NAME_BYTES_MAX: usize = 64;
 pub fn closest_name<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let fold = |text: &str| text.replace('_', "").to_lowercase();
     let name = (name.len() <= NAME_BYTES_MAX).then(|| fold(name))?;
-    let (distance, closest) = known.into_iter().map(|it| (edit_distance(&name, &fold(it)), it)).min()?;
+    let (distance, closest) =
+        known.into_iter().map(|candidate| (edit_distance(&name, &fold(candidate)), candidate)).min()?;
     (distance <= EDITS_MAX.min(name.len() / 3)).then_some(closest)
 }
 
@@ -367,6 +370,7 @@ pub fn closest_name<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) ->
 fn edit_distance(left: &str, right: &str) -> usize {
     let right: Vec<char> = right.chars().collect();
     let mut row: Vec<usize> = (0..=right.len()).collect();
+
     for (line, from) in left.chars().enumerate() {
         let mut diagonal = std::mem::replace(&mut row[0], line + 1);
         for (column, to) in right.iter().enumerate() {
@@ -375,6 +379,7 @@ fn edit_distance(left: &str, right: &str) -> usize {
             row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
         }
     }
+
     row[right.len()]
 }
 
@@ -385,7 +390,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_flags_and_variables_are_unique_and_no_setting_shadows_a_variable_of_the_command_line() {
+    fn setting_names_flags_and_variables_are_unique_and_differ_from_cli_variables() {
         let mut variables = BTreeSet::new();
         for schema in [&SERVER, &AGENT] {
             let names: BTreeSet<_> = schema.keys.iter().map(|key| key.name).collect();
@@ -393,22 +398,23 @@ mod tests {
             assert_eq!([names.len(), flags.len()], [schema.keys.len(); 2]);
             variables.extend(schema.keys.iter().map(|key| schema.variable(key)));
         }
+
         assert_eq!(variables.len(), KEYS.len() + AGENT_KEYS.len());
         assert!(OTHER_VARIABLES.iter().all(|other| !variables.contains(*other)));
     }
 
     #[test]
-    fn a_flag_says_the_same_setting_to_an_agent_and_to_a_server() {
+    fn shared_settings_have_the_same_flag_on_agents_and_servers() {
         for key in AGENT.keys {
-            let of_server =
-                SERVER.keys.iter().find(|of_server| of_server.flag == key.flag || of_server.name == key.name);
-            let of_server = of_server.map(|of_server| (of_server.name, of_server.flag));
-            assert!(of_server.is_none_or(|of_server| of_server == (key.name, key.flag)), "{}", key.name);
+            let server_key =
+                SERVER.keys.iter().find(|server_key| server_key.flag == key.flag || server_key.name == key.name);
+            let server_key = server_key.map(|server_key| (server_key.name, server_key.flag));
+            assert!(server_key.is_none_or(|server_key| server_key == (key.name, key.flag)), "{}", key.name);
         }
     }
 
     #[test]
-    fn a_misspelt_name_finds_the_one_that_was_meant() {
+    fn misspelled_setting_suggests_the_closest_name() {
         let closest = |name: &str| SERVER.closest(name).map(|key| key.name);
         assert_eq!(closest("datacentre"), Some("datacenter"));
         assert_eq!(closest("listen.htps"), Some("listen.https"));

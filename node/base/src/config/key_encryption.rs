@@ -113,6 +113,7 @@ impl FromStr for WrappingKey {
             WrappingBackend::File => [(FILE, rest.to_owned())].into(),
             _ => parse_attributes(backend, rest)?,
         };
+
         let is_path = |name: &str| name.ends_with(FILE) || matches!(name, "Module" | "CAPath");
         match attributes.iter().find(|(name, value)| is_path(name) && !value.starts_with('/')) {
             Some((&FILE, _)) => Err("the path of the file is not absolute".into()),
@@ -123,11 +124,14 @@ impl FromStr for WrappingKey {
 }
 
 fn parse_attributes(backend: WrappingBackend, text: &str) -> Result<BTreeMap<&'static str, String>, String> {
-    let ((required, optional), mut attributes) = (backend.attributes(), BTreeMap::new());
+    let (required, optional) = backend.attributes();
     let known = [required, optional].concat();
+
+    let mut attributes = BTreeMap::new();
     for pair in text.split(SEPARATOR).map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').ok_or("an attribute does not have the form NAME=VALUE")?;
-        let (name, value) = (name.trim(), value.trim());
+        let name = name.trim();
+        let value = value.trim();
         let Some(name) = known.iter().find(|known| known.eq_ignore_ascii_case(name)) else {
             return Err(format!("the attribute `{}` is not one of {}", Redacted::new(name), known.join(", ")));
         };
@@ -135,6 +139,7 @@ fn parse_attributes(backend: WrappingBackend, text: &str) -> Result<BTreeMap<&'s
             return Err(format!("{name} is empty or repeated"));
         }
     }
+
     match required.iter().find(|name| !attributes.contains_key(*name)) {
         Some(missing) => Err(format!("the attribute {missing} is missing")),
         None => Ok(attributes),
@@ -155,15 +160,19 @@ impl KeyEncryptionSettings {
     pub(super) fn read(reader: &mut Reader, data_dir: Option<&Path>) -> Self {
         let [wrapping_key, previous_wrapping_key] =
             [WRAPPING_KEY, PREVIOUS_WRAPPING_KEY].map(|name| read_key(reader, name, data_dir));
+
         // A misspelled environment variable must not decrypt the keys.
         if previous_wrapping_key.is_some() && !reader.is_explicitly_set(WRAPPING_KEY) {
             let remedy = format!("set it to the new key, or to {OFF} to store the private keys in plaintext");
             reader.add_problem(WRAPPING_KEY, &format!("{PREVIOUS_WRAPPING_KEY} requires this setting"), &remedy);
         }
-        for problem in reader.problems.iter_mut().filter(|it| [WRAPPING_KEY, PREVIOUS_WRAPPING_KEY].contains(&&*it.key))
-        {
-            problem.value = None;
+        // A value may be a secret that was pasted by mistake, so it is never printed.
+        for problem in &mut reader.problems {
+            if [WRAPPING_KEY, PREVIOUS_WRAPPING_KEY].contains(&problem.key.as_str()) {
+                problem.value = None;
+            }
         }
+
         Self { wrapping_key, previous_wrapping_key }
     }
 }
@@ -173,8 +182,9 @@ pub(super) fn warnings(config: &Config) -> Vec<String> {
     let device = |path: &Path| fs::metadata(path).ok().map(|metadata| metadata.dev());
     let Some(key) = &config.key_encryption.wrapping_key else { return Vec::new() };
     let Some(data_device) = config.data_dir.ancestors().take(2).find_map(device) else { return Vec::new() };
-    let admit_servers = [&config.formation.join_secret_file, &config.formation.management_token_file];
-    let files = key.secret_files().chain(admit_servers.into_iter().filter_map(Option::as_deref));
+
+    let admission_secrets = [&config.formation.join_secret_file, &config.formation.management_token_file];
+    let files = key.secret_files().chain(admission_secrets.into_iter().filter_map(Option::as_deref));
     let warn = |path: &Path| {
         format!(
             "{} is on the same file system as the data directory, so a snapshot of that disk gives access to the \
@@ -189,12 +199,14 @@ fn read_key(reader: &mut Reader, name: &'static str, data_dir: Option<&Path>) ->
     if reader.text(name) == Some(OFF) {
         return None;
     }
+
     let remedy = "docs/operations/key-encryption.md has an example for each backend";
     let key: WrappingKey = reader.read(name, remedy, str::parse)?;
+
     let data_dir = resolve(data_dir?);
     if let Some(path) = key.secret_files().find(|path| resolve(path).starts_with(&data_dir)) {
-        let why = format!("{} is in the data directory, so any copy of it could decrypt the keys", path.display());
-        reader.add_problem(name, &why, "move the file to another disk or to memory");
+        let reason = format!("{} is in the data directory, so any copy of it could decrypt the keys", path.display());
+        reader.add_problem(name, &reason, "move the file to another disk or to memory");
     }
     Some(key)
 }
@@ -219,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_value_is_explained_and_never_repeated() {
+    fn error_for_an_invalid_value_gives_the_reason_without_quoting_the_value() {
         for (value, reason) in [
             ("sesame", "does not begin with"),
             ("file:sesame", "not absolute"),
@@ -248,9 +260,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let [data, key] = ["data", "key"].map(|name| directory.path().join(name).display().to_string());
         fs::write(&key, "").unwrap();
+
         let warnings = |key: &str| load_with(&[("data_dir", &data), (WRAPPING_KEY, key)]).unwrap().warnings;
         assert!(warnings(&format!("file:{key}"))[0].contains("same file system"));
         assert_eq!(warnings("file:/dev/null"), Vec::<String>::new());
+
         let with_join_secret = |wrapping_key| {
             let joins = [("join_secret_file", &*key), ("server_address", "127.0.0.1")];
             load_with(&[[("data_dir", &*data), (WRAPPING_KEY, wrapping_key)], joins].concat()).unwrap().warnings.len()

@@ -68,30 +68,38 @@ pub(super) struct MergedSettings {
 impl MergedSettings {
     /// Reads and merges the file, the environment and the flags.
     pub(super) fn read(layers: &Layers, schema: &'static Schema) -> Result<Self, ConfigError> {
-        let (settings, problems, warnings) = (BTreeMap::new(), Vec::new(), Vec::new());
-        let mut overlay =
-            Self { schema, settings, tables: Vec::new(), problems, warnings, non_empty_sources: BTreeMap::new() };
+        let mut merged = Self {
+            schema,
+            settings: BTreeMap::new(),
+            tables: Vec::new(),
+            problems: Vec::new(),
+            warnings: Vec::new(),
+            non_empty_sources: BTreeMap::new(),
+        };
+
+        // Each source overrides the ones before it.
         for key in schema.keys {
             if let Some(value) = layers.found.get(key.name) {
-                overlay.set(key, value.clone(), Source::JoinToken);
+                merged.set(key, value.clone(), Source::JoinToken);
             }
         }
         if let Some(path) = &layers.file {
-            overlay.add_table("", &read_table(path)?);
+            merged.add_table("", &read_table(path)?);
         }
         for key in schema.keys {
             let variable = schema.variable(key);
             if let Some(value) = layers.environment.get(&variable) {
-                overlay.set(key, value.clone(), Source::Variable(variable));
+                merged.set(key, value.clone(), Source::Variable(variable));
             }
             if let Some(value) = layers.flags.get(key.name) {
-                overlay.set(key, value.clone(), Source::Flag(key.flag));
+                merged.set(key, value.clone(), Source::Flag(key.flag));
             }
         }
-        overlay.add_log_variable(&layers.environment);
-        overlay.warn_of_unknown_variables(&layers.environment);
-        overlay.warn_of_hidden_values();
-        Ok(overlay)
+        merged.add_log_variable(&layers.environment);
+
+        merged.warn_of_unknown_variables(&layers.environment);
+        merged.warn_of_hidden_values();
+        Ok(merged)
     }
 
     fn set(&mut self, key: &Key, value: String, source: Source) {
@@ -125,18 +133,20 @@ impl MergedSettings {
 
     /// Applies `CARRACK_LOG`, which overrides `log.level` from both the file and the flags.
     fn add_log_variable(&mut self, environment: &BTreeMap<String, String>) {
-        let given = environment.get(LOG_VARIABLE).map(|value| value.trim()).filter(|value| !value.is_empty());
-        let (Some(given), Some(key)) = (given, self.schema.find("log.level")) else { return };
-        let mut value = given.to_owned();
-        if level(given).is_none() {
+        let filter = environment.get(LOG_VARIABLE).map(|value| value.trim()).filter(|value| !value.is_empty());
+        let (Some(filter), Some(key)) = (filter, self.schema.find("log.level")) else { return };
+
+        let mut value = filter.to_owned();
+        if level(filter).is_none() {
             // Treat the value as a target filter, so that a typo does not prevent the server from starting.
             value.push_str("=trace");
-            let given = Redacted::new(given);
+            let filter = Redacted::new(filter);
             self.warnings.push(format!(
                 "{LOG_VARIABLE} is not a log level, so it is treated as a target filter: only messages from the \
-                 module `{given}` are logged"
+                 module `{filter}` are logged"
             ));
         }
+
         self.set(key, value, Source::Variable(LOG_VARIABLE.into()));
     }
 
@@ -172,8 +182,8 @@ impl MergedSettings {
         }
     }
 
-    fn add_problem(&mut self, key: String, value: &toml::Value, why: &str, wanted: &Key) {
-        let remedy = format!("use {} = \"{}\"", wanted.name, wanted.form);
+    fn add_problem(&mut self, key: String, value: &toml::Value, why: &str, definition: &Key) {
+        let remedy = format!("use {} = \"{}\"", definition.name, definition.form);
         let value = Some(value.to_string());
         self.problems.push(Problem { key, value, source: Source::File, why: why.into(), remedy });
     }
@@ -187,6 +197,7 @@ impl MergedSettings {
             (Some(closest), _) => format!("did you mean {}?", closest.name),
             (None, _) => format!("remove the unknown setting; `{}` lists all valid settings", self.schema.show),
         };
+
         // Do not print the value of an unknown key, because it could be another program's secret.
         self.problems.push(Problem {
             key,
@@ -232,21 +243,24 @@ fn list(key: &Key, value: &toml::Value) -> Option<String> {
 fn read_table(path: &Path) -> Result<toml::Table, ConfigError> {
     let unreadable = |source| ConfigError::Unreadable { path: path.into(), source };
     let text = input_file::read_text_blocking(path, FILE_BYTES_MAX).map_err(unreadable)?;
+
     let syntax_error = |offset: usize, reason: String| {
         let before = text.get(..offset).unwrap_or_default();
         let line = before.matches('\n').count() + 1;
         let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
         ConfigError::Syntax { path: path.into(), line, column, reason }
     };
+
     crate::toml_limits::check(&text).map_err(|error| syntax_error(error.offset(), error.to_string()))?;
     text.parse().map_err(|error: toml::de::Error| {
         let span = error.span().unwrap_or_default();
-        let is_web_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));
-        let reason = match is_web_space {
-            true => "found a no-break space (U+00A0), which often comes from text copied from a web page: replace it \
-                 with a regular space"
-                .into(),
-            false => error.message().to_owned(),
+        let is_no_break_space = text.get(span.start..).is_some_and(|rest| rest.starts_with(NO_BREAK_SPACE));
+        let reason = if is_no_break_space {
+            "found a no-break space (U+00A0), which often comes from text copied from a web page: replace it with a \
+             regular space"
+                .into()
+        } else {
+            error.message().to_owned()
         };
         syntax_error(span.start, reason)
     })

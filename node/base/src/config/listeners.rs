@@ -37,12 +37,14 @@ impl Listeners {
     pub(super) fn read(reader: &mut Reader, detected: Option<IpAddr>, stored_ipv6: Option<bool>) -> Self {
         let parse = |text: &str| without_brackets(text).parse::<IpAddr>();
         let address = reader.read("listen.address", "use an IP address such as 0.0.0.0", parse);
+
         // Peers could not reach a server that advertises an IPv6 address and listens only on IPv4.
         let advertised = reader.text("advertise.address").map_or(detected, |text| parse(text).ok());
         let is_configured = ["listen.address", "listen.raft"].into_iter().any(|name| reader.is_explicitly_set(name));
         let needs_ipv6 =
-            !is_configured && stored_ipv6.unwrap_or(advertised.is_some_and(|it| it.to_canonical().is_ipv6()));
+            !is_configured && stored_ipv6.unwrap_or(advertised.is_some_and(|ip| ip.to_canonical().is_ipv6()));
         let address = if needs_ipv6 { Some(Ipv6Addr::UNSPECIFIED.into()) } else { address };
+
         let at = |port| address.map(|address| SocketAddr::new(address, port));
         let listeners = Self {
             raft: required_listener(reader, "listen.raft", at(RAFT_PORT)),
@@ -57,6 +59,7 @@ impl Listeners {
             http_connections: http_connections(reader),
             http_names: http_names(reader),
         };
+
         listeners.refuse_http_beyond_loopback(reader);
         listeners.refuse_shared_ports(reader);
         listeners
@@ -106,43 +109,48 @@ impl Listeners {
 
     /// Determines the advertised addresses, and records a problem for one that no client could connect to.
     ///
-    /// `remembered` is a detected address of this host. `is_recorded` means that the datacenter has recorded
+    /// `detected` is a detected address of this host. `is_recorded` means that the datacenter has recorded
     /// this server's addresses, so a host may stay unspecified until the Raft log is open.
     pub(super) fn advertise(
         &self,
         reader: &mut Reader,
-        remembered: Option<IpAddr>,
+        detected: Option<IpAddr>,
         is_recorded: bool,
     ) -> Option<Advertise> {
         let host = reader.read("advertise.address", "use a host name or IP address without a port", parse_host_name);
-        let (host, found) = match reader.is_explicitly_set("advertise.address") {
-            true => (host, None),
-            false => (None, host.or_else(|| remembered.map(|address| address.to_string()))),
+        let (host, fallback) = if reader.is_explicitly_set("advertise.address") {
+            (host, None)
+        } else {
+            (None, host.or_else(|| detected.map(|address| address.to_string())))
         };
         let host = host.filter(|host| !refuse_unspecified(reader, "advertise.address", host));
+
         // A detected address applies only to listeners bound to all interfaces. A listener bound to a specific IP
         // address advertises that address.
         let host_of = |listener: Option<SocketAddr>| {
-            let found = found.as_deref().filter(|_| listener.is_some_and(|listener| listener.ip().is_unspecified()));
-            host.as_deref().or(found)
+            let fallback =
+                fallback.as_deref().filter(|_| listener.is_some_and(|listener| listener.ip().is_unspecified()));
+            host.as_deref().or(fallback)
         };
         let raft = advertised(reader, "advertise.raft", host_of(self.raft), self.raft);
         let grpc = advertised(reader, "advertise.grpc", host_of(self.grpc), self.grpc);
         let wan = self.advertised_wan(reader, host_of(self.wan.flatten()));
+
         if !is_recorded && [&raft, &grpc, &wan].into_iter().flatten().any(HostPort::is_unspecified) {
             // If `advertise.address` was set but is invalid, that problem has already been recorded.
             if reader.text("advertise.address").is_none() {
-                let why = "this server listens on all interfaces and cannot determine which address to advertise";
+                let reason = "this server listens on all interfaces and cannot determine which address to advertise";
                 let mut remedy = "set advertise.address to the address at which other machines reach this server, or \
                  set listen.address to a specific IP address"
                     .to_owned();
                 if reader.text("join_secret_file").is_some() {
                     remedy.push_str(", or start again once the other names in server_address resolve");
                 }
-                reader.add_problem("advertise.address", why, &remedy);
+                reader.add_problem("advertise.address", reason, &remedy);
             }
             return None;
         }
+
         Some(Advertise { raft: raft?, grpc: grpc?, wan })
     }
 
@@ -150,8 +158,8 @@ impl Listeners {
     fn advertised_wan(&self, reader: &mut Reader, host: Option<&str>) -> Option<HostPort> {
         const NAME: &str = "advertise.wan";
         if self.wan == Some(None) && reader.text(NAME).is_some() {
-            let why = "listen.wan is off, so servers of other datacenters cannot connect to this address";
-            reader.add_problem(NAME, why, "remove advertise.wan, or set listen.wan to an address and a port");
+            let reason = "listen.wan is off, so servers of other datacenters cannot connect to this address";
+            reader.add_problem(NAME, reason, "remove advertise.wan, or set listen.wan to an address and a port");
             return None;
         }
         advertised(reader, NAME, host, self.wan.flatten())
@@ -172,6 +180,7 @@ pub(super) fn listener(
     if reader.text(name).is_none() {
         return default.map(Some);
     }
+
     reader.read(name, "use an IP address and a port, such as 127.0.0.1:8500", |text| match text {
         "off" => Ok(None),
         text => match text.parse::<SocketAddr>() {
@@ -186,11 +195,11 @@ pub(super) fn listener(
 
 /// Records a problem for each listener that conflicts with an earlier one.
 pub(super) fn refuse_shared_ports(reader: &mut Reader, all: &[(&'static str, Option<SocketAddr>)]) {
-    let on: Vec<_> = all.iter().filter_map(|(name, address)| Some((*name, (*address)?))).collect();
-    for (position, (name, address)) in on.iter().enumerate() {
-        if let Some((other, at)) = on[..position].iter().find(|(_, other)| addresses_conflict(*other, *address)) {
-            let why = format!("{address} conflicts with {other} ({at})");
-            reader.add_problem(name, &why, "give each listener its own port");
+    let enabled: Vec<_> = all.iter().filter_map(|(name, address)| Some((*name, (*address)?))).collect();
+    for (position, (name, address)) in enabled.iter().enumerate() {
+        if let Some((other, at)) = enabled[..position].iter().find(|(_, other)| addresses_conflict(*other, *address)) {
+            let reason = format!("{address} conflicts with {other} ({at})");
+            reader.add_problem(name, &reason, "give each listener its own port");
         }
     }
 }
@@ -217,9 +226,10 @@ fn advertised(
     listener: Option<SocketAddr>,
 ) -> Option<HostPort> {
     if reader.text(name).is_some() {
-        let given = reader.read(name, "use a host and a port, such as 10.0.0.1:8300", str::parse::<HostPort>)?;
-        return Some(given).filter(|given| !refuse_unspecified(reader, name, &given.host));
+        let configured = reader.read(name, "use a host and a port, such as 10.0.0.1:8300", str::parse::<HostPort>)?;
+        return Some(configured).filter(|configured| !refuse_unspecified(reader, name, &configured.host));
     }
+
     let listener = listener?;
     let host = host.map_or_else(|| listener.ip().to_string(), str::to_owned);
     Some(HostPort { host, port: listener.port() })

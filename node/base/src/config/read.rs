@@ -32,8 +32,8 @@ impl Reader {
 
     /// Returns a setting's text, or its default if it is unset. Returns `None` if that text is empty.
     pub(super) fn text(&self, name: &'static str) -> Option<&str> {
-        let given = self.settings.get(name).map(|setting| setting.value.as_str());
-        Some(given.unwrap_or(self.definition(name).default)).filter(|text| !text.is_empty())
+        let configured = self.settings.get(name).map(|setting| setting.value.as_str());
+        Some(configured.unwrap_or(self.definition(name).default)).filter(|text| !text.is_empty())
     }
 
     /// Returns `true` if the operator explicitly set the setting.
@@ -56,6 +56,7 @@ impl Reader {
             self.add_problem(name, "the value contains literal quotes", "remove the quotes");
             return None;
         }
+
         match read(text) {
             Ok(value) => Some(value),
             Err(error) => {
@@ -91,22 +92,22 @@ impl Reader {
         self.read(name, "use a duration such as 72h, 1h30m or 150ms", duration::parse)
     }
 
-    /// Parses an integer in the inclusive range from `least` to `most`.
-    pub(super) fn number(&mut self, name: &'static str, least: u64, most: u64) -> Option<u64> {
+    /// Parses an integer in the inclusive range from `min` to `max`.
+    pub(super) fn number(&mut self, name: &'static str, min: u64, max: u64) -> Option<u64> {
         let read = |text: &str| match text.parse::<u64>() {
-            Ok(number) if (least..=most).contains(&number) => Ok(number),
-            _ => Err(format!("the value is invalid or outside the range {least} to {most}")),
+            Ok(number) if (min..=max).contains(&number) => Ok(number),
+            _ => Err(format!("the value is invalid or outside the range {min} to {max}")),
         };
-        self.read(name, &format!("use a whole number from {least} to {most}"), read)
+        self.read(name, &format!("use a whole number from {min} to {max}"), read)
     }
 
-    /// Parses a rate of at most `most`. Fractions are rounded up, as in the HTTP API.
-    pub(super) fn rate(&mut self, name: &'static str, most: u32) -> Option<u32> {
+    /// Parses a rate of at most `max`. Fractions are rounded up, as in the HTTP API.
+    pub(super) fn rate(&mut self, name: &'static str, max: u32) -> Option<u32> {
         let read = |text: &str| {
-            let rate = rate::parse(text).filter(|rate| *rate <= most);
-            rate.ok_or_else(|| format!("the value is invalid or outside the range 0 to {most}"))
+            let rate = rate::parse(text).filter(|rate| *rate <= max);
+            rate.ok_or_else(|| format!("the value is invalid or outside the range 0 to {max}"))
         };
-        self.read(name, &format!("use a number from 0 to {most}"), read)
+        self.read(name, &format!("use a number from 0 to {max}"), read)
     }
 
     /// Parses a boolean.
