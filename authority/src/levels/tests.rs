@@ -1,4 +1,4 @@
-//! What stands above a level is found wherever it is, and refused with what to do.
+//! Tests of finding the feature level that a value needs, and of the error for a level that is too low.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,13 +17,13 @@ enum Shape {
 }
 
 #[derive(Serialize)]
-struct Held {
+struct Container {
     list: Vec<Option<Arc<Shape>>>,
     map: BTreeMap<u8, Shape>,
     pair: (u8, Shape),
 }
 
-const LATER: &[(&str, &str, FeatureLevel)] = &[
+const VARIANT_LEVELS: &[(&str, &str, FeatureLevel)] = &[
     ("Shape", "New", FeatureLevel(2)),
     ("Shape", "NewWith", FeatureLevel(3)),
     ("Shape", "NewOf", FeatureLevel(4)),
@@ -31,32 +31,37 @@ const LATER: &[(&str, &str, FeatureLevel)] = &[
     ("Other", "Old", FeatureLevel(9)),
 ];
 
-fn held(list: Shape, map: Shape, pair: Shape) -> u32 {
-    let held = Held { list: vec![None, Some(Arc::new(list))], map: BTreeMap::from([(1, map)]), pair: (0, pair) };
-    level_among(LATER, &held).0
+fn required_level(list: Shape, map: Shape, pair: Shape) -> u32 {
+    let container =
+        Container { list: vec![None, Some(Arc::new(list))], map: BTreeMap::from([(1, map)]), pair: (0, pair) };
+    level_among(VARIANT_LEVELS, &container).0
 }
 
 #[test]
-fn the_newest_variant_counts_wherever_it_is() {
+fn newest_variant_at_any_depth_determines_the_level() {
     let old = || Shape::Old;
-    assert_eq!(held(old(), old(), old()), 1);
-    assert_eq!(held(Shape::New, old(), old()), 2);
-    assert_eq!(held(old(), Shape::NewWith(0), Shape::New), 3);
-    assert_eq!(held(old(), Shape::New, Shape::NewOf { side: 0 }), 4);
-    assert_eq!(held(old(), Shape::Both(0, vec![Shape::New]), old()), 5);
+    assert_eq!(required_level(old(), old(), old()), 1);
+    assert_eq!(required_level(Shape::New, old(), old()), 2);
+    assert_eq!(required_level(old(), Shape::NewWith(0), Shape::New), 3);
+    assert_eq!(required_level(old(), Shape::New, Shape::NewOf { side: 0 }), 4);
+    assert_eq!(required_level(old(), Shape::Both(0, vec![Shape::New]), old()), 5);
 }
 
 #[test]
-fn a_refusal_says_what_to_do() {
+fn level_too_low_error_explains_how_to_upgrade() {
     let state = State::default();
     assert_eq!(state.cluster().require(FIRST), Ok(()));
-    let refused = state.cluster().require(FeatureLevel(7)).unwrap_err();
+
+    let error = state.cluster().require(FeatureLevel(7)).unwrap_err();
     assert_eq!(
-        refused.to_string(),
+        error.to_string(),
         "this operation needs feature level 7, but the datacenter uses level 1: run `carrack upgrade finish`, then try again"
     );
+
     let name = |text: &str| crate::spiffe::Name::parse("name", text).unwrap();
-    let (needs, level, older) = (FeatureLevel(7), FIRST, vec![name("b"), name("c")]);
+    let needs = FeatureLevel(7);
+    let level = FIRST;
+    let older = vec![name("b"), name("c")];
     assert!(
         Rejection::LevelTooLow { needs, level, older }
             .to_string()

@@ -1,4 +1,4 @@
-//! Keys of every kind for tests, made once; and DER by hand for what no encoder would write.
+//! Test fixtures: cached keys of every kind, certificates, and DER builders for input that no encoder would produce.
 
 use std::{
     sync::{Arc, OnceLock},
@@ -33,7 +33,6 @@ use crate::{
 
 /// The moment at which everything is signed: 2026-11-22T12:00:00.500Z.
 pub(crate) const NOW: Timestamp = Timestamp(1_795_348_800_500);
-/// A day.
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
 
 pub(crate) fn trust_domain() -> TrustDomain {
@@ -52,29 +51,34 @@ pub(crate) fn serial(number: u8) -> Serial {
     Serial::from_random([number; 20])
 }
 
-/// A root of ten years.
+/// Creates a root that is valid for ten years.
 pub(crate) fn make_root(signer: &dyn Signer) -> SignedCertificate {
     let profile = RootProfile { trust_domain: &trust_domain(), serial: serial(1), now: NOW, ttl: DAY * 3650 };
     certificate::create_root(signer, &profile).unwrap()
 }
 
-/// A CA that can sign.
+/// Pairs a CA certificate with its key.
 pub(crate) fn authority(certificate: &SignedCertificate, signer: Arc<TestSigner>) -> CertificateAuthority {
     CertificateAuthority::new(certificate.der.clone(), signer).unwrap()
 }
 
-/// The issuer of server dc1/a, for a year.
+/// Creates the issuer of server dc1/a, valid for a year.
 pub(crate) fn make_issuer(root: &CertificateAuthority, signer: &dyn Signer) -> SignedCertificate {
     let csr = build_csr(signer, &RequestedName::Issuer(&trust_domain())).unwrap();
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
-    let (trust_domain, datacenter, server) = (&trust_domain(), &name("dc1"), &name("a"));
-    let (serial, ttl) = (serial(2), DAY * 365);
+
+    let trust_domain = &trust_domain();
+    let datacenter = &name("dc1");
+    let server = &name("a");
+    let serial = serial(2);
+    let ttl = DAY * 365;
     sign_issuer(root, &IssuerProfile { csr: &csr, trust_domain, datacenter, server, serial, now: NOW, ttl }).unwrap()
 }
 
 /// The new root cross-signed by the old one.
 pub(crate) fn create_cross_cert(old_root: &CertificateAuthority, new_root: &SignedCertificate) -> SignedCertificate {
-    let (new_root, trust_domain) = (&new_root.facts, &trust_domain());
+    let new_root = &new_root.facts;
+    let trust_domain = &trust_domain();
     sign_cross_cert(old_root, &CrossCertProfile { new_root, trust_domain, serial: serial(3), now: NOW }).unwrap()
 }
 
@@ -83,17 +87,18 @@ pub(crate) fn leaf_issuer(root: &SignedCertificate, issuer: &SignedCertificate, 
     LeafIssuer::new(issuer.der.clone(), &root.facts, signer, trust_domain(), name("dc1")).unwrap()
 }
 
-/// A leaf of three days.
+/// Issues a leaf that is valid for three days.
 pub(crate) fn make_leaf(issuer: &LeafIssuer, signer: &dyn Signer, identity: &Identity) -> SignedCertificate {
     let csr = build_csr(signer, &RequestedName::Leaf(identity)).unwrap();
     let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
     issuer.sign(&LeafProfile { csr: &csr, serial: serial(4), now: NOW, clocks: NOW, ttl: DAY * 3 }).unwrap()
 }
 
-/// A certificate as another library reads it.
+/// Describes a certificate using `x509_parser`, which is independent of carrack's parser.
 pub(crate) fn describe(certificate: &SignedCertificate) -> String {
     let (rest, certificate) = X509Certificate::from_der(certificate.der.as_bytes()).unwrap();
     assert!(rest.is_empty());
+
     let validity = certificate.validity();
     let mut text = format!(
         "serial {}\nissuer {}\nsubject {}\nfrom {} to {}\nsigned by {}\n",
@@ -104,6 +109,7 @@ pub(crate) fn describe(certificate: &SignedCertificate) -> String {
         validity.not_after.to_datetime(),
         certificate.signature_algorithm.algorithm,
     );
+
     for extension in certificate.extensions() {
         let criticality = if extension.critical { "critical " } else { "" };
         let value = match extension.parsed_extension() {
@@ -125,6 +131,7 @@ pub(crate) fn describe(certificate: &SignedCertificate) -> String {
         };
         text.push_str(&format!("{criticality}{value}\n"));
     }
+
     text
 }
 
@@ -143,7 +150,7 @@ pub(crate) struct TestSigner {
 }
 
 impl TestSigner {
-    /// A new key; RSA keys are slow to make, see [`key`].
+    /// Generates a key. RSA key generation is slow, so prefer the cached [`key`].
     pub(crate) fn new(kind: KeyKind) -> Self {
         let (pair, spki) = match kind {
             KeyKind::EcP256 | KeyKind::EcP384 => {
@@ -165,17 +172,18 @@ impl TestSigner {
             KeyKind::MlDsa65 => ml_dsa(&ML_DSA_65_SIGNING),
             KeyKind::MlDsa87 => ml_dsa(&ML_DSA_87_SIGNING),
         };
+
         Self { public_key: PublicKey::from_spki(&spki).unwrap(), pair, fails: false }
     }
 
-    /// The Ed25519 key of a seed: its signatures, and so the certificates here, are the same in each run.
+    /// Derives an Ed25519 key from a seed. Its signatures are deterministic, so certificates are the same in each run.
     pub(crate) fn seeded(seed: u8) -> Self {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap();
         let spki = pair.public_key().as_der().unwrap().as_ref().to_vec();
         Self { public_key: PublicKey::from_spki(&spki).unwrap(), pair: Pair::Ed25519(pair), fails: false }
     }
 
-    /// A key whose keeper refuses to sign.
+    /// Returns a signer whose `sign` always fails.
     pub(crate) fn failing() -> Self {
         Self { fails: true, ..Self::new(KeyKind::EcP256) }
     }
@@ -203,6 +211,7 @@ impl Signer for TestSigner {
             let PublicKey { kind, id, .. } = self.public_key;
             return Err(SignerError { kind, id, reason: "the token was pulled out".into() });
         }
+
         let random = SystemRandom::new();
         Ok(match &self.pair {
             Pair::Ec(pair) => pair.sign(&random, message).unwrap().as_ref().to_vec(),
@@ -224,11 +233,11 @@ impl Signer for TestSigner {
 /// A key of each kind that all tests share.
 pub(crate) fn key(kind: KeyKind) -> Arc<TestSigner> {
     static KEYS: [OnceLock<Arc<TestSigner>>; KeyKind::ALL.len()] = [const { OnceLock::new() }; _];
-    let place = KeyKind::ALL.iter().position(|other| *other == kind).unwrap();
-    KEYS[place].get_or_init(|| Arc::new(TestSigner::new(kind))).clone()
+    let index = KeyKind::ALL.iter().position(|other| *other == kind).unwrap();
+    KEYS[index].get_or_init(|| Arc::new(TestSigner::new(kind))).clone()
 }
 
-/// One element.
+/// Encodes a DER element: tag, length and value.
 pub(crate) fn tlv(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = match content.len() {
         short @ 0..0x80 => vec![u8::try_from(short).unwrap()],
@@ -249,19 +258,19 @@ pub(crate) fn extension(number: u8, is_critical: bool, value: &[u8]) -> Vec<u8> 
     sequence(&[&[6, 3, 0x55, 0x1d, number], critical, &tlv(4, value)])
 }
 
-/// A subject alternative name extension of names that are tags and texts.
+/// Encodes a subject alternative name extension from `(tag number, value)` pairs.
 pub(crate) fn alternative_names(names: &[(u8, &[u8])]) -> Vec<u8> {
     let names: Vec<u8> = names.iter().flat_map(|(number, text)| tlv(0x80 | number, text)).collect();
     extension(17, true, &tlv(0x30, &names))
 }
 
-/// The attribute that asks for extensions.
+/// Encodes the `extensionRequest` attribute of a CSR.
 pub(crate) fn extension_request(extensions: &[&[u8]]) -> Vec<u8> {
     let identifier = [6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14];
     sequence(&[&identifier, &tlv(0x31, &sequence(extensions))])
 }
 
-/// A request with these attributes, signed by the key; the algorithm is the one of P-256 keys.
+/// Builds and signs a CSR with these attributes. It always declares ecdsa-with-SHA256 as the algorithm.
 pub(crate) fn request_with(signer: &dyn Signer, attributes: &[u8]) -> Vec<u8> {
     let spki = signer.public_key().spki.as_bytes();
     signed_request(signer, &sequence(&[&[2, 1, 0], &[0x30, 0], spki, &tlv(0xa0, attributes)]), ECDSA_SHA256)
@@ -270,7 +279,7 @@ pub(crate) fn request_with(signer: &dyn Signer, attributes: &[u8]) -> Vec<u8> {
 /// The content of the AlgorithmIdentifier ecdsa-with-SHA256.
 pub(crate) const ECDSA_SHA256: &[u8] = &[6, 8, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 3, 2];
 
-/// Request information with a signature.
+/// Signs a `CertificationRequestInfo` and returns the CSR.
 pub(crate) fn signed_request(signer: &dyn Signer, info: &[u8], algorithm: &[u8]) -> Vec<u8> {
     let signature = signer.sign(info).unwrap();
     sequence(&[info, &tlv(0x30, algorithm), &tlv(3, &[&[0][..], &signature].concat())])

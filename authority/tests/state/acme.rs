@@ -47,7 +47,8 @@ fn id(number: usize) -> Uuid {
 }
 
 fn create_order(number: usize, account: usize) -> Command {
-    let (names, expires_at) = (["web.internal".parse().unwrap()].into(), Timestamp::EPOCH);
+    let names = ["web.internal".parse().unwrap()].into();
+    let expires_at = Timestamp::EPOCH;
     let order = AcmeOrder {
         id: id(number),
         account: id(account),
@@ -62,9 +63,10 @@ fn create_order(number: usize, account: usize) -> Command {
 
 fn finalization(state: &State, order: usize, number: u64) -> Finalization {
     let slot = state.access().acme().order(id(order)).unwrap().slot().into();
-    let (grant, keeper) = (Arc::new(Grant::Token(accessor(CREDENTIAL))), HolderId::Login(accessor(CREDENTIAL)));
+    let grant = Arc::new(Grant::Token(accessor(CREDENTIAL)));
+    let holder_id = HolderId::Login(accessor(CREDENTIAL));
     let issuance =
-        Issuance { grant, holder: Arc::new(Holder { id: keeper, slot }), ..issuance(number, "web", state.now()) };
+        Issuance { grant, holder: Arc::new(Holder { id: holder_id, slot }), ..issuance(number, "web", state.now()) };
     Finalization {
         order: id(order),
         issuance,
@@ -89,6 +91,7 @@ fn with_account() -> State {
     raise(&mut state);
     let names = ["web.internal".parse().unwrap()].into();
     done(&mut state, NameAssignment { expected: Revision(0), service: name("web"), names, takes_over: false }.into());
+
     assert_eq!(create_credential(CREDENTIAL).level(), FeatureLevel(4));
     done(&mut state, create_credential(CREDENTIAL));
     done(&mut state, create_account(0));
@@ -106,9 +109,11 @@ fn advance(state: &mut State, by: Duration) {
 fn an_order_gets_one_certificate_and_is_removed_by_age_by_count_and_with_its_token() {
     let mut state = with_account();
     obtain(&mut state, 1);
+
     let [retry, second] = [1, 2].map(|number| finalization(&state, 1, number));
     assert_eq!(finalize(&mut state, retry), Outcome::Recorded { sequence: 1 });
     assert!(matches!(finalize(&mut state, second), Outcome::Rejected(_)));
+
     (2..=ORDERS_PER_ACCOUNT_MAX + 1).for_each(|number| done(&mut state, create_order(number, 0)));
     assert!(
         state.access().acme().order(id(1)).is_none()
@@ -120,6 +125,7 @@ fn an_order_gets_one_certificate_and_is_removed_by_age_by_count_and_with_its_tok
     done(&mut deleted, Command::DeleteToken { accessor: accessor(CREDENTIAL) });
     assert!(matches!(Vec::from_iter(deleted.access().acme().to_records())[..], [AcmeRecord::Key(_)]));
     assert!(matches!(finalize(&mut deleted, finalization(&state, 2, 2)), Outcome::Rejected(_)));
+
     advance(&mut state, ORDER_TTL);
     assert!(!state.access().acme().to_records().any(|record| matches!(record, AcmeRecord::Order(_))));
 }
@@ -129,7 +135,9 @@ fn a_full_credential_evicts_its_longest_idle_account_without_a_leaf() {
     let mut state = with_account();
     obtain(&mut state, 1);
     (1..ACCOUNTS_PER_CREDENTIAL_MAX).for_each(|number| done(&mut state, create_account(number)));
+
     assert!(refused(&mut state, create_account(20_000)).contains("ACME accounts in use of this credential"));
+
     advance(&mut state, ORDER_TTL);
     done(&mut state, create_order(2, 1));
     done(&mut state, create_account(20_000));
@@ -141,13 +149,16 @@ fn a_full_credential_evicts_its_longest_idle_account_without_a_leaf() {
 
 #[test]
 fn a_credentials_revocations_have_a_quota_and_an_operator_can_still_ban_a_key() {
-    let (mut state, last) = (with_account(), REVOCATIONS_PER_CREDENTIAL_MAX + 1);
+    let mut state = with_account();
+    let last = REVOCATIONS_PER_CREDENTIAL_MAX + 1;
     let revoke = |number: usize| {
         Command::Acme(AcmeCommand::Revoke { serial: serial(number as u64), reason: "superseded".into() })
     };
+
     (1..=last).for_each(|number| obtain(&mut state, number));
     (1..last).for_each(|number| done(&mut state, revoke(number)));
     assert!(refused(&mut state, revoke(last)).contains("ACME revocations of this credential"));
+
     done(
         &mut state,
         Command::RevokeLeaf { serial: serial(last as u64), until: START.plus(DAY), reason: "Key compromise".into() },
@@ -157,6 +168,7 @@ fn a_credentials_revocations_have_a_quota_and_an_operator_can_still_ban_a_key() 
         [1, last].map(|number| state.access().acme().is_compromised(digest(&format!("key {number}")))),
         [false, true]
     );
+
     done(&mut state, create_order(last + 1, 0));
     let mut renewal = finalization(&state, last + 1, 5000);
     renewal.issuance.public_key = digest(&format!("key {last}"));
@@ -173,8 +185,11 @@ fn credentials_from_before_and_during_a_compromise_are_exposed() {
         propose(&mut state, START, Command::AdmitServer(Box::new(server))),
         Outcome::Admitted { node: NodeId(2) }
     );
-    let exposed = |state: &State| Vec::from_iter(state.access().acme().credentials().map(|it| it.is_exposed));
+
+    let exposed =
+        |state: &State| Vec::from_iter(state.access().acme().credentials().map(|credential| credential.is_exposed));
     assert_eq!(exposed(&state), [false]);
+
     done(&mut state, Command::ReportCompromise { datacenter: name("dc1"), node: NodeId(2), reason: "stolen".into() });
     done(&mut state, create_credential(CREDENTIAL + 1));
     assert_eq!(exposed(&state), [true, true]);
@@ -182,7 +197,11 @@ fn credentials_from_before_and_during_a_compromise_are_exposed() {
     obtain(&mut state, 1);
     done(&mut state, Command::DeleteToken { accessor: accessor(CREDENTIAL) });
     let mut state = State::from_records(state.to_records()).unwrap();
-    assert_eq!(Vec::from_iter(state.access().acme().deleted_credentials().map(|it| it.id)), [accessor(CREDENTIAL)]);
+    assert_eq!(
+        Vec::from_iter(state.access().acme().deleted_credentials().map(|credential| credential.id)),
+        [accessor(CREDENTIAL)]
+    );
+
     advance(&mut state, 4 * DAY);
     assert_eq!(state.access().acme().deleted_credentials().count(), 0, "the credential's last leaf has expired");
 }

@@ -1,5 +1,5 @@
-//! Agents in the state: a token is good once, a key is known until another takes its name's place, and an agent is
-//! may only request its own certificate.
+//! Agent registration. A token is single-use, a new key replaces the old key of the same name, and an agent may
+//! request only its own certificate.
 
 use std::sync::Arc;
 
@@ -15,101 +15,115 @@ use carrack_authority::{
 
 use crate::world::*;
 
-fn agent_token(secret: &str, of: &str, until: Timestamp) -> AgentToken {
-    AgentToken { secret: digest(secret), node: name(of), expires_at: until, consumed: None, created: Revision(0) }
+fn agent_token(secret: &str, node: &str, expires_at: Timestamp) -> AgentToken {
+    AgentToken { secret: digest(secret), node: name(node), expires_at, consumed: None, created: Revision(0) }
 }
 
-fn make(state: &mut State, secret: &str, of: &str) {
-    let token = Command::CreateAgentToken(agent_token(secret, of, START.plus(HOUR)));
+fn create_token(state: &mut State, secret: &str, node: &str) {
+    let token = Command::CreateAgentToken(agent_token(secret, node, START.plus(HOUR)));
     assert_eq!(propose(state, START, token), Outcome::Done);
 }
 
-fn join(state: &mut State, secret: &str, of: &str, key: &str) -> Result<Outcome, Rejection> {
-    let admit = Command::AdmitAgent { secret: digest(secret), node: name(of), public_key: digest(key) };
+fn join(state: &mut State, secret: &str, node: &str, key: &str) -> Result<Outcome, Rejection> {
+    let admit = Command::AdmitAgent { secret: digest(secret), node: name(node), public_key: digest(key) };
     propose(state, START, admit).into_result()
 }
 
-/// Lets an agent in with a token of its own.
-pub(crate) fn admit(state: &mut State, of: &str) {
-    make(state, of, of);
-    assert_eq!(join(state, of, of, of), Ok(Outcome::Done));
+/// Creates a token and admits an agent with it.
+pub(crate) fn admit(state: &mut State, node: &str) {
+    create_token(state, node, node);
+    assert_eq!(join(state, node, node, node), Ok(Outcome::Done));
 }
 
 pub(crate) fn own_certificate(serial: u64, grant: &str, identity: &str, key: &str) -> Command {
-    let it = issuance(serial, "web", START);
-    let SpiffeId { trust_domain, .. } = match &*it.identity {
+    let base = issuance(serial, "web", START);
+    let SpiffeId { trust_domain, .. } = match &*base.identity {
         Identity::Spiffe(id) => id.clone(),
         other => panic!("{other:?}"),
     };
     let path = SpiffePath::Agent { datacenter: name("dc1"), node: name(identity) };
+
     Command::RecordIssuance(Issuance {
         identity: Arc::new(Identity::Spiffe(SpiffeId { trust_domain, path })),
         grant: Arc::new(Grant::Agent(name(grant))),
         public_key: digest(key),
         holder: Arc::new(Holder { id: HolderId::Agent(name(grant)), slot: "own".into() }),
-        ..it
+        ..base
     })
 }
 
 #[test]
-fn a_token_lets_one_agent_in_and_a_lost_answer_is_given_again() {
+fn token_admits_one_agent_and_admission_is_idempotent() {
     let mut state = issuing();
-    make(&mut state, "s", "n1");
+    create_token(&mut state, "s", "n1");
+
     let unknown = join(&mut state, "other", "n1", "key").unwrap_err().to_string();
     assert!(unknown.contains("unknown or has expired") && unknown.contains("carrack token agent"), "{unknown}");
     let wrong = join(&mut state, "s", "n2", "key").unwrap_err().to_string();
     assert!(wrong.contains("created for agent `n1`, not for `n2`"), "{wrong}");
+
     assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done));
-    assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done), "its answer was lost");
+    assert_eq!(join(&mut state, "s", "n1", "key"), Ok(Outcome::Done), "a retry succeeds");
+
     let stolen = join(&mut state, "s", "n1", "another key").unwrap_err().to_string();
     assert!(stolen.contains("already used by an agent with a different key"), "{stolen}");
     assert_eq!(state.cluster().agent_by_key(&digest("key")).unwrap().node, name("n1"));
-    make(&mut state, "s2", "n2");
-    let taken = join(&mut state, "s2", "n2", "key").unwrap_err().to_string();
-    assert!(taken.contains("another agent (`n1`) with the same key"), "{taken}");
+
+    create_token(&mut state, "s2", "n2");
+    let duplicate_key = join(&mut state, "s2", "n2", "key").unwrap_err().to_string();
+    assert!(duplicate_key.contains("another agent (`n1`) with the same key"), "{duplicate_key}");
 }
 
 #[test]
-fn a_host_that_is_set_up_anew_takes_its_names_place_and_a_removed_one_is_nobody() {
+fn rejoining_replaces_the_agent_key_and_removal_deletes_it() {
     let mut state = issuing();
-    make(&mut state, "s", "n1");
+    create_token(&mut state, "s", "n1");
     join(&mut state, "s", "n1", "key").unwrap();
     let first = state.cluster().agent(&name("n1")).unwrap().clone();
-    let seen = state.modified(&WatchKey::Agent(first.public_key));
-    make(&mut state, "s2", "n1");
+    let modified = state.modified(&WatchKey::Agent(first.public_key));
+
+    create_token(&mut state, "s2", "n1");
     join(&mut state, "s2", "n1", "new key").unwrap();
     let second = state.cluster().agent(&name("n1")).unwrap().clone();
     assert_eq!((second.created, second.public_key), (first.created, digest("new key")));
     assert!(state.cluster().agent_by_key(&first.public_key).is_none());
-    assert!(state.modified(&WatchKey::Agent(first.public_key)) > seen, "whoever holds its stream is woken");
+    assert!(state.modified(&WatchKey::Agent(first.public_key)) > modified, "watchers of the old key are notified");
+
     let late = join(&mut state, "s", "n1", "key").unwrap_err().to_string();
     assert!(late.contains("has since been removed or replaced"), "{late}");
+
     let remove = |expected| Command::RemoveAgent { node: name("n1"), expected };
-    let bounced = propose(&mut state, START, remove(first.modified)).into_result();
-    assert!(matches!(bounced, Err(Rejection::Conflict { .. })), "it was replaced since it was looked at: {bounced:?}");
+    let stale_removal = propose(&mut state, START, remove(first.modified)).into_result();
+    assert!(
+        matches!(stale_removal, Err(Rejection::Conflict { .. })),
+        "the expected revision is stale: {stale_removal:?}"
+    );
     assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done);
     assert_eq!((state.cluster().agent_count(), state.cluster().agent_by_key(&digest("new key"))), (0, None));
-    assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done, "again");
+    assert_eq!(propose(&mut state, START, remove(second.modified)), Outcome::Done, "removal is idempotent");
 }
 
 #[test]
 fn an_agent_gets_its_own_certificate_with_its_own_key_and_nothing_else() {
     let mut state = issuing();
-    make(&mut state, "s", "n1");
+    create_token(&mut state, "s", "n1");
     join(&mut state, "s", "n1", "key").unwrap();
+
     let accepted = propose(&mut state, START, own_certificate(1, "n1", "n1", "key"));
     assert!(matches!(accepted, Outcome::Recorded { .. }), "{accepted:?}");
+
     let mut web = issuance(9, "web", START);
     web.grant = Arc::new(Grant::Agent(name("n1")));
-    for (refused, reason) in [
+    for (command, reason) in [
         (own_certificate(2, "n2", "n2", "key"), "the agent `n2` is not registered"),
         (own_certificate(3, "n1", "n2", "key"), "may only request its own certificate"),
         (own_certificate(4, "n1", "n1", "other"), "is registered with a different key"),
         (Command::RecordIssuance(web), "may only request its own certificate"),
     ] {
-        let refused = propose(&mut state, START, refused).into_result().unwrap_err();
-        assert!(matches!(refused, Rejection::GrantRefused { .. }) && refused.to_string().contains(reason), "{refused}");
+        let error = propose(&mut state, START, command).into_result().unwrap_err();
+        assert!(matches!(error, Rejection::GrantRefused { .. }) && error.to_string().contains(reason), "{error}");
     }
+
     let expected = state.cluster().agent(&name("n1")).unwrap().modified;
     propose(&mut state, START, Command::RemoveAgent { node: name("n1"), expected }).into_result().unwrap();
     let removed = propose(&mut state, START, own_certificate(5, "n1", "n1", "key")).into_result().unwrap_err();
@@ -125,38 +139,43 @@ fn localhost_is_the_only_dns_name_of_an_agent() {
         let names = names.iter().map(|name| name.parse().unwrap()).collect();
         propose(state, START, Command::RecordNamedIssuance { issuance: issuance.clone(), names }).into_result()
     };
+
     raise_to(&mut state, FeatureLevel(3));
     assert!(record(&mut state, &own, &["localhost"]).unwrap_err().to_string().contains("feature level 4"));
+
     raise(&mut state);
     for (issuance, names) in
         [(&own, &["web.test"][..]), (&own, &["localhost", "web.test"]), (&issuance(2, "web", START), &["localhost"])]
     {
-        let refusal = record(&mut state, issuance, names).unwrap_err().to_string();
-        assert!(refusal.contains("the DNS name"), "{refusal}");
+        let error = record(&mut state, issuance, names).unwrap_err().to_string();
+        assert!(error.contains("the DNS name"), "{error}");
     }
     assert!(matches!(record(&mut state, &own, &["localhost"]), Ok(Outcome::Recorded { .. })));
 }
 
 #[test]
-fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
+fn agent_tokens_expire_and_only_unused_ones_count_toward_the_limit() {
     let mut state = issuing();
     for wrong in [START, START.plus(AGENT_TOKEN_TTL_MAX + HOUR)] {
         let refused = propose(&mut state, START, Command::CreateAgentToken(agent_token("s", "n1", wrong)));
         assert!(matches!(refused, Outcome::Rejected(Rejection::Invalid { .. })), "{refused:?}");
     }
+
     for number in 0..AGENT_TOKENS_MAX {
-        make(&mut state, &format!("used {number}"), "n1");
+        create_token(&mut state, &format!("used {number}"), "n1");
         join(&mut state, &format!("used {number}"), "n1", &format!("key {number}")).unwrap();
     }
     for number in 0..AGENT_TOKENS_MAX {
-        make(&mut state, &format!("unused {number}"), "n1");
+        create_token(&mut state, &format!("unused {number}"), "n1");
     }
+
     let token = Command::CreateAgentToken(agent_token("one more", "n1", START.plus(HOUR)));
     let refused = propose(&mut state, START, token).into_result().unwrap_err();
     assert!(matches!(refused, Rejection::LimitReached { .. }), "{refused}");
     let tokens =
         |state: &State| state.to_records().filter(|record| matches!(record, StateRecord::AgentToken(_))).count();
     assert_eq!(tokens(&state), 2 * AGENT_TOKENS_MAX);
+
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records.clone()).unwrap();
     assert_eq!(restored.to_records().collect::<Vec<_>>(), records);
@@ -164,8 +183,9 @@ fn agent_tokens_end_are_bounded_and_used_ones_give_way() {
         restored.cluster().agent_by_key(&state.cluster().agent(&name("n1")).unwrap().public_key),
         state.cluster().agent(&name("n1"))
     );
+
     propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
-    assert_eq!(tokens(&state), 0, "they have ended");
+    assert_eq!(tokens(&state), 0, "all tokens have expired");
 }
 
 #[test]
@@ -176,6 +196,7 @@ fn a_newer_agent_token_can_expire_before_an_older_one() {
         propose(&mut state, START, Command::CreateAgentToken(token.clone())).into_result().unwrap();
         token.secret
     });
+
     propose(&mut state, START.plus(HOUR * 2), Command::SetHalt { halted: false }).into_result().unwrap();
     assert!(state.cluster().agent_token(&long).is_some() && state.cluster().agent_token(&short).is_none());
 }
@@ -190,7 +211,9 @@ fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
         let token = agent_token(secret, "n1", START.plus(HOUR));
         propose(state, START, Command::CreateAgentTokenForNode(token, proven.clone())).into_result()
     };
-    let count = |state: &State| state.to_records().filter(|it| matches!(it, StateRecord::ProvenNode(..))).count();
+    let count =
+        |state: &State| state.to_records().filter(|record| matches!(record, StateRecord::ProvenNode(..))).count();
+
     assert!(log_in(&mut state, "no method").is_err());
     assert_eq!(propose(&mut state, START, Command::PutAuthMethod { expected: Revision(0), method }), Outcome::Done);
 
@@ -198,7 +221,8 @@ fn a_proven_node_belongs_only_to_the_key_that_used_the_logins_token() {
     join(&mut state, "first", "n1", "key").unwrap();
     log_in(&mut state, "first").unwrap();
     assert_eq!((state.cluster().proven_node(&digest("key")), count(&state)), (Some(&proven), 1));
-    make(&mut state, "from an operator", "n1");
+
+    create_token(&mut state, "from an operator", "n1");
     join(&mut state, "from an operator", "n1", "key").unwrap();
     assert_eq!(count(&state), 0);
 

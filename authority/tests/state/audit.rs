@@ -15,7 +15,7 @@ use crate::{logins::method, world::*};
 
 /// The kinds of record that the audit log ignores: certificates, indexes, progress, and details of an audited record.
 const BOOKKEEPING: &str = "Head RemovedMember IssuerRequest Issuance Modified ReplicationProgress Changed Forgotten \
-    ServersOf HiddenToken Acknowledgement LastRotation Fence Standing PendingActivation Reader Clock RolledBack \
+    ServersOf HiddenToken Acknowledgement LastRotation Fence RotationProgress PendingActivation Reader Clock RolledBack \
     JoinTokenBy AdmittedBy WrittenCaConfig SourceOrder NamesOfIssuance BundleVersion Flow RemovedBy PartnerPolling \
     BannedRootKey FormerServerRoot StagedChunk AwaitedHandback FormerPosition UnloggedRoot LoginSubject Annotations \
     Imported PodBundle CrossSignature RevokedServer ReplicatedIssuer UnforwardedRevocation Login DueLogin Tombstone \
@@ -82,6 +82,7 @@ fn log_in(level: FeatureLevel, subject: &str) -> (State, Token, Outcome) {
     raise_to(&mut state, level);
     let put = Command::PutAuthMethod { expected: Revision(0), method: Box::new(method(None)) };
     assert_eq!(propose(&mut state, START, put), Outcome::Done);
+
     let token =
         Token { auth_method: Some(name("platform")), is_local: true, expires_at: Some(START.plus(HOUR)), ..token(5) };
     let outcome = propose(&mut state, START, Command::PutLoginToken { token: token.clone(), subject: subject.into() });
@@ -92,8 +93,10 @@ fn log_in(level: FeatureLevel, subject: &str) -> (State, Token, Outcome) {
 fn a_login_identity_survives_snapshots_and_is_removed_with_its_token() {
     let (state, token, outcome) = log_in(FeatureLevel::SUPPORTED, "alice");
     assert_eq!(outcome, Outcome::Done);
+
     let state = State::from_records(state.to_records()).unwrap();
     assert_eq!(state.access().acl().login_subject(token.accessor), Some("alice"));
+
     for command in
         [Command::DeleteToken { accessor: token.accessor }, Command::DeleteAuthMethod { name: name("platform") }]
     {
@@ -101,6 +104,7 @@ fn a_login_identity_survives_snapshots_and_is_removed_with_its_token() {
         assert_eq!(propose(&mut state, START, command), Outcome::Done);
         assert_eq!(state.access().acl().login_subject(token.accessor), None);
     }
+
     // Time advances in small steps, because nothing expires directly after a jump of the clock.
     let mut state = state;
     for minutes in 1..=90 {

@@ -42,6 +42,7 @@ fn count_allocations<T>(state: &State, field: impl Fn(&Issuance) -> &Arc<T>) -> 
 #[test]
 fn a_record_has_at_most_256_bytes_and_shares_its_identity_holder_and_grant() {
     assert!(size_of::<IssuanceRecord>() <= 256, "{} bytes", size_of::<IssuanceRecord>());
+
     let state = with_records(100);
     assert_eq!(count_allocations(&state, |issuance| &issuance.identity), 100);
     assert_eq!(count_allocations(&state, |issuance| &issuance.holder), 100);
@@ -52,7 +53,9 @@ fn a_record_has_at_most_256_bytes_and_shares_its_identity_holder_and_grant() {
 fn a_renewal_copies_few_of_the_records_that_a_snapshot_holds() {
     let snapshot = with_records(RECORDS);
     let mut state = snapshot.clone();
+
     record(&mut state, RECORDS, RECORDS / 2);
+
     let copies = records(&snapshot).zip(records(&state)).filter(|(old, new)| !ptr::eq(*old, *new)).count();
     assert!((1..=COPIES_PER_WRITE_MAX).contains(&copies), "{copies} of {RECORDS} records were copied");
 }
@@ -60,14 +63,17 @@ fn a_renewal_copies_few_of_the_records_that_a_snapshot_holds() {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn the_check_before_signing_refuses_the_same_request_as_the_state_machine() {
-    let (mut state, template) = (issuing(), issuance(0, "web", START));
+    let mut state = issuing();
+    let template = issuance(0, "web", START);
     raise(&mut state);
     let command = |number| Command::RecordIssuance(Issuance { serial: serial(number), ..template.clone() });
     for numbers in Vec::from_iter(1..ISSUANCES_PER_TOKEN_MAX).chunks(1000) {
         let proposals = numbers.iter().map(|number| Proposal { proposer: NodeId(1), command: command(*number) });
         state.apply(state.index() + 1, &Entry { stamp: START, proposals: proposals.collect() });
     }
+
     assert_eq!(state.issuance().check_issuance_limits(state.cluster(), &template.grant), Ok(()));
+
     record(&mut state, 0, 0);
     let rejection = state.issuance().check_issuance_limits(state.cluster(), &template.grant).unwrap_err();
     assert_eq!(propose(&mut state, START, command(ISSUANCES_PER_TOKEN_MAX)), Outcome::Rejected(rejection));
@@ -87,6 +93,7 @@ fn a_new_intention_copies_few_of_the_10_000_sources_of_its_destination() {
 
     let mut state = snapshot.clone();
     put(&mut state, "new");
+
     // Copying a map node adds a reference to each of its rows. Rewriting a row allocates a new one.
     let copies = rows.iter().zip(references).filter(|(row, before)| {
         let current = state.access().intentions().exact(&row.destination, &row.source).unwrap();

@@ -41,6 +41,7 @@ fn a_forced_revocation_removes_the_retired_roots_that_lead_to_the_root() {
 fn an_issuer_stays_revoked_while_a_cross_signer_of_its_root_is_trusted() {
     let mut state = rotated(FeatureLevel::SUPPORTED);
     done(&mut state, Command::RevokeIssuer { issuer: key_id("issuer 2"), reason: "stolen".into(), is_forced: true });
+
     revoke(&mut state, "root 2", false);
     assert!(is_in_bundle(&state, "root 1") && state.revocation().revoked_issuers().find(&key_id("issuer 2")).is_some());
     assert_eq!(untainted_cross_signers(&state), [(key_id("root 1"), key_id("root 2"))]);
@@ -62,9 +63,11 @@ fn a_revocation_from_before_the_upgrade_is_reported_and_removes_no_root() {
         Vec::from_iter(roots.iter().map(|root| root.material.id))
     };
     assert_eq!(reported(&state), [key_id("root 1")]);
+
     raise(&mut state);
     assert_eq!(reported(&state), [key_id("root 1")]);
     assert!(is_in_bundle(&state, "root 1") && untainted_cross_signers(&state).is_empty());
+
     done(&mut state, Command::Dismiss(Dismissal::Root(key_id("root 1"))));
     assert_eq!(reported(&state), []);
 }

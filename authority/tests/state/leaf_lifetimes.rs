@@ -26,7 +26,7 @@ fn configure(state: &mut State, leaf_ttl: Duration, default_leaf_ttl: Option<Dur
     );
 }
 
-fn records(state: &mut State, service: &str, ttl: Duration) -> bool {
+fn accepts_leaf(state: &mut State, service: &str, ttl: Duration) -> bool {
     let leaf = Issuance { not_after: START.plus(ttl), ..issuance(state.index(), service, START) };
     matches!(propose(state, START, Command::RecordIssuance(leaf)), Outcome::Recorded { .. })
 }
@@ -39,12 +39,12 @@ fn a_service_lifetime_replaces_the_default_but_never_exceeds_the_maximum() {
     give(&mut state, "job", &["TTL=3600"]);
 
     for (service, limit) in [("web", DAY), ("database", DAY * 10), ("job", HOUR)] {
-        assert!(records(&mut state, service, limit), "{service}");
-        assert!(!records(&mut state, service, limit + HOUR), "{service}");
+        assert!(accepts_leaf(&mut state, service, limit), "{service}");
+        assert!(!accepts_leaf(&mut state, service, limit + HOUR), "{service}");
     }
 
     configure(&mut state, DAY * 3, Some(DAY));
-    assert!(!records(&mut state, "database", DAY * 4));
+    assert!(!accepts_leaf(&mut state, "database", DAY * 4));
 
     let too_long = service_names::put(&state, "web", &["TTL=864000"], false);
     assert!(refused(&mut state, too_long).contains("raise LeafCertTTL"));
@@ -53,7 +53,7 @@ fn a_service_lifetime_replaces_the_default_but_never_exceeds_the_maximum() {
 #[test]
 fn a_deleted_namespace_is_reserved_until_the_leaves_from_before_a_reduction_expire() {
     let (mut state, _) = with_teams();
-    assert!(records(&mut state, "team-a/web", DAY * 3));
+    assert!(accepts_leaf(&mut state, "team-a/web", DAY * 3));
     configure(&mut state, DAY, None);
     configure(&mut state, HOUR, None);
 

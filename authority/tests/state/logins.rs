@@ -35,10 +35,11 @@ pub(crate) fn method(max_token_ttl: Option<Duration>) -> AuthMethod {
     }
 }
 
-/// A state with a method and its rule, and token 5 of a login that ends after half of a leaf's life.
+/// Returns a state with an auth method and a binding rule, and a login token that expires after half a leaf TTL.
 fn logged_in(max_token_ttl: Option<Duration>) -> (State, Token) {
     let mut state = issuing();
     raise(&mut state);
+
     let rule = BindingRule {
         id: RULE,
         description: String::new(),
@@ -49,14 +50,15 @@ fn logged_in(max_token_ttl: Option<Duration>) -> (State, Token) {
         created: Revision(0),
         modified: Revision(0),
     };
-    let life = state.roots().ca_config().config.leaf_ttl;
+    let leaf_ttl = state.roots().ca_config().config.leaf_ttl;
     let login = Token {
         service_identities: vec![ServiceIdentity { service: name("service-1"), datacenters: Vec::new() }],
         auth_method: Some(name("platform")),
         is_local: true,
-        expires_at: Some(START.plus(life / 2)),
+        expires_at: Some(START.plus(leaf_ttl / 2)),
         ..token(5)
     };
+
     for command in [
         Command::PutAuthMethod { expected: Revision(0), method: Box::new(method(max_token_ttl)) },
         Command::PutBindingRule { expected: Revision(0), rule: Box::new(rule) },
@@ -67,25 +69,27 @@ fn logged_in(max_token_ttl: Option<Duration>) -> (State, Token) {
     (state, login)
 }
 
-fn end_after_a_leaf(max_token_ttl: Option<Duration>) -> (Duration, Duration) {
+fn token_and_leaf_ttl_after_issuance(max_token_ttl: Option<Duration>) -> (Duration, Duration) {
     let (mut state, login) = logged_in(max_token_ttl);
     let grant = Grant::Token(login.accessor).into();
     let leaf = Command::RecordIssuance(Issuance { grant, ..issuance(1, "service-1", START) });
     assert!(matches!(propose(&mut state, START, leaf), Outcome::Recorded { .. }));
-    let end = state.access().acl().token(login.accessor, START).unwrap().expires_at.unwrap();
-    (end.since(START), state.roots().ca_config().config.leaf_ttl)
+
+    let expires_at = state.access().acl().token(login.accessor, START).unwrap().expires_at.unwrap();
+    (expires_at.since(START), state.roots().ca_config().config.leaf_ttl)
 }
 
 #[test]
-fn a_login_lasts_as_long_as_its_workload_renews_unless_the_method_sets_an_end() {
-    let (end, life) = end_after_a_leaf(None);
-    assert_eq!(end, life);
-    let (end, life) = end_after_a_leaf(Some(HOUR));
-    assert_eq!(end, life / 2);
+fn issuance_extends_a_login_token_unless_the_method_has_a_max_token_ttl() {
+    let (token_ttl, leaf_ttl) = token_and_leaf_ttl_after_issuance(None);
+    assert_eq!(token_ttl, leaf_ttl);
+
+    let (token_ttl, leaf_ttl) = token_and_leaf_ttl_after_issuance(Some(HOUR));
+    assert_eq!(token_ttl, leaf_ttl / 2);
 }
 
 #[test]
-fn with_a_method_go_its_rules_and_the_tokens_of_its_logins() {
+fn deleting_an_auth_method_deletes_its_rules_and_login_tokens() {
     let (mut state, login) = logged_in(None);
     let records: Vec<StateRecord> = state.to_records().collect();
     let restored = State::from_records(records).unwrap();
@@ -101,23 +105,25 @@ fn with_a_method_go_its_rules_and_the_tokens_of_its_logins() {
         (state.access().logins().rules().count(), state.access().acl().login_token_count(&name("platform"))),
         (0, 0)
     );
+
     let late = Command::PutToken { expected: Revision(0), token: login };
     let refused = propose(&mut state, START, late).into_result().unwrap_err().to_string();
     assert!(refused.contains("auth method `platform`"), "{refused}");
 }
 
 #[test]
-fn a_method_that_is_deleted_while_the_clocks_are_ahead_takes_the_logins_that_seem_to_have_ended() {
+fn deleting_an_auth_method_after_a_clock_jump_also_deletes_seemingly_expired_tokens() {
     let (mut state, login) = logged_in(None);
     let ahead = START.plus(DAY * 400);
     assert_eq!(propose(&mut state, ahead, Command::SetHalt { halted: false }), Outcome::Done);
-    assert!(state.access().acl().token(login.accessor, START).is_some(), "a jump of the time deletes nothing");
+    assert!(state.access().acl().token(login.accessor, START).is_some(), "a clock jump deletes nothing");
+
     assert_eq!(propose(&mut state, ahead, Command::DeleteAuthMethod { name: name("platform") }), Outcome::Done);
     assert!(state.access().acl().token(login.accessor, START).is_none());
 }
 
 #[test]
-fn a_login_s_token_ends_and_holds_where_its_method_says() {
+fn login_token_must_expire_and_match_the_locality_of_its_method() {
     let (mut state, login) = logged_in(None);
     for wrong in [Token { expires_at: None, ..login.clone() }, Token { is_local: false, ..login.clone() }] {
         let other = token(6);
@@ -128,13 +134,15 @@ fn a_login_s_token_ends_and_holds_where_its_method_says() {
 }
 
 #[test]
-fn a_secondary_s_method_has_no_part_in_logins_of_the_primary_s_method_of_its_name() {
-    let (mut primary, mut secondary) = (issuing(), secondary());
+fn deleting_a_secondarys_auth_method_keeps_tokens_of_the_primarys_method_of_the_same_name() {
+    let mut primary = issuing();
+    let mut secondary = secondary();
     raise(&mut primary);
     raise(&mut secondary);
+
     let global = AuthMethod { is_global: true, ..method(None) };
-    let ends = Some(START.plus(HOUR));
-    let login = Token { auth_method: Some(name("platform")), expires_at: ends, ..token(5) };
+    let expires_at = Some(START.plus(HOUR));
+    let login = Token { auth_method: Some(name("platform")), expires_at, ..token(5) };
     for command in [
         Command::PutAuthMethod { expected: Revision(0), method: Box::new(global) },
         Command::PutToken { expected: Revision(0), token: login.clone() },
@@ -142,10 +150,12 @@ fn a_secondary_s_method_has_no_part_in_logins_of_the_primary_s_method_of_its_nam
         assert_eq!(propose(&mut primary, START, command), Outcome::Done);
     }
     follow_all(&primary, &mut secondary);
+
     let own = Command::PutAuthMethod { expected: Revision(0), method: Box::new(method(None)) };
     assert_eq!(propose(&mut secondary, START, own), Outcome::Done);
     let delete = Command::DeleteAuthMethod { name: name("platform") };
     assert_eq!(propose(&mut secondary, START, delete), Outcome::Done);
+
     assert!(secondary.access().logins().method(&name("platform")).is_none());
     assert!(secondary.access().acl().token(login.accessor, START).is_some());
 }
@@ -155,18 +165,20 @@ fn a_token_without_recorded_attributes_is_listed_unless_an_agent_can_log_in_agai
     for kind in ["jwt", "unix"] {
         let (state, login) = logged_in(None);
         let with_kind = |record| match record {
-            StateRecord::AuthMethod(it) => {
-                StateRecord::AuthMethod(AuthMethod { kind: kind.into(), ..AuthMethod::clone(&it) }.into())
+            StateRecord::AuthMethod(stored) => {
+                StateRecord::AuthMethod(AuthMethod { kind: kind.into(), ..AuthMethod::clone(&stored) }.into())
             }
             other => other,
         };
         let mut state = State::from_records(state.to_records().map(with_kind)).unwrap();
+
         assert_eq!(propose(&mut state, START, Command::DeleteBindingRule { id: RULE }), Outcome::Done);
-        let is_kept = kind == "jwt";
-        assert_eq!(state.access().acl().token(login.accessor, START).is_some(), is_kept, "{kind}");
+
+        let is_retained = kind == "jwt";
+        assert_eq!(state.access().acl().token(login.accessor, START).is_some(), is_retained, "{kind}");
         assert_eq!(
             state.access().unchecked_logins(state.cluster(), &name("platform")).len(),
-            usize::from(is_kept),
+            usize::from(is_retained),
             "{kind}"
         );
     }

@@ -1,5 +1,5 @@
-//! The replicated state from outside: transcripts of commands, a model of what must hold after any of them, snapshots,
-//! cost.
+//! Tests of the replicated state machine through its public API. `world` has the shared fixtures, and `model` checks
+//! invariants against the commands that `chooser` generates. Most other modules test one subject each.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod acknowledgements;

@@ -56,9 +56,9 @@ fn a_recorded_hint_delays_activation_on_any_leader_and_survives_a_snapshot() {
     let mut state = polled();
     start_ready_rotation(&mut state);
     let state = State::from_records(state.to_records()).unwrap();
-    let (until, plan) = (START.plus(WAIT), |now, own_hint| {
-        rotate(&state, now, &Presence { refresh_hint: own_hint, ..Presence::default() })
-    });
+
+    let until = START.plus(WAIT);
+    let plan = |now, own_hint| rotate(&state, now, &Presence { refresh_hint: own_hint, ..Presence::default() });
     let early = plan(until.minus(Duration::from_millis(1)), None);
     assert_eq!((early.partner_wait_until(), early.step, early.waits.len()), (Some(until), None, 1));
     assert!(matches!(plan(until, None).step, Some(RotationStep::Activate { .. })));
@@ -70,12 +70,14 @@ fn at_level_2_the_leaders_own_setting_applies_and_nothing_is_recorded() {
     let mut state = issuing();
     raise_to(&mut state, FeatureLevel(2));
     start_ready_rotation(&mut state);
+
     assert_eq!(wait_until(&state), None);
     assert_eq!(
         rotate(&state, START, &Presence { refresh_hint: Some(HINT), ..Presence::default() }).partner_wait_until(),
         Some(START.plus(WAIT))
     );
     assert_eq!(state.refresh_hint_update(BundleHost::Server(NodeId(1)), Some(HINT)), None);
+
     let skip = control(&state, RotationControl::SkipPartnerWait);
     assert!(refused(&mut state, skip).contains("feature level 3"));
     assert!(state.to_records().all(|record| record.level() <= FeatureLevel(2)));
@@ -85,10 +87,13 @@ fn at_level_2_the_leaders_own_setting_applies_and_nothing_is_recorded() {
 fn the_wait_counts_from_when_a_polled_server_received_the_root() {
     let mut state = polled();
     prepare(&mut state);
+
     assert_eq!(propose(&mut state, START.plus(HOUR), Command::SetHalt { halted: false }), Outcome::Done);
     acknowledge(&mut state);
     assert_eq!(wait_until(&state), Some(START.plus(HOUR + WAIT)));
-    let (node, bundle) = (NodeId(1), state.revisions().bundle_revision());
+
+    let node = NodeId(1);
+    let bundle = state.revisions().bundle_revision();
     let lagging = carrack_authority::agent::LaggingAgents { count: 1, named: Vec::new() };
     let later = Command::AcknowledgeBundle { node, bundle, lagging };
     assert_eq!(propose(&mut state, START.plus(HOUR + HINT), later), Outcome::Done);
@@ -102,20 +107,24 @@ fn a_polled_secondary_counts_from_its_first_report_of_the_root_until_it_is_remov
     admit_dc2(&mut state);
     done(&mut state, announce(BundleHost::Datacenter(name("dc2"), SECONDARY), Some(HINT)));
     start_ready_rotation(&mut state);
+
     for reported_after in [HOUR, HOUR + HINT] {
         let report = standing(1, |_| {}, &state);
         assert_eq!(propose(&mut state, START.plus(reported_after), report), Outcome::Done);
         assert_eq!(wait_until(&state), Some(START.plus(HOUR + WAIT)));
     }
+
     done(&mut state, Command::RemoveDatacenter { name: name("dc2") });
     assert_eq!(wait_until(&state), None);
 }
 
 #[test]
 fn setting_the_cluster_time_back_restarts_the_wait() {
-    let (mut state, ahead) = (polled(), DAY * 2);
+    let mut state = polled();
+    let ahead = DAY * 2;
     assert_eq!(propose(&mut state, START.plus(ahead), Command::RecordClocks { ahead }), Outcome::Done);
     prepare(&mut state);
+
     done(&mut state, Command::SetTimeBack { clocks: START });
     assert_eq!(wait_until(&state), Some(START.plus(WAIT)));
 }
@@ -124,10 +133,12 @@ fn setting_the_cluster_time_back_restarts_the_wait() {
 fn skipping_applies_to_one_rotation_and_keeps_its_other_waits() {
     let mut state = polled();
     prepare(&mut state);
+
     let skip = control(&state, RotationControl::SkipPartnerWait);
     done(&mut state, skip);
     let next = rotate(&state, START, &Presence { refresh_hint: Some(HINT), ..Presence::default() });
     assert_eq!((next.partner_wait_until(), next.step, next.waits.len()), (None, None, 2));
+
     let rotation = state.roots().rotation().unwrap().id;
     done(&mut state, Command::RollBack { rotation });
     prepare(&mut state);
@@ -138,6 +149,7 @@ fn skipping_applies_to_one_rotation_and_keeps_its_other_waits() {
 fn forcing_revoking_an_issuer_or_reporting_a_compromise_ends_a_running_wait() {
     let mut waiting = polled();
     start_ready_rotation(&mut waiting);
+
     for command in [
         control(&waiting, RotationControl::Force),
         Command::RevokeIssuer { issuer: key_id("issuer a"), reason: String::new(), is_forced: true },
@@ -160,6 +172,7 @@ fn only_routine_rotations_wait_and_never_until_the_active_root_expires() {
     for cause in [RollBack, Compromise, NotYetValid] {
         assert_eq!(partner_wait(&state, cause, START, None), None, "{cause:?}");
     }
+
     let expiry = state.roots().mesh().active().unwrap().material.not_after;
     assert_eq!(partner_wait(&state, Expiry, expiry.minus(HINT), None), Some(HINT / 2));
     assert_eq!(partner_wait(&state, Expiry, expiry.plus(HINT), None), None);

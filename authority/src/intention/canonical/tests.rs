@@ -1,12 +1,12 @@
-//! Tests of the one form of paths and headers.
+//! Tests of path canonicalization.
 
 use proptest::prelude::*;
 
 use super::*;
 
 #[test]
-fn cve_2024_10005_every_way_to_write_a_path_has_one_form() {
-    for (written, form) in [
+fn cve_2024_10005_equivalent_paths_share_a_canonical_form() {
+    for (spelling, canonical) in [
         ("/", "/"),
         ("/admin", "/admin"),
         ("/%61dmin", "/admin"),
@@ -27,12 +27,12 @@ fn cve_2024_10005_every_way_to_write_a_path_has_one_form() {
         ("/...", "/..."),
         ("/a%3Fb", "/a%3Fb"),
     ] {
-        assert_eq!(canonical_path(written).as_deref(), Ok(form), "{written}");
+        assert_eq!(canonical_path(spelling).as_deref(), Ok(canonical), "{spelling}");
     }
 }
 
 #[test]
-fn cve_2024_10005_what_can_be_read_in_two_ways_has_no_form() {
+fn cve_2024_10005_ambiguous_paths_are_rejected() {
     let long = "/".repeat(PATH_BYTES_MAX + 1);
     for path in [
         "",
@@ -60,30 +60,33 @@ fn cve_2024_10005_what_can_be_read_in_two_ways_has_no_form() {
         "/a#b",
         &long,
     ] {
-        let refused = canonical_path(path).unwrap_err();
-        assert!(!refused.to_string().contains('\0'), "{refused}");
+        let error = canonical_path(path).unwrap_err();
+        assert!(!error.to_string().contains('\0'), "{error}");
     }
 }
 
 proptest! {
     #[test]
-    fn the_form_of_a_form_is_itself(path in "(/|\\.|\\.\\.|%2e|%2[fF]|%41|%c3|;|:|a|B| |%){0,12}|\\PC{0,20}") {
-        if let Ok(form) = canonical_path(&format!("/{path}")) {
-            prop_assert_eq!(canonical_path(&form).unwrap(), form.clone());
-            let has_dots = form.split('/').any(|segment| matches!(segment, "." | ".."));
-            prop_assert!(form.starts_with('/') && !form.contains("//") && !has_dots, "{}", form);
-            prop_assert!(form.bytes().all(|byte| byte == b'/' || byte == b'%' || is_pchar(byte)), "{}", form);
+    fn canonicalization_is_idempotent(path in "(/|\\.|\\.\\.|%2e|%2[fF]|%41|%c3|;|:|a|B| |%){0,12}|\\PC{0,20}") {
+        if let Ok(canonical) = canonical_path(&format!("/{path}")) {
+            prop_assert_eq!(canonical_path(&canonical).unwrap(), canonical.clone());
+            let has_dots = canonical.split('/').any(|segment| matches!(segment, "." | ".."));
+            prop_assert!(canonical.starts_with('/') && !canonical.contains("//") && !has_dots, "{}", canonical);
+            prop_assert!(canonical.bytes().all(|byte| byte == b'/' || byte == b'%' || is_pchar(byte)), "{}", canonical);
         } else {
             prop_assert!(!path.chars().all(|letter| letter == '/' || letter.is_ascii_alphanumeric()), "{} was rejected", path);
         }
     }
 
     #[test]
-    fn escaping_what_need_not_be_changes_nothing(path in "(/[a-z.~:@;=]{0,4}){1,5}", escaped in any::<u32>()) {
-        let written: String = path.chars().enumerate().map(|(place, letter)| match escaped >> (place % 32) & 1 {
+    fn unnecessary_percent_encoding_does_not_change_the_canonical_path(
+        path in "(/[a-z.~:@;=]{0,4}){1,5}", escaped in any::<u32>(),
+    ) {
+        let spelling: String = path.chars().enumerate().map(|(index, letter)| match escaped >> (index % 32) & 1 {
             1 if letter != '/' => format!("%{:02x}", letter as u32),
             _ => letter.to_string(),
         }).collect();
-        prop_assert_eq!(canonical_path(&written).ok(), canonical_path(&path).ok());
+
+        prop_assert_eq!(canonical_path(&spelling).ok(), canonical_path(&path).ok());
     }
 }

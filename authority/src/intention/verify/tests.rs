@@ -1,4 +1,4 @@
-//! Tests of what is refused, in Consul's words.
+//! Tests of intention validation and its Consul-compatible error messages.
 
 use super::*;
 use crate::intention::JwtProviderDraft;
@@ -20,7 +20,7 @@ fn header(name: &str) -> HeaderDraft {
     HeaderDraft { name: name.into(), ..HeaderDraft::default() }
 }
 
-fn of_header(header: HeaderDraft) -> SourceDraft {
+fn l7_with_header(header: HeaderDraft) -> SourceDraft {
     l7(HttpDraft { header: vec![header], ..HttpDraft::default() })
 }
 
@@ -28,14 +28,15 @@ fn exact(path: &str) -> SourceDraft {
     l7(HttpDraft { path_exact: path.into(), ..HttpDraft::default() })
 }
 
-fn refusal(entry: EntryDraft) -> String {
+fn verify_error(entry: EntryDraft) -> String {
     entry.verify().unwrap_err().to_string()
 }
 
 #[test]
-fn an_entry_is_refused_in_consul_s_words() {
+fn invalid_entry_is_rejected_with_consul_error_message() {
     let allow = source("web");
     let x = "x".to_owned();
+
     for (draft, message) in [
         (entry("", std::slice::from_ref(&allow)), "Name is required"),
         (entry("db", &[]), "At least one source is required"),
@@ -89,97 +90,107 @@ fn an_entry_is_refused_in_consul_s_words() {
             "JWT provider name is required",
         ),
     ] {
-        assert_eq!(refusal(draft), message);
+        assert_eq!(verify_error(draft), message);
     }
 }
 
 #[test]
-fn a_permission_is_refused_in_consul_s_words() {
+fn invalid_permission_is_rejected_with_consul_error_message() {
     let http = HttpDraft::default;
     let contradiction = HttpDraft { path_exact: "/".into(), path_prefix: "/".into(), ..http() };
     let methods = |methods: &[&str]| HttpDraft {
         methods: methods.iter().map(|&method| method.into()).collect(),
         ..HttpDraft::default()
     };
+
     for (draft, message) in [
         (l7(http()), ".HTTP should not be empty"),
         (exact("admin"), ".HTTP.PathExact doesn't start with '/': \"admin\""),
         (l7(HttpDraft { path_prefix: "admin".into(), ..http() }), ".HTTP.PathPrefix doesn't start with '/': \"admin\""),
         (l7(contradiction), ".HTTP should only contain at most one of PathExact, PathPrefix, or PathRegex"),
-        (of_header(header("")), ".HTTP.Header[0] missing required Name field"),
+        (l7_with_header(header("")), ".HTTP.Header[0] missing required Name field"),
         (
-            of_header(header("x")),
+            l7_with_header(header("x")),
             ".HTTP.Header[0] should only contain one of Present, Exact, Prefix, Suffix, Contains, or Regex",
         ),
         (
-            of_header(HeaderDraft { exact: "a".into(), present: true, ..header("x") }),
+            l7_with_header(HeaderDraft { exact: "a".into(), present: true, ..header("x") }),
             ".HTTP.Header[0] should only contain one of Present, Exact, Prefix, Suffix, Contains, or Regex",
         ),
         (
-            of_header(HeaderDraft { regex: "a".into(), ignore_case: true, ..header("x") }),
+            l7_with_header(HeaderDraft { regex: "a".into(), ignore_case: true, ..header("x") }),
             ".HTTP.Header[0] should set one of Exact, Prefix, Suffix, or Contains when using IgnoreCase",
         ),
         (l7(methods(&["BREW"])), ".HTTP.Methods contains an invalid method \"BREW\""),
         (l7(methods(&["get", "GET"])), ".HTTP.Methods contains \"GET\" more than once"),
     ] {
-        assert_eq!(refusal(entry("db", &[draft])), format!("Sources[0].Permissions[0]{message}"));
+        assert_eq!(verify_error(entry("db", &[draft])), format!("Sources[0].Permissions[0]{message}"));
     }
-    let mut without = exact("/");
-    without.permissions[0].http = None;
-    assert_eq!(refusal(entry("db", &[without.clone()])), "Sources[0].Permissions[0].HTTP is required");
-    without.permissions[0].action = String::new();
+
+    let mut incomplete = exact("/");
+    incomplete.permissions[0].http = None;
+    assert_eq!(verify_error(entry("db", &[incomplete.clone()])), "Sources[0].Permissions[0].HTTP is required");
+
+    incomplete.permissions[0].action = String::new();
     let message = "Sources[0].Permissions[0].Action must be set to 'allow' or 'deny'";
-    assert_eq!(refusal(entry("db", &[without])), message);
+    assert_eq!(verify_error(entry("db", &[incomplete])), message);
 }
 
-/// CVE-2024-10005: a rule in a form that no request has would silently decide nothing.
+/// CVE-2024-10005: a rule with a non-canonical path would silently never match.
 #[test]
-fn what_would_fit_no_request_is_refused_with_the_form_that_does() {
-    for (path, says) in [
+fn permission_that_can_never_match_is_rejected_with_a_hint() {
+    for (path, hint) in [
         ("/admin//x", "use \"/admin/x\" instead"),
         ("/%61dmin", "\"/admin\""),
         ("/a/../b", "\"/b\""),
         ("/a%2fb", "escaped `/`"),
         ("/a\\b", "separator"),
     ] {
-        let message = refusal(entry("db", &[exact(path)]));
-        assert!(message.contains("can never match a request") && message.contains(says), "{message}");
+        let message = verify_error(entry("db", &[exact(path)]));
+        assert!(message.contains("can never match a request") && message.contains(hint), "{message}");
     }
+
     for regex in ["(", "a)|(b", "(a{1000}){1000}"] {
-        let message = refusal(entry("db", &[l7(HttpDraft { path_regex: regex.into(), ..HttpDraft::default() })]));
+        let message = verify_error(entry("db", &[l7(HttpDraft { path_regex: regex.into(), ..HttpDraft::default() })]));
         assert!(message.starts_with("Sources[0].Permissions[0].HTTP.PathRegex"), "{message}");
         assert!(message.contains("is not a supported regular expression"), "{message}");
     }
-    let pseudo = of_header(HeaderDraft { present: true, ..header(":path") });
-    assert!(refusal(entry("db", &[pseudo])).contains("is not a valid HTTP header name"));
+
+    let pseudo = l7_with_header(HeaderDraft { present: true, ..header(":path") });
+    assert!(verify_error(entry("db", &[pseudo])).contains("is not a valid HTTP header name"));
 }
 
 #[test]
-fn what_is_not_supported_is_refused_and_not_left_out() {
-    let with = |edit: fn(&mut SourceDraft)| {
+fn unsupported_fields_are_rejected_instead_of_ignored() {
+    let error_after = |edit: fn(&mut SourceDraft)| {
         let mut source = source("web");
         edit(&mut source);
-        refusal(entry("db", &[source]))
+        verify_error(entry("db", &[source]))
     };
     for message in [
-        with(|source| source.peer = "other".into()),
-        with(|source| source.sameness_group = "other".into()),
-        with(|source| source.partition = "other".into()),
+        error_after(|source| source.peer = "other".into()),
+        error_after(|source| source.sameness_group = "other".into()),
+        error_after(|source| source.partition = "other".into()),
     ] {
         assert!(message.starts_with("Sources[0].") && message.contains("\"other\" is not supported"), "{message}");
     }
-    let home = Name::default_namespace();
+
+    let default_namespace = Name::default_namespace();
     let other = EntryDraft { partition: "other".into(), ..entry("db", &[source("web")]) };
-    assert!(refusal(other).contains("the only valid value is `default`"));
-    assert_eq!(parse_party_param("default/default/db", &home), parse_party_param("db", &home));
+    assert!(verify_error(other).contains("the only valid value is `default`"));
+
+    assert_eq!(
+        parse_party_param("default/default/db", &default_namespace),
+        parse_party_param("db", &default_namespace)
+    );
     for path in ["other/default/db", "a/b/c/d", "", "d*", "a b", "*/db"] {
-        assert!(parse_party_param(path, &home).is_err(), "{path}");
+        assert!(parse_party_param(path, &default_namespace).is_err(), "{path}");
     }
-    assert!(parse_service_param("*", &home).is_err());
+    assert!(parse_service_param("*", &default_namespace).is_err());
 }
 
 #[test]
-fn a_namespace_is_in_its_field_or_before_the_name_and_a_source_has_its_destinations() {
+fn namespace_comes_from_field_or_name_prefix_and_sources_inherit_it() {
     let rows = |namespace: &str, name: &str, sources: &[(&str, &str)]| {
         let sources: Vec<SourceDraft> = sources
             .iter()
@@ -189,11 +200,13 @@ fn a_namespace_is_in_its_field_or_before_the_name_and_a_source_has_its_destinati
         let rows = entry.verify().map_err(|error| error.to_string())?;
         Ok::<_, String>(rows.iter().map(|row| format!("{} => {}", row.source, row.destination)).collect::<Vec<_>>())
     };
+
     let sources = [("", "web"), ("default", "web"), ("team-b", "*"), ("*", "*")];
     let expected = ["team-a/web => team-a/db", "web => team-a/db", "team-b/* => team-a/db", "*/* => team-a/db"];
     for (namespace, name) in [("team-a", "db"), ("", "team-a/db"), ("Team-A", "db"), ("team-a", "team-a/db")] {
         assert_eq!(rows(namespace, name, &sources).unwrap(), expected, "{namespace} {name}");
     }
+
     assert_eq!(rows("", "db", &[("", "web"), ("", "*")]).unwrap(), ["web => db", "* => db"]);
     assert_eq!(rows("*", "*", &[("", "web")]).unwrap(), ["web => */*"]);
     assert!(rows("team-b", "team-a/db", &[("", "web")]).unwrap_err().contains("specify only one of them"));
@@ -201,27 +214,30 @@ fn a_namespace_is_in_its_field_or_before_the_name_and_a_source_has_its_destinati
 }
 
 #[test]
-fn bounds_are_refused_with_what_they_are() {
+fn size_errors_state_the_exceeded_limit() {
     let mut many = exact("/");
     many.permissions = vec![many.permissions[0].clone(); bounds::PERMISSIONS_MAX + 1];
     assert_eq!(
-        refusal(entry("db", &[many])),
+        verify_error(entry("db", &[many])),
         "Sources[0] is too large: too many permissions: found 65, but at most 64 are allowed"
     );
+
     let long = exact(&format!("/{}", "x".repeat(bounds::TEXT_BYTES_MAX)));
-    assert!(refusal(entry("db", &[long])).contains("bytes in a path or header: found 2049"));
+    assert!(verify_error(entry("db", &[long])).contains("bytes in a path or header: found 2049"));
+
     let regex = HeaderDraft { regex: "a".into(), ..header("x") };
     let mut patterns = l7(HttpDraft { header: vec![regex; 16], ..HttpDraft::default() });
     assert!(entry("db", &[patterns.clone()]).verify().is_ok());
     patterns.permissions.push(patterns.permissions[0].clone());
-    assert!(refusal(entry("db", &[patterns])).contains("regular expressions: found 32, but at most 16"));
+    assert!(verify_error(entry("db", &[patterns])).contains("regular expressions: found 32, but at most 16"));
+
     let sources: Vec<_> = (0..3000).map(|number| source(&format!("service-{number}"))).collect();
-    let message = refusal(entry("db", &sources));
+    let message = verify_error(entry("db", &sources));
     assert!(message.contains("at most 262144") && message.contains("write them one by one"), "{message}");
 }
 
 #[test]
-fn what_is_written_is_read_again() {
+fn draft_round_trips_through_an_intention() {
     let full = HttpDraft {
         path_prefix: "/a".into(),
         header: vec![
@@ -235,14 +251,20 @@ fn what_is_written_is_read_again() {
         methods: vec!["GET".into(), "PATCH".into()],
         ..HttpDraft::default()
     };
+
     let claim = crate::intention::ClaimDraft { path: vec!["a".into(), "b".into()], value: "c".into() };
     let provider = JwtProviderDraft { name: "okta".into(), verify_claims: vec![claim] };
     let jwt = Some(JwtDraft { providers: vec![provider] });
+
     let mut source = l7(full);
     source.permissions[0].jwt.clone_from(&jwt);
-    (source.kind, source.precedence, source.description) = ("consul".into(), 9, "what for".into());
+    source.kind = "consul".into();
+    source.precedence = 9;
+    source.description = "what for".into();
     let meta = BTreeMap::from([("owner".to_owned(), "a".to_owned())]);
+
     let row = source.verify_for("db", jwt.as_ref(), &meta).unwrap();
+
     assert_eq!(SourceDraft::from_intention(&row), source);
     assert_eq!((row.jwt.as_ref().map(JwtDraft::from_requirement), &row.meta), (jwt, &meta));
     assert_eq!(row.precedence(), 9);
@@ -251,10 +273,11 @@ fn what_is_written_is_read_again() {
 #[test]
 fn rows_of_an_entry_are_in_the_order_of_precedence() {
     let rows = entry("db", &[source("*"), source("web"), source("api")]).verify().unwrap();
+
     let names: Vec<_> = rows.iter().map(|row| (row.source.to_string(), row.precedence())).collect();
     assert_eq!(
         names,
         [("web".to_owned(), 9), ("api".to_owned(), 9), ("*".to_owned(), 8)],
-        "within one as they were written"
+        "rows of equal precedence keep their input order"
     );
 }

@@ -1,4 +1,4 @@
-//! Leaves, as another library reads them, and the requests that get none.
+//! Tests of leaf issuance. An independent X.509 parser checks the output.
 
 use expect_test::expect;
 use proptest::prelude::*;
@@ -19,15 +19,15 @@ fn seeded(seed: u8) -> Arc<TestSigner> {
     Arc::new(TestSigner::seeded(seed))
 }
 
-/// A root and an issuer under it, each with an Ed25519 key that is the same in each run.
-fn prepared() -> LeafIssuer {
+/// Creates an issuer under a root. Both have deterministic Ed25519 keys.
+fn seeded_issuer() -> LeafIssuer {
     let root = make_root(&*seeded(1));
     let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
     leaf_issuer(&root, &issuer, seeded(2))
 }
 
 #[test]
-fn a_leaf_is_what_x509_svid_asks_for() {
+fn leaf_conforms_to_the_x509_svid_profile() {
     expect![[r#"
         serial 04:04:04:04:04:04:04:04:04:04:04:04:04:04:04:04:04:04:04:04
         issuer O=example.org, CN=carrack issuer dc1/a 6a3803d5f059902a
@@ -41,20 +41,21 @@ fn a_leaf_is_what_x509_svid_asks_for() {
         subject key identifier c5:b9:40:ed:3f:65:c3:91:96:5d:e8:29:5f:c5:d2:5f:47:4f:a5:7b
         critical CA false, path length None
     "#]]
-    .assert_eq(&describe(&make_leaf(&prepared(), &*seeded(4), &service("web"))));
+    .assert_eq(&describe(&make_leaf(&seeded_issuer(), &*seeded(4), &service("web"))));
 }
 
 #[test]
-fn a_leaf_of_a_linkerd_proxy_has_one_dns_name_and_no_uri() {
+fn linkerd_leaf_has_one_dns_name_and_no_uri() {
     let identity = Identity::LinkerdDns("web.default.serviceaccount.identity.linkerd.example.org".into());
-    let leaf = make_leaf(&prepared(), &*seeded(4), &identity);
+    let leaf = make_leaf(&seeded_issuer(), &*seeded(4), &identity);
+
     assert_eq!(leaf.facts.dns_names, ["web.default.serviceaccount.identity.linkerd.example.org"]);
     assert!(leaf.facts.uris.is_empty());
 }
 
 #[test]
-fn the_key_of_a_leaf_is_that_of_its_request_for_each_kind() {
-    let issuer = prepared();
+fn leaf_has_the_requested_public_key_for_every_key_kind() {
+    let issuer = seeded_issuer();
     for kind in KeyKind::ALL {
         let leaf = make_leaf(&issuer, &*key(kind), &service("web"));
         assert_eq!(leaf.facts.public_key, *key(kind).public_key());
@@ -65,27 +66,30 @@ fn the_key_of_a_leaf_is_that_of_its_request_for_each_kind() {
 fn a_p384_key_that_signs_its_request_with_sha_256_is_certified_as_p384() {
     let csr = include_str!("../../x509/csr/fixtures/p384_sha256.pem");
     let csr = VerifiedCsr::verify_pem(csr, &CsrLimits::default()).unwrap();
-    let leaf = prepared().sign(&LeafProfile { csr: &csr, serial: serial(1), now: NOW, clocks: NOW, ttl: DAY }).unwrap();
+
+    let leaf =
+        seeded_issuer().sign(&LeafProfile { csr: &csr, serial: serial(1), now: NOW, clocks: NOW, ttl: DAY }).unwrap();
+
     assert_eq!(leaf.facts.public_key.kind, KeyKind::EcP384);
     assert_eq!(leaf.facts.public_key, *csr.public_key());
 }
 
 #[test]
-fn a_name_of_another_trust_domain_or_datacenter_gets_no_leaf() {
+fn identity_of_another_trust_domain_or_datacenter_is_rejected() {
     for foreign in ["spiffe://evil.org/ns/default/dc/dc1/svc/web", "spiffe://example.org/ns/default/dc/dc2/svc/web"] {
         let csr = VerifiedCsr::for_local_key(&*seeded(4), Identity::Spiffe(foreign.parse().unwrap()));
-        let refusal = prepared()
+        let error = seeded_issuer()
             .sign(&LeafProfile { csr: &csr, serial: serial(1), now: NOW, clocks: NOW, ttl: DAY })
             .unwrap_err();
-        assert!(matches!(refusal, IssueError::Foreign(_)), "{refusal}");
+        assert!(matches!(error, IssueError::Foreign(_)), "{error}");
     }
 }
 
 #[test]
-fn only_a_ca_with_its_own_key_becomes_a_leaf_issuer() {
-    let issuer = prepared();
+fn leaf_issuer_requires_a_ca_certificate_and_a_matching_key() {
+    let issuer = seeded_issuer();
     let leaf = make_leaf(&issuer, &*seeded(4), &service("web"));
-    let make = |signer| {
+    let new_issuer = |signer| {
         LeafIssuer::new(
             leaf.der.clone(),
             issuer.facts(),
@@ -94,29 +98,34 @@ fn only_a_ca_with_its_own_key_becomes_a_leaf_issuer() {
             issuer.datacenter.clone(),
         )
     };
-    assert!(matches!(make(seeded(4)), Err(IssueError::NotACa { .. })));
-    assert!(matches!(make(seeded(5)), Err(IssueError::KeyMismatch { .. })));
+
+    assert!(matches!(new_issuer(seeded(4)), Err(IssueError::NotACa { .. })));
+    assert!(matches!(new_issuer(seeded(5)), Err(IssueError::KeyMismatch { .. })));
 }
 
 #[test]
-fn a_leaf_ends_with_its_root_when_that_ends_before_the_issuer() {
+fn leaf_expiry_is_capped_by_a_root_that_expires_before_the_issuer() {
     let root = make_root(&*seeded(1));
     let issuer = make_issuer(&authority(&root, seeded(1)), &*seeded(2));
-    let mut ending = root.clone();
-    ending.facts.not_after = NOW.plus(DAY).floor_to_second();
-    let leaf = make_leaf(&leaf_issuer(&ending, &issuer, seeded(2)), &*seeded(4), &service("web"));
-    assert_eq!(leaf.facts.not_after, ending.facts.not_after);
+    let mut expiring_root = root.clone();
+    expiring_root.facts.not_after = NOW.plus(DAY).floor_to_second();
+
+    let leaf = make_leaf(&leaf_issuer(&expiring_root, &issuer, seeded(2)), &*seeded(4), &service("web"));
+
+    assert_eq!(leaf.facts.not_after, expiring_root.facts.not_after);
 }
 
 proptest! {
     #[test]
-    fn a_leaf_is_always_nested_in_its_issuer(start in -400_i64..800, ttl in 1_u64..900_000_000) {
-        let issuer = prepared();
+    fn leaf_validity_is_always_within_issuer_validity(start in -400_i64..800, ttl in 1_u64..900_000_000) {
+        let issuer = seeded_issuer();
         let csr = VerifiedCsr::for_local_key(&*seeded(4), service("web"));
         let shift = DAY * u32::try_from(start.unsigned_abs()).unwrap();
         let now = if start < 0 { NOW.minus(shift) } else { NOW.plus(shift) };
         let profile = LeafProfile { csr: &csr, serial: serial(7), now, clocks: now, ttl: Duration::from_secs(ttl) };
+
         let signed = issuer.sign(&profile);
+
         if now < issuer.facts().not_after && issuer.facts().not_before < now.floor_to_second().plus(profile.ttl) {
             let leaf = signed.unwrap();
             prop_assert!(issuer.facts().not_before <= leaf.facts.not_before);
@@ -128,12 +137,13 @@ proptest! {
     }
 
     #[test]
-    fn any_serial_is_written_as_it_was_given(bytes in any::<[u8; 20]>(), zeros in 0..19_usize) {
+    fn any_serial_number_round_trips(bytes in any::<[u8; 20]>(), zeros in 0..19_usize) {
         let mut bytes = bytes;
         bytes[..zeros].fill(0);
         let serial = Serial::from_random(bytes);
         let csr = VerifiedCsr::for_local_key(&*seeded(4), service("web"));
-        let leaf = prepared().sign(&LeafProfile { csr: &csr, serial, now: NOW, clocks: NOW, ttl: DAY }).unwrap();
+
+        let leaf = seeded_issuer().sign(&LeafProfile { csr: &csr, serial, now: NOW, clocks: NOW, ttl: DAY }).unwrap();
         prop_assert_eq!(leaf.facts.serial, serial);
     }
 }

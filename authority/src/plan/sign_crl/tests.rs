@@ -23,8 +23,10 @@ fn serials(numbers: std::ops::Range<usize>) -> RevokedSerials {
 /// Plans the CRL at `now`, after one that was signed at [`NOW`] with the entries `listed`.
 fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Option<CrlContents> {
     let signer = TestSigner::seeded(1);
-    let (ca, revision) = (make_root(&signer), Revision(1));
-    let (id, previous) = (ca.facts.public_key.id, successor(None, NOW, listed));
+    let ca = make_root(&signer);
+    let revision = Revision(1);
+    let id = ca.facts.public_key.id;
+    let previous = successor(None, NOW, listed);
     let issuer = Arc::new(Issuer {
         id,
         node: NodeId(1),
@@ -37,14 +39,17 @@ fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Opti
         created: revision,
         modified: revision,
     });
-    let (der, this_update) = (previous.sign(&ca.facts, &signer).unwrap(), previous.this_update);
+
+    let der = previous.sign(&ca.facts, &signer).unwrap();
+    let this_update = previous.this_update;
     let crl = Crl { signer: id, root: issuer.root, number: 1, this_update, not_after: issuer.not_after, der };
     let serials = previous.entries.keys().map(|serial| (*serial, revision)).collect();
     let record = CrlRecord { crl, issuer: None, serials, created: revision, modified: revision };
 
     let mut empty = State::default();
     empty.apply(1, &Entry { stamp: now, proposals: Vec::new() });
-    let revocations = revoked.keys().map(|it| StateRecord::Revocation(Revocation::new(*it, now.plus(DAY), "").into()));
+    let revocations =
+        revoked.keys().map(|serial| StateRecord::Revocation(Revocation::new(*serial, now.plus(DAY), "").into()));
     let records = [StateRecord::Issuer(issuer.clone()), StateRecord::Crl(CrlStateRecord::Crl(record.into()))];
     let cluster = StateRecord::Cluster(Arc::new(Cluster {
         id: uuid::Uuid::nil(),
@@ -55,6 +60,7 @@ fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Opti
         is_halted: false,
     }));
     let state = State::from_records(empty.to_records().chain([cluster]).chain(records).chain(revocations)).unwrap();
+
     let unlisted = revoked.into_iter().filter(|(serial, _)| !previous.entries.contains_key(serial)).collect();
     next_issuer_crl(&state, &issuer, unlisted, now).unwrap()
 }
@@ -62,6 +68,7 @@ fn next(listed: RevokedSerials, revoked: RevokedSerials, now: Timestamp) -> Opti
 #[test]
 fn a_second_crl_in_the_same_second_has_a_later_date() {
     assert_eq!(next(serials(0..1), serials(0..1), NOW), None);
+
     let crl = next(serials(0..1), serials(0..2), NOW).unwrap();
     assert_eq!((crl.number, crl.entries.len()), (2, 2));
     assert_eq!(crl.this_update.seconds(), NOW.minus(DAY).seconds() + 1);
@@ -77,14 +84,16 @@ fn the_entry_of_a_lost_revocation_stays_until_its_certificate_has_expired() {
 #[test]
 fn a_full_crl_keeps_its_entries_until_one_expires() {
     assert_eq!(next(serials(1..CRL_ENTRIES_MAX + 1), serials(0..CRL_ENTRIES_MAX + 1), NOW), None);
+
     let crl = next(serials(1..CRL_ENTRIES_MAX + 1), serials(0..CRL_ENTRIES_MAX), NOW).unwrap();
     assert!(crl.entries.keys().eq(serials(0..CRL_ENTRIES_MAX).keys()));
 }
 
 #[test]
-fn a_crl_from_clocks_that_were_ahead_is_replaced() {
+fn crl_dated_in_the_future_is_replaced() {
     let now = NOW.minus(DAY * 2);
     let crl = next(serials(0..1), serials(0..1), now).unwrap();
+
     assert_eq!((crl.number, crl.entries.len()), (2, 1));
     assert!(crl.this_update < now);
 }

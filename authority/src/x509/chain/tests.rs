@@ -1,4 +1,4 @@
-//! Chains over issuers and bridges for every pair of kinds of keys, and the ones that others accepted.
+//! Tests of chain verification for every key kind, including invalid chains that other verifiers have accepted.
 
 use std::sync::Arc;
 
@@ -64,31 +64,36 @@ fn verify_at(
     let bytes = |certificates: &[&SignedCertificate]| -> Vec<Vec<u8>> {
         certificates.iter().map(|certificate| certificate.der.as_bytes().to_vec()).collect()
     };
-    let (intermediates, anchors) = (bytes(intermediates), bytes(anchors));
+    let intermediates = bytes(intermediates);
+    let anchors = bytes(anchors);
     let intermediates: Vec<&[u8]> = intermediates.iter().map(Vec::as_slice).collect();
     let anchors: Vec<&[u8]> = anchors.iter().map(Vec::as_slice).collect();
+
     let verify = |usage| verify_chain(leaf.der.as_bytes(), &intermediates, &anchors, now, usage);
-    let (client, server) = (verify(Usage::Client), verify(Usage::Server));
+    let client = verify(Usage::Client);
+    let server = verify(Usage::Server);
     assert_eq!(client.is_ok(), server.is_ok());
+
     let cache = SignatureCache::default();
     for _ in ["empty cache", "filled cache"] {
         assert_eq!(verify_chain_for_both_roles(leaf.der.as_bytes(), &intermediates, &anchors, now, &cache), server);
     }
+
     client
 }
 
-/// A certificate that our profiles would never make.
-fn odd(
+/// Signs an arbitrary template, to create certificates that carrack's profiles never produce.
+fn sign_custom(
     ca: &SignedCertificate,
     ca_key: Arc<TestSigner>,
     template: CertificateParams,
     key: &dyn Signer,
 ) -> SignedCertificate {
-    let dates = Validity { not_before: NOW.floor_to_second(), not_after: NOW.plus(DAY).floor_to_second() };
-    authority(ca, ca_key).sign(template, Subject::new(key.public_key()), serial(9), dates).unwrap()
+    let validity = Validity { not_before: NOW.floor_to_second(), not_after: NOW.plus(DAY).floor_to_second() };
+    authority(ca, ca_key).sign(template, Subject::new(key.public_key()), serial(9), validity).unwrap()
 }
 
-fn odd_ca(common_name: &str, path_length: Option<u8>) -> CertificateParams {
+fn ca_template(common_name: &str, path_length: Option<u8>) -> CertificateParams {
     let mut template = CertificateParams::default();
     template.distinguished_name = rcgen::DistinguishedName::new();
     template.distinguished_name.push(rcgen::DnType::CommonName, common_name);
@@ -97,19 +102,20 @@ fn odd_ca(common_name: &str, path_length: Option<u8>) -> CertificateParams {
     template
 }
 
-fn odd_leaf(names: &[&str]) -> CertificateParams {
+fn leaf_template(names: &[&str]) -> CertificateParams {
     let mut template = end_entity_template();
     template.subject_alt_names = names.iter().map(|name| SanType::URI(ia5(name).unwrap())).collect();
     template
 }
 
 #[test]
-fn every_pair_of_kinds_of_keys_verifies_from_leaf_to_root() {
+fn chain_verifies_for_every_pair_of_key_kinds() {
     for issuer_kind in KeyKind::ALL {
         for leaf_kind in KeyKind::ALL {
             let mesh = mesh_of(&key(issuer_kind), &Arc::new(TestSigner::new(KeyKind::EcP256)), &*key(leaf_kind));
-            let Identity::Spiffe(web) = service("web") else { panic!("a SPIFFE id") };
+            let Identity::Spiffe(web) = service("web") else { panic!("expected a SPIFFE ID") };
             assert_eq!(verify(&mesh.leaf, &[&mesh.issuer], &[&mesh.root]), Ok(web.clone()), "root {issuer_kind}");
+
             let mesh = mesh_of(&seeded(1), &key(issuer_kind), &*key(leaf_kind));
             assert_eq!(verify(&mesh.leaf, &[&mesh.issuer], &[&mesh.root]), Ok(web), "{issuer_kind} signs {leaf_kind}");
         }
@@ -117,56 +123,71 @@ fn every_pair_of_kinds_of_keys_verifies_from_leaf_to_root() {
 }
 
 #[test]
-fn a_leaf_under_the_next_root_leads_over_the_bridge_to_the_former_one_for_each_pair_of_kinds() {
+fn leaf_under_new_root_chains_to_old_root_through_cross_cert_for_all_key_kinds() {
     for old_kind in KeyKind::ALL {
         for new_kind in KeyKind::ALL {
             let old_key = if old_kind == new_kind { seeded(7) } else { key(old_kind) };
             let old_root = make_root(&*old_key);
             let mesh = mesh_of(&key(new_kind), &seeded(2), &*seeded(4));
-            let bridge = create_cross_cert(&authority(&old_root, old_key), &mesh.root);
-            assert!(verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&old_root]).is_ok(), "{old_kind} to {new_kind}");
-            assert!(verify(&mesh.leaf, &[&bridge, &mesh.issuer], &[&mesh.root]).is_ok(), "{old_kind} to {new_kind}");
+            let cross_cert = create_cross_cert(&authority(&old_root, old_key), &mesh.root);
+
+            assert!(verify(&mesh.leaf, &[&mesh.issuer, &cross_cert], &[&old_root]).is_ok(), "{old_kind} to {new_kind}");
+            assert!(
+                verify(&mesh.leaf, &[&cross_cert, &mesh.issuer], &[&mesh.root]).is_ok(),
+                "{old_kind} to {new_kind}"
+            );
             assert!(verify(&mesh.leaf, &[&mesh.issuer], &[&old_root]).is_err());
         }
     }
 }
 
 #[test]
-fn a_path_length_holds_at_anchors_too() {
+fn path_length_of_a_trust_anchor_is_enforced() {
     let mesh = mesh();
     let old_key = seeded(7);
-    let dates =
+    let validity =
         Validity { not_before: NOW.minus(DAY * 9).floor_to_second(), not_after: NOW.plus(DAY * 999).floor_to_second() };
-    let make = |length| sign_root(odd_ca("tight root", Some(length)), &*old_key, serial(1), dates).unwrap();
-    let (none, one, two) = (make(0), make(1), make(2));
-    let bridge = create_cross_cert(&authority(&two, old_key.clone()), &mesh.root);
-    assert!(verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&two]).is_ok());
-    let refusal = verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&one]).unwrap_err();
-    assert!(refusal.to_string().contains("than its path length allows"), "{refusal}");
-    assert!(verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&none]).is_err());
-    assert!(verify(&mesh.leaf, &[&mesh.issuer, &bridge], &[&none, &two]).is_ok(), "one of several anchors is enough");
-    let direct = make_issuer(&authority(&one, old_key), &*seeded(2));
-    assert!(verify(&mesh.leaf, &[&direct], &[&one]).is_ok(), "one CA below path length 1");
-    assert!(verify(&mesh.leaf, &[&direct], &[&none]).is_err());
+    let root_with_path_length =
+        |length| sign_root(ca_template("tight root", Some(length)), &*old_key, serial(1), validity).unwrap();
+    let length_0 = root_with_path_length(0);
+    let length_1 = root_with_path_length(1);
+    let length_2 = root_with_path_length(2);
+    let cross_cert = create_cross_cert(&authority(&length_2, old_key.clone()), &mesh.root);
+
+    assert!(verify(&mesh.leaf, &[&mesh.issuer, &cross_cert], &[&length_2]).is_ok());
+    let error = verify(&mesh.leaf, &[&mesh.issuer, &cross_cert], &[&length_1]).unwrap_err();
+    assert!(error.to_string().contains("than its path length allows"), "{error}");
+    assert!(verify(&mesh.leaf, &[&mesh.issuer, &cross_cert], &[&length_0]).is_err());
+    assert!(
+        verify(&mesh.leaf, &[&mesh.issuer, &cross_cert], &[&length_0, &length_2]).is_ok(),
+        "one of several anchors is enough"
+    );
+
+    let direct = make_issuer(&authority(&length_1, old_key), &*seeded(2));
+    assert!(verify(&mesh.leaf, &[&direct], &[&length_1]).is_ok(), "one CA below path length 1");
+    assert!(verify(&mesh.leaf, &[&direct], &[&length_0]).is_err());
 }
 
 #[test]
 fn an_issuer_below_an_issuer_is_refused() {
     let mesh = mesh();
-    let below = odd(&mesh.issuer, seeded(2), odd_ca("below", None), &*seeded(5));
-    let leaf = odd(&below, seeded(5), odd_leaf(&[&service("web").to_string()]), &*seeded(6));
-    let refusal = verify(&leaf, &[&below, &mesh.issuer], &[&mesh.root]).unwrap_err();
-    assert_eq!(refusal, ChainError::Untrusted(webpki::Error::PathLenConstraintViolated));
+    let below = sign_custom(&mesh.issuer, seeded(2), ca_template("below", None), &*seeded(5));
+    let leaf = sign_custom(&below, seeded(5), leaf_template(&[&service("web").to_string()]), &*seeded(6));
+
+    let error = verify(&leaf, &[&below, &mesh.issuer], &[&mesh.root]).unwrap_err();
+    assert_eq!(error, ChainError::Untrusted(webpki::Error::PathLenConstraintViolated));
 }
 
 #[test]
-fn a_leaf_with_no_uri_two_uris_or_another_name_is_refused() {
+fn leaf_must_have_exactly_one_valid_spiffe_id() {
     let mesh = mesh();
-    let (web, api) = (service("web").to_string(), service("api").to_string());
+    let web = service("web").to_string();
+    let api = service("api").to_string();
     let verify_names = |names: &[&str]| {
-        let leaf = odd(&mesh.issuer, seeded(2), odd_leaf(names), &*seeded(4));
+        let leaf = sign_custom(&mesh.issuer, seeded(2), leaf_template(names), &*seeded(4));
         verify(&leaf, &[&mesh.issuer], &[&mesh.root])
     };
+
     assert!(verify_names(&[&web]).is_ok());
     assert_eq!(verify_names(&[]), Err(ChainError::UriCount { count: 0 }));
     assert_eq!(verify_names(&[&web, &api]), Err(ChainError::UriCount { count: 2 }));
@@ -176,45 +197,54 @@ fn a_leaf_with_no_uri_two_uris_or_another_name_is_refused() {
     }
 }
 
-/// CVE-2022-21656 (Envoy): a name of one kind was taken for one of another.
+/// CVE-2022-21656 (Envoy): one type of SAN was mistaken for another.
 #[test]
-fn the_text_of_a_uri_in_a_dns_name_is_no_identity() {
+fn spiffe_id_in_a_dns_san_is_not_an_identity() {
     let mesh = mesh();
     let mut template = end_entity_template();
     template.subject_alt_names = vec![SanType::DnsName(ia5(&service("web").to_string()).unwrap())];
-    let leaf = odd(&mesh.issuer, seeded(2), template, &*seeded(4));
+    let leaf = sign_custom(&mesh.issuer, seeded(2), template, &*seeded(4));
+
     assert_eq!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::UriCount { count: 0 }));
 }
 
 #[test]
-fn a_ca_certificate_is_no_leaf_and_a_leaf_is_no_ca() {
+fn ca_certificate_or_wrong_key_usage_is_rejected_as_a_leaf() {
     let mesh = mesh();
     assert!(matches!(verify(&mesh.issuer, &[], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
     assert!(matches!(verify(&mesh.root, &[], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
+
     let web = service("web").to_string();
-    let mut signing = odd_leaf(&[&web]);
+    let mut signing = leaf_template(&[&web]);
     signing.key_usages.push(KeyUsagePurpose::KeyCertSign);
-    let leaf = odd(&mesh.issuer, seeded(2), signing, &*seeded(4));
+    let leaf = sign_custom(&mesh.issuer, seeded(2), signing, &*seeded(4));
     assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
-    let mut silent = odd_leaf(&[&web]);
-    silent.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
-    let leaf = odd(&mesh.issuer, seeded(2), silent, &*seeded(4));
+
+    let mut non_signing = leaf_template(&[&web]);
+    non_signing.key_usages = vec![KeyUsagePurpose::KeyEncipherment];
+    let leaf = sign_custom(&mesh.issuer, seeded(2), non_signing, &*seeded(4));
     assert!(matches!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]), Err(ChainError::Unsuitable { .. })));
 }
 
 #[test]
 fn a_chain_is_refused_for_both_roles_if_any_certificate_allows_only_servers() {
-    let (mesh, only_servers) = (mesh(), vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth]);
+    let mesh = mesh();
+    let only_servers = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
     for (restricts_issuer, restricts_leaf) in [(false, false), (true, false), (false, true)] {
-        let (mut issuer, mut leaf) = (odd_ca("issuer", Some(0)), odd_leaf(&[&service("web").to_string()]));
+        let mut issuer = ca_template("issuer", Some(0));
+        let mut leaf = leaf_template(&[&service("web").to_string()]);
         for (template, is_restricted) in [(&mut issuer, restricts_issuer), (&mut leaf, restricts_leaf)] {
             if is_restricted {
                 template.extended_key_usages = only_servers.clone();
             }
         }
-        let issuer = odd(&mesh.root, seeded(1), issuer, &*seeded(2));
-        let leaf = odd(&issuer, seeded(2), leaf, &*seeded(4));
-        let (leaf, chain, roots) = (leaf.der.as_bytes(), [issuer.der.as_bytes()], [mesh.root.der.as_bytes()]);
+
+        let issuer = sign_custom(&mesh.root, seeded(1), issuer, &*seeded(2));
+        let leaf = sign_custom(&issuer, seeded(2), leaf, &*seeded(4));
+        let leaf = leaf.der.as_bytes();
+        let chain = [issuer.der.as_bytes()];
+        let roots = [mesh.root.der.as_bytes()];
+
         assert!(verify_chain(leaf, &chain, &roots, NOW, Usage::Server).is_ok());
         let verified = verify_chain_for_both_roles(leaf, &chain, &roots, NOW, &SignatureCache::default());
         assert_eq!(verified.is_err(), restricts_issuer || restricts_leaf);
@@ -223,12 +253,14 @@ fn a_chain_is_refused_for_both_roles_if_any_certificate_allows_only_servers() {
 
 #[test]
 fn a_cached_issuer_signature_does_not_validate_a_changed_chain() {
-    let (mesh, cache) = (mesh(), SignatureCache::default());
-    let leaf = odd(&mesh.issuer, seeded(2), odd_leaf(&[&service("web").to_string()]), &*seeded(4));
-    let [leaf, issuer, root] = [&leaf, &mesh.issuer, &mesh.root].map(|it| it.der.as_bytes());
+    let mesh = mesh();
+    let cache = SignatureCache::default();
+    let leaf = sign_custom(&mesh.issuer, seeded(2), leaf_template(&[&service("web").to_string()]), &*seeded(4));
+    let [leaf, issuer, root] = [&leaf, &mesh.issuer, &mesh.root].map(|certificate| certificate.der.as_bytes());
     let is_valid = |leaf: &[u8], issuer: &[u8], root: &[u8], now| {
         verify_chain_for_both_roles(leaf, &[issuer], &[root], now, &cache).is_ok()
     };
+
     assert!(is_valid(leaf, issuer, root, NOW));
     assert_eq!(cache.count(), 1, "only the issuer's signature is cached");
 
@@ -245,93 +277,112 @@ fn a_cached_issuer_signature_does_not_validate_a_changed_chain() {
 }
 
 #[test]
-fn a_leaf_for_one_side_of_the_handshake_is_refused_on_the_other() {
+fn client_only_leaf_is_rejected_for_server_usage() {
     let mesh = mesh();
-    let mut template = odd_leaf(&[&service("web").to_string()]);
+    let mut template = leaf_template(&[&service("web").to_string()]);
     template.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
-    let leaf = odd(&mesh.issuer, seeded(2), template, &*seeded(4));
+    let leaf = sign_custom(&mesh.issuer, seeded(2), template, &*seeded(4));
     let verify = |usage| {
         verify_chain(leaf.der.as_bytes(), &[mesh.issuer.der.as_bytes()], &[mesh.root.der.as_bytes()], NOW, usage)
     };
+
     assert!(verify(Usage::Client).is_ok());
     assert!(matches!(verify(Usage::Server), Err(ChainError::Unsuitable { .. })));
 }
 
 #[test]
 fn a_certificate_of_another_ca_with_the_same_names_is_refused() {
-    let (ours, theirs) = (mesh(), mesh_of(&seeded(1), &seeded(8), &*seeded(4)));
+    let ours = mesh();
+    let theirs = mesh_of(&seeded(1), &seeded(8), &*seeded(4));
     let copy = mesh_of(&seeded(9), &seeded(2), &*seeded(4));
+
     assert!(verify(&theirs.leaf, &[&ours.issuer], &[&ours.root]).is_err());
     assert!(verify(&copy.leaf, &[&copy.issuer], &[&ours.root]).is_err());
     assert!(verify(&ours.leaf, &[&ours.issuer], &[]).is_err());
     assert!(verify(&ours.leaf, &[], &[&ours.root]).is_err());
 }
 
-/// RUSTSEC-2023-0052 (webpki): the ways through many certificates were all tried.
+/// RUSTSEC-2023-0052 (webpki): path building tried every path through a large set of certificates.
 #[test]
 fn a_thousand_intermediates_are_refused_before_any_is_read() {
     let mesh = mesh();
     let many = vec![&mesh.issuer; 1000];
-    let refusal = verify(&mesh.leaf, &many, &[&mesh.root]).unwrap_err();
-    assert!(matches!(refusal, ChainError::TooMany { count: 1000, count_max: INTERMEDIATES_MAX, .. }), "{refusal}");
+    let error = verify(&mesh.leaf, &many, &[&mesh.root]).unwrap_err();
+    assert!(matches!(error, ChainError::TooMany { count: 1000, count_max: INTERMEDIATES_MAX, .. }), "{error}");
+
     let same_subject: Vec<_> =
-        (10..18).map(|seed| odd(&mesh.root, seeded(1), odd_ca("same", None), &*seeded(seed))).collect();
+        (10..18).map(|seed| sign_custom(&mesh.root, seeded(1), ca_template("same", None), &*seeded(seed))).collect();
     let same_subject: Vec<_> = same_subject.iter().collect();
     assert!(verify(&mesh.leaf, &same_subject, &[&mesh.root]).is_err());
     assert!(verify(&mesh.leaf, &[&mesh.issuer], &vec![&mesh.root; ANCHORS_MAX + 1]).is_err());
 }
 
 #[test]
-fn a_chain_holds_from_the_first_to_the_last_second_of_its_leaf() {
+fn chain_is_valid_from_the_first_to_the_last_second_of_its_leaf() {
     let mesh = mesh();
     let facts = &mesh.leaf.facts;
-    let at = |now| verify_at(&mesh.leaf, &[&mesh.issuer], &[&mesh.root], now).is_ok();
-    assert!(at(facts.not_before) && at(facts.not_after) && at(facts.not_after.plus(Duration::from_millis(999))));
-    assert!(!at(facts.not_before.minus(Duration::from_millis(1))) && !at(facts.not_after.plus(Duration::from_secs(1))));
+    let is_valid_at = |now| verify_at(&mesh.leaf, &[&mesh.issuer], &[&mesh.root], now).is_ok();
+
+    assert!(
+        is_valid_at(facts.not_before)
+            && is_valid_at(facts.not_after)
+            && is_valid_at(facts.not_after.plus(Duration::from_millis(999)))
+    );
+    assert!(
+        !is_valid_at(facts.not_before.minus(Duration::from_millis(1)))
+            && !is_valid_at(facts.not_after.plus(Duration::from_secs(1)))
+    );
 }
 
 #[test]
-fn an_expired_root_is_trusted_no_longer() {
+fn expired_root_is_not_trusted() {
     let mesh = mesh();
-    let dates =
+    let validity =
         Validity { not_before: NOW.minus(DAY * 9).floor_to_second(), not_after: NOW.minus(DAY).floor_to_second() };
-    let mut template = odd_ca("carrack root", None);
+    let mut template = ca_template("carrack root", None);
     template.distinguished_name =
         crate::x509::name::ca_name("carrack root", "", &seeded(1).public_key().id, "example.org");
-    let expired = sign_root(template, &*seeded(1), serial(1), dates).unwrap();
-    let refusal = verify(&mesh.leaf, &[&mesh.issuer], &[&expired]).unwrap_err();
-    assert!(matches!(refusal, ChainError::OutsideValidity { .. }), "{refusal}");
+    let expired = sign_root(template, &*seeded(1), serial(1), validity).unwrap();
+
+    let error = verify(&mesh.leaf, &[&mesh.issuer], &[&expired]).unwrap_err();
+    assert!(matches!(error, ChainError::OutsideValidity { .. }), "{error}");
     assert!(verify(&mesh.leaf, &[&mesh.issuer], &[&expired, &mesh.root]).is_ok());
 }
 
 #[test]
 fn a_leaf_may_be_backdated_before_its_issuer() {
     let mesh = mesh();
-    let dates = Validity { not_before: mesh.issuer.facts.not_before.minus(DAY), not_after: mesh.leaf.facts.not_after };
-    let (key, template) = (seeded(4), odd_leaf(&[&service("web").to_string()]));
+    let validity =
+        Validity { not_before: mesh.issuer.facts.not_before.minus(DAY), not_after: mesh.leaf.facts.not_after };
+    let key = seeded(4);
+    let template = leaf_template(&[&service("web").to_string()]);
     let leaf =
-        authority(&mesh.issuer, seeded(2)).sign(template, Subject::new(key.public_key()), serial(9), dates).unwrap();
+        authority(&mesh.issuer, seeded(2)).sign(template, Subject::new(key.public_key()), serial(9), validity).unwrap();
+
     assert!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]).is_ok());
 }
 
 #[test]
-fn a_leaf_outside_its_issuers_dates_is_refused() {
+fn leaf_that_outlives_its_issuer_is_rejected() {
     let mesh = mesh();
-    let dates = Validity { not_before: mesh.issuer.facts.not_before, not_after: mesh.issuer.facts.not_after.plus(DAY) };
+    let validity =
+        Validity { not_before: mesh.issuer.facts.not_before, not_after: mesh.issuer.facts.not_after.plus(DAY) };
     let key = seeded(4);
-    let template = odd_leaf(&[&service("web").to_string()]);
+    let template = leaf_template(&[&service("web").to_string()]);
     let leaf =
-        authority(&mesh.issuer, seeded(2)).sign(template, Subject::new(key.public_key()), serial(9), dates).unwrap();
-    let refusal = verify(&leaf, &[&mesh.issuer], &[&mesh.root]).unwrap_err();
-    assert!(refusal.to_string().contains("its validity period is not within its issuer's"), "{refusal}");
+        authority(&mesh.issuer, seeded(2)).sign(template, Subject::new(key.public_key()), serial(9), validity).unwrap();
+
+    let error = verify(&leaf, &[&mesh.issuer], &[&mesh.root]).unwrap_err();
+    assert!(error.to_string().contains("its validity period is not within its issuer's"), "{error}");
 }
 
 #[test]
-fn a_server_chain_names_its_server_and_is_no_mesh_chain() {
+fn server_chains_and_mesh_chains_are_not_interchangeable() {
     let cluster = uuid::Uuid::from_u128(7);
     let profile =
         ServerRootProfile { cluster: &cluster, datacenter: &name("dc1"), serial: serial(1), now: NOW, ttl: DAY * 99 };
     let root = create_server_root(&*seeded(1), &profile).unwrap();
+
     let id = ServerId { cluster, datacenter: name("dc1"), node: NodeId(3) };
     let csr = crate::x509::csr::VerifiedServerCsr::for_local_key(&*seeded(2));
     let profile = ServerProfile {
@@ -344,9 +395,12 @@ fn a_server_chain_names_its_server_and_is_no_mesh_chain() {
         ttl: DAY * 30,
     };
     let certificate = sign_server_cert(&authority(&root, seeded(1)), &profile).unwrap();
-    let (leaf, anchors) = (certificate.der.as_bytes(), [root.der.as_bytes()]);
+
+    let leaf = certificate.der.as_bytes();
+    let anchors = [root.der.as_bytes()];
     assert_eq!(verify_server_chain(leaf, &[], &anchors, NOW, Usage::Client), Ok(id));
     assert!(matches!(verify_chain(leaf, &[], &anchors, NOW, Usage::Client), Err(ChainError::Name(_))));
+
     let mesh = mesh();
     let mesh_as_server = verify_server_chain(
         mesh.leaf.der.as_bytes(),
@@ -359,16 +413,18 @@ fn a_server_chain_names_its_server_and_is_no_mesh_chain() {
 }
 
 #[test]
-fn the_answer_to_an_issuer_request_is_checked_in_every_part() {
+fn check_issuer_validates_key_root_validity_extensions_and_signature() {
     let mesh = mesh();
     let check = |certificate: &SignedCertificate, key: &dyn Signer, root: &SignedCertificate, now| {
         check_issuer(certificate.der.as_bytes(), key.public_key(), &root.facts, &trust_domain(), now)
     };
+
     assert_eq!(check(&mesh.issuer, &*seeded(2), &mesh.root, NOW), Ok(mesh.issuer.facts.clone()));
     assert!(check(&mesh.issuer, &*seeded(3), &mesh.root, NOW).is_err(), "another key");
     assert!(check(&mesh.issuer, &*seeded(2), &make_root(&*seeded(7)), NOW).is_err(), "another root");
     assert!(check(&mesh.leaf, &*seeded(4), &mesh.issuer, NOW).is_err(), "a leaf");
     assert!(check(&mesh.issuer, &*seeded(2), &mesh.root, mesh.issuer.facts.not_after.plus(DAY)).is_err(), "expired");
+
     let other_domain = check_issuer(
         mesh.issuer.der.as_bytes(),
         seeded(2).public_key(),
@@ -377,22 +433,27 @@ fn the_answer_to_an_issuer_request_is_checked_in_every_part() {
         NOW,
     );
     assert!(other_domain.is_err());
+
     let named = |length| {
-        let mut template = odd_ca("issuer", length);
+        let mut template = ca_template("issuer", length);
         template.subject_alt_names = vec![SanType::URI(ia5("spiffe://example.org").unwrap())];
         template
     };
-    let odd_issuer = |template| odd(&mesh.root, seeded(1), template, &*seeded(2));
-    assert!(check(&odd_issuer(named(Some(0))), &*seeded(2), &mesh.root, NOW).is_ok());
-    assert!(check(&odd_issuer(named(None)), &*seeded(2), &mesh.root, NOW).is_err(), "no path length");
-    assert!(check(&odd_issuer(named(Some(1))), &*seeded(2), &mesh.root, NOW).is_err(), "path length 1");
-    assert!(check(&odd_issuer(odd_ca("issuer", Some(0))), &*seeded(2), &mesh.root, NOW).is_err(), "no URI");
+    let custom_issuer = |template| sign_custom(&mesh.root, seeded(1), template, &*seeded(2));
+
+    assert!(check(&custom_issuer(named(Some(0))), &*seeded(2), &mesh.root, NOW).is_ok());
+    assert!(check(&custom_issuer(named(None)), &*seeded(2), &mesh.root, NOW).is_err(), "no path length");
+    assert!(check(&custom_issuer(named(Some(1))), &*seeded(2), &mesh.root, NOW).is_err(), "path length 1");
+    assert!(check(&custom_issuer(ca_template("issuer", Some(0))), &*seeded(2), &mesh.root, NOW).is_err(), "no URI");
+
     let mut no_signing = named(Some(0));
     no_signing.key_usages = vec![KeyUsagePurpose::CrlSign];
-    assert!(check(&odd_issuer(no_signing), &*seeded(2), &mesh.root, NOW).is_err(), "no keyCertSign");
+    assert!(check(&custom_issuer(no_signing), &*seeded(2), &mesh.root, NOW).is_err(), "no keyCertSign");
+
     let mut purposes = named(Some(0));
     purposes.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
-    assert!(check(&odd_issuer(purposes), &*seeded(2), &mesh.root, NOW).is_err(), "purposes");
+    assert!(check(&custom_issuer(purposes), &*seeded(2), &mesh.root, NOW).is_err(), "purposes");
+
     let mut changed = mesh.issuer.clone();
     let mut bytes = changed.der.as_bytes().to_vec();
     *bytes.last_mut().unwrap() ^= 1;
@@ -460,28 +521,30 @@ fn root_record(root: &SignedCertificate) -> Root {
 
 proptest! {
     #[test]
-    fn a_changed_leaf_is_never_accepted(place in any::<prop::sample::Index>(), change in 1_u8..) {
+    fn corrupted_leaf_is_never_accepted(position in any::<prop::sample::Index>(), change in 1_u8..) {
         let mut mesh = mesh();
         let mut bytes = mesh.leaf.der.as_bytes().to_vec();
-        let place = place.index(bytes.len());
-        bytes[place] ^= change;
+        let position = position.index(bytes.len());
+        bytes[position] ^= change;
         mesh.leaf.der = Der::from(bytes);
+
         prop_assert!(verify(&mesh.leaf, &[&mesh.issuer], &[&mesh.root]).is_err());
     }
 
     #[test]
-    fn any_bytes_are_read_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+    fn random_bytes_are_rejected_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         prop_assert!(CertificateFacts::read(&bytes).is_err());
         prop_assert!(verify_path(&bytes, &[&bytes], &[&bytes], NOW, Usage::Client).is_err());
     }
 
     #[test]
-    fn a_chain_that_verifies_is_within_all_of_its_dates(days in -40_i32..4000) {
+    fn chain_verifies_exactly_while_all_its_certificates_are_valid(days in -40_i32..4000) {
         let mesh = mesh();
         let shift = DAY * days.unsigned_abs();
         let now = if days < 0 { NOW.minus(shift) } else { NOW.plus(shift) };
+
         let is_valid = verify_at(&mesh.leaf, &[&mesh.issuer], &[&mesh.root], now).is_ok();
-        let within = [&mesh.leaf, &mesh.issuer, &mesh.root].iter().all(|it| it.facts.is_valid_at(now));
+        let within = [&mesh.leaf, &mesh.issuer, &mesh.root].iter().all(|cert| cert.facts.is_valid_at(now));
         prop_assert_eq!(is_valid, within);
     }
 }
@@ -491,10 +554,12 @@ fn serials_of_certificates_are_positive_and_at_most_20_octets() {
     let serial = Serial::from_random([0xff; 20]);
     let key = seeded(4);
     let mesh = mesh();
-    let dates = Validity { not_before: NOW.floor_to_second(), not_after: NOW.plus(DAY).floor_to_second() };
+    let validity = Validity { not_before: NOW.floor_to_second(), not_after: NOW.plus(DAY).floor_to_second() };
+
     let leaf = authority(&mesh.issuer, seeded(2))
-        .sign(odd_leaf(&[&service("web").to_string()]), Subject::new(key.public_key()), serial, dates)
+        .sign(leaf_template(&[&service("web").to_string()]), Subject::new(key.public_key()), serial, validity)
         .unwrap();
+
     assert_eq!(leaf.facts.serial.0[0], 0x7f);
     assert!(verify(&leaf, &[&mesh.issuer], &[&mesh.root]).is_ok());
 }

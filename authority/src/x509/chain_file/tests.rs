@@ -28,6 +28,7 @@ fn signed_data(certificates: &[Der], element: fn(u8, &[&[u8]]) -> Vec<u8>) -> Ve
 fn every_container_yields_the_same_certificates() {
     let expected = certificates();
     let joined = [expected[0].as_bytes(), expected[1].as_bytes(), expected[0].as_bytes()].concat();
+
     for bytes in [signed_data(&expected, write), signed_data(&expected, indefinite), joined] {
         assert_eq!(decode_binary(&bytes).unwrap(), expected);
         assert_eq!(decode_binary(&[&bytes[..], b"\r\n\0"].concat()).unwrap(), expected);
@@ -44,6 +45,7 @@ fn text_around_and_between_blocks_is_ignored() {
     let [first, second] = [0, 1].map(|index| pem::encode(pem::CERTIFICATE, &expected[index]));
     let trusted = pem::encode(TRUSTED_CERTIFICATE, &[expected[0].as_bytes(), &[0x30, 0]].concat().into());
     let crl = pem::encode(CRL, &vec![0x30, 0].into());
+
     for text in [
         format!("{}{second}", first.trim_end()),
         format!("\u{feff}subject=a\n{first}--------\n\u{feff}{second}{crl}end").replace('\n', "\r\n"),
@@ -62,12 +64,14 @@ fn keys_and_incomplete_files_are_refused() {
     assert!(matches!(decode_text(&format!("{text}{key}")), Err(ChainFileError::OtherBlock { .. })));
     assert_eq!(decode_text(&key.replace("PRIVATE KEY", "CERTIFICATE")), Err(ChainFileError::KeyContainer));
     assert_eq!(decode_binary(&signed_data(&[], write)), Err(ChainFileError::NoCertificate));
+
     for damaged in [&text[40..], &text[..text.len() - 40]] {
         assert!(matches!(decode_text(damaged), Err(ChainFileError::DamagedBlock(_))), "{damaged}");
     }
     for bytes in [signed_data(&certificates(), write), signed_data(&certificates(), indefinite)] {
         assert!((0..bytes.len()).all(|length| decode_binary(&bytes[..length]).is_err()));
     }
+
     let numbered = |number: usize| write(0x30, &[&[0x30, 0, 0x30, 0], &write(3, &[&number.to_be_bytes()])]);
     let many: Vec<u8> = (0..=PEM_BLOCKS_MAX).flat_map(numbered).collect();
     assert_eq!(decode_binary(&many), Err(ChainFileError::TooMany));
@@ -76,9 +80,10 @@ fn keys_and_incomplete_files_are_refused() {
 
 proptest! {
     #[test]
-    fn a_corrupted_container_yields_only_its_own_bytes(at in any::<prop::sample::Index>(), byte in any::<u8>()) {
+    fn a_corrupted_container_yields_only_its_own_bytes(position in any::<prop::sample::Index>(), byte in any::<u8>()) {
         let mut bytes = signed_data(&certificates(), indefinite);
-        *at.get_mut(&mut bytes) = byte;
+        *position.get_mut(&mut bytes) = byte;
+
         for der in decode_binary(&bytes).unwrap_or_default() {
             prop_assert!(bytes.windows(der.as_bytes().len()).any(|window| window == der.as_bytes()));
         }

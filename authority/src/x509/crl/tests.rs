@@ -22,9 +22,11 @@ fn contents(entries: usize) -> CrlContents {
 #[test]
 fn every_key_type_signs_a_full_crl_that_expires_with_its_signer() {
     for kind in KeyKind::ALL {
-        let (ca, full) = (make_root(&*key(kind)).facts, contents(CRL_ENTRIES_MAX));
+        let ca = make_root(&*key(kind)).facts;
+        let full = contents(CRL_ENTRIES_MAX);
         let crl = full.sign(&ca, &*key(kind)).unwrap();
         assert_eq!(CrlContents::read_signed_by(crl.as_bytes(), &ca), Ok(full), "{kind}");
+
         let (_, parsed) = CertificateRevocationList::from_der(crl.as_bytes()).unwrap();
         assert_eq!(parsed.issuer().as_raw(), ca.subject.as_bytes());
         assert_eq!(u64::try_from(parsed.next_update().unwrap().timestamp()), Ok(ca.not_after.seconds()));
@@ -39,6 +41,7 @@ fn a_crl_that_could_break_a_verifier_is_rejected() {
     let read = |entries, signed_as: CertificateFacts| {
         CrlContents::read_signed_by(contents(entries).sign(&signed_as, &signer)?.as_bytes(), &ca)
     };
+
     let other = make_root(&TestSigner::seeded(2)).facts;
     let cases = [
         (0, CertificateFacts { subject: other.subject, ..ca.clone() }, "issuer name"),
@@ -49,6 +52,7 @@ fn a_crl_that_could_break_a_verifier_is_rejected() {
     for (entries, signed_as, field) in cases {
         assert_eq!(read(entries, signed_as), Err(CrlError::Unexpected(field)));
     }
+
     let key_usages = Some(KeyUsages::CERTIFICATE_SIGN);
     assert_eq!(read(0, CertificateFacts { key_usages, ..ca.clone() }), Err(CrlError::NotACrlSigner));
 
@@ -63,7 +67,8 @@ fn a_crl_that_could_break_a_verifier_is_rejected() {
 #[test]
 fn only_a_root_and_its_issuers_can_publish_a_crl() {
     let [root_key, issuer_key, other_key] = [1, 2, 3].map(|seed| Arc::new(TestSigner::seeded(seed)));
-    let (certificate, other_root) = (make_root(&*root_key), make_root(&*other_key));
+    let certificate = make_root(&*root_key);
+    let other_root = make_root(&*other_key);
     let CertificateFacts { not_before, not_after, ref public_key, .. } = certificate.facts;
     let root = NewRoot {
         id: public_key.id,
@@ -75,10 +80,13 @@ fn only_a_root_and_its_issuers_can_publish_a_crl() {
         not_after,
         sealed_key: None,
     };
+
     let ca = authority(&certificate, root_key);
     let verify = |issuer: crate::x509::SignedCertificate, signer: &TestSigner| {
-        CrlRecord::verify(&root, Some(issuer.der), contents(1).sign(&issuer.facts, signer)?).map(|it| it.crl.signer)
+        CrlRecord::verify(&root, Some(issuer.der), contents(1).sign(&issuer.facts, signer)?)
+            .map(|record| record.crl.signer)
     };
+
     assert_eq!(verify(make_issuer(&ca, &*issuer_key), &issuer_key), Ok(issuer_key.public_key().id));
     assert!(matches!(verify(make_issuer(&ca, &*issuer_key), &other_key), Err(CrlError::Signature(_))));
     assert_eq!(verify(create_cross_cert(&ca, &other_root), &other_key), Err(CrlError::Unexpected("signer")));

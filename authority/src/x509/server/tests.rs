@@ -21,10 +21,14 @@ fn make_root(signer: &dyn Signer) -> SignedCertificate {
 fn make_server(dns_names: &[DnsName]) -> Result<SignedCertificate, IssueError> {
     let signer = Arc::new(TestSigner::seeded(1));
     let root = authority(&make_root(&*signer), signer);
+
     let id = ServerId { cluster: CLUSTER, datacenter: name("dc1"), node: NodeId(7) };
     let csr = VerifiedServerCsr::for_local_key(&TestSigner::seeded(2));
     let ip_addresses = &[IpAddr::V4(Ipv4Addr::LOCALHOST)];
-    let (id, csr, ttl) = (&id, &csr, DAY * 30);
+    let id = &id;
+    let csr = &csr;
+    let ttl = DAY * 30;
+
     sign_server_cert(&root, &ServerProfile { csr, id, dns_names, ip_addresses, serial: serial(2), now: NOW, ttl })
 }
 
@@ -60,6 +64,7 @@ fn a_server_certificate_names_datacenter_and_node_id() {
         subject key identifier 6a:38:03:d5:f0:59:90:2a:1c:6d:af:bc:9b:a4:72:92:12:f7:ca:ac
         critical CA false, path length None
     "#]].assert_eq(&describe(&certificate));
+
     let id: ServerId = certificate.facts.uris[0].parse().unwrap();
     assert_eq!(id.node, NodeId(7));
 }
@@ -72,15 +77,16 @@ fn the_server_ca_works_with_each_kind_of_key() {
 }
 
 #[test]
-fn the_names_of_a_server_are_bounded() {
+fn too_many_server_names_are_rejected() {
     let names = vec!["a.example.org".parse().unwrap(); SERVER_NAMES_MAX];
     assert!(matches!(make_server(&names), Err(IssueError::TooManyNames { count: 33, count_max: 32 })));
 }
 
 #[test]
-fn a_server_id_is_written_in_one_way() {
+fn server_id_parses_only_in_canonical_form() {
     let good = format!("spiffe://{CLUSTER}.cluster.carrack/dc/dc1/server/7");
     assert_eq!(good.parse::<ServerId>().unwrap().to_string(), good);
+
     for bad in [
         good.replace("/7", "/07"),
         good.replace("/7", "/+7"),

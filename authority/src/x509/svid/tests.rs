@@ -37,7 +37,9 @@ fn leaf(uris: &[&str]) -> CertificateParams {
 fn sign(mut params: CertificateParams, key: u8, issuer: u8) -> Der {
     params.serial_number = Some(u64::from(key).into());
     params.key_identifier_method = rcgen::KeyIdMethod::PreSpecified(vec![key; 20]);
-    let (subject, signer) = (TestSigner::seeded(key), TestSigner::seeded(issuer));
+
+    let subject = TestSigner::seeded(key);
+    let signer = TestSigner::seeded(issuer);
     let issuer = rcgen::Issuer::new(ca(issuer), SigningAdapter::new(&signer));
     Der::from(params.signed_by(&SubjectKey(subject.public_key()), &issuer).unwrap().der().as_ref())
 }
@@ -55,7 +57,7 @@ fn verify_leaf(params: CertificateParams) -> Result<String, SvidError> {
     verify(&[sign(params, LEAF, ROOT)], &[root()])
 }
 
-fn is_unsuited(result: &Result<String, SvidError>) -> bool {
+fn is_unsuitable(result: &Result<String, SvidError>) -> bool {
     matches!(result, Err(SvidError::Chain(ChainError::Unsuitable { .. })))
 }
 
@@ -76,11 +78,12 @@ fn the_uri_is_a_spiffe_id_with_a_path() {
 fn a_leaf_is_not_a_ca_and_cannot_sign_certificates_or_crls() {
     let mut is_ca = leaf(&[ID]);
     is_ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    assert!(is_unsuited(&verify_leaf(is_ca)));
+    assert!(is_unsuitable(&verify_leaf(is_ca)));
+
     for usage in [KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign] {
         let mut signs = leaf(&[ID]);
         signs.key_usages.push(usage);
-        assert!(is_unsuited(&verify_leaf(signs)));
+        assert!(is_unsuitable(&verify_leaf(signs)));
     }
 }
 
@@ -88,27 +91,29 @@ fn a_leaf_is_not_a_ca_and_cannot_sign_certificates_or_crls() {
 fn a_leaf_needs_digital_signature() {
     let mut params = leaf(&[ID]);
     params.key_usages = vec![KeyUsagePurpose::KeyAgreement];
-    assert!(is_unsuited(&verify_leaf(params)));
+    assert!(is_unsuitable(&verify_leaf(params)));
 }
 
 #[test]
 fn extended_key_usage_is_optional_but_enforced_when_present() {
-    let with = |purpose| {
+    let verify_with_purpose = |purpose| {
         let mut params = leaf(&[ID]);
         params.extended_key_usages = vec![purpose];
         verify_leaf(params)
     };
-    assert_eq!(with(ExtendedKeyUsagePurpose::ClientAuth).as_deref(), Ok(ID));
-    assert!(is_unsuited(&with(ExtendedKeyUsagePurpose::ServerAuth)));
+
+    assert_eq!(verify_with_purpose(ExtendedKeyUsagePurpose::ClientAuth).as_deref(), Ok(ID));
+    assert!(is_unsuitable(&verify_with_purpose(ExtendedKeyUsagePurpose::ServerAuth)));
 }
 
 #[test]
 fn an_intermediate_needs_key_cert_sign() {
     let chain = |params| [sign(leaf(&[ID]), LEAF, INTERMEDIATE), sign(params, INTERMEDIATE, ROOT)];
     assert_eq!(verify(&chain(ca(INTERMEDIATE)), &[root()]).as_deref(), Ok(ID));
+
     let mut cannot_sign = ca(INTERMEDIATE);
     cannot_sign.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    assert!(is_unsuited(&verify(&chain(cannot_sign), &[root()])));
+    assert!(is_unsuitable(&verify(&chain(cannot_sign), &[root()])));
 }
 
 #[test]
@@ -119,6 +124,7 @@ fn a_leaf_may_outlive_its_issuer_but_both_must_be_valid_now() {
         sign(params, ROOT, ROOT)
     };
     let chain = [sign(leaf(&[ID]), LEAF, ROOT)];
+
     assert_eq!(verify(&chain, &[root_until(2030)]).as_deref(), Ok(ID));
     assert!(matches!(verify(&chain, &[root_until(2020)]), Err(SvidError::Chain(ChainError::OutsideValidity { .. }))));
 }
@@ -127,13 +133,16 @@ fn a_leaf_may_outlive_its_issuer_but_both_must_be_valid_now() {
 fn a_bundle_validates_only_its_own_trust_domain() {
     let claims_another = verify_leaf(leaf(&["spiffe://example.org/billing"]));
     assert_eq!(claims_another, Err(SvidError::NoBundle("example.org".parse().unwrap())));
+
     let other_issuer = verify(&[sign(leaf(&[ID]), LEAF, INTERMEDIATE)], &[root()]);
     assert!(matches!(other_issuer, Err(SvidError::Chain(ChainError::Untrusted(_)))));
 }
 
 #[test]
 fn an_empty_bundle_trusts_nothing_and_an_unusable_root_is_skipped() {
-    let (chain, unusable) = ([sign(leaf(&[ID]), LEAF, ROOT)], Der::from(vec![0x30, 0]));
+    let chain = [sign(leaf(&[ID]), LEAF, ROOT)];
+    let unusable = Der::from(vec![0x30, 0]);
+
     assert!(matches!(verify(&chain, &[]), Err(SvidError::NoBundle(_))));
     assert_eq!(verify(&chain, &[unusable, root()]).as_deref(), Ok(ID));
     assert_eq!(verify(&[], &[root()]), Err(SvidError::NoCertificate));

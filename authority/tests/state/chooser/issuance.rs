@@ -84,8 +84,9 @@ impl Chooser<'_> {
         };
         leaf.grant = Arc::new(Grant::Token(accessor));
 
-        let keeper = self.of(&[HolderId::Server(self.leader), HolderId::Login(accessor), HolderId::Agent(name("n1"))]);
-        leaf.holder = Arc::new(Holder { id: keeper, slot: self.of(&["", "one"]).into() });
+        let holder_id =
+            self.of(&[HolderId::Server(self.leader), HolderId::Login(accessor), HolderId::Agent(name("n1"))]);
+        leaf.holder = Arc::new(Holder { id: holder_id, slot: self.of(&["", "one"]).into() });
 
         if let Some(recorded) = state.issuance().log().after(0).next() {
             self.spoil(&mut leaf.serial, &[recorded.issuance.serial]);
@@ -124,8 +125,8 @@ impl Chooser<'_> {
         self.spoil(&mut leaf.identity, &[service("dc2", "web"), long]);
         let review = Arc::new(Review { method: name("k8s"), digest: digest("review") });
         self.spoil(&mut leaf.grant, &[Arc::new(Grant::Review(review)), Arc::new(Grant::Agent(name("n1")))]);
-        let keeper = HolderId::Server(NodeId(u64::MAX));
-        self.spoil(&mut leaf.holder, &[Arc::new(Holder { id: keeper, slot: "x".repeat(1 << 12).into() })]);
+        let holder_id = HolderId::Server(NodeId(u64::MAX));
+        self.spoil(&mut leaf.holder, &[Arc::new(Holder { id: holder_id, slot: "x".repeat(1 << 12).into() })]);
     }
 
     /// Returns the leaf of an agent, a pod, or a Linkerd or Istio proxy.

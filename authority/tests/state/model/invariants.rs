@@ -147,7 +147,7 @@ fn check_intentions(state: &State) {
             sorted(&|row| row.destination.contains(&name))
         );
         assert_eq!(table.matching_source(&Source::from(&name)), sorted(&|row| row.source.contains(&name)));
-        let about: Vec<_> = table.matching(&Source::from(&name), &db).collect();
-        assert_eq!(about, sorted(&|row| row.applies_to(&Source::from(&name), &db)));
+        let applicable: Vec<_> = table.matching(&Source::from(&name), &db).collect();
+        assert_eq!(applicable, sorted(&|row| row.applies_to(&Source::from(&name), &db)));
     }
 }

@@ -114,7 +114,7 @@ fn refusals_name_the_extension_and_the_fix() {
 
     let ignored = extension(98, false, &[5, 0]);
     for (refused, name) in cases {
-        let csr = asking(&[&web_names(), &ignored, &refused]);
+        let csr = csr_with_extensions(&[&web_names(), &ignored, &refused]);
         assert_eq!(verify_for_order(&csr), verify(&csr));
 
         let message = verify(&csr).unwrap_err().to_string();
@@ -131,14 +131,14 @@ fn issuer_and_server_csrs_may_not_have_metadata() {
     assert!(matches!(VerifiedIssuerCsr::verify(&csr, &limits), Err(CsrError::UnexpectedAttribute { .. })));
     assert!(matches!(VerifiedServerCsr::verify(&csr, &limits), Err(CsrError::UnexpectedAttribute { .. })));
 
-    let csr = asking(&[&names, &extension(31, false, &[0x30, 0])]);
+    let csr = csr_with_extensions(&[&names, &extension(31, false, &[0x30, 0])]);
     assert!(matches!(VerifiedIssuerCsr::verify(&csr, &limits), Err(CsrError::UnknownExtension { .. })));
     assert!(matches!(VerifiedServerCsr::verify(&csr, &limits), Err(CsrError::UnknownExtension { .. })));
 }
 
 #[test]
 fn an_empty_extension_request_is_accepted() {
-    assert_eq!(verify_for_order(&asking(&[])).unwrap().identity(), &web());
+    assert_eq!(verify_for_order(&csr_with_extensions(&[])).unwrap().identity(), &web());
 }
 
 #[test]
