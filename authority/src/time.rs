@@ -71,18 +71,20 @@ fn millis(duration: Duration) -> u64 {
 }
 
 /// Formats a duration as in Consul's settings: `72h`, `1h30m`, `5m`. Fractions of a second are dropped.
-pub fn format_go_duration(span: Duration) -> String {
-    let seconds = span.as_secs();
+pub fn format_go_duration(duration: Duration) -> String {
+    let seconds = duration.as_secs();
     let parts = [(seconds / 3600, "h"), (seconds / 60 % 60, "m"), (seconds % 60, "s")];
-    let written: String =
+
+    let text: String =
         parts.iter().filter(|(number, _)| *number > 0).map(|(number, unit)| format!("{number}{unit}")).collect();
-    if written.is_empty() { "0s".into() } else { written }
+    if text.is_empty() { "0s".into() } else { text }
 }
 
 /// Formats a duration for messages, truncated to its two largest units: `150ms`, `1m30s`, `2h`, `800d 2h`.
 pub fn format_short_duration(duration: Duration) -> String {
     const HOUR: u64 = 3600;
     const DAY: u64 = 24 * HOUR;
+
     match duration.as_secs() {
         0 if !duration.is_zero() => format!("{}ms", duration.as_millis()),
         0..HOUR => format_go_duration(duration),
@@ -105,14 +107,14 @@ mod tests {
     }
 
     #[test]
-    fn a_span_is_written_as_it_is_typed() {
+    fn go_duration_omits_zero_units() {
         for (text, seconds) in [("5m", 300), ("72h", 259_200), ("1h30m", 5400), ("1m1s", 61), ("0s", 0)] {
             assert_eq!(format_go_duration(Duration::from_secs(seconds)), text);
         }
     }
 
     #[test]
-    fn moving_a_point_saturates_at_both_ends() {
+    fn timestamp_arithmetic_saturates() {
         assert_eq!(Timestamp(u64::MAX).plus(Duration::MAX), Timestamp(u64::MAX));
         assert_eq!(Timestamp(5).minus(Duration::MAX), Timestamp::EPOCH);
         assert_eq!(Timestamp(5).since(Timestamp(9)), Duration::ZERO);
@@ -121,20 +123,26 @@ mod tests {
     }
 
     #[test]
-    fn dates_are_printed_in_utc_and_read_back() {
-        let point = Timestamp(1_767_225_600_250);
-        assert_eq!(point.to_string(), "2026-01-01T00:00:00.25Z");
-        assert_eq!(point.floor_to_second().to_string(), "2026-01-01T00:00:00Z");
-        assert_eq!(point.to_date_time().map(Timestamp::from_date_time), Some(point));
-        assert_eq!((point.seconds(), Timestamp::EPOCH.to_string().as_str()), (1_767_225_600, "1970-01-01T00:00:00Z"));
+    fn timestamp_formats_as_utc_and_round_trips_through_date_time() {
+        let timestamp = Timestamp(1_767_225_600_250);
+
+        assert_eq!(timestamp.to_string(), "2026-01-01T00:00:00.25Z");
+        assert_eq!(timestamp.floor_to_second().to_string(), "2026-01-01T00:00:00Z");
+        assert_eq!(timestamp.to_date_time().map(Timestamp::from_date_time), Some(timestamp));
+        assert_eq!(
+            (timestamp.seconds(), Timestamp::EPOCH.to_string().as_str()),
+            (1_767_225_600, "1970-01-01T00:00:00Z")
+        );
     }
 
     #[test]
-    fn what_lies_outside_of_the_calendar_is_printed_all_the_same() {
+    fn out_of_range_timestamp_formats_as_milliseconds() {
         assert_eq!(Timestamp(u64::MAX).to_date_time(), None);
         assert_eq!(Timestamp(u64::MAX).to_string(), "18446744073709551615 ms after the Unix epoch");
+
         let before = time::OffsetDateTime::UNIX_EPOCH - Duration::from_millis(1);
         assert_eq!(Timestamp::from_date_time(before), Timestamp::EPOCH);
+
         let last = Timestamp(253_402_300_799_999);
         assert_eq!(last.to_string(), "9999-12-31T23:59:59.999Z");
         assert_eq!(Timestamp(last.0 + 1).to_date_time(), None);

@@ -62,8 +62,8 @@ impl Withdrawn {
                 (0, [&accessor.0.as_bytes()[..], &secret.0, &number(created_at.0)].concat())
             }
             Self::JwtKey(id) => (1, id.0.into()),
-            Self::Partner { trust_domain, received_at: came_at } => {
-                (2, [&number(came_at.0)[..], trust_domain.as_str().as_bytes()].concat())
+            Self::Partner { trust_domain, received_at } => {
+                (2, [&number(received_at.0)[..], trust_domain.as_str().as_bytes()].concat())
             }
             Self::RootKey(id) => (3, id.0.into()),
             Self::Root(id) => (4, id.0.into()),
@@ -73,6 +73,7 @@ impl Withdrawn {
             Self::DrainedIssuer(id) => (6, id.0.into()),
             Self::Issuer { issuer, .. } => (7, issuer.id.0.into()),
         };
+
         key_of(b"carrack tombstone v1\0", &[&[kind][..], &name].concat())
     }
 }
@@ -94,6 +95,7 @@ impl Tombstones {
         if self.by_key.contains_key(&key) {
             return false;
         }
+
         let by_expiry = match tombstone.subject {
             Withdrawn::Token { .. } => &mut self.tokens_by_expiry,
             _ => &mut self.others_by_expiry,
@@ -148,19 +150,21 @@ impl Tombstones {
 
     /// Returns the tombstones that are not for tokens, starting with the one that expires last.
     pub fn except_tokens(&self) -> impl Iterator<Item = &Tombstone> {
-        self.others_by_expiry.iter().rev().filter_map(|(_, key)| self.by_key.get(key)).map(|it| &**it)
+        self.others_by_expiry.iter().rev().filter_map(|(_, key)| self.by_key.get(key)).map(|tombstone| &**tombstone)
     }
 
     /// Returns the history of a cluster's state at `revision`, as far as the recorded recoveries show it.
     pub(crate) fn lineage(&self, cluster: Uuid, revision: Revision) -> Lineage {
-        let recoveries = self.except_tokens().filter_map(|it| match it.subject {
+        let recoveries = self.except_tokens().filter_map(|tombstone| match tombstone.subject {
             Withdrawn::Revisions { cluster: recovered, after, before } if recovered == cluster => Some((before, after)),
             _ => None,
         });
         let mut recoveries = Vec::from_iter(recoveries);
         recoveries.sort_by(|one, other| other.cmp(one));
+
         // Revisions grow across recoveries, so the latest recovery up to a revision is the one that it continues.
-        let (mut skipped, mut reached) = (Vec::new(), revision);
+        let mut skipped = Vec::new();
+        let mut reached = revision;
         for (before, after) in recoveries {
             if before <= reached {
                 skipped.push((after, before));
@@ -201,7 +205,9 @@ mod tests {
             |after, before| (Withdrawn::Revisions { cluster, after: Revision(after), before: Revision(before) }, 1);
         // The backup at 10 is recovered at 100, and then the backup at 20 is recovered at 200.
         let table = table([recovery(10, 100), recovery(20, 200)]);
-        let skipped = |at| [5, 15, 25, 105].map(|it| table.lineage(cluster, Revision(at)).has_skipped(Revision(it)));
+
+        let skipped =
+            |at| [5, 15, 25, 105].map(|revision| table.lineage(cluster, Revision(at)).has_skipped(Revision(revision)));
         assert_eq!(skipped(30), [false; 4]);
         assert_eq!(skipped(110), [false, true, true, false]);
         assert_eq!(skipped(210), [false, false, true, true]);
@@ -209,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn deleted_tokens_evict_the_token_that_expires_first_and_never_a_key() {
+    fn full_table_evicts_earliest_expiring_token_tombstone_and_keeps_key_tombstones() {
         let token = |number: u64| Withdrawn::Token {
             accessor: AccessorId(Uuid::from_u128(number.into())),
             secret: Digest([0; 32]),
@@ -217,9 +223,11 @@ mod tests {
         };
         let key = Withdrawn::JwtKey(KeyId([1; 20]));
         let tokens = (0..=TOMBSTONES_MAX as u64).map(|number| (token(number), 10 + number));
+
         let mut table = table([(key.clone(), 5)].into_iter().chain(tokens));
-        assert_eq!([&key, &token(0), &token(1)].map(|it| table.contains(it)), [true, false, true]);
+        assert_eq!([&key, &token(0), &token(1)].map(|subject| table.contains(subject)), [true, false, true]);
+
         table.expire(Timestamp(12));
-        assert_eq!([&key, &token(1), &token(2)].map(|it| table.contains(it)), [false, false, true]);
+        assert_eq!([&key, &token(1), &token(2)].map(|subject| table.contains(subject)), [false, false, true]);
     }
 }

@@ -73,8 +73,8 @@ pub struct Flows {
     by_time: OrdSet<(Timestamp, Pair)>,
 }
 
-fn pair(seen: &TrafficObservation) -> Pair {
-    (seen.destination.clone(), seen.source.to_string())
+fn pair(observation: &TrafficObservation) -> Pair {
+    (observation.destination.clone(), observation.source.to_string())
 }
 
 impl Flows {
@@ -99,25 +99,28 @@ impl Flows {
         if let Some(former) = &former {
             self.by_time.remove(&(former.last_at, pair.clone()));
         }
+
         self.by_time.insert((flow.last_at, pair.clone()));
         self.by_pair.insert(pair, Arc::new(flow));
         former
     }
 
     /// Adds an observation to its pair's totals.
-    pub(crate) fn add(&mut self, seen: &TrafficObservation, now: Timestamp) {
-        let mut flow = match self.by_pair.get(&pair(seen)) {
+    pub(crate) fn add(&mut self, observation: &TrafficObservation, now: Timestamp) {
+        let mut flow = match self.by_pair.get(&pair(observation)) {
             Some(former) => Flow { last_at: now.max(former.last_at), ..Flow::clone(former) },
             None => Flow {
-                observation: TrafficObservation { allowed: 0, denied: 0, ..seen.clone() },
+                observation: TrafficObservation { allowed: 0, denied: 0, ..observation.clone() },
                 first_at: now,
                 last_at: now,
             },
         };
-        let (allowed, denied) = (flow.observation.allowed, flow.observation.denied);
-        flow.observation = seen.clone();
-        flow.observation.allowed = allowed.saturating_add(seen.allowed);
-        flow.observation.denied = denied.saturating_add(seen.denied);
+
+        let allowed = flow.observation.allowed;
+        let denied = flow.observation.denied;
+        flow.observation = observation.clone();
+        flow.observation.allowed = allowed.saturating_add(observation.allowed);
+        flow.observation.denied = denied.saturating_add(observation.denied);
         self.put(flow);
     }
 
@@ -132,14 +135,28 @@ impl Flows {
         if excess == 0 {
             return;
         }
+
         let mut counts = BTreeMap::<&str, usize>::new();
-        self.by_time.iter().for_each(|(_, (destination, _))| *counts.entry(destination.namespace()).or_default() += 1);
+        for (_, (destination, _)) in &self.by_time {
+            *counts.entry(destination.namespace()).or_default() += 1;
+        }
         counts.remove(DEFAULT_NAMESPACE);
-        let is_above_share = |(_, (destination, _)): &&(Timestamp, Pair)| {
-            let count = counts.get_mut(destination.namespace()).filter(|count| **count > share(FLOWS_MAX));
-            count.map(|count| *count -= 1).is_some()
-        };
-        let evicted = Vec::from_iter(self.by_time.iter().filter(is_above_share).take(excess).cloned());
+
+        let mut evicted = Vec::new();
+        for entry in &self.by_time {
+            if evicted.len() == excess {
+                break;
+            }
+
+            let (_, (destination, _)) = entry;
+            if let Some(count) = counts.get_mut(destination.namespace())
+                && *count > share(FLOWS_MAX)
+            {
+                *count -= 1;
+                evicted.push(entry.clone());
+            }
+        }
+
         self.remove_all(&evicted);
     }
 
@@ -152,17 +169,18 @@ impl Flows {
 
     /// Removes the flows that were last seen before `before`. Returns whether there were any.
     pub(crate) fn expire(&mut self, before: Timestamp) -> bool {
-        let mut is_any = false;
+        let mut has_expired = false;
         while self.evict_oldest(Some(before)) {
-            is_any = true;
+            has_expired = true;
         }
-        is_any
+        has_expired
     }
 
     /// Removes the flows whose source or destination is in this namespace. Returns whether there were any.
     pub(crate) fn remove_namespace(&mut self, namespace: &str, ours: &TrustDomain) -> bool {
         let found = self.all().filter(|flow| flow.observation.namespaces(ours).any(|name| name == namespace));
         let found: Vec<(Timestamp, Pair)> = found.map(|flow| (flow.last_at, pair(&flow.observation))).collect();
+
         self.remove_all(&found);
         !found.is_empty()
     }
@@ -170,6 +188,7 @@ impl Flows {
     fn evict_oldest(&mut self, before: Option<Timestamp>) -> bool {
         let oldest = self.by_time.get_min().filter(|(at, _)| before.is_none_or(|before| *at < before)).cloned();
         let Some((at, pair)) = oldest else { return false };
+
         self.by_pair.remove(&pair);
         self.by_time.remove(&(at, pair)).is_some()
     }

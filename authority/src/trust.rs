@@ -75,9 +75,16 @@ impl JwtKey {
     /// Creates a JWT signing key record. Its times, revisions and pending confirmations are placeholders until
     /// `State::apply` sets them.
     pub const fn new(datacenter: Name, node: NodeId, public_key: PublicKey) -> Self {
-        let (signs_until, not_after) = (Timestamp::EPOCH, Timestamp::EPOCH);
-        let (created, modified) = (Revision(0), Revision(0));
-        Self { datacenter, node, public_key, signs_until, not_after, unconfirmed: BTreeSet::new(), created, modified }
+        Self {
+            datacenter,
+            node,
+            public_key,
+            signs_until: Timestamp::EPOCH,
+            not_after: Timestamp::EPOCH,
+            unconfirmed: BTreeSet::new(),
+            created: Revision(0),
+            modified: Revision(0),
+        }
     }
 
     /// Returns the fixed-size key under which the JWT signing key with this ID is replicated.

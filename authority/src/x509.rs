@@ -1,5 +1,8 @@
 //! X.509 support: CSR verification, certificate construction from policy, certificate parsing and chain validation.
 //!
+//! To follow an issuance, start with [`csr`], which turns untrusted bytes into a [`VerifiedCsr`], and continue with
+//! [`CertificateAuthority`], which signs. [`CertificateFacts`] parses a certificate, and [`chain`] verifies its path.
+//!
 //! No function here does I/O. Keys sign through [`crate::key::Signer`], and the caller supplies times and serial
 //! numbers.
 

@@ -25,7 +25,7 @@ pub(super) struct ApplyContext {
     pub(super) ended_by: Timestamp,
     pub(super) touched: BTreeSet<WatchKey>,
     /// The keys of records that this entry has both written and deleted.
-    unmade: BTreeSet<Uuid>,
+    written_and_deleted: BTreeSet<Uuid>,
     tombstones: Vec<Tombstone>,
     replicated_records: Vec<(Table, Uuid)>,
     destinations: Vec<ChangedDestination>,
@@ -48,7 +48,7 @@ impl ApplyContext {
             now,
             ended_by,
             touched: BTreeSet::new(),
-            unmade: BTreeSet::new(),
+            written_and_deleted: BTreeSet::new(),
             tombstones: Vec::new(),
             replicated_records: Vec::new(),
             destinations: Vec::new(),
@@ -56,10 +56,11 @@ impl ApplyContext {
     }
 
     /// Returns the record of a root that this entry adds.
-    pub(super) fn new_root(&self, made: &NewRoot, phase: RootPhase) -> Root {
-        let (created, modified) = (self.revision(), self.revision());
+    pub(super) fn new_root(&self, material: &NewRoot, phase: RootPhase) -> Root {
+        let created = self.revision();
+        let modified = self.revision();
         Root {
-            material: made.clone(),
+            material: material.clone(),
             phase,
             activation: 0,
             cross_cert: None,
@@ -72,14 +73,14 @@ impl ApplyContext {
     /// Tracks the deletion of a record that was last written at revision `modified`.
     pub(super) fn note_deletion(&mut self, key: Uuid, modified: Revision) {
         if modified == self.revision() {
-            self.unmade.insert(key);
+            self.written_and_deleted.insert(key);
         }
     }
 
     /// Rejects recreating a record in the same entry that wrote and deleted it. Otherwise, one revision would identify
     /// two different contents, and a compare-and-set could overwrite the wrong one.
     pub(super) fn check_not_recreated(&self, what: &str, key: Uuid) -> Result<(), Rejection> {
-        if self.unmade.contains(&key) {
+        if self.written_and_deleted.contains(&key) {
             return Err(self.same_entry_conflict(what.to_owned()));
         }
         Ok(())

@@ -62,6 +62,7 @@ impl State {
             }
             _ => {}
         }
+
         if self.cluster.identity().is_none() {
             return Err(Rejection::NotBootstrapped);
         }
@@ -70,6 +71,7 @@ impl State {
             self.check_share(command)?;
             self.access.check_default_roles(command)?;
         }
+
         match command {
             Command::Bootstrap(_) | Command::BootstrapSecondary { .. } => Err(Rejection::AlreadyBootstrapped),
             Command::RaiseFeatureLevel { expected, level } => self.raise_feature_level(change, *expected, *level),
@@ -112,9 +114,13 @@ impl State {
             }
             Command::Release { logins, leaves } => self.release(change, logins, leaves),
             Command::AssignDelegatedNames(assignment) => self.assign_delegated_names(change, assignment),
-            Command::AssignNames(it) => {
-                self.put_service_names(change, it.expected, &it.service, &it.names, it.takes_over)
-            }
+            Command::AssignNames(assignment) => self.put_service_names(
+                change,
+                assignment.expected,
+                &assignment.service,
+                &assignment.names,
+                assignment.takes_over,
+            ),
             Command::PutServiceNames { expected, service, names, takes_over } => {
                 self.put_service_names(change, *expected, service, &leaf_names(names), *takes_over)
             }
@@ -153,7 +159,7 @@ impl State {
                 &self.revocation,
                 issuer,
             ),
-            Command::ReplicateFromPrimary(followed) => self.replicate_from_primary(change, followed),
+            Command::ReplicateFromPrimary(update) => self.replicate_from_primary(change, update),
             Command::AnnounceServersOf { datacenter, cluster, servers } => {
                 self.announce_servers_of(change, datacenter, cluster, servers)
             }
@@ -192,8 +198,8 @@ impl State {
             Command::PublishRotationRoot { rotation, expected, root } => {
                 self.roots.publish_rotation_root(change, &self.cluster, &self.issuance, *rotation, *expected, root)
             }
-            Command::CrossSignRoot { root, expected, cross_cert: bridge } => {
-                self.roots.record_cross_cert(change, &self.cluster, root, *expected, bridge)
+            Command::CrossSignRoot { root, expected, cross_cert } => {
+                self.roots.record_cross_cert(change, &self.cluster, root, *expected, cross_cert)
             }
             Command::ControlRotation { rotation, control } => self.control_rotation(change, *rotation, *control),
             Command::RollBack { rotation } => self.roll_back(change, *rotation),
@@ -205,8 +211,8 @@ impl State {
             Command::RevokeRoot { root, reason, is_forced } => self.revoke_root(change, root, reason, *is_forced),
             Command::SetRotationPeriod { period } => self.roots.set_rotation_period(change, &self.cluster, *period),
             Command::FollowActivation { activation } => self.apply_pending_activation(change, *activation),
-            Command::AnnounceProgress { datacenter, cluster, progress: standing } => {
-                self.roots.announce_progress(change, &self.cluster, &self.federation, datacenter, cluster, standing)
+            Command::AnnounceProgress { datacenter, cluster, progress } => {
+                self.roots.announce_progress(change, &self.cluster, &self.federation, datacenter, cluster, progress)
             }
             Command::AnnounceReader { reader, reads } => {
                 self.cluster.announce_reader(change, &self.federation, reader, *reads)
@@ -234,9 +240,7 @@ impl State {
                 self.report_compromise(change, datacenter, *node, reason)
             }
             Command::CloseCompromise { datacenter, node } => self.close_compromise(change, datacenter, *node),
-            Command::CreateJoinTokenBy { token, creator: maker } => {
-                self.cluster.create_join_token_by(change, token, *maker)
-            }
+            Command::CreateJoinTokenBy { token, creator } => self.cluster.create_join_token_by(change, token, *creator),
             Command::PutRole { expected, role } => self.put_role(change, *expected, role),
             Command::DeleteRole { role } => self.access.delete_role(change, &self.cluster, *role),
             Command::PutAuthMethod { expected, method } => {
@@ -264,7 +268,7 @@ impl State {
             Command::DeleteFederatedBundle { trust_domain } => {
                 self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)
             }
-            Command::NoteFlows(seen) => self.access.record_flows(change, &self.cluster, seen),
+            Command::NoteFlows(observations) => self.access.record_flows(change, &self.cluster, observations),
             Command::AnnounceRefreshHint { host, refresh_hint } => {
                 self.roots.announce_refresh_hint(change, &self.cluster, &self.federation, proposer, host, *refresh_hint)
             }

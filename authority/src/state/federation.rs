@@ -40,7 +40,7 @@ pub struct FederationState {
     servers_of: OrdMap<Name, KnownServers>,
     federation_tokens: OrdMap<Digest, FederationToken>,
     /// In a secondary, the replication progress of each of the primary's tables.
-    followed: OrdMap<Table, ReplicationProgress>,
+    replication_progress: OrdMap<Table, ReplicationProgress>,
     /// The bundles of federated trust domains, by record key.
     federated_bundles: OrdMap<Uuid, Arc<FederatedBundle>>,
     /// The names of the datacenters whose claim to be the primary is refused. It can include this datacenter.

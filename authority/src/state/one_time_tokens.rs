@@ -50,15 +50,15 @@ pub struct UnusedToken {
 /// Moves the expiry of all tokens that expire after `jumped_to` earlier by `gap`. Returns whether any token changed.
 pub(super) fn shift_expiries<T: Clone>(
     tokens: &mut OrdMap<Digest, T>,
-    end_of: fn(&mut T) -> &mut Timestamp,
+    expiry_of: fn(&mut T) -> &mut Timestamp,
     jumped_to: Timestamp,
     gap: Duration,
 ) -> bool {
     let mut has_changed = false;
     for (secret, mut token) in tokens.clone() {
-        let end = end_of(&mut token);
-        if *end > jumped_to {
-            *end = end.minus(gap);
+        let expiry = expiry_of(&mut token);
+        if *expiry > jumped_to {
+            *expiry = expiry.minus(gap);
             tokens.insert(secret, token);
             has_changed = true;
         }

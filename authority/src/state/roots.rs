@@ -70,14 +70,14 @@ pub struct RootsState {
     config: StoredCaConfig,
     written_config: Option<Arc<WrittenCaConfig>>,
     /// The external CA providers that hold root keys. Set only in the primary.
-    outside_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
+    external_providers: Arc<BTreeMap<String, Arc<ExternalProvider>>>,
     credential_history: Arc<CredentialHistory>,
     /// The root whose CSR is waiting to be signed by a company CA. Set only in the primary.
     requested_root: Option<Arc<RequestedRoot>>,
     rotation: Option<Arc<Rotation>>,
     last_rotation: Option<Arc<LastRotation>>,
     /// The rotation that was most recently rolled back.
-    taken_back: Option<Arc<LastRotation>>,
+    last_rolled_back: Option<Arc<LastRotation>>,
     /// The interval of scheduled root rotations.
     rotation_period: Option<Duration>,
     leaf_lifetimes: LeafLifetimes,
@@ -86,7 +86,7 @@ pub struct RootsState {
     acknowledgements: OrdMap<NodeId, Acknowledgement>,
     parties: Parties,
     /// The latest rotation progress report from each other datacenter. Set only in the primary.
-    standings: OrdMap<Name, Arc<ReportedProgress>>,
+    progress_reports: OrdMap<Name, Arc<ReportedProgress>>,
     /// The latest report of each other datacenter's proxy certificates. Set only in the primary.
     proxy_reports: OrdMap<Name, Arc<ProxyReport>>,
     mesh_trust: Arc<MeshTrust>,

@@ -112,6 +112,7 @@ impl CertificateAuthority {
             return Err(IssueError::KeyMismatch { certificate: facts.public_key.id, signer: signer.public_key().id });
         }
         let key_id = check_ca(&facts)?;
+
         let mut issuer_params = CertificateParams::default();
         issuer_params.key_identifier_method = KeyIdMethod::PreSpecified(facts.key_identifier.clone());
         let bounds = Validity { not_before: facts.not_before, not_after: facts.not_after };
@@ -158,8 +159,10 @@ impl CertificateAuthority {
     ) -> Result<SignedCertificate, IssueError> {
         fill_template(&mut template, subject, serial, dates)?;
         template.use_authority_key_identifier_extension = true;
+
         let names = EncodedNames { issuer: &self.facts.subject, subject: subject.name };
         let certificate = sign_certificate(&template, subject.key, &self.issuer_params, names, &*self.signer)?;
+
         let signed = read_back(&certificate, subject, serial, dates)?;
         let differs = |what| Err(IssueError::UnexpectedContents { what });
         match &signed.facts {
@@ -214,8 +217,10 @@ pub(crate) fn sign_root_with_key_id(
 ) -> Result<SignedCertificate, IssueError> {
     let subject = Subject { key: signer.public_key(), key_identifier: &key_id.0, name: None };
     fill_template(&mut template, subject, serial, dates)?;
+
     let adapter = SigningAdapter::new(signer);
     let certificate = template.self_signed(&adapter).map_err(|error| adapter.convert_error(&error))?;
+
     let signed = read_back(certificate.der(), subject, serial, dates)?;
     if signed.facts.is_self_issued() { Ok(signed) } else { Err(IssueError::UnexpectedContents { what: "issuer" }) }
 }
@@ -233,6 +238,7 @@ pub(crate) fn fill_template(
             expires_at: dates.not_after,
         })
     };
+
     template.not_before = date_time(dates.not_before)?;
     template.not_after = date_time(dates.not_after)?;
     template.serial_number = Some(SerialNumber::from_slice(&serial.0));
@@ -249,6 +255,7 @@ fn read_back(
     dates: Validity,
 ) -> Result<SignedCertificate, IssueError> {
     let facts = CertificateFacts::read(der)?;
+
     let differs = |what| Err(IssueError::UnexpectedContents { what });
     match &facts {
         facts if facts.public_key != *subject.key => differs("public key"),

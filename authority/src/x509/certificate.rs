@@ -104,6 +104,7 @@ pub fn sign_issuer_with_key_id(
         });
     }
     check_path_length(root.facts(), root.key_id(), ISSUER_PATH_LENGTH)?;
+
     let key = csr.public_key();
     let name = ca_name("carrack issuer", &format!("{datacenter}/{server}"), &key.id, trust_domain.as_str());
     let template = ca_template(name, trust_domain, Some(ISSUER_PATH_LENGTH))?;
@@ -123,6 +124,7 @@ pub fn sign_cross_cert(
 ) -> Result<SignedCertificate, IssueError> {
     let CrossCertProfile { new_root, trust_domain, serial, .. } = *profile;
     let dates = cross_cert_validity(old_root.facts(), profile)?;
+
     // This placeholder is replaced with the new root's subject. With an empty subject, the encoder would mark the URI
     // SAN as critical.
     let placeholder = ca_name("carrack bridge", "", &new_root.public_key.id, trust_domain.as_str());
@@ -144,6 +146,7 @@ pub(crate) fn cross_cert_validity(
     if new_root.key_id.is_none() {
         return refuse("the next root has no subject key identifier");
     }
+
     // Some verifiers look up issuers by name and stop at the first match. They would never find the path if both roots
     // had the same name.
     if new_root.subject == old_root.subject {
@@ -153,6 +156,7 @@ pub(crate) fn cross_cert_validity(
         return refuse("the next root has the same key as the current root");
     }
     check_path_length(old_root, old_root.key_id.unwrap_or(old_root.public_key.id), CROSS_CERT_PATH_LENGTH)?;
+
     let dates_of = |root: &CertificateFacts| Validity { not_before: root.not_before, not_after: root.not_after };
     let bounds = dates_of(old_root).within(dates_of(new_root));
     // Start the validity period as early as both roots allow, because a slow provider may cross-sign after the first
@@ -171,6 +175,7 @@ pub fn sign_anchor(
     name_constraints: Option<Vec<u8>>,
 ) -> Result<SignedCertificate, IssueError> {
     let facts = own.facts();
+
     // This placeholder is replaced with the CA's own subject. With an empty subject, the encoder would mark the URI SAN
     // as critical.
     let placeholder = ca_name("carrack anchor", "", &own.key_id(), trust_domain.as_str());

@@ -140,6 +140,7 @@ pub fn verify_chain_for_both_roles(
     let verify = |usage| verify_with_profile(leaf, intermediates, anchors, now, usage, Profile::Own, cache);
     let facts = verify(Usage::Server)?;
     check_leaf(&facts, Usage::Client, Profile::Own)?;
+
     // The signatures are most of the cost, and the path depends on the role only if a CA restricts its purposes.
     if !intermediates.iter().all(|der| CertificateFacts::read(der).is_ok_and(|ca| ca.purposes.is_empty())) {
         verify(Usage::Client)?;
@@ -181,16 +182,20 @@ pub(super) fn verify_with_profile(
 ) -> Result<CertificateFacts, ChainError> {
     expect_at_most("intermediate certificates", intermediates.len(), INTERMEDIATES_MAX)?;
     expect_at_most("trusted roots", anchors.len(), ANCHORS_MAX)?;
+
     let facts = CertificateFacts::read(leaf)?;
     check_leaf(&facts, usage, profile)?;
+
     let roots = anchors.iter().map(|anchor| CertificateFacts::read(anchor)).collect::<Result<Vec<_>, _>>()?;
     let anchors: Vec<_> = anchors.iter().map(|anchor| CertificateDer::from(*anchor)).collect();
     let anchors = anchors.iter().map(anchor_from_trusted_cert).collect::<Result<Vec<_>, _>>()?;
+
     let verifiers = Parameters::current().signature_verifiers.iter().copied();
     let cached = Vec::from_iter(verifiers.map(|algorithm| CachedAlgorithm { algorithm, cache, intermediates }));
     let intermediates: Vec<_> = intermediates.iter().map(|der| CertificateDer::from(*der)).collect();
     let certificate = CertificateDer::from(leaf);
     let end_entity = EndEntityCert::try_from(&certificate)?;
+
     let refusal = RefCell::new(None);
     let check = |path: &VerifiedPath<'_>| {
         check_path(&facts, path, &roots, now, profile).map_err(|error| {
@@ -198,12 +203,14 @@ pub(super) fn verify_with_profile(
             webpki::Error::UnknownIssuer
         })
     };
+
     let time = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
     let purpose = match usage {
         Usage::Client => KeyUsage::client_auth(),
         Usage::Server => KeyUsage::server_auth(),
     };
-    let algorithms = Vec::from_iter(cached.iter().map(|it| it as &dyn SignatureVerificationAlgorithm));
+    let algorithms = Vec::from_iter(cached.iter().map(|algorithm| algorithm as &dyn SignatureVerificationAlgorithm));
+
     let verified =
         end_entity.verify_for_usage(&algorithms, &anchors, &intermediates, time, purpose, None, Some(&check));
     match verified {
@@ -224,33 +231,35 @@ pub fn check_issuer(
 ) -> Result<CertificateFacts, ChainError> {
     let facts = CertificateFacts::read_signed_by(certificate, &root.public_key)?;
     let usages = facts.key_usages.unwrap_or_default();
+
     let reason = match &facts {
-        it if it.public_key != *own_key => "the certificate's public key does not match the key in the CSR",
+        cert if cert.public_key != *own_key => "the certificate's public key does not match the key in the CSR",
         // Only require that it is present, because CAs compute it differently (RFC 5280 section 4.2.1.2). The state
         // identifies issuers by their keys.
-        it if it.key_id.is_none() => "the certificate has no subject key identifier",
-        it if it.issuer != root.subject => "the certificate's issuer name does not match the root's subject",
-        it if it.authority_key_id.is_none() || it.authority_key_id != root.key_id => {
+        cert if cert.key_id.is_none() => "the certificate has no subject key identifier",
+        cert if cert.issuer != root.subject => "the certificate's issuer name does not match the root's subject",
+        cert if cert.authority_key_id.is_none() || cert.authority_key_id != root.key_id => {
             "the certificate's authority key identifier does not match the root's subject key identifier"
         }
-        it if it.has_empty_subject() || it.is_self_issued() => {
+        cert if cert.has_empty_subject() || cert.is_self_issued() => {
             "the certificate's subject is empty or the same as its issuer name"
         }
-        it if !it.is_ca || it.path_length != Some(ISSUER_PATH_LENGTH) => {
+        cert if !cert.is_ca || cert.path_length != Some(ISSUER_PATH_LENGTH) => {
             "an issuer certificate must be a CA with path length 0"
         }
         _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "the key usage extension lacks keyCertSign",
-        it if !it.purposes.is_empty() => "an issuer certificate must not have an extended key usage",
-        it if it.uris != [format!("spiffe://{trust_domain}")] => {
+        cert if !cert.purposes.is_empty() => "an issuer certificate must not have an extended key usage",
+        cert if cert.uris != [format!("spiffe://{trust_domain}")] => {
             "an issuer certificate must have exactly one URI SAN, the SPIFFE ID of the trust domain"
         }
-        it if !it.dns_names.is_empty() || !it.ip_addresses.is_empty() => {
+        cert if !cert.dns_names.is_empty() || !cert.ip_addresses.is_empty() => {
             "an issuer certificate must not have DNS or IP SANs"
         }
-        it if it.name_constraints.is_some() => "an issuer certificate must not have name constraints",
-        it if !is_nested(it, root) => "the certificate's validity period is not within the root's",
+        cert if cert.name_constraints.is_some() => "an issuer certificate must not have name constraints",
+        cert if !is_nested(cert, root) => "the certificate's validity period is not within the root's",
         _ => return expect_valid(&facts, now).map(|()| facts),
     };
+
     Err(unsuitable(&facts, reason))
 }
 
@@ -263,30 +272,32 @@ pub fn check_cross_cert(
 ) -> Result<CertificateFacts, ChainError> {
     let facts = CertificateFacts::read_signed_by(certificate, &old_root.public_key)?;
     let usages = facts.key_usages.unwrap_or_default();
+
     let reason = match &facts {
-        it if it.public_key != new_root.public_key || it.subject != new_root.subject => {
+        cert if cert.public_key != new_root.public_key || cert.subject != new_root.subject => {
             "the cross-signed certificate's subject or public key does not match the next root's"
         }
-        it if it.key_id != new_root.key_id => {
+        cert if cert.key_id != new_root.key_id => {
             "the cross-signed certificate's subject key identifier does not match the next root's"
         }
-        it if it.issuer != old_root.subject => {
+        cert if cert.issuer != old_root.subject => {
             "the cross-signed certificate's issuer name does not match the previous root's subject"
         }
-        it if it.authority_key_id.is_none() || it.authority_key_id != old_root.key_id => {
+        cert if cert.authority_key_id.is_none() || cert.authority_key_id != old_root.key_id => {
             "the cross-signed certificate's authority key identifier does not match the previous root's subject \
              key identifier"
         }
-        it if !it.is_ca || it.path_length != Some(CROSS_CERT_PATH_LENGTH) => {
+        cert if !cert.is_ca || cert.path_length != Some(CROSS_CERT_PATH_LENGTH) => {
             "a cross-signed certificate must be a CA with path length 1"
         }
         _ if !usages.contains(KeyUsages::CERTIFICATE_SIGN) => "the key usage extension lacks keyCertSign",
-        it if !it.purposes.is_empty() => "a cross-signed certificate must not have an extended key usage",
-        it if !is_nested(it, old_root) || !is_nested(it, new_root) => {
+        cert if !cert.purposes.is_empty() => "a cross-signed certificate must not have an extended key usage",
+        cert if !is_nested(cert, old_root) || !is_nested(cert, new_root) => {
             "the cross-signed certificate's validity period is not within those of both the previous and the next root"
         }
         _ => return Ok(facts),
     };
+
     Err(unsuitable(&facts, reason))
 }
 
@@ -341,6 +352,7 @@ fn check_path(
 ) -> Result<(), ChainError> {
     let read = |certificate: &webpki::Cert<'_>| CertificateFacts::read(certificate.der().as_ref());
     let intermediates = path.intermediate_certificates().map(read).collect::<Result<Vec<_>, _>>()?;
+
     let mut refusal = ChainError::Untrusted(webpki::Error::UnknownIssuer);
     for root in roots.iter().filter(|root| is_anchor_of(root, path)) {
         let cas: Vec<&CertificateFacts> = intermediates.iter().chain([root]).collect();
@@ -362,17 +374,19 @@ fn check_cas(
     if profile == Profile::Own && leaf.not_after > cas[0].not_after {
         return Err(unsuitable(leaf, "its validity period is not within its issuer's"));
     }
-    let mut followers = 0_usize;
+
+    let mut cas_below = 0_usize;
     for ca in cas {
         expect_valid(ca, now)?;
         if ca.key_usages.is_some_and(|usages| !usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
             return Err(unsuitable(ca, "the key usage extension lacks keyCertSign"));
         }
-        if ca.path_length.is_some_and(|length| usize::from(length) < followers) {
+        if ca.path_length.is_some_and(|length| usize::from(length) < cas_below) {
             return Err(unsuitable(ca, "the CA has more intermediate CAs below it than its path length allows"));
         }
+
         // Self-issued certificates do not count toward the path length (RFC 5280 section 6.1.4 (l)).
-        followers += usize::from(!ca.is_self_issued());
+        cas_below += usize::from(!ca.is_self_issued());
     }
     Ok(())
 }
@@ -382,6 +396,7 @@ fn is_anchor_of(root: &CertificateFacts, path: &VerifiedPath<'_>) -> bool {
     let is_same = |whole: &Der, inside: &[u8]| {
         Reader::single(whole.as_bytes(), tag::SEQUENCE, "anchor").is_ok_and(|element| element.content == inside)
     };
+
     let anchor = path.anchor();
     is_same(&root.subject, &anchor.subject) && is_same(&root.public_key.spki, &anchor.subject_public_key_info)
 }

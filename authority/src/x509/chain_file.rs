@@ -63,6 +63,7 @@ pub enum ChainFileError {
 /// Reads the distinct certificates of a text file, in their order of appearance.
 pub fn decode_text(text: &str) -> Result<Vec<Der>, ChainFileError> {
     check_size(text.len())?;
+
     let mut found = Certificates::default();
     if text.contains(BEGIN) {
         found.read_blocks(text)?;
@@ -76,6 +77,7 @@ pub fn decode_text(text: &str) -> Result<Vec<Der>, ChainFileError> {
 /// Reads the distinct certificates of a binary file, in their order of appearance.
 pub fn decode_binary(bytes: &[u8]) -> Result<Vec<Der>, ChainFileError> {
     check_size(bytes.len())?;
+
     let mut found = Certificates::default();
     if bytes.first() == Some(&tag::SEQUENCE) {
         found.read_binary(bytes)?;
@@ -101,6 +103,7 @@ impl Certificates {
             if let Some(stray) = outside.find(END) {
                 return Err(ChainFileError::DamagedBlock(line_at(&rest[stray..])));
             }
+
             let Some(inside) = block.strip_prefix(BEGIN) else { return Ok(()) };
             let damaged = || ChainFileError::DamagedBlock(line_at(block));
             let (label, inside) =
@@ -109,6 +112,7 @@ impl Certificates {
             if !has_certificates && label != TRUSTED_CERTIFICATE && label != CRL {
                 return Err(ChainFileError::OtherBlock { line: line_at(block), label: label.into() });
             }
+
             let (body, end) = inside.split_once(END).ok_or_else(damaged)?;
             rest = end.split_once(HYPHENS).filter(|(label, _)| is_label(label)).ok_or_else(damaged)?.1;
             let bytes = decode_base64(body).filter(|bytes| !bytes.is_empty()).ok_or_else(damaged)?;
@@ -145,6 +149,7 @@ impl Certificates {
             fields.expect(expected, "certificate")?;
         }
         fields.finish("certificate")?;
+
         if self.0.iter().all(|known| known.as_bytes() != certificate) {
             self.0.push(certificate.into());
         }
@@ -164,7 +169,8 @@ fn is_label(text: &str) -> bool {
 /// Decodes base64, ignoring white space. Padding may occur anywhere, because the input may be several concatenated
 /// files.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let compact: String = text.chars().filter(|it| !it.is_whitespace() && *it != '\u{feff}').collect();
+    let compact: String = text.chars().filter(|symbol| !symbol.is_whitespace() && *symbol != '\u{feff}').collect();
+
     let mut bytes = Vec::new();
     for group in compact.as_bytes().chunks(4) {
         BASE64_STANDARD.decode_vec(group, &mut bytes).ok()?;

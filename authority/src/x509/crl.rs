@@ -67,6 +67,7 @@ impl CrlContents {
     /// Signs a CRL that expires with `ca`, so that it stays valid while the key is unavailable.
     pub fn sign(&self, ca: &CertificateFacts, signer: &dyn Signer) -> Result<Der, CrlError> {
         check_crl_signer(ca)?;
+
         let date = |at: Timestamp| at.floor_to_second().to_date_time().ok_or(CrlError::Unexpected("date"));
         let entries = self.entries.iter().map(|(serial, at)| {
             let serial_number = SerialNumber::from_slice(&serial.0);
@@ -77,6 +78,7 @@ impl CrlContents {
                 invalidity_date: None,
             })
         });
+
         let template = CertificateRevocationListParams {
             this_update: date(self.this_update)?,
             next_update: date(ca.not_after)?,
@@ -92,6 +94,7 @@ impl CrlContents {
     pub fn read_signed_by(crl: &[u8], ca: &CertificateFacts) -> Result<Self, CrlError> {
         check_crl_signer(ca)?;
         require(crl.len() <= CRL_BYTES_MAX, "size")?;
+
         let mut parts = Reader::single(crl, tag::SEQUENCE, "CRL")?.inside();
         let signed = parts.expect(tag::SEQUENCE, "TBSCertList")?;
         let algorithm = parts.expect(tag::SEQUENCE, "signature algorithm")?.content;
@@ -107,6 +110,7 @@ impl CrlContents {
         let entries = fields.optional(tag::SEQUENCE)?.map(read_entries).transpose()?.unwrap_or_default();
         let number = read_extensions(fields.expect(tag::context_constructed(0), "extensions")?, ca)?;
         fields.finish("TBSCertList")?;
+
         signature::verify(&ca.public_key, algorithm, signed.whole, signature)?;
         Ok(Self { number, this_update, entries })
     }
@@ -121,13 +125,15 @@ fn read_date(fields: &mut Reader<'_>) -> Result<Timestamp, CrlError> {
 }
 
 fn read_entries(list: Element<'_>) -> Result<BTreeMap<Serial, Timestamp>, CrlError> {
-    let (mut list, mut entries) = (list.inside(), BTreeMap::new());
+    let mut list = list.inside();
+    let mut entries = BTreeMap::new();
     while !list.is_empty() {
         let mut entry = list.expect(tag::SEQUENCE, "CRL entry")?.inside();
         let serial = read_serial(entry.expect(tag::INTEGER, "serial number")?)?;
         require(entries.insert(serial, read_date(&mut entry)?).is_none(), "duplicate entry")?;
         entry.finish("CRL entry")?;
     }
+
     require(entries.len() <= CRL_ENTRIES_MAX, "number of entries")?;
     Ok(entries)
 }
@@ -142,10 +148,12 @@ fn read_extensions(tagged: Element<'_>, ca: &CertificateFacts) -> Result<u64, Cr
         extension.finish("extension")?;
         Ok(value)
     };
+
     let key_identifier = der::write(tag::SEQUENCE, &[&der::write(tag::context(0), &[&ca.key_identifier])]);
     require(next(AUTHORITY_KEY_IDENTIFIER)? == key_identifier, "authority key identifier")?;
     let number = Reader::single(next(CRL_NUMBER)?, tag::INTEGER, "CRL number")?.unsigned("CRL number")?;
     extensions.finish("extensions")?;
+
     require(number.len() <= size_of::<u64>(), "CRL number")?;
     Ok(number.iter().fold(0, |number, octet| number << 8 | u64::from(*octet)))
 }

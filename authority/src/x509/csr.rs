@@ -175,6 +175,7 @@ impl VerifiedCsr {
         let request = ParsedCsr::read(der, limits)?;
         request.check_requested_extensions(LEAF_KEY_USAGES, true)?;
         request.expect_no_ca()?;
+
         let (identity, names) = leaf_names(&request.extensions)?;
         let common_name = super::common_name(&Der::from(request.subject));
         Ok(Self { public_key: request.verify_signature()?, identity, names, common_name })
@@ -252,11 +253,12 @@ impl VerifiedIssuerCsr {
         let request = ParsedCsr::read(der, limits)?;
         request.expect_no_metadata()?;
         request.check_requested_extensions(CA_KEY_USAGES, false)?;
-        if let Some(asked) = request.extensions.basic_constraints.and_then(|asked| asked.path_length)
-            && asked != 0
+        if let Some(requested) = request.extensions.basic_constraints.and_then(|constraints| constraints.path_length)
+            && requested != 0
         {
-            return Err(CsrError::PathLength { requested: asked });
+            return Err(CsrError::PathLength { requested });
         }
+
         let trust_domain = issuer_trust_domain(&request.extensions)?;
         let public_key = request.verify_signature()?;
         Ok(Self { der: der.into(), public_key, trust_domain })
@@ -304,6 +306,7 @@ impl VerifiedServerCsr {
         if request.public_key.kind.is_post_quantum() {
             return Err(CsrError::PostQuantumServerKey);
         }
+
         let mut names = HostNames::default();
         for name in request.extensions.names.iter().flatten() {
             match name {
@@ -315,6 +318,7 @@ impl VerifiedServerCsr {
                 }
             }
         }
+
         Ok(Self { public_key: request.verify_signature()?, names })
     }
 
@@ -413,6 +417,7 @@ fn single_uri<'a>(names: &'a [AlternativeName], allowed: &'static str) -> Result
     if let Some(other) = names.iter().find(|name| !is_uri(name)) {
         return Err(CsrError::UnexpectedName { name: other.clone(), allowed });
     }
+
     match names {
         [AlternativeName::Uri(uri)] => Ok(uri),
         _ => Err(CsrError::UriCount { count: names.len() }),
@@ -436,11 +441,13 @@ impl<'a> ParsedCsr<'a> {
             return Err(CsrError::TooLarge { bytes: der.len(), bytes_max: limits.bytes_max });
         }
         check_nesting(der, limits.depth_max, "CSR")?;
+
         let mut fields = Reader::single(der, tag::SEQUENCE, "CSR")?.inside();
         let info = fields.expect(tag::SEQUENCE, "request information")?;
         let algorithm = strip_ecdsa_parameters(fields.expect(tag::SEQUENCE, "signature algorithm")?.content);
         let signature = fields.expect(tag::BIT_STRING, "signature")?.bit_octets("signature")?;
         fields.finish("CSR")?;
+
         let (subject, public_key, CsrAttributes { extensions, other_attribute }) = read_info(info)?;
         Ok(Self { info: info.whole, subject, public_key, extensions, other_attribute, algorithm, signature })
     }
@@ -464,11 +471,11 @@ impl<'a> ParsedCsr<'a> {
     }
 
     fn expect_no_ca(&self) -> Result<(), CsrError> {
-        let is_ca = self.extensions.basic_constraints.is_some_and(|asked| asked.is_ca);
+        let is_ca = self.extensions.basic_constraints.is_some_and(|constraints| constraints.is_ca);
         if is_ca { Err(CsrError::CaRequested) } else { Ok(()) }
     }
 
-    fn check_requested_extensions(&self, given: KeyUsages, has_purposes: bool) -> Result<(), CsrError> {
+    fn check_requested_extensions(&self, allowed: KeyUsages, has_purposes: bool) -> Result<(), CsrError> {
         let extensions = &self.extensions;
         let refused =
             extensions.others.iter().find(|(identifier, is_critical)| *is_critical || !self.is_metadata(identifier));
@@ -478,25 +485,27 @@ impl<'a> ParsedCsr<'a> {
 
         // Ignore key usages that tools request by default for any leaf, such as keyEncipherment. CA key usages are
         // never such a default, so reject them.
-        let is_habit = |asked: KeyUsages| {
+        let is_tool_default = |requested: KeyUsages| {
             has_purposes
-                && !asked.contains(KeyUsages::CERTIFICATE_SIGN)
-                && !asked.contains(KeyUsages::REVOCATION_LIST_SIGN)
+                && !requested.contains(KeyUsages::CERTIFICATE_SIGN)
+                && !requested.contains(KeyUsages::REVOCATION_LIST_SIGN)
         };
-        if let Some(asked) = extensions.key_usages
-            && !given.contains(asked)
-            && !is_habit(asked)
+        if let Some(requested) = extensions.key_usages
+            && !allowed.contains(requested)
+            && !is_tool_default(requested)
         {
-            return Err(CsrError::KeyUsages { requested: asked, allowed: given });
+            return Err(CsrError::KeyUsages { requested, allowed });
         }
-        let is_given = |asked: &&Purpose| has_purposes && !matches!(asked, Purpose::Other(_));
-        if let Some(asked) = extensions.purposes.iter().flatten().find(|asked| !is_given(asked)) {
-            let given = if has_purposes { "serverAuth and clientAuth" } else { "none" };
-            return Err(CsrError::Purpose { requested: asked.clone(), allowed: given });
+
+        let is_allowed = |requested: &&Purpose| has_purposes && !matches!(requested, Purpose::Other(_));
+        if let Some(requested) = extensions.purposes.iter().flatten().find(|requested| !is_allowed(requested)) {
+            let allowed = if has_purposes { "serverAuth and clientAuth" } else { "none" };
+            return Err(CsrError::Purpose { requested: requested.clone(), allowed });
         }
-        let other_id = extensions.key_id.as_deref().is_some_and(|asked| asked != self.public_key.id.0);
-        if other_id || extensions.authority_key_id.is_some() {
-            let identifier = if other_id { "2.5.29.14" } else { "2.5.29.35" };
+
+        let has_other_key_id = extensions.key_id.as_deref().is_some_and(|requested| requested != self.public_key.id.0);
+        if has_other_key_id || extensions.authority_key_id.is_some() {
+            let identifier = if has_other_key_id { "2.5.29.14" } else { "2.5.29.35" };
             let is_critical = extensions.critical.iter().any(|critical| critical == identifier);
             // keytool always requests its own subject key identifier. Ignore it for a leaf, which gets the identifier
             // that the CA computes.
@@ -519,6 +528,7 @@ fn read_info(info: Element<'_>) -> Result<(&[u8], PublicKey, CsrAttributes), Csr
     if !fields.expect(tag::INTEGER, "version")?.unsigned("version")?.is_empty() {
         return Err(CsrError::Version);
     }
+
     let subject = fields.expect(tag::SEQUENCE, "subject")?.whole;
     let public_key = PublicKey::from_spki(fields.expect(tag::SEQUENCE, "public key")?.whole)?;
     let attributes = fields.expect(tag::context_constructed(0), "attributes")?;

@@ -155,6 +155,7 @@ impl<'a> Reader<'a> {
         if tag & 0x1f == 0x1f {
             return Err(DerError::LongTag);
         }
+
         let (length, after_length) = read_length(after_tag)?;
         let (content, rest) = after_length.split_at_checked(length).ok_or(DerError::Truncated)?;
         self.rest = rest;
@@ -189,10 +190,12 @@ fn read_length(bytes: &[u8]) -> Result<(usize, &[u8]), DerError> {
     if first < 0x80 {
         return Ok((usize::from(first), rest));
     }
+
     let count = usize::from(first & 0x7f);
     if !(1..=4).contains(&count) {
         return Err(DerError::BadLength);
     }
+
     let (octets, rest) = rest.split_at_checked(count).ok_or(DerError::Truncated)?;
     let length = octets.iter().fold(0_usize, |length, octet| length << 8 | usize::from(*octet));
     let is_minimal = octets[0] != 0 && length >= 0x80;
@@ -201,11 +204,12 @@ fn read_length(bytes: &[u8]) -> Result<(usize, &[u8]), DerError> {
 
 /// Splits concatenated DER elements, such as a certificate chain in the SPIFFE Workload API.
 pub fn split(joined: &[u8]) -> Result<Vec<Der>, DerError> {
-    let (mut reader, mut found) = (Reader::new(joined), Vec::new());
+    let mut reader = Reader::new(joined);
+    let mut elements = Vec::new();
     while !reader.is_empty() {
-        found.push(Der::from(reader.any()?.whole));
+        elements.push(Der::from(reader.any()?.whole));
     }
-    Ok(found)
+    Ok(elements)
 }
 
 /// Encodes one element whose content is the concatenation of `parts`.
@@ -213,6 +217,7 @@ pub fn write(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     let length: usize = parts.iter().map(|part| part.len()).sum();
     let octets = length.to_be_bytes();
     let octets = &octets[octets.iter().take_while(|octet| **octet == 0).count()..];
+
     let mut whole = Vec::with_capacity(length + octets.len() + 2);
     whole.push(tag);
     match octets {
@@ -224,7 +229,10 @@ pub fn write(tag: u8, parts: &[&[u8]]) -> Vec<u8> {
     if length >= 0x80 {
         whole.extend_from_slice(octets);
     }
-    parts.iter().for_each(|part| whole.extend_from_slice(part));
+
+    for part in parts {
+        whole.extend_from_slice(part);
+    }
     whole
 }
 
@@ -237,6 +245,7 @@ pub(crate) fn check_nesting(bytes: &[u8], depth_max: usize, what: &'static str) 
             open.pop();
             continue;
         }
+
         let element = reader.any()?;
         if open.len() == 1 {
             open[0].finish(what)?;
@@ -248,6 +257,7 @@ pub(crate) fn check_nesting(bytes: &[u8], depth_max: usize, what: &'static str) 
             open.push(element.inside());
         }
     }
+
     if bytes.is_empty() { Err(DerError::Truncated) } else { Ok(()) }
 }
 
@@ -255,23 +265,29 @@ pub(crate) fn check_nesting(bytes: &[u8], depth_max: usize, what: &'static str) 
 pub(crate) fn oid_numbers(content: &[u8]) -> Option<Vec<u64>> {
     let mut numbers = Vec::new();
     let mut number = 0_u64;
-    let mut is_open = false;
+    let mut is_mid_arc = false;
+
     for octet in content {
-        if !is_open && *octet == 0x80 {
+        if !is_mid_arc && *octet == 0x80 {
             return None;
         }
+
         number = number.checked_mul(128)?.checked_add(u64::from(octet & 0x7f))?;
-        is_open = octet & 0x80 != 0;
-        if !is_open {
-            match numbers.is_empty() {
-                true if number < 80 => numbers.extend([number / 40, number % 40]),
-                true => numbers.extend([2, number - 80]),
-                false => numbers.push(number),
+        is_mid_arc = octet & 0x80 != 0;
+        if !is_mid_arc {
+            // The first number encodes two arcs.
+            if !numbers.is_empty() {
+                numbers.push(number);
+            } else if number < 80 {
+                numbers.extend([number / 40, number % 40]);
+            } else {
+                numbers.extend([2, number - 80]);
             }
             number = 0;
         }
     }
-    (!is_open && !numbers.is_empty()).then_some(numbers)
+
+    (!is_mid_arc && !numbers.is_empty()).then_some(numbers)
 }
 
 /// Formats an OBJECT IDENTIFIER's content in dotted notation for messages.
@@ -287,17 +303,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_one_after_the_other_is_split_without_a_rest() {
-        let (one, other) = (write(tag::SEQUENCE, &[&[5, 0]]), write(tag::SEQUENCE, &[&[0; 200]]));
+    fn concatenated_elements_are_split_and_truncation_is_rejected() {
+        let one = write(tag::SEQUENCE, &[&[5, 0]]);
+        let other = write(tag::SEQUENCE, &[&[0; 200]]);
         let joined = [one.clone(), other.clone()].concat();
+
         assert_eq!(split(&joined), Ok([one, other].map(|der| Der::from(&*der)).into()));
         assert_eq!(split(&[]), Ok(Vec::new()));
         assert_eq!(split(&joined[..joined.len() - 1]), Err(DerError::Truncated));
     }
 
     #[test]
-    fn lengths_have_one_form() {
+    fn lengths_must_be_definite_and_minimal() {
         let read = |bytes: &[u8]| Reader::new(bytes).any().map(|element| element.content.len());
+
         assert_eq!(read(&[4, 1, 9]), Ok(1));
         assert_eq!(read(&[4, 0x80, 0, 0]), Err(DerError::BadLength), "indefinite");
         assert_eq!(read(&[4, 0x81, 1, 9]), Err(DerError::BadLength), "one octet suffices");
@@ -308,21 +327,23 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn written_elements_round_trip_at_each_length_encoding() {
         for length in [0, 1, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000] {
             let content = vec![7; length];
             let (first, second) = content.split_at(length / 3);
             let whole = write(tag::SEQUENCE, &[first, second]);
+
             let read = Reader::single(&whole, tag::SEQUENCE, "it").map(|element| element.content.len());
             assert_eq!(read, Ok(length));
         }
     }
 
     #[test]
-    fn integers_have_one_form() {
+    fn unsigned_integers_must_be_minimal_and_non_negative() {
         let read = |content: &[u8]| {
             Element { tag: tag::INTEGER, content, whole: content }.unsigned("number").map(<[u8]>::to_vec)
         };
+
         assert_eq!(read(&[0]), Ok(vec![]));
         assert_eq!(read(&[0, 0x80]), Ok(vec![0x80]));
         assert_eq!(read(&[1, 0]), Ok(vec![1, 0]));
@@ -335,10 +356,11 @@ mod tests {
     fn nesting_is_bounded_without_recursion() {
         let nest = |depth: usize| {
             (0..depth).fold(vec![], |inside: Vec<u8>, _| {
-                let length = u8::try_from(inside.len()).expect("the test nests little");
+                let length = u8::try_from(inside.len()).expect("the nested content should fit a one-byte length");
                 [&[tag::SEQUENCE, length], inside.as_slice()].concat()
             })
         };
+
         assert_eq!(check_nesting(&nest(16), 16, "it"), Ok(()));
         assert_eq!(check_nesting(&nest(17), 16, "it"), Err(DerError::TooDeep { depth_max: 16 }));
         assert_eq!(check_nesting(&[], 16, "it"), Err(DerError::Truncated));
@@ -346,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn object_identifiers_are_read() {
+    fn object_identifiers_format_in_dotted_notation_unless_malformed() {
         assert_eq!(oid_text(&[0x55, 0x1d, 0x11]), "2.5.29.17");
         assert_eq!(oid_text(&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 9, 14]), "1.2.840.113549.1.9.14");
         assert_eq!(oid_text(&[0x55, 0x80, 1]), "malformed");

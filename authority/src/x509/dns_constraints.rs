@@ -58,13 +58,13 @@ impl DnsConstraints {
 
     /// Collects the constraints of a CA certificate and its parent CAs.
     pub fn for_chain(certificate: &Der, chain: &[Der]) -> Result<Self, CertificateError> {
-        let mut all = Self::default();
+        let mut constraints = Self::default();
         for der in std::iter::once(certificate).chain(chain) {
             let facts = CertificateFacts::read(der.as_bytes())?;
-            all.networks.extend(Networks::from_certificate(&facts));
-            all.subtrees.extend(Subtrees::from_certificate(&facts));
+            constraints.networks.extend(Networks::from_certificate(&facts));
+            constraints.subtrees.extend(Subtrees::from_certificate(&facts));
         }
-        Ok(all)
+        Ok(constraints)
     }
 
     /// Checks an entry of a service's record. A range must be allowed as a whole.
@@ -143,7 +143,9 @@ fn parse_network(octets: &[u8]) -> Option<IpNet> {
 impl Subtrees {
     fn from_certificate(facts: &CertificateFacts) -> Option<Self> {
         let NameConstraints { permitted, excluded } = facts.name_constraints.as_ref()?;
-        let (permitted, excluded) = (dns_bases(permitted), dns_bases(excluded));
+        let permitted = dns_bases(permitted);
+        let excluded = dns_bases(excluded);
+
         let is_constrained = !permitted.is_empty() || !excluded.is_empty();
         is_constrained.then(|| Self { ca: name_text(&facts.subject), permitted, excluded })
     }
@@ -166,9 +168,10 @@ impl Subtrees {
         if self.permitted.is_empty() || self.permitted.iter().any(|base| is_within(name, base)) {
             return None;
         }
-        let shown: Vec<String> = self.permitted.iter().take(SUBTREES_SHOWN_MAX).map(quote).collect();
+
+        let listed: Vec<String> = self.permitted.iter().take(SUBTREES_SHOWN_MAX).map(quote).collect();
         let more = if self.permitted.len() > SUBTREES_SHOWN_MAX { ", and others" } else { "" };
-        Some(format!("permits only names under {}{more}", shown.join(", ")))
+        Some(format!("permits only names under {}{more}", listed.join(", ")))
     }
 }
 

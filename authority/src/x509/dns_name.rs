@@ -106,7 +106,7 @@ impl FromStr for DnsName {
     type Err = DnsNameError;
 
     fn from_str(text: &str) -> Result<Self, DnsNameError> {
-        let shown = || Redacted::new(text).to_string();
+        let redacted = || Redacted::new(text).to_string();
         if text.is_empty() {
             return Err(DnsNameError::Empty);
         }
@@ -114,20 +114,23 @@ impl FromStr for DnsName {
             return Err(DnsNameError::TooLong { bytes: text.len() });
         }
         if text.contains('*') {
-            return Err(DnsNameError::Wildcard(shown()));
+            return Err(DnsNameError::Wildcard(redacted()));
         }
+
         for label in text.split('.') {
             if !is_label(label) {
-                return Err(DnsNameError::BadLabel { name: shown(), label: Redacted::new(label).to_string() });
+                return Err(DnsNameError::BadLabel { name: redacted(), label: Redacted::new(label).to_string() });
             }
             if label.starts_with("xn--") {
-                return Err(DnsNameError::Internationalised(shown()));
+                return Err(DnsNameError::Internationalised(redacted()));
             }
         }
+
         let is_number = |label: &str| label.bytes().all(|byte| byte.is_ascii_digit());
         if text.rsplit('.').next().is_some_and(is_number) {
-            return Err(DnsNameError::LooksLikeAddress(shown()));
+            return Err(DnsNameError::LooksLikeAddress(redacted()));
         }
+
         Ok(Self(text.into()))
     }
 }
@@ -169,25 +172,29 @@ mod tests {
             "a b",
             "a\n.org",
         ];
+
         for name in bad {
             assert!(name.parse::<DnsName>().is_err(), "{name:?}");
         }
         assert!("a".repeat(64).parse::<DnsName>().is_err());
         assert!(vec!["abc"; 64].join(".").parse::<DnsName>().is_err());
+
         for name in ["localhost", "a", "web-1.dc1.example.org", "1a", "1.a"] {
             assert_eq!(name.parse::<DnsName>().map(|read| read.to_string()), Ok(name.to_owned()));
         }
     }
 
     #[test]
-    fn names_of_linkerd_proxies_have_their_form() {
+    fn linkerd_identity_requires_account_namespace_and_control_plane() {
         let linkerd = |name: &str| name.parse::<DnsName>()?.into_linkerd();
+
         let good = "web.default.serviceaccount.identity.linkerd.cluster.local";
         assert_eq!(linkerd(good).as_deref(), Ok(good));
         assert!(
             linkerd("a.web.default.serviceaccount.identity.linkerd.cluster.local").is_ok(),
             "accounts may have dots"
         );
+
         for bad in [
             "web.default.svc.cluster.local",
             "web.serviceaccount.identity.linkerd.cluster.local",

@@ -127,8 +127,10 @@ impl NameConstraints {
         let mut reader = Reader::single(value, tag::SEQUENCE, what)?.inside();
         let mut subtrees =
             |number| reader.optional(tag::context_constructed(number))?.map_or(Ok(Vec::new()), read_subtrees);
-        let (permitted, excluded) = (subtrees(0)?, subtrees(1)?);
+        let permitted = subtrees(0)?;
+        let excluded = subtrees(1)?;
         reader.finish(what)?;
+
         if permitted.is_empty() && excluded.is_empty() {
             return Err(DerError::BadValue { what });
         }
@@ -202,6 +204,7 @@ impl Extensions {
             let critical = fields.optional(tag::BOOLEAN)?.map(|element| element.boolean("extension")).transpose()?;
             let value = fields.expect(tag::OCTET_STRING, "extension")?.content;
             fields.finish("extension")?;
+
             if critical == Some(false) {
                 return Err(DerError::BadValue {
                     what: "an explicit critical FALSE, which DER requires to be omitted,",
@@ -210,9 +213,11 @@ impl Extensions {
             if seen.contains(&identifier) {
                 return Err(DerError::Duplicate { what: format!("extension {}", oid_text(identifier)) });
             }
+
             seen.push(identifier);
             extensions.parse_extension(identifier, critical.is_some(), value)?;
         }
+
         if seen.is_empty() { Err(DerError::BadValue { what: "an empty list of extensions" }) } else { Ok(extensions) }
     }
 
@@ -220,6 +225,7 @@ impl Extensions {
         if is_critical {
             self.critical.push(oid_text(identifier));
         }
+
         match identifier {
             KEY_USAGE => self.key_usages = Some(read_key_usages(value)?),
             SUBJECT_ALTERNATIVE_NAME => self.names = Some(read_names(value)?),
@@ -254,6 +260,7 @@ fn read_key_usages(value: &[u8]) -> Result<KeyUsages, DerError> {
         [low, high] => u16::from(low.reverse_bits()) | u16::from(high.reverse_bits()) << 8,
         _ => return Err(DerError::BadValue { what }),
     };
+
     // A named bit list must not have trailing zero bits (X.690 section 11.2.2).
     let last = octets[octets.len() - 1];
     let is_minimal = last.trailing_zeros() == u32::from(*unused);
@@ -278,6 +285,7 @@ fn read_name(element: Element<'_>) -> Result<AlternativeName, DerError> {
     const DNS: u8 = tag::context(2);
     const URI: u8 = tag::context(6);
     const IP: u8 = tag::context(7);
+
     let what = "subject alternative name";
     Ok(match element.tag {
         EMAIL => AlternativeName::Email(element.ascii(what)?.to_owned()),
@@ -304,6 +312,7 @@ fn read_basic_constraints(value: &[u8]) -> Result<BasicConstraints, DerError> {
         Some(_) => return Err(DerError::BadValue { what }),
     };
     reader.finish(what)?;
+
     // DER requires the default value FALSE to be omitted, and only a CA can have a path length.
     if is_ca == Some(false) || (is_ca.is_none() && path_length.is_some()) {
         return Err(DerError::BadValue { what });
@@ -337,6 +346,7 @@ fn read_subtrees(subtrees: Element<'_>) -> Result<Vec<ConstrainedName>, DerError
     const IP: u8 = tag::context(7);
     const DIRECTORY: u8 = tag::context_constructed(4);
     const URI: u8 = tag::context(6);
+
     let what = "name constraints";
     let mut reader = subtrees.inside();
     let mut names = Vec::new();
@@ -346,6 +356,7 @@ fn read_subtrees(subtrees: Element<'_>) -> Result<Vec<ConstrainedName>, DerError
         // RFC 5280 does not use `minimum` and `maximum`, and DER omits a minimum of zero, so nothing may follow the
         // base.
         subtree.finish(what)?;
+
         names.push(match base.tag {
             URI => ConstrainedName::Uri(base.ascii(what)?.to_owned()),
             DIRECTORY => ConstrainedName::Directory,

@@ -167,11 +167,13 @@ impl<'a> Certificate<'a> {
             return Err(CertificateError::TooLarge { bytes: der.len() });
         }
         check_nesting(der, CERTIFICATE_DEPTH_MAX, "certificate")?;
+
         let mut fields = Reader::single(der, tag::SEQUENCE, "certificate")?.inside();
         let signed = fields.expect(tag::SEQUENCE, "TBSCertificate")?;
         let algorithm = fields.expect(tag::SEQUENCE, "signature algorithm")?.content;
         let signature = fields.expect(tag::BIT_STRING, "signature")?.bit_octets("signature")?;
         fields.finish("certificate")?;
+
         let facts = read_tbs_certificate(signed, algorithm)?;
         Ok(Self { facts, signed: signed.whole, algorithm, signature })
     }
@@ -183,6 +185,7 @@ fn read_tbs_certificate(signed: Element<'_>, algorithm: &[u8]) -> Result<Certifi
     if Reader::single(version.content, tag::INTEGER, "version")?.content != VERSION_3 {
         return Err(CertificateError::Version);
     }
+
     let serial = read_serial(fields.expect(tag::INTEGER, "serial number")?)?;
     if fields.expect(tag::SEQUENCE, "signature algorithm")?.content != algorithm {
         return Err(CertificateError::AlgorithmMismatch);
@@ -193,17 +196,20 @@ fn read_tbs_certificate(signed: Element<'_>, algorithm: &[u8]) -> Result<Certifi
     let public_key = PublicKey::from_spki(fields.expect(tag::SEQUENCE, "public key")?.whole)?;
     let extensions = fields.optional(tag::context_constructed(3))?.ok_or(CertificateError::Version)?;
     fields.finish("TBSCertificate")?;
+
     let mut extensions = Extensions::read(Reader::single(extensions.content, tag::SEQUENCE, "extensions")?)?;
-    let (key_id, authority_key_id) =
-        (read_key_id(extensions.key_id.as_deref())?, read_key_id(extensions.authority_key_id.as_deref())?);
+    let key_id = read_key_id(extensions.key_id.as_deref())?;
+    let authority_key_id = read_key_id(extensions.authority_key_id.as_deref())?;
     let names = group_names_by_type(extensions.names.take().unwrap_or_default())?;
     let basic_constraints = extensions.basic_constraints.unwrap_or_default();
+
     let is_known = |identifier: &str| basic_constraints.is_ca && identifier == NAME_CONSTRAINTS_TEXT;
     let mut unknown =
         extensions.others.iter().filter(|(identifier, is_critical)| *is_critical && !is_known(identifier));
     if let Some((identifier, _)) = unknown.next() {
         return Err(CertificateError::UnknownCriticalExtension { identifier: identifier.clone() });
     }
+
     Ok(CertificateFacts {
         serial,
         subject,
@@ -230,6 +236,7 @@ pub(super) fn read_serial(element: Element<'_>) -> Result<Serial, CertificateErr
     if element.content.len() > 20 {
         return Err(CertificateError::Serial);
     }
+
     let mut serial = [0; 20];
     serial[20 - octets.len()..].copy_from_slice(octets);
     Ok(Serial(serial))
@@ -252,23 +259,25 @@ struct SubjectAltNames {
 }
 
 fn group_names_by_type(names: Vec<AlternativeName>) -> Result<SubjectAltNames, CertificateError> {
-    let mut sorted = SubjectAltNames::default();
+    let mut grouped = SubjectAltNames::default();
     for name in names {
         match name {
-            AlternativeName::Uri(uri) => sorted.uris.push(uri),
-            AlternativeName::Dns(name) => sorted.dns_names.push(name),
-            AlternativeName::Ip(address) => sorted.ip_addresses.push(address),
+            AlternativeName::Uri(uri) => grouped.uris.push(uri),
+            AlternativeName::Dns(name) => grouped.dns_names.push(name),
+            AlternativeName::Ip(address) => grouped.ip_addresses.push(address),
             name => return Err(CertificateError::UnexpectedName { name }),
         }
     }
-    Ok(sorted)
+    Ok(grouped)
 }
 
 fn read_validity(element: Element<'_>) -> Result<(Timestamp, Timestamp), CertificateError> {
     let mut reader = element.inside();
     let mut read = |which| read_time(reader.any()?).ok_or(CertificateError::Date { which });
-    let (not_before, not_after) = (read("notBefore")?, read("notAfter")?);
+    let not_before = read("notBefore")?;
+    let not_after = read("notAfter")?;
     reader.finish("validity")?;
+
     if not_after < not_before {
         return Err(CertificateError::InvertedValidity { not_before, not_after });
     }
@@ -291,10 +300,12 @@ pub(super) fn read_time(element: Element<'_>) -> Option<Timestamp> {
         }
         _ => return None,
     };
+
     let fields: Vec<u8> = rest.chunks(2).map(|pair| number(pair)?.try_into().ok()).collect::<Option<_>>()?;
     let [month, day, hour, minute, second] = fields.as_slice() else { return None };
     let date = Date::from_calendar_date(i32::from(year), Month::try_from(*month).ok()?, *day).ok()?;
     let time = Time::from_hms(*hour, *minute, *second).ok()?;
+
     let date_time: OffsetDateTime = PrimitiveDateTime::new(date, time).assume_utc();
     let seconds = u64::try_from(date_time.unix_timestamp()).ok()?;
     Some(Timestamp::from_seconds(seconds))

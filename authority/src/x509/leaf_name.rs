@@ -62,6 +62,7 @@ impl LeafName {
         if text.len() > COMMON_NAME_BYTES_MAX || !text.split('.').all(is_label) || ends_in_number {
             return Err(LeafNameError::Common(Redacted::new(text).to_string()));
         }
+
         Ok(Self(format!("{COMMON_NAME_PREFIX}{text}").into()))
     }
 
@@ -316,6 +317,7 @@ mod tests {
             assert_eq!((name.as_common(), name.as_dns(), name.host()), (Some(text), None, text));
             assert_eq!(name.to_string().parse(), Ok(name));
         }
+
         for text in ["", "App", "*.a", "10.0.0.1", "a.", "a..b", "a,O=b", "a/b", "a b", "a\0", "xn--a", &"a".repeat(65)]
         {
             assert!(LeafName::parse_common_name(text).is_err(), "{text}");

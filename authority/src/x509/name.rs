@@ -13,22 +13,23 @@ const SHORT_KEY_ID_BYTES: usize = 8;
 /// The OID of the common name attribute (2.5.4.3).
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
-/// Returns a CA's common name: the label `what`, the location `place` and a short key ID, separated by spaces. If the
-/// name is too long, `place` is truncated and the key ID is kept.
-pub fn ca_common_name(what: &str, place: &str, key: &KeyId) -> String {
+/// Returns a CA's common name: `label`, `location` and a short key ID, separated by spaces. If the name is too long,
+/// `location` is truncated and the key ID is kept.
+pub fn ca_common_name(label: &str, location: &str, key: &KeyId) -> String {
     let key: String = key.0[..SHORT_KEY_ID_BYTES].iter().map(|byte| format!("{byte:02x}")).collect();
-    let left = ATTRIBUTE_CHARACTERS_MAX - what.len() - key.len() - 2;
-    let place = truncate(place, left);
-    let separator = if place.is_empty() { "" } else { " " };
-    format!("{what} {place}{separator}{key}")
+    let location_max = ATTRIBUTE_CHARACTERS_MAX - label.len() - key.len() - 2;
+    let location = truncate(location, location_max);
+
+    let separator = if location.is_empty() { "" } else { " " };
+    format!("{label} {location}{separator}{key}")
 }
 
-/// Returns a CA's subject. The common name consists of the label `what`, the location `place` and a short key ID. The
-/// only other attribute is the organization.
-pub(crate) fn ca_name(what: &str, place: &str, key: &KeyId, organization: &str) -> DistinguishedName {
+/// Returns a CA's subject. The common name consists of `label`, `location` and a short key ID. The only other attribute
+/// is the organization.
+pub(crate) fn ca_name(label: &str, location: &str, key: &KeyId, organization: &str) -> DistinguishedName {
     let mut name = DistinguishedName::new();
     name.push(DnType::OrganizationName, truncate(organization, ATTRIBUTE_CHARACTERS_MAX));
-    name.push(DnType::CommonName, ca_common_name(what, place, key));
+    name.push(DnType::CommonName, ca_common_name(label, location, key));
     name
 }
 
@@ -76,6 +77,7 @@ fn decode_string(Element { tag, content, .. }: Element<'_>) -> String {
     const TELETEX_STRING: u8 = 0x14;
     const UNIVERSAL_STRING: u8 = 0x1c;
     const BMP_STRING: u8 = 0x1e;
+
     let unit_bytes = match tag {
         // CAs use TeletexString for Latin-1 text.
         TELETEX_STRING if str::from_utf8(content).is_err() => 1,
@@ -83,6 +85,7 @@ fn decode_string(Element { tag, content, .. }: Element<'_>) -> String {
         UNIVERSAL_STRING => 4,
         _ => return String::from_utf8_lossy(content).into_owned(),
     };
+
     let units = content.chunks(unit_bytes).map(|unit| unit.iter().fold(0, |code, byte| code << 8 | u32::from(*byte)));
     units.map(|code| char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER)).collect()
 }

@@ -76,6 +76,7 @@ pub(super) const LABEL_BYTES_MAX: usize = 32;
 pub fn encode(label: &str, der: &Der) -> String {
     let body = BASE64_STANDARD.encode(der.as_bytes());
     let mut text = String::with_capacity(body.len() + body.len() / LINE_CHARACTERS + 2 * label.len() + FRAME_BYTES);
+
     text.extend(["-----BEGIN ", label, "-----\n"]);
     for line in body.as_bytes().chunks(LINE_CHARACTERS) {
         text.extend([std::str::from_utf8(line).expect("base64 is ASCII"), "\n"]);
@@ -114,13 +115,14 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
     if text.len() > bytes_max {
         return Err(PemError::TooLarge { bytes: text.len(), bytes_max });
     }
+
     let mut blocks = Vec::new();
-    let mut open: Option<String> = None;
+    let mut open_block: Option<String> = None;
     for (position, line) in text.trim_start_matches('\u{feff}').lines().enumerate() {
         let line = line.trim();
         let bad_line = PemError::BadLine { line: position + 1, label };
-        match (&mut open, boundary(line)) {
-            (None, Some(("BEGIN", found))) if label_matches(found, label) => open = Some(String::new()),
+        match (&mut open_block, boundary(line)) {
+            (None, Some(("BEGIN", found))) if label_matches(found, label) => open_block = Some(String::new()),
             (None, Some(("BEGIN", found))) => {
                 return Err(unexpected_label_error(found, position + 1, label));
             }
@@ -128,16 +130,18 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
             (None, None) if !line.starts_with("-----") => {}
             (Some(body), Some(("END", found))) if label_matches(found, label) => {
                 blocks.push(decode_base64(body).filter(|der| !der.is_empty()).ok_or(bad_line)?.into());
-                open = None;
+                open_block = None;
             }
             (Some(body), None) => body.push_str(line),
             _ => return Err(bad_line),
         }
+
         if blocks.len() > PEM_BLOCKS_MAX {
             return Err(PemError::WrongNumberOfBlocks { label, found: blocks.len(), expected: "at most 128" });
         }
     }
-    match open {
+
+    match open_block {
         None => Ok(blocks),
         Some(_) => Err(PemError::BadLine { line: text.lines().count(), label }),
     }
@@ -148,9 +152,10 @@ fn decode(text: &str, label: &'static str, bytes_max: usize) -> Result<Vec<Der>,
 /// a private key.
 fn unexpected_label_error(found: &str, line: usize, label: &'static str) -> PemError {
     let is_label = found.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b' ');
-    match is_label && found.len() <= LABEL_BYTES_MAX {
-        true => PemError::UnexpectedLabel { found: found.into(), expected: label },
-        false => PemError::MissingLineBreaks { line, label },
+    if is_label && found.len() <= LABEL_BYTES_MAX {
+        PemError::UnexpectedLabel { found: found.into(), expected: label }
+    } else {
+        PemError::MissingLineBreaks { line, label }
     }
 }
 
@@ -171,9 +176,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_encoded_is_decoded(blocks in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..300), 1..5)) {
+        fn certificates_round_trip(blocks in prop::collection::vec(prop::collection::vec(any::<u8>(), 1..300), 1..5)) {
             let blocks: Vec<Der> = blocks.into_iter().map(Der::from).collect();
             let text = encode_certificates(&blocks);
+
             prop_assert!(text.ends_with("-----END CERTIFICATE-----\n"));
             prop_assert_eq!(decode_certificates(&text), Ok(blocks.clone()));
             prop_assert_eq!(decode_certificates(text.trim_end()), Ok(blocks.clone()));
@@ -181,14 +187,14 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_without_a_panic(text in "[-A-Z =a-z0-9+/\n]{0,200}") {
+        fn arbitrary_text_does_not_panic(text in "[-A-Z =a-z0-9+/\n]{0,200}") {
             let _ = decode_certificates(&format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----"));
             let _ = decode_certificates(&text);
         }
     }
 
     #[test]
-    fn base64_is_that_of_rfc_4648() {
+    fn base64_matches_rfc_4648_vectors_and_rejects_malformed_input() {
         let vectors = [
             ("f", "Zg=="),
             ("fo", "Zm8="),
@@ -197,19 +203,22 @@ mod tests {
             ("fooba", "Zm9vYmE="),
             ("foobar", "Zm9vYmFy"),
         ];
+
         for (plain, encoded) in vectors {
             assert_eq!(encode("X", &plain.as_bytes().to_vec().into()).lines().nth(1), Some(encoded));
             assert_eq!(decode_base64(encoded).as_deref(), Some(plain.as_bytes()));
         }
+
         for bad in ["Zg", "Zg=", "Z===", "Zh==", "Zg==Zg==", "Zm9", "Zm8*", "===="] {
             assert_eq!(decode_base64(bad), None, "{bad}");
         }
     }
 
     #[test]
-    fn text_that_is_not_exactly_the_expected_blocks_is_refused() {
+    fn decoding_tolerates_surrounding_text_but_rejects_wrong_count_label_or_size() {
         let request = encode(CERTIFICATE_REQUEST, &Der::from(&[1, 2, 3][..]));
         let one = |text: &str| decode_one(text, CERTIFICATE_REQUEST, 1000);
+
         assert!(one(&request).is_ok());
         assert!(one(&format!("\n{request}\n\n")).is_ok());
         assert!(matches!(one(&request.repeat(2)), Err(PemError::WrongNumberOfBlocks { found: 2, .. })));
@@ -218,10 +227,13 @@ mod tests {
         assert!(one(&request.replace("CERTIFICATE REQUEST", "NEW CERTIFICATE REQUEST")).is_ok());
         assert!(matches!(one(&request[..40]), Err(PemError::BadLine { .. })));
         assert!(matches!(one(&" ".repeat(1001)), Err(PemError::TooLarge { bytes: 1001, bytes_max: 1000 })));
+
         let certificate = encode(CERTIFICATE, &Der::from(&[1][..]));
         assert!(matches!(one(&certificate), Err(PemError::UnexpectedLabel { .. })));
+
         let empty = "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n";
         assert!(decode_certificates(empty).is_err());
+
         let many = encode(CERTIFICATE, &Der::from(&[1][..])).repeat(PEM_BLOCKS_MAX + 1);
         assert!(decode_certificates(&many).is_err());
     }

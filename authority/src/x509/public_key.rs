@@ -79,12 +79,17 @@ pub(crate) fn names_itself_as_issuer(certificate: &[u8]) -> bool {
 fn locate_names_and_key(certificate: &[u8]) -> Option<[&[u8]; 3]> {
     let mut fields = Reader::single(certificate, tag::SEQUENCE, "certificate").ok()?.inside();
     let mut fields = fields.expect(tag::SEQUENCE, "TBSCertificate").ok()?.inside();
+
     // Skip the version, serial number and signature algorithm.
     for skipped in [tag::context_constructed(0), tag::INTEGER, tag::SEQUENCE] {
         fields.expect(skipped, "field").ok()?;
     }
+
     let mut next = || fields.expect(tag::SEQUENCE, "field").ok().map(|field| field.whole);
-    let (issuer, _validity, subject, spki) = (next()?, next()?, next()?, next()?);
+    let issuer = next()?;
+    let _validity = next()?;
+    let subject = next()?;
+    let spki = next()?;
     Some([issuer, subject, spki])
 }
 
@@ -184,6 +189,7 @@ fn check_rsa(bits: &[u8]) -> Result<KeyKind, PublicKeyError> {
         4096 => KeyKind::Rsa4096,
         bits => return Err(PublicKeyError::RsaSize { bits }),
     };
+
     if is_even(modulus) {
         return Err(PublicKeyError::RsaEvenModulus);
     }
@@ -195,6 +201,7 @@ fn check_exponent(exponent: &[u8]) -> Result<(), PublicKeyError> {
     if exponent.len() > 8 {
         return Err(PublicKeyError::RsaExponent { found: format!("{} bits long", bit_length(exponent)) });
     }
+
     let value = exponent.iter().fold(0_u64, |value, octet| value << 8 | u64::from(*octet));
     if value % 2 == 1 && (3..=RSA_EXPONENT_MAX).contains(&value) {
         return Ok(());

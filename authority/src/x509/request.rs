@@ -38,6 +38,7 @@ pub enum RequestedName<'a> {
 pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, SigningError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
+
     match name {
         RequestedName::Leaf(Identity::Spiffe(id)) => {
             params.subject_alt_names = vec![SanType::URI(ia5(&id.to_string())?)]
@@ -70,6 +71,7 @@ pub fn build_csr(signer: &dyn Signer, name: &RequestedName<'_>) -> Result<Der, S
             params.subject_alt_names = dns.chain(ips).collect::<Result<_, _>>()?;
         }
     }
+
     let adapter = SigningAdapter::new(signer);
     let request = params.serialize_request(&adapter).map_err(|error| adapter.convert_error(&error))?;
     Ok(Der::from(request.der().as_ref()))
@@ -82,11 +84,15 @@ pub fn build_cross_cert_csr(
     trust_domain: &TrustDomain,
 ) -> Result<Der, SigningError> {
     let template = build_csr(signer, &RequestedName::Root(trust_domain))?;
+
     let mut parts = Reader::single(template.as_bytes(), tag::SEQUENCE, "request")?.inside();
     let mut fields = parts.expect(tag::SEQUENCE, "request information")?.inside();
-    let (version, _name) = (fields.any()?.whole, fields.any()?);
-    let (key, attributes) = (fields.any()?.whole, fields.any()?.whole);
+    let version = fields.any()?.whole;
+    let _name = fields.any()?;
+    let key = fields.any()?.whole;
+    let attributes = fields.any()?.whole;
     let algorithm = parts.expect(tag::SEQUENCE, "signature algorithm")?.whole;
+
     let information = der::write(tag::SEQUENCE, &[version, root.subject.as_bytes(), key, attributes]);
     let signature = der::write(tag::BIT_STRING, &[&[0], &signer.sign(&information)?]);
     Ok(Der::from(der::write(tag::SEQUENCE, &[&information, algorithm, &signature])))

@@ -18,7 +18,7 @@ use crate::{
 /// The certificates that are served after any issuer of one root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParentCertificates {
-    bridge: Option<(CrossCert, Vec<Der>)>,
+    cross_cert: Option<(CrossCert, Vec<Der>)>,
     own: Vec<Der>,
 }
 
@@ -29,26 +29,28 @@ impl ParentCertificates {
     /// chain must not follow the cross-signed certificate, because GnuTLS accepts a trusted root in the middle of a
     /// path only if the chain ends there.
     pub fn new(root: &Root, former: Option<&Root>) -> Result<Self, CertificateError> {
-        let above_former = former.map(servable_certificates).transpose()?.unwrap_or_default();
-        let bridge = root.cross_cert.clone().map(|bridge| (bridge, above_former));
-        Ok(Self { bridge, own: servable_certificates(root)? })
+        let former_chain = former.map(servable_certificates).transpose()?.unwrap_or_default();
+        let cross_cert = root.cross_cert.clone().map(|cross_cert| (cross_cert, former_chain));
+        Ok(Self { cross_cert, own: servable_certificates(root)? })
     }
 
     /// Like [`Self::new`], for one of `roots`.
     pub fn among(roots: &RootSet, root: &Root) -> Result<Self, CertificateError> {
         Self::new(
             root,
-            root.cross_cert.as_ref().and_then(|bridge| roots.find(&bridge.signed_by)).map(|former| &**former),
+            root.cross_cert.as_ref().and_then(|cross_cert| roots.find(&cross_cert.signed_by)).map(|former| &**former),
         )
     }
 
-    /// Returns the chain for a leaf that expires at `leaf_ends_at`. The issuer comes first, then the cross-signed
+    /// Returns the chain for a leaf that expires at `leaf_expiry`. The issuer comes first, then the cross-signed
     /// certificate and its chain if that certificate is valid long enough, then the root's own chain.
-    pub fn chain_for_leaf(&self, issuer: &Der, leaf_ends_at: Timestamp) -> Vec<Der> {
+    pub fn chain_for_leaf(&self, issuer: &Der, leaf_expiry: Timestamp) -> Vec<Der> {
         let mut served = vec![issuer.clone()];
-        let bridge = self.bridge.iter().filter(|(bridge, _)| bridge.not_after >= leaf_ends_at);
-        let by_bridge = bridge.flat_map(|(bridge, above)| std::iter::once(&bridge.certificate).chain(above));
-        for certificate in by_bridge.chain(&self.own) {
+        let cross_cert = self.cross_cert.iter().filter(|(cross_cert, _)| cross_cert.not_after >= leaf_expiry);
+        let cross_signed_path =
+            cross_cert.flat_map(|(cross_cert, parents)| std::iter::once(&cross_cert.certificate).chain(parents));
+
+        for certificate in cross_signed_path.chain(&self.own) {
             // Two roots supplied by the same operator can share parent certificates.
             if !served.contains(certificate) {
                 served.push(certificate.clone());
@@ -61,12 +63,13 @@ impl ParentCertificates {
 /// Returns a root's certificate and its parent chain, without any self-signed certificates.
 fn servable_certificates(root: &Root) -> Result<Vec<Der>, CertificateError> {
     let facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
+
     // The stored chain ends with the self-signed enterprise root if that root has name constraints.
-    let above = root.material.chain.iter().filter(|der| !is_self_issued(der));
+    let parents = root.material.chain.iter().filter(|der| !is_self_issued(der));
     // A self-signed root is a trust anchor and is not served. If another CA has certified its key, that certificate
     // comes first in the stored chain.
     let own = Some(&root.material.certificate).filter(|_| !facts.is_self_issued());
-    Ok(own.into_iter().chain(above).cloned().collect())
+    Ok(own.into_iter().chain(parents).cloned().collect())
 }
 
 #[cfg(test)]

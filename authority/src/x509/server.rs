@@ -64,9 +64,11 @@ impl FromStr for ServerId {
         let rest = text.strip_prefix("spiffe://").ok_or_else(unknown)?;
         let segments: Vec<&str> = rest.split('/').collect();
         let [trust_domain, "dc", datacenter, "server", node] = segments.as_slice() else { return Err(unknown()) };
+
         let cluster = trust_domain.strip_suffix(SUFFIX).and_then(|cluster| cluster.parse().ok()).ok_or_else(unknown)?;
         let node = NodeId(node.parse().map_err(|_| unknown())?);
         let id = Self { cluster, datacenter: Name::parse("datacenter", datacenter)?, node };
+
         // Accept only the canonical form, because a UUID and a number can each be written in several ways.
         if id.to_string() == text { Ok(id) } else { Err(unknown()) }
     }
@@ -111,6 +113,7 @@ pub fn create_server_root(
     let key = &signer.public_key().id;
     let name = ca_name("carrack server root", datacenter.as_str(), key, trust_domain.as_str());
     let template = ca_template(name, &trust_domain, None)?;
+
     sign_root(template, signer, serial, Validity::UNBOUNDED.for_ca_or_server(now, ttl)?)
 }
 
@@ -124,11 +127,13 @@ pub fn sign_server_cert(
     if count > SERVER_NAMES_MAX {
         return Err(IssueError::TooManyNames { count, count_max: SERVER_NAMES_MAX });
     }
+
     let mut names = vec![SanType::URI(ia5(&id.to_string())?)];
     for name in dns_names {
         names.push(SanType::DnsName(ia5(name.as_str())?));
     }
     names.extend(ip_addresses.iter().copied().map(SanType::IpAddress));
+
     let mut template = end_entity_template();
     template.subject_alt_names = names;
     root.sign(template, Subject::new(csr.public_key()), serial, root.bounds().for_ca_or_server(now, ttl)?)

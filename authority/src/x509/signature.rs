@@ -82,9 +82,9 @@ pub(crate) fn verify(
     message: &[u8],
     signature: &[u8],
 ) -> Result<(), SignatureError> {
-    let suited =
+    let candidates =
         Parameters::current().signature_verifiers.iter().filter(|candidate| matches_key_kind(**candidate, key.kind));
-    let found = suited.into_iter().find(|candidate| candidate.signature_alg_id().as_ref() == algorithm);
+    let found = candidates.into_iter().find(|candidate| candidate.signature_alg_id().as_ref() == algorithm);
     let Some(verifier) = found else {
         if algorithm.starts_with(RSA_PSS) && matches!(key.kind, KeyKind::Rsa2048 | KeyKind::Rsa3072 | KeyKind::Rsa4096)
         {
@@ -92,6 +92,7 @@ pub(crate) fn verify(
         }
         return Err(SignatureError::UnsupportedAlgorithm { kind: key.kind, found: algorithm_text(algorithm) });
     };
+
     verifier
         .verify_signature(key.subject_public_key(), message, signature)
         .map_err(|_| SignatureError::Invalid { kind: key.kind, key: key.id })
@@ -105,6 +106,7 @@ pub(crate) fn is_accepted(algorithm: &[u8]) -> bool {
 
 fn matches_key_kind(algorithm: &dyn SignatureVerificationAlgorithm, kind: KeyKind) -> bool {
     use rustls_pki_types::alg_id;
+
     let key_algorithm = match kind {
         KeyKind::EcP256 => alg_id::ECDSA_P256,
         KeyKind::EcP384 => alg_id::ECDSA_P384,

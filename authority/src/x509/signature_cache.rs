@@ -39,12 +39,15 @@ impl SignatureVerificationAlgorithm for CachedAlgorithm<'_> {
         if !self.intermediates.iter().any(|der| der.as_ptr_range().contains(&message.as_ptr())) {
             return self.algorithm.verify_signature(public_key, message, signature);
         }
+
         let inputs =
             [&*self.public_key_alg_id(), &*self.signature_alg_id(), public_key, message, signature].map(<[u8]>::to_vec);
         if self.cache.lock().contains(&inputs) {
             return Ok(());
         }
+
         self.algorithm.verify_signature(public_key, message, signature)?;
+
         let mut valid = self.cache.lock();
         if valid.len() >= SIGNATURES_MAX {
             valid.clear();

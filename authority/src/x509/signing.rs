@@ -89,6 +89,7 @@ pub(crate) fn sign_certificate(
     let encoder = rcgen::Issuer::from_params(params, &unsigned);
     let encoded = template.signed_by(&SubjectKey(key), &encoder);
     let encoded = encoded.map_err(|error| SigningError::Encoder { reason: error.to_string() })?;
+
     sign_with_names(encoded.der(), ISSUER_INDEX, names, signer)
 }
 
@@ -112,6 +113,7 @@ fn sign_with_names(
 ) -> Result<Vec<u8>, SigningError> {
     let mut outer = Reader::single(unsigned, tag::SEQUENCE, "certificate or CRL")?.inside();
     let mut fields = outer.expect(tag::SEQUENCE, "signed fields")?.inside();
+
     let mut parts = Vec::with_capacity(TBS_FIELDS);
     while !fields.is_empty() {
         let field = fields.any()?.whole;
@@ -121,6 +123,7 @@ fn sign_with_names(
             _ => field,
         });
     }
+
     let to_be_signed = der::write(tag::SEQUENCE, &parts);
     let algorithm = outer.expect(tag::SEQUENCE, "signature algorithm")?.whole;
     let signature = signer.sign(&to_be_signed)?;

@@ -60,44 +60,50 @@ pub struct SuppliedCertificates {
 /// in any text format of [`chain_file`].
 pub fn check_supplied(
     text: &str,
-    wanted: &SuppliedRootRequirements<'_>,
+    requirements: &SuppliedRootRequirements<'_>,
 ) -> Result<SuppliedCertificates, SuppliedError> {
     let encoded = chain_file::decode_text(text)?;
-    let supplied = path::build(&encoded, wanted.key, wanted.now)?;
-    let (root, top) = (&supplied[0], &supplied[supplied.len() - 1]);
+    let supplied = path::build(&encoded, requirements.key, requirements.now)?;
+    let root = &supplied[0];
+    let top = &supplied[supplied.len() - 1];
+
     // A self-signed top certificate that is not stored is the only one that does not count toward the chain length
     // limit.
     let is_top_dropped = top.facts.is_self_issued() && !constrains_hosts(&top.facts);
     expect_count(supplied.len(), usize::from(is_top_dropped) + ROOT_CHAIN_MAX)?;
-    check_root(root, wanted)?;
+
+    check_root(root, requirements)?;
     supplied.iter().try_for_each(check_ca)?;
     check_links(&supplied)?;
-    check_path_lengths(&supplied, wanted.without_cross_signing)?;
-    supplied.iter().try_for_each(|certificate| check_dates(certificate, wanted))?;
-    supplied.iter().try_for_each(|certificate| check_constraints(certificate, wanted.trust_domain))?;
-    check_distinct_from_bundle(&root.facts, wanted.bundle)?;
+    check_path_lengths(&supplied, requirements.without_cross_signing)?;
+    supplied.iter().try_for_each(|certificate| check_dates(certificate, requirements))?;
+    supplied.iter().try_for_each(|certificate| check_constraints(certificate, requirements.trust_domain))?;
+    check_distinct_from_bundle(&root.facts, requirements.bundle)?;
+
     let root = SignedCertificate { der: root.der.clone(), facts: root.facts.clone() };
     Ok(SuppliedCertificates { root, chain: stored_chain(&supplied) })
 }
 
 fn stored_chain(supplied: &[SuppliedCertificate<'_>]) -> Vec<Der> {
     let stored =
-        supplied.iter().skip(1).filter(|above| !above.facts.is_self_issued() || constrains_hosts(&above.facts));
-    stored.map(|above| above.der.clone()).collect()
+        supplied.iter().skip(1).filter(|parent| !parent.facts.is_self_issued() || constrains_hosts(&parent.facts));
+    stored.map(|parent| parent.der.clone()).collect()
 }
 
 /// Returns whether `text` contains the certificates from which `root` was imported.
 pub fn is_same_root(text: &str, root: &NewRoot, now: Timestamp) -> bool {
-    let (Ok(encoded), Ok(facts)) = (chain_file::decode_text(text), CertificateFacts::read(root.certificate.as_bytes()))
-    else {
-        return false;
-    };
+    let Ok(encoded) = chain_file::decode_text(text) else { return false };
+    let Ok(facts) = CertificateFacts::read(root.certificate.as_bytes()) else { return false };
     let Ok(supplied) = path::build(&encoded, &facts.public_key, now) else { return false };
+
     let without_top = |chain: &[Der]| chain.iter().filter(|der| !is_self_issued(der)).cloned().collect::<Vec<_>>();
-    let (own, above, stored) = (supplied[0].der, without_top(&stored_chain(&supplied)), without_top(&root.chain));
+    let own = supplied[0].der;
+    let parents = without_top(&stored_chain(&supplied));
+    let stored = without_top(&root.chain);
+
     // If an enterprise CA signed the root, the root's certificate is a generated anchor, and the supplied certificate
     // is the first in the stored chain.
-    (*own == root.certificate && above == stored) || stored.split_first() == Some((own, above.as_slice()))
+    (*own == root.certificate && parents == stored) || stored.split_first() == Some((own, parents.as_slice()))
 }
 
 /// Returns whether a certificate parses and names itself as its issuer.
@@ -108,11 +114,14 @@ pub(super) fn is_self_issued(der: &Der) -> bool {
 /// Checks that a new root's key, key identifier and subject differ from those of every root in the trust bundle.
 pub fn check_distinct_from_bundle(root: &CertificateFacts, bundle: &[CertificateFacts]) -> Result<(), SuppliedError> {
     for other in bundle {
-        let what = match other {
-            it if it.public_key == root.public_key => "key",
-            it if it.key_id == root.key_id => "subject key identifier",
-            it if it.subject == root.subject => "subject",
-            _ => continue,
+        let what = if other.public_key == root.public_key {
+            "key"
+        } else if other.key_id == root.key_id {
+            "subject key identifier"
+        } else if other.subject == root.subject {
+            "subject"
+        } else {
+            continue;
         };
         return Err(SuppliedError::ConflictsWithBundle { what, other: other.key_id.unwrap_or(other.public_key.id) });
     }
@@ -148,40 +157,51 @@ const fn expect_count(count: usize, count_max: usize) -> Result<(), SuppliedErro
 }
 
 /// Runs the checks that apply only to the root and not to its parents.
-fn check_root(root: &SuppliedCertificate<'_>, wanted: &SuppliedRootRequirements<'_>) -> Result<(), SuppliedError> {
-    let (facts, place) = (&root.facts, || root.place.clone());
-    if facts.public_key != *wanted.key {
-        let (certified, supplied) = (facts.public_key.id, wanted.key.id);
-        return Err(SuppliedError::KeyMismatch { certificate: place(), certified, supplied });
+fn check_root(
+    root: &SuppliedCertificate<'_>,
+    requirements: &SuppliedRootRequirements<'_>,
+) -> Result<(), SuppliedError> {
+    let facts = &root.facts;
+    let label = || root.place.clone();
+
+    if facts.public_key != *requirements.key {
+        let certified = facts.public_key.id;
+        let supplied = requirements.key.id;
+        return Err(SuppliedError::KeyMismatch { certificate: label(), certified, supplied });
     }
     if facts.has_empty_subject() {
-        return Err(SuppliedError::NoSubject(place()));
+        return Err(SuppliedError::NoSubject(label()));
     }
     if facts.key_id.is_none() {
-        return Err(SuppliedError::NoKeyId(place()));
+        return Err(SuppliedError::NoKeyId(label()));
     }
-    let own = format!("spiffe://{}", wanted.trust_domain);
+
+    let own = format!("spiffe://{}", requirements.trust_domain);
     if !facts.uris.is_empty() && facts.uris != [own] {
         let found: Vec<String> = facts.uris.iter().map(|uri| format!("`{}`", Redacted::new(uri))).collect();
-        let (found, own) = (found.join(" and "), wanted.trust_domain.clone());
-        return Err(SuppliedError::OtherTrustDomain { certificate: place(), found, own });
+        let found = found.join(" and ");
+        let own = requirements.trust_domain.clone();
+        return Err(SuppliedError::OtherTrustDomain { certificate: label(), found, own });
     }
     Ok(())
 }
 
 fn check_ca(certificate: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
-    let (facts, place) = (&certificate.facts, || certificate.place.clone());
+    let facts = &certificate.facts;
+    let label = || certificate.place.clone();
+
     if !facts.is_ca {
-        return Err(SuppliedError::NotACa(place()));
+        return Err(SuppliedError::NotACa(label()));
     }
     if !facts.key_usages.is_some_and(|usages| usages.contains(KeyUsages::CERTIFICATE_SIGN)) {
         let found = facts.key_usages.map_or_else(|| "none".into(), |usages| usages.to_string());
-        return Err(SuppliedError::KeyUsage { certificate: place(), found });
+        return Err(SuppliedError::KeyUsage { certificate: label(), found });
     }
-    let lacks = |purpose| !facts.purposes.is_empty() && !facts.purposes.contains(&purpose);
-    if lacks(Purpose::ServerAuth) || lacks(Purpose::ClientAuth) {
+
+    let is_missing = |purpose| !facts.purposes.is_empty() && !facts.purposes.contains(&purpose);
+    if is_missing(Purpose::ServerAuth) || is_missing(Purpose::ClientAuth) {
         let found = facts.purposes.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-        return Err(SuppliedError::Purposes { certificate: place(), found });
+        return Err(SuppliedError::Purposes { certificate: label(), found });
     }
     Ok(())
 }
@@ -195,6 +215,7 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
         }
         check_link(certificate, next)?;
     }
+
     let Some(top) = supplied.last() else { return Ok(()) };
     if top.facts.is_self_issued() {
         let refuse = |reason| SuppliedError::NotSelfSigned { certificate: top.place.clone(), reason };
@@ -204,6 +225,7 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
             checked => checked,
         };
     }
+
     // The top certificate's issuer was not supplied, so its signature cannot be verified. Only check the algorithm.
     let weak = weak_algorithm(top.der.as_bytes());
     let weak = weak.map_err(|source| SuppliedError::Certificate { number: top.place.number, source })?;
@@ -211,10 +233,12 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
 }
 
 fn check_link(certificate: &SuppliedCertificate<'_>, next: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
-    let refuse = |reason: String| {
-        let (place, next) = (certificate.place.clone(), next.place.clone());
-        SuppliedError::NotSignedByNext { certificate: place, next, reason }
+    let refuse = |reason: String| SuppliedError::NotSignedByNext {
+        certificate: certificate.place.clone(),
+        next: next.place.clone(),
+        reason,
     };
+
     if certificate.facts.issuer != next.facts.subject {
         return Err(refuse(format!("the certificate names `{}` as its issuer", name_text(&certificate.facts.issuer))));
     }
@@ -226,6 +250,7 @@ fn check_link(certificate: &SuppliedCertificate<'_>, next: &SuppliedCertificate<
              identifier is {found}"
         )));
     }
+
     check_signature(certificate, &next.facts.public_key, refuse)
 }
 
@@ -248,25 +273,17 @@ fn check_signature(
 fn check_path_lengths(supplied: &[SuppliedCertificate<'_>], without_cross_signing: bool) -> Result<(), SuppliedError> {
     let mut needed = 1;
     for certificate in supplied {
-        let with_bridge = needed + 1;
+        let with_cross_cert = needed + 1;
         if let Some(path_length) = certificate.facts.path_length {
-            let place = certificate.place.clone();
+            let label = certificate.place.clone();
             if usize::from(path_length) < needed {
-                return Err(SuppliedError::PathLength {
-                    certificate: place,
-                    path_length,
-                    needed,
-                    with_cross_cert: with_bridge,
-                });
+                return Err(SuppliedError::PathLength { certificate: label, path_length, needed, with_cross_cert });
             }
-            if usize::from(path_length) < with_bridge && !without_cross_signing {
-                return Err(SuppliedError::PathLengthForCrossCert {
-                    certificate: place,
-                    path_length,
-                    with_cross_cert: with_bridge,
-                });
+            if usize::from(path_length) < with_cross_cert && !without_cross_signing {
+                return Err(SuppliedError::PathLengthForCrossCert { certificate: label, path_length, with_cross_cert });
             }
         }
+
         needed += usize::from(!certificate.facts.is_self_issued());
     }
     Ok(())
@@ -274,17 +291,19 @@ fn check_path_lengths(supplied: &[SuppliedCertificate<'_>], without_cross_signin
 
 fn check_dates(
     certificate: &SuppliedCertificate<'_>,
-    wanted: &SuppliedRootRequirements<'_>,
+    requirements: &SuppliedRootRequirements<'_>,
 ) -> Result<(), SuppliedError> {
-    let SuppliedRootRequirements { leaf_ttl, intermediate_ttl, now, .. } = *wanted;
+    let SuppliedRootRequirements { leaf_ttl, intermediate_ttl, now, .. } = *requirements;
     let CertificateFacts { not_before, not_after, .. } = certificate.facts;
-    let (place, needed_until) = (certificate.place.clone(), now.plus(intermediate_ttl.saturating_add(leaf_ttl)));
+    let label = certificate.place.clone();
+    let needed_until = now.plus(intermediate_ttl.saturating_add(leaf_ttl));
+
     if not_before > now {
-        Err(SuppliedError::NotYetValid { certificate: place, not_before, now })
+        Err(SuppliedError::NotYetValid { certificate: label, not_before, now })
     } else if not_after <= now {
-        Err(SuppliedError::Expired { certificate: place, not_after, now })
+        Err(SuppliedError::Expired { certificate: label, not_after, now })
     } else if not_after < needed_until {
-        Err(SuppliedError::ExpiresTooSoon { certificate: place, not_after, needed_until, intermediate_ttl, leaf_ttl })
+        Err(SuppliedError::ExpiresTooSoon { certificate: label, not_after, needed_until, intermediate_ttl, leaf_ttl })
     } else {
         Ok(())
     }
@@ -293,11 +312,13 @@ fn check_dates(
 /// Rejects constraints on URIs and subjects. [`crate::leaf::NamesInUse`] checks the constraints on DNS names.
 fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &TrustDomain) -> Result<(), SuppliedError> {
     let Some(NameConstraints { permitted, excluded }) = &certificate.facts.name_constraints else { return Ok(()) };
-    let place = || certificate.place.clone();
+    let label = || certificate.place.clone();
     let excludes = |base: &ConstrainedName, how| {
-        let (trust_domain, base) = (trust_domain.clone(), base.clone());
-        Err(SuppliedError::ExcludesTrustDomain { certificate: place(), trust_domain, base, how })
+        let trust_domain = trust_domain.clone();
+        let base = base.clone();
+        Err(SuppliedError::ExcludesTrustDomain { certificate: label(), trust_domain, base, how })
     };
+
     let is_ours = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(host) if uri_constraint_matches(trust_domain, host));
     let is_uri = |base: &&ConstrainedName| matches!(base, ConstrainedName::Uri(_));
     if let Some(base) = excluded.iter().find(is_ours) {
@@ -308,9 +329,10 @@ fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &Trust
     {
         return excludes(base, "the only permitted subtree");
     }
-    let unknown = |base: &&ConstrainedName| is_uri(base) || matches!(base, ConstrainedName::Directory);
-    match permitted.iter().chain(excluded).find(unknown) {
-        Some(base) => Err(SuppliedError::NameConstraints { certificate: place(), base: base.clone() }),
+
+    let is_unsupported = |base: &&ConstrainedName| is_uri(base) || matches!(base, ConstrainedName::Directory);
+    match permitted.iter().chain(excluded).find(is_unsupported) {
+        Some(base) => Err(SuppliedError::NameConstraints { certificate: label(), base: base.clone() }),
         None => Ok(()),
     }
 }
@@ -318,7 +340,8 @@ fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &Trust
 /// Returns whether a URI constraint matches the trust domain. A host matches only itself, and with a leading dot it
 /// matches all subdomains (RFC 5280 section 4.2.1.10).
 fn uri_constraint_matches(trust_domain: &TrustDomain, base: &str) -> bool {
-    let (host, base) = (trust_domain.as_str(), base.to_ascii_lowercase());
+    let host = trust_domain.as_str();
+    let base = base.to_ascii_lowercase();
     if base.starts_with('.') { host.ends_with(&base) } else { host == base || base.is_empty() }
 }
 

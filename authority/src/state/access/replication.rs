@@ -22,14 +22,14 @@ use crate::{
 impl AccessState {
     /// Returns the primary's tokens that are not honored here because a local token has the same accessor ID or secret.
     pub fn shadowed_tokens(&self, cluster: &ClusterState) -> impl Iterator<Item = &Arc<Token>> {
-        self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|end| end > cluster.now()))
+        self.hidden_tokens.values().filter(|token| token.expires_at.is_none_or(|expiry| expiry > cluster.now()))
     }
 
     /// Returns the local token that shadows one of the primary's tokens by having the same accessor ID or secret.
     pub fn shadowing_local_token(&self, token: &Token) -> Option<&Arc<Token>> {
         let owner = self.acl.accessor_by_secret(&token.secret);
-        let like = [Some(token.accessor), owner].into_iter().flatten();
-        like.filter_map(|id| self.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
+        let candidates = [Some(token.accessor), owner].into_iter().flatten();
+        candidates.filter_map(|id| self.acl.token(id, Timestamp::EPOCH)).find(|found| found.is_local)
     }
 
     /// Deletes the inherited global tokens that the secondary lacks, if its copy descends from a state that had them.
@@ -43,14 +43,21 @@ impl AccessState {
         page: &Page,
         tokens: &[(AccessorId, Digest)],
     ) -> Result<(), Rejection> {
-        let kept = BTreeSet::from_iter(tokens);
-        let own = self.acl.tokens_after(page.after.map(AccessorId)).take_while(|it| page.contains(it.accessor.0));
-        let inherited = own.filter(|it| !it.is_local && !it.accessor.is_reserved() && it.created < taken_over);
-        let inherited = inherited.filter(|it| !lineage.has_skipped(it.created));
-        let deleted = inherited.filter(|it| !kept.contains(&(it.accessor, it.secret))).map(|it| it.accessor);
-        Vec::from_iter(deleted)
-            .into_iter()
-            .try_for_each(|accessor| self.delete_token(change, cluster, accessor).map(drop))
+        let in_secondary = BTreeSet::from_iter(tokens);
+        let deleted: Vec<AccessorId> = self
+            .acl
+            .tokens_after(page.after.map(AccessorId))
+            .take_while(|token| page.contains(token.accessor.0))
+            .filter(|token| !token.is_local && !token.accessor.is_reserved() && token.created < taken_over)
+            .filter(|token| !lineage.has_skipped(token.created))
+            .filter(|token| !in_secondary.contains(&(token.accessor, token.secret)))
+            .map(|token| token.accessor)
+            .collect();
+
+        for accessor in deleted {
+            self.delete_token(change, cluster, accessor)?;
+        }
+        Ok(())
     }
 
     pub(in crate::state) fn check_replicated_policies(&self, policies: &[Policy]) -> Result<(), Rejection> {
@@ -67,31 +74,34 @@ impl AccessState {
         put: &[Policy],
         deleted: &[PolicyId],
     ) {
-        let mut gone: Vec<PolicyId> = deleted.to_vec();
+        let mut obsolete: Vec<PolicyId> = deleted.to_vec();
         if let Some(page) = page {
-            let here = self.acl.policies_after(page.after.map(PolicyId)).map(|policy| policy.id);
-            let here = here.take_while(|id| page.contains(id.0));
-            gone.extend(here.filter(|id| put.iter().all(|policy| policy.id != *id)));
+            let stored = self.acl.policies_after(page.after.map(PolicyId)).map(|policy| policy.id);
+            let stored = stored.take_while(|id| page.contains(id.0));
+            obsolete.extend(stored.filter(|id| put.iter().all(|policy| policy.id != *id)));
         }
-        for id in gone {
+        for id in obsolete {
             if self.acl.delete_policy(id).is_some() {
                 change.touch(WatchKey::Policies);
             }
         }
-        for heard in put {
-            let found = self.acl.policy(heard.id).cloned();
-            let first = (change.revision(), change.revision());
-            let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
-            let mut policy = Policy { created, modified, ..heard.clone() };
+
+        for received in put {
+            let found = self.acl.policy(received.id).cloned();
+            let created = found.as_ref().map_or(change.revision(), |found| found.created);
+            let modified = found.as_ref().map_or(change.revision(), |found| found.modified);
+            let mut policy = Policy { created, modified, ..received.clone() };
             if found.as_deref() == Some(&policy) {
                 continue;
             }
             policy.modified = change.revision();
+
             // Names are unique in the primary. A local policy with this name has therefore been renamed or deleted
             // there, and a later update will reflect that.
             if let Some(other) = self.acl.policy_by_name(&policy.name).map(|other| other.id) {
                 self.acl.delete_policy(other);
             }
+
             self.acl.put_policy(Arc::new(policy));
             change.touch(WatchKey::Policies);
         }
@@ -105,50 +115,58 @@ impl AccessState {
         deleted: &[AccessorId],
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
-        let find = |id| self.hidden_tokens.get(id).or(self.acl.token(*id, Timestamp::EPOCH)).filter(|it| !it.is_local);
+        let find =
+            |id| self.hidden_tokens.get(id).or(self.acl.token(*id, Timestamp::EPOCH)).filter(|token| !token.is_local);
         change.add_tombstones(deleted.iter().filter_map(find).map(|token| Tombstone::from(&**token)));
-        let mut gone: Vec<AccessorId> = deleted.to_vec();
+
+        let mut obsolete: Vec<AccessorId> = deleted.to_vec();
         if let Some(page) = page {
-            let here = self.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);
-            let here = here.take_while(|id| page.contains(id.0));
+            let stored = self.acl.tokens_after(page.after.map(AccessorId)).map(|token| token.accessor);
+            let stored = stored.take_while(|id| page.contains(id.0));
             let hidden = self.hidden_tokens.keys().copied().filter(|id| page.contains(id.0));
-            let heard: BTreeSet<AccessorId> = put.iter().map(|token| token.accessor).collect();
-            gone.extend(here.chain(hidden).filter(|id| !heard.contains(id)));
+            let received: BTreeSet<AccessorId> = put.iter().map(|token| token.accessor).collect();
+            obsolete.extend(stored.chain(hidden).filter(|id| !received.contains(id)));
         }
-        for id in gone {
+        for id in obsolete {
             self.remove_global_token(change, id);
         }
-        for heard in put {
-            self.replicate_token(change, heard);
+
+        for received in put {
+            self.replicate_token(change, received);
         }
     }
 
-    fn replicate_token(&mut self, change: &mut ApplyContext, heard: &Token) {
+    fn replicate_token(&mut self, change: &mut ApplyContext, received: &Token) {
         // Drop the token only if it has certainly expired. The primary would not resend it if a suspect cluster time
         // were set back.
-        if heard.expires_at.is_some_and(|end| end <= change.ended_by) {
-            return self.remove_global_token(change, heard.accessor);
+        if received.expires_at.is_some_and(|expiry| expiry <= change.ended_by) {
+            return self.remove_global_token(change, received.accessor);
         }
-        if self.shadowing_local_token(heard).is_some() {
-            self.remove_global_token(change, heard.accessor);
-            let (created, modified) = (change.revision(), change.revision());
-            self.hidden_tokens.insert(heard.accessor, Arc::new(Token { created, modified, ..heard.clone() }));
+
+        if self.shadowing_local_token(received).is_some() {
+            self.remove_global_token(change, received.accessor);
+            let created = change.revision();
+            let modified = change.revision();
+            self.hidden_tokens.insert(received.accessor, Arc::new(Token { created, modified, ..received.clone() }));
             return;
         }
-        self.hidden_tokens.remove(&heard.accessor);
-        let found = self.acl.token(heard.accessor, Timestamp::EPOCH).cloned();
-        let first = (change.revision(), change.revision());
-        let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
-        let mut token = Token { created, modified, ..heard.clone() };
+        self.hidden_tokens.remove(&received.accessor);
+
+        let found = self.acl.token(received.accessor, Timestamp::EPOCH).cloned();
+        let created = found.as_ref().map_or(change.revision(), |found| found.created);
+        let modified = found.as_ref().map_or(change.revision(), |found| found.modified);
+        let mut token = Token { created, modified, ..received.clone() };
         if found.as_deref() == Some(&token) {
             return;
         }
         token.modified = change.revision();
+
         // Secrets are random, so two tokens with the same secret are one token that was created twice. The primary's
         // version wins.
         if let Some(other) = self.acl.accessor_by_secret(&token.secret).filter(|other| *other != token.accessor) {
             self.remove_token(change, other);
         }
+
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
         self.acl.put_token(Arc::new(token));
@@ -161,17 +179,19 @@ impl AccessState {
         if self.hidden_tokens.is_empty() || !change.touched.contains(&WatchKey::Tokens) {
             return;
         }
-        let all: Vec<Arc<Token>> = self.hidden_tokens.values().cloned().collect();
-        for token in all {
-            let has_ended = token.expires_at.is_some_and(|end| end <= cluster.now());
+
+        let shadowed: Vec<Arc<Token>> = self.hidden_tokens.values().cloned().collect();
+        for token in shadowed {
+            let has_expired = token.expires_at.is_some_and(|expiry| expiry <= cluster.now());
             // If another global token has the same secret, one of the two is outdated, and the primary will soon
             // replicate its deletion.
             let is_free = self.acl.token(token.accessor, Timestamp::EPOCH).is_none()
                 && self.acl.accessor_by_secret(&token.secret).is_none();
-            if has_ended || is_free {
+
+            if has_expired || is_free {
                 self.hidden_tokens.remove(&token.accessor);
             }
-            if is_free && !has_ended {
+            if is_free && !has_expired {
                 change.touch(WatchKey::Token(token.accessor));
                 self.acl.put_token(Arc::new(Token { modified: change.revision(), ..Token::clone(&token) }));
             }
@@ -207,6 +227,7 @@ impl AccessState {
                 "local tokens cannot be replicated to another datacenter",
             ));
         }
+
         check::text("token description", &token.description, DESCRIPTION_BYTES_MAX)?;
         if let Some(method) = token.auth_method.as_ref().filter(|_| !cluster.supports(LOGINS)) {
             return Err(check::not_found(format!("auth method `{method}`")));

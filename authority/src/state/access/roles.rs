@@ -29,6 +29,7 @@ impl AccessState {
     ) -> Result<Option<Arc<Role>>, Rejection> {
         let what = || format!("role {}", role.id);
         cluster.require_primary("a role")?;
+
         let former = self.acl.role(role.id).cloned();
         let mut role = role.clone();
         role.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -37,6 +38,7 @@ impl AccessState {
         if former.as_deref() == Some(&role) {
             return Ok(None);
         }
+
         check::unchanged(what(), expected, role.modified)?;
         if former.is_none() {
             change.check_not_recreated(&what(), role.id.0)?;
@@ -44,6 +46,7 @@ impl AccessState {
         }
         self.check_role(cluster, &role)?;
         self.check_namespace_of_role(cluster, &role, former.as_deref())?;
+
         role.modified = change.revision();
         change.record_for_replication(Table::Policies, role.id.0);
         let role = Arc::new(role);
@@ -89,9 +92,12 @@ impl AccessState {
         id: RoleId,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("a role")?;
-        self.acl.role(id).map_or(Ok(()), |role| self.check_namespace_releasable(role, change.now))?;
-        if let Some(gone) = self.acl.delete_role(id) {
-            change.note_deletion(id.0, gone.modified);
+        if let Some(role) = self.acl.role(id) {
+            self.check_namespace_releasable(role, change.now)?;
+        }
+
+        if let Some(deleted) = self.acl.delete_role(id) {
+            change.note_deletion(id.0, deleted.modified);
             change.record_for_replication(Table::Policies, id.0);
             change.touch(WatchKey::Policies);
         }

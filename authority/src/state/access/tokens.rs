@@ -33,6 +33,7 @@ impl AccessState {
         reset: Option<u64>,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("the first management token")?;
+
         let bootstrapped = self.acl.bootstrapped();
         if bootstrapped != Revision::default() {
             if self.is_same_token(cluster, token) {
@@ -42,12 +43,14 @@ impl AccessState {
                 return Err(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
             }
         }
+
         if token.expires_at.is_some() || !token.policies.contains(&PolicyId::GLOBAL_MANAGEMENT) {
             return Err(check::invalid(
                 "the bootstrap token",
                 "the bootstrap token must be a management token that never expires",
             ));
         }
+
         self.put_token(change, cluster, Revision::default(), token)?;
         self.acl.bootstrapped = change.revision();
         Ok(Outcome::Done)
@@ -64,11 +67,13 @@ impl AccessState {
         if !self.is_token_writable(cluster, token) {
             return Err(Rejection::BuiltIn { what: what() });
         }
+
         let former = self.acl.token(token.accessor, cluster.now()).cloned();
         let mut token = token.clone();
-        let first = (change.revision(), change.now);
-        (token.created, token.created_at) = former.as_ref().map_or(first, |former| (former.created, former.created_at));
+        token.created = former.as_ref().map_or(change.revision(), |former| former.created);
+        token.created_at = former.as_ref().map_or(change.now, |former| former.created_at);
         token.modified = former.as_ref().map_or_else(Revision::default, |former| former.modified);
+
         if !token.is_local || former.as_ref().is_some_and(|former| !former.is_local) {
             // Reject even a write that matches the local replica, because the token may have changed in the primary.
             cluster.require_primary("a global token (one that is not `Local`)")?;
@@ -76,6 +81,7 @@ impl AccessState {
         if former.as_deref() == Some(&token) {
             return Ok(Outcome::Done);
         }
+
         check::unchanged(what(), expected, token.modified)?;
         match &former {
             Some(former) => check_same_credential(former, &token)?,
@@ -87,6 +93,7 @@ impl AccessState {
         self.check_token(cluster, &token)?;
         self.check_namespace_of_token(&token, former.as_deref())?;
         self.check_login(cluster, &token, former.is_none())?;
+
         token.modified = change.revision();
         change.touch(WatchKey::Tokens);
         change.touch(WatchKey::Token(token.accessor));
@@ -143,9 +150,10 @@ impl AccessState {
         {
             return Err(Rejection::AlreadyExists { what: "a token with this secret".into() });
         }
+
         check_links(token, cluster.supports(ROLES))?;
         self.check_roles_of(token)?;
-        if token.expires_at.is_some_and(|end| end <= cluster.now()) {
+        if token.expires_at.is_some_and(|expiry| expiry <= cluster.now()) {
             return Err(check::invalid("the token's expiration time", "the time is in the past"));
         }
         self.check_policies(cluster, &token.policies)
@@ -160,8 +168,10 @@ impl AccessState {
         if accessor.is_reserved() {
             return Err(Rejection::BuiltIn { what: format!("token {accessor}") });
         }
+
         let found = self.acl.token(accessor, Timestamp::EPOCH);
-        let (is_known, is_local) = (found.is_some(), found.is_some_and(|token| token.is_local));
+        let is_known = found.is_some();
+        let is_local = found.is_some_and(|token| token.is_local);
         if !is_local {
             // An unknown token may be a global token that the primary has just created.
             cluster.require_primary("a global token (one that is not `Local`)")?;
@@ -169,12 +179,13 @@ impl AccessState {
                 change.record_for_replication(Table::Tokens, accessor.0);
             }
         }
-        if let Some(gone) = self.acl.delete_token(accessor) {
+
+        if let Some(deleted) = self.acl.delete_token(accessor) {
             if !is_local {
-                change.add_tombstone((&*gone).into());
+                change.add_tombstone((&*deleted).into());
             }
             self.revoke_import(AclObjectId::Token(accessor));
-            change.note_deletion(accessor.0, gone.modified);
+            change.note_deletion(accessor.0, deleted.modified);
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }
@@ -202,6 +213,7 @@ pub(in crate::state) fn check_same_credential(former: &Token, token: &Token) -> 
         ("ExpirationTime", former.expires_at != token.expires_at),
         ("AuthMethod", former.auth_method != token.auth_method),
     ];
+
     match changed.into_iter().find(|(_, is_changed)| *is_changed) {
         Some((field, _)) => Err(check::invalid(
             format!("the token's {field}"),
@@ -227,6 +239,7 @@ pub(super) fn check_links(token: &Token, has_roles: bool) -> Result<(), Rejectio
     let what = "policies, identities or datacenters linked to a token";
     check::at_most(what, token.policies.len(), TOKEN_LINKS_MAX)?;
     check_identities(what, &token.service_identities, &token.node_identities)?;
+
     check::at_most("roles linked to a token", token.roles.len(), TOKEN_LINKS_MAX)?;
     match token.roles.first() {
         Some(role) if !has_roles => Err(check::not_found(format!("role {role}"))),

@@ -18,23 +18,22 @@ impl AccessState {
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
-        seen: &[TrafficObservation],
+        observations: &[TrafficObservation],
     ) -> Result<Outcome, Rejection> {
-        check::at_most("source-destination pairs in a traffic report", seen.len(), FLOWS_PER_REPORT_MAX)?;
-        seen.iter().try_for_each(|seen| {
-            check::text(
-                "the description of the deciding rule or policy in a traffic report",
-                &seen.decider,
-                DECIDER_BYTES_MAX,
-            )
-        })?;
-        for seen in seen {
-            self.flows.add(seen, change.now);
+        check::at_most("source-destination pairs in a traffic report", observations.len(), FLOWS_PER_REPORT_MAX)?;
+        for observation in observations {
+            let what = "the description of the deciding rule or policy in a traffic report";
+            check::text(what, &observation.decider, DECIDER_BYTES_MAX)?;
+        }
+
+        for observation in observations {
+            self.flows.add(observation, change.now);
             if !cluster.supports(NAMESPACE_LIMITS) {
                 self.flows.evict_excess();
             }
             change.touch(WatchKey::Flows);
         }
+
         self.flows.evict_above_shares();
         self.flows.evict_excess();
         Ok(Outcome::Done)

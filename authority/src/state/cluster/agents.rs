@@ -79,6 +79,7 @@ impl ClusterState {
                 Err(Rejection::AlreadyExists { what: "an agent token with this secret".into() })
             };
         }
+
         let unused = self.agent_tokens.values().filter(|token| token.consumed.is_none()).count();
         check::has_capacity("unused agent tokens", unused, AGENT_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(AGENT_TOKEN_TTL_MAX) {
@@ -86,9 +87,11 @@ impl ClusterState {
             let reason = format!("the token must expire in the future, at most {days} days after {}", change.now);
             return Err(check::invalid(format!("the agent token's expiration time {}", token.expires_at), reason));
         }
+
         self.evict_used_agent_token();
         let mut token = token.clone();
-        (token.consumed, token.created) = (None, change.revision());
+        token.consumed = None;
+        token.created = change.revision();
         self.agent_tokens.insert(token.secret, token);
         change.touch(WatchKey::AgentTokens);
         Ok(Outcome::Done)
@@ -106,6 +109,7 @@ impl ClusterState {
         if access.logins().method(&proven.method).is_none() {
             return Err(check::not_found(format!("auth method `{}`", proven.method)));
         }
+
         let is_new = !self.agent_tokens.contains_key(&token.secret);
         let outcome = self.create_agent_token(change, token)?;
         if is_new {
@@ -120,6 +124,7 @@ impl ClusterState {
         if self.agent_tokens.len() < 2 * AGENT_TOKENS_MAX {
             return;
         }
+
         let used = self.agent_tokens.values().filter(|token| token.consumed.is_some());
         if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
             self.agent_tokens.remove(&first);
@@ -139,15 +144,17 @@ impl ClusterState {
         if token.node != *node {
             return Err(refused(format!("the token was created for agent `{}`, not for `{node}`", token.node)));
         }
-        let is_known = |state: &Self| state.agent(node).is_some_and(|agent| agent.public_key == public_key);
+
+        let is_registered = self.agent(node).is_some_and(|agent| agent.public_key == public_key);
         match token.consumed {
-            Some(key) if key == public_key && is_known(self) => return Ok(Outcome::Done),
+            Some(key) if key == public_key && is_registered => return Ok(Outcome::Done),
             Some(key) if key == public_key => {
                 return Err(refused("the agent that used the token has since been removed or replaced".into()));
             }
             Some(_) => return Err(refused("the token was already used by an agent with a different key".into())),
             None => {}
         }
+
         if let Some(other) = self.agent_by_key(&public_key).filter(|other| other.node != *node) {
             let what = format!("another agent (`{}`) with the same key", other.node);
             return Err(Rejection::AlreadyExists { what });
@@ -156,9 +163,11 @@ impl ClusterState {
         if former.is_none() {
             check::has_capacity("agents", self.agents.len(), AGENTS_MAX)?;
         }
+
         let mut token = token.clone();
         token.consumed = Some(public_key);
         self.agent_tokens.insert(*secret, token);
+
         if let Some(former) = &former {
             self.agent_keys.remove(&former.public_key);
             self.proven_nodes.remove(&former.public_key);
@@ -168,29 +177,33 @@ impl ClusterState {
         if let Some(proven) = self.proven_nodes.remove(secret) {
             self.proven_nodes.insert(public_key, proven);
         }
+
         let created = former.map_or(change.revision(), |former| former.created);
-        let (joined_at, modified) = (change.now, change.revision());
+        let agent =
+            Agent { node: node.clone(), public_key, joined_at: change.now, created, modified: change.revision() };
         self.agent_keys.insert(public_key, node.clone());
-        self.agents
-            .insert(node.clone(), Arc::new(Agent { node: node.clone(), public_key, joined_at, created, modified }));
+        self.agents.insert(node.clone(), Arc::new(agent));
         change.touch(WatchKey::Agents);
         change.touch(WatchKey::AgentTokens);
         Ok(Outcome::Done)
     }
 
     pub(in crate::state) fn expire_agent_tokens(&mut self, change: &mut ApplyContext) {
-        let (now, scanned) = (change.ended_by, self.scanned_agent_tokens.as_ref());
+        let cutoff = change.ended_by;
+        let scanned = self.scanned_agent_tokens.as_ref();
         // This runs for every log entry, and a large fleet leaves thousands of used tokens.
-        if scanned.is_some_and(|(tokens, earliest)| tokens.ptr_eq(&self.agent_tokens) && now <= *earliest) {
+        if scanned.is_some_and(|(tokens, earliest)| tokens.ptr_eq(&self.agent_tokens) && cutoff <= *earliest) {
             return;
         }
-        let ended = self.agent_tokens.iter().filter(|(_, token)| token.expires_at < now);
-        let ended: Vec<Digest> = ended.map(|(secret, _)| *secret).collect();
-        for secret in ended {
+
+        let expired = self.agent_tokens.iter().filter(|(_, token)| token.expires_at < cutoff);
+        let expired: Vec<Digest> = expired.map(|(secret, _)| *secret).collect();
+        for secret in expired {
             self.agent_tokens.remove(&secret);
             self.proven_nodes.remove(&secret);
             change.touch(WatchKey::AgentTokens);
         }
+
         let earliest = self.agent_tokens.values().map(|token| token.expires_at).min();
         self.scanned_agent_tokens = earliest.map(|earliest| (self.agent_tokens.clone(), earliest));
     }

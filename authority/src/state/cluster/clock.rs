@@ -35,7 +35,8 @@ impl ClusterState {
     /// Returns the command that records how far cluster time is ahead of the servers' clocks. Returns `None` if the
     /// recorded skew is up to date, or if the feature level is too low.
     pub fn clock_skew_update(&self, ahead: Duration) -> Option<Command> {
-        let (ahead, recorded) = (if ahead > AHEAD_MIN { ahead } else { Duration::ZERO }, self.clock.ahead);
+        let ahead = if ahead > AHEAD_MIN { ahead } else { Duration::ZERO };
+        let recorded = self.clock.ahead;
         let differs = ahead.is_zero() != recorded.is_zero() || ahead.abs_diff(recorded) > AHEAD_MIN;
         (self.supports(CLOCKS) && differs).then_some(Command::RecordClocks { ahead })
     }

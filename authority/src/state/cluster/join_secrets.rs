@@ -63,12 +63,14 @@ impl ClusterState {
         server: &AdmitServer,
     ) -> Result<Outcome, Rejection> {
         self.check_join_secret(&server.secret)?;
+
         // A server that retries after a lost response has the same store and key.
         let admitted = self.members().find(|member| {
             let certified = member.certificate.iter().map(|certificate| certificate.public_key);
             let mut keys = certified.chain(member.request.iter().map(|request| request.public_key));
             member.name == server.name && member.store == server.store && keys.any(|key| key == server.public_key)
         });
+
         let node = match admitted {
             Some(member) => member.node,
             None => self.add_member(change, server)?,

@@ -33,6 +33,7 @@ impl ClusterState {
                 Err(Rejection::AlreadyExists { what: "a join token with this secret".into() })
             };
         }
+
         let unused = self.join_tokens.values().filter(|token| token.consumed.is_none()).count();
         check::has_capacity("unused join tokens", unused, JOIN_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(JOIN_TOKEN_TTL_MAX) {
@@ -46,9 +47,11 @@ impl ClusterState {
         if self.members.values().any(|member| member.name == token.node_name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", token.node_name) });
         }
+
         self.evict_used_join_token();
         let mut token = token.clone();
-        (token.consumed, token.created) = (None, change.revision());
+        token.consumed = None;
+        token.created = change.revision();
         self.join_tokens.insert(token.secret, token);
         change.touch(WatchKey::JoinTokens);
         Ok(Outcome::Done)
@@ -58,10 +61,10 @@ impl ClusterState {
         &mut self,
         change: &mut ApplyContext,
         token: &JoinToken,
-        maker: AccessorId,
+        creator: AccessorId,
     ) -> Result<Outcome, Rejection> {
         let created = self.create_join_token(change, token)?;
-        self.join_token_creators.entry(token.secret).or_insert(maker);
+        self.join_token_creators.entry(token.secret).or_insert(creator);
         Ok(created)
     }
 
@@ -77,6 +80,7 @@ impl ClusterState {
         if self.join_tokens.len() < 2 * JOIN_TOKENS_MAX {
             return;
         }
+
         let used = self.join_tokens.values().filter(|token| token.consumed.is_some());
         if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
             self.drop_join_token(&first);
@@ -97,6 +101,7 @@ impl ClusterState {
                 token.node_name, server.name
             )));
         }
+
         match token.consumed {
             Some((public_key, node)) if public_key == server.public_key => return self.readmit_server(node, server),
             Some((_, node)) => {
@@ -104,12 +109,13 @@ impl ClusterState {
             }
             None => {}
         }
+
         let mut token = token.clone();
         let node = self.add_member(change, server)?;
         token.consumed = Some((server.public_key, node));
         self.join_tokens.insert(server.secret, token);
-        if let Some(maker) = self.join_token_creators.get(&server.secret) {
-            self.admitted_by.insert(node, *maker);
+        if let Some(creator) = self.join_token_creators.get(&server.secret) {
+            self.admitted_by.insert(node, *creator);
         }
         change.touch(WatchKey::JoinTokens);
         Ok(Outcome::Admitted { node })

@@ -29,6 +29,7 @@ impl ClusterState {
         if self.supports(needs) {
             return Ok(());
         }
+
         let older = self.members().filter(|member| member.supports < needs);
         let older = older.map(|member| member.name.clone()).collect();
         Err(Rejection::LevelTooLow { needs, level: self.feature_level(), older })
@@ -50,8 +51,8 @@ impl ClusterState {
         }
         check::unchanged("feature level", Revision(expected.0.into()), Revision(found.0.into()))?;
         if let Some(member) = self.members.values().find(|member| member.supports < level) {
-            let who = format!("server {}", member.name);
-            return Err(Rejection::TooOld { server: who, supports: member.supports, level });
+            let server = format!("server {}", member.name);
+            return Err(Rejection::TooOld { server, supports: member.supports, level });
         }
 
         self.change_cluster(change, |cluster| cluster.feature_level = level);

@@ -65,6 +65,7 @@ impl ClusterState {
     /// Records a new server under the next node ID.
     pub(super) fn add_member(&mut self, change: &mut ApplyContext, server: &AdmitServer) -> Result<NodeId, Rejection> {
         self.check_new_server(server)?;
+
         let node = NodeId(self.next_node);
         self.next_node += 1;
         self.members.insert(node, Arc::new(new_member(change, node, server)));
@@ -76,6 +77,7 @@ impl ClusterState {
         check::has_capacity("servers", self.members.len(), MEMBERS_MAX)?;
         check_server(&server.addresses, &server.sealing_recipient)?;
         check::der("the CSR for a server certificate", &server.csr, REQUEST_BYTES_MAX)?;
+
         let level = self.feature_level();
         if server.supports < level {
             return Err(Rejection::TooOld {
@@ -84,6 +86,7 @@ impl ClusterState {
                 level,
             });
         }
+
         if self.members.values().any(|member| member.name == server.name) {
             return Err(Rejection::AlreadyExists { what: format!("a server named `{}`", server.name) });
         }
@@ -108,9 +111,10 @@ impl ClusterState {
         check_addresses(addresses)?;
         let member = self.require_member(node)?;
         if supports < self.feature_level() {
-            let who = format!("server {}", member.name);
-            return Err(Rejection::TooOld { server: who, supports, level: self.feature_level() });
+            let server = format!("server {}", member.name);
+            return Err(Rejection::TooOld { server, supports, level: self.feature_level() });
         }
+
         if member.addresses == *addresses && member.supports == supports {
             return Ok(Outcome::Done);
         }
@@ -131,6 +135,7 @@ impl ClusterState {
         if self.require_member(node)?.is_leaving {
             return Ok(Outcome::Done);
         }
+
         if self.members.values().filter(|member| !member.is_leaving).count() == 1 {
             let reason = "it is the last server, and removing it would destroy the datacenter";
             return Err(check::invalid(format!("the removal of server {node}"), reason));
@@ -140,9 +145,12 @@ impl ClusterState {
 
     /// Replaces a server's record with a tombstone.
     pub(in crate::state) fn delete_member(&mut self, change: &mut ApplyContext, member: &Member) {
-        let (node, name, store) = (member.node, member.name.clone(), member.store);
+        let node = member.node;
+        let name = member.name.clone();
+        let store = member.store;
         self.members.remove(&node);
         self.admitted_by.remove(&node);
+
         if self.removed.len() >= REMOVED_MEMBERS_MAX
             && let Some(oldest) = self.removed.get_min().map(|(node, _)| *node)
         {
@@ -172,6 +180,7 @@ impl ClusterState {
         let mut member = Member::clone(self.require_member(node)?);
         edit(&mut member);
         member.modified = change.revision();
+
         self.members.insert(node, Arc::new(member));
         change.touch(WatchKey::Members);
         Ok(Outcome::Done)

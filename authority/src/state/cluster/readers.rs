@@ -51,10 +51,12 @@ impl ClusterState {
             let reader = Reader::Datacenter(other.name.clone(), other.cluster);
             self.level_of(&reader) < needs
         });
-        let agents = self.agents().filter(|agent| self.level_of(&Reader::Agent(agent.public_key)) < needs);
         let datacenters: Vec<Name> = datacenters.map(|other| other.name.clone()).collect();
+
+        let agents = self.agents().filter(|agent| self.level_of(&Reader::Agent(agent.public_key)) < needs);
         let mut agents = agents.map(|agent| agent.node.clone());
         let named: Vec<Name> = agents.by_ref().take(LAGGING_NAMED_MAX).collect();
+
         if datacenters.is_empty() && named.is_empty() {
             return Ok(());
         }
@@ -76,6 +78,7 @@ impl ClusterState {
             Reader::Agent(public_key) if self.agent_by_key(public_key).is_some() => WatchKey::Agents,
             Reader::Agent(public_key) => return Err(check::not_found(format!("an agent with the key {public_key}"))),
         };
+
         if self.level_of(reader) != reads {
             self.readers.insert(reader.clone(), reads);
             change.touch(key);

@@ -58,7 +58,7 @@ impl ClusterState {
 }
 
 pub(in crate::state) fn check_recovery_recipients(recipients: &[&str]) -> Result<(), Rejection> {
-    if recipients.is_empty() || recipients.iter().any(|it| it.is_empty() || it.contains(RECIPIENT_SEPARATOR)) {
+    if recipients.is_empty() || recipients.iter().any(|key| key.is_empty() || key.contains(RECIPIENT_SEPARATOR)) {
         return Err(check::invalid("the list of recovery recipients", "it must contain one or more age public keys"));
     }
     check::at_most("recovery recipients", recipients.len(), RECOVERY_RECIPIENTS_MAX)?;

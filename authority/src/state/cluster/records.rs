@@ -99,11 +99,11 @@ impl ClusterState {
             StateRecord::AgentToken(token) => {
                 ensure_unique("an agent token", self.agent_tokens.insert(token.secret, token))
             }
-            StateRecord::JoinTokenBy(secret, maker) => {
-                ensure_unique("the creator of a join token", self.join_token_creators.insert(secret, maker))
+            StateRecord::JoinTokenBy(secret, creator) => {
+                ensure_unique("the creator of a join token", self.join_token_creators.insert(secret, creator))
             }
-            StateRecord::AdmittedBy(node, maker) => {
-                ensure_unique("the creator of a server's join token", self.admitted_by.insert(node, maker))
+            StateRecord::AdmittedBy(node, creator) => {
+                ensure_unique("the creator of a server's join token", self.admitted_by.insert(node, creator))
             }
             StateRecord::RemovedBy(node, entry) => {
                 ensure_unique("the removal of a server", self.removed_by.insert(node, entry))

@@ -23,6 +23,7 @@ impl ClusterState {
             return Ok(Outcome::Done);
         }
         check::der("the CSR for a server certificate", &request.csr, REQUEST_BYTES_MAX)?;
+
         let revision = change.revision();
         let request = ServerCertificateRequest { revision, ..request.clone() };
         self.change_member(change, node, |member| member.request = Some(request))
@@ -40,6 +41,7 @@ impl ClusterState {
         if member.certificate.as_ref() == Some(certificate) {
             return Ok(Outcome::Done);
         }
+
         let Some(request) = &member.request else {
             return Err(check::not_found(format!("the certificate request of server {}", member.name)));
         };
@@ -51,6 +53,7 @@ impl ClusterState {
             ));
         }
         roots.check_server_certificate(change, certificate)?;
+
         let replaced = member.certificate.as_ref().map(|certificate| certificate.public_key);
         let replaced = replaced.filter(|key| *key != certificate.public_key);
         self.change_member(change, node, |member| {

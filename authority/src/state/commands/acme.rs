@@ -54,6 +54,7 @@ impl State {
             .issuance
             .acme_revocation(&self.cluster, serial, reason)
             .ok_or_else(|| check::not_found("the ACME certificate"))?;
+
         let bans_key = record.compromised_key.is_some_and(|key| !self.access.acme().is_compromised(key));
         let requested = self.issuance.log().find(serial).map(|leaf| &leaf.issuance);
         let requested =
@@ -62,6 +63,7 @@ impl State {
             self.valid_acme_leaves(&record.service)
                 .filter(move |leaf| leaf.public_key == *key && leaf.serial != *serial)
         });
+
         // The status reports any leaves that do not fit into the batch.
         let leaves = requested.into_iter().chain(with_same_key).take(REVOCATIONS_PER_BATCH_MAX);
         let batch = Vec::from_iter(leaves.map(|leaf| Revocation::new(leaf.serial, leaf.not_after, reason)));

@@ -113,27 +113,31 @@ impl State {
 fn check_bootstrap(change: &ApplyContext, bootstrap: &Bootstrap) -> Result<(), Rejection> {
     let Bootstrap { member, feature_level: level, server_root, .. } = bootstrap;
     bootstrap.config.validate().map_err(Rejection::BadCaConfig)?;
+
     if !(1..=FIRST_NODE_MAX).contains(&member.node.0) {
         let reason = format!("the server ID must be between 1 and {FIRST_NODE_MAX}");
         return Err(check::invalid(format!("the first server's ID {}", member.node), reason));
     }
     if *level < FeatureLevel(1) || member.supports < *level {
-        let who = format!("server {}", member.name);
-        return Err(Rejection::TooOld { server: who, supports: member.supports, level: *level });
+        let server = format!("server {}", member.name);
+        return Err(Rejection::TooOld { server, supports: member.supports, level: *level });
     }
     check_server(&member.addresses, &member.sealing_recipient)?;
+
     match bootstrap.recovery.as_deref() {
         Some(list) if *level >= RECOVERY_RECIPIENTS => {
             check_recovery_recipients(&recovery_recipients(Some(list)).collect::<Vec<_>>())?;
         }
         recipient => check::text("recovery recipient", recipient.unwrap_or_default(), RECIPIENT_BYTES_MAX)?,
     }
+
     if let Some(certificate) = &member.certificate {
         check::der("the server certificate", &certificate.certificate, CERTIFICATE_BYTES_MAX)?;
     }
     if let Some(request) = &member.request {
         check::der("the CSR for a server certificate", &request.csr, REQUEST_BYTES_MAX)?;
     }
+
     check_root(change, server_root)?;
     check_server_roots_bytes([&server_root.certificate])?;
     let slots = [(member.node, member.sealing_recipient.clone())];

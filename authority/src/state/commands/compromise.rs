@@ -29,14 +29,18 @@ impl State {
             return Ok(Outcome::Done);
         }
         self.revocation.check_compromised_capacity()?;
+
         self.put_compromised(change, datacenter, node, reason);
         self.issuance.distrust_jwt_keys(change, datacenter, node);
+
         let former =
             self.roots.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
-        for root in Vec::from_iter(former.filter(|issuer| issuer.not_after >= change.ended_by).map(|it| it.root)) {
+        let unexpired = former.filter(|issuer| issuer.not_after >= change.ended_by);
+        for root in Vec::from_iter(unexpired.map(|issuer| issuer.root)) {
             self.roots.mark_root_revoked(change, &root);
         }
         self.roots.report_incomplete_histories(change, &self.cluster, Timestamp(u64::MAX));
+
         let cluster = self.cluster_of(datacenter).filter(|_| self.cluster.supports(EXPOSURE));
         if let Some(server) = cluster.map(|cluster| RevokedServer { cluster, node }) {
             self.revocation.record_revoked_server(change, server);
@@ -48,23 +52,27 @@ impl State {
     pub(super) fn merge_revoked_servers(
         &mut self,
         change: &mut ApplyContext,
-        all: &[RevokedServer],
+        servers: &[RevokedServer],
     ) -> Result<(), Rejection> {
-        check::at_most("revoked servers", all.len(), REVOKED_SERVERS_MAX)?;
-        for server in all.iter().rev() {
+        check::at_most("revoked servers", servers.len(), REVOKED_SERVERS_MAX)?;
+
+        for server in servers.iter().rev() {
             let own = self.cluster.identity().filter(|own| own.id == server.cluster).map(|own| &own.datacenter);
-            let other = self.federation.datacenters().find(|it| it.cluster == server.cluster).map(|it| &it.name);
+            let other =
+                self.federation.datacenters().find(|other| other.cluster == server.cluster).map(|other| &other.name);
             let Some(datacenter) = own.or(other).cloned() else { continue };
             if self.revocation.revoked_servers().contains(server)
                 || self.revocation.check_compromised_capacity().is_err()
             {
                 continue;
             }
+
             // A lost server that joined after the backup could decrypt the keys of the inherited roots.
             let is_unknown = self.cluster.is_own_datacenter(&datacenter) && self.cluster.member(server.node).is_none();
             if let Some(takeover) = self.recovery.takeover().filter(|_| is_unknown) {
                 self.cluster.record_lost_server(server.node, takeover.revision);
             }
+
             self.report_compromise(change, &datacenter, server.node, REVOKED_BEFORE_TAKEOVER)?;
         }
         Ok(())
@@ -139,6 +147,7 @@ impl State {
                 "the response to the compromise is not complete yet",
             ));
         }
+
         self.revocation.remove_compromised(change, datacenter, node);
         Ok(Outcome::Done)
     }

@@ -51,9 +51,8 @@ impl State {
     fn release_issuers(&mut self, change: &mut ApplyContext, issuers: &BTreeSet<KeyId>) {
         for id in issuers {
             let was_pending = self.revocation.end_wait_for_crl(id);
-            if let Some(new) =
-                self.issuance.issuer(id).filter(|it| was_pending && it.phase == IssuerPhase::Live).cloned()
-            {
+            let live = self.issuance.issuer(id).filter(|issuer| issuer.phase == IssuerPhase::Live);
+            if was_pending && let Some(new) = live.cloned() {
                 self.issuance
                     .retire_issuers(change, |old| (old.node, old.root) == (new.node, new.root) && old.id != new.id);
                 change.touch(WatchKey::Issuers);

@@ -40,10 +40,11 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         let member = self.federation.datacenter(name).filter(|_| self.cluster.supports(EXPOSURE));
         let removal = member.map(|member| self.describe_removal(name, Some(member.cluster)));
+
         self.remove_datacenter(change, name)?;
-        removal
-            .into_iter()
-            .for_each(|removal| self.revocation.push_removal(change, &self.cluster, &self.roots, removal));
+        if let Some(removal) = removal {
+            self.revocation.push_removal(change, &self.cluster, &self.roots, removal);
+        }
         Ok(Outcome::Done)
     }
 
@@ -56,11 +57,14 @@ impl State {
         removed: &RemovedDatacenter,
     ) -> Result<(), Rejection> {
         check_shared_removal(removed)?;
-        let is_member = self.federation.datacenter(&removed.name).is_some_and(|it| Some(it.cluster) == removed.cluster);
+
+        let is_member =
+            self.federation.datacenter(&removed.name).is_some_and(|member| Some(member.cluster) == removed.cluster);
         let is_own = self.cluster.identity().is_some_and(|own| Some(own.id) == removed.cluster);
         if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
             return Ok(());
         }
+
         let known = self.revocation.find_removal(removed);
         let is_new = known.is_none();
         let reason = match (&removed.decision, known.map(|own| &own.decision)) {
@@ -69,6 +73,7 @@ impl State {
             _ if is_member => return Ok(()),
             _ => None,
         };
+
         if is_new {
             self.revocation.push_removal(
                 change,
@@ -77,8 +82,13 @@ impl State {
                 RemovedDatacenter { created: change.revision(), ..removed.clone() },
             );
         }
-        let reason = reason.filter(|_| is_member || !is_new || self.roots.is_still_trusted(&self.cluster, removed));
-        reason.map_or(Ok(()), |reason| self.revoke_datacenter(change, &removed.name, is_member, reason).map(drop))
+
+        if let Some(reason) = reason
+            && (is_member || !is_new || self.roots.is_still_trusted(&self.cluster, removed))
+        {
+            self.revoke_datacenter(change, &removed.name, is_member, reason)?;
+        }
+        Ok(())
     }
 
     pub(super) fn revoke_datacenter(
@@ -90,22 +100,26 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the list of datacenters")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+
         if includes_member && self.federation.datacenter(name).is_some() {
             self.remove_and_record_datacenter(change, name)?;
         }
-        for removed in
-            self.revocation.decide_removal(change, &self.cluster, name, &RemovalDecision::Revoked(reason.to_owned()))?
-        {
+
+        let decision = RemovalDecision::Revoked(reason.to_owned());
+        for removed in self.revocation.decide_removal(change, &self.cluster, name, &decision)? {
             self.issuance.remove_jwt_keys(change, |key| key.datacenter == *name && key.created <= removed.created);
+
             // If the table is full, the other issuers are rejected once the leader has replaced their roots.
             let capacity = REVOKED_ISSUERS_MAX.saturating_sub(self.revocation.revoked_issuers().count());
             for issuer in self.accepted_issuers_of(&removed).into_iter().take(capacity) {
                 self.put_revoked_issuer(change, issuer, reason);
             }
+
             for root in removed.roots.iter().filter(|root| self.roots.mesh().find(root).is_none()).collect::<Vec<_>>() {
                 self.roots.mark_root_revoked(change, root);
             }
         }
+
         self.roots.report_incomplete_histories(change, &self.cluster, Timestamp(u64::MAX));
         Ok(Outcome::Done)
     }

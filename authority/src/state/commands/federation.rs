@@ -22,8 +22,11 @@ impl State {
         else {
             return self.admit_datacenter(change, admit);
         };
+
         let known = self.federation.datacenter(name).filter(|_| self.recovery.awaits_handback(name));
-        let is_replaced = known.is_some_and(|it| it.cluster == admit.facts.cluster && it.created < token.created);
+        let is_replaced =
+            known.is_some_and(|known| known.cluster == admit.facts.cluster && known.created < token.created);
+
         let mut admitted = self.clone();
         if is_replaced {
             admitted.federation.forget_datacenter(name);

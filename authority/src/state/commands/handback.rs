@@ -30,23 +30,26 @@ impl State {
         if !self.recovery.awaits_handback(name) {
             return Err(check::invalid(format!("the handback of `{name}`"), "the primary has not requested it"));
         }
+
         match part {
             HandbackPart::Ca { position, table, controls } => return self.merge_ca(change, *position, table, controls),
-            HandbackPart::CrossSignatures(all) => {
-                check::at_most("cross-signatures", all.len(), CROSS_SIGNATURES_MAX)?;
-                all.iter().for_each(|signature| self.roots.merge_cross_signature(&self.cluster, signature));
+            HandbackPart::CrossSignatures(signatures) => {
+                check::at_most("cross-signatures", signatures.len(), CROSS_SIGNATURES_MAX)?;
+                for signature in signatures {
+                    self.roots.merge_cross_signature(&self.cluster, signature);
+                }
                 change.touch(WatchKey::Roots(Ca::Mesh));
                 change.touch(WatchKey::RevokedIssuers);
             }
             HandbackPart::RemovedDatacenter(removed) => self.merge_removal(change, cluster, removed)?,
-            HandbackPart::RevokedServers(all) => self.merge_revoked_servers(change, all)?,
-            HandbackPart::Tombstones(all) => self.merge_tombstones(change, all)?,
+            HandbackPart::RevokedServers(servers) => self.merge_revoked_servers(change, servers)?,
+            HandbackPart::Tombstones(tombstones) => self.merge_tombstones(change, tombstones)?,
             HandbackPart::Issuers(issuers) => self.issuance.merge_issuers(change, &self.roots, name, issuers)?,
-            HandbackPart::RevokedIssuers(all) => {
-                self.revocation.check_replicated_revoked_issuers(all)?;
-                self.replicate_revoked_issuers(change, all);
+            HandbackPart::RevokedIssuers(issuers) => {
+                self.revocation.check_replicated_revoked_issuers(issuers)?;
+                self.replicate_revoked_issuers(change, issuers);
             }
-            HandbackPart::Revocations(all) => self.merge_revocations(change, all)?,
+            HandbackPart::Revocations(revocations) => self.merge_revocations(change, revocations)?,
             HandbackPart::Tokens { position, page, tokens } => {
                 if let Some(taken_over) = self.recovery.takeover_behind_tokens(*position) {
                     let lineage = self.recovery.lineage_of_copy(&self.cluster, &self.revocation, *position);
@@ -56,6 +59,7 @@ impl State {
             HandbackPart::Done(facts, servers) => {
                 let facts = DatacenterInfo { name: name.clone(), cluster: *cluster, ..DatacenterInfo::clone(facts) };
                 check_facts(&facts)?;
+
                 self.announce_servers_of(change, name, cluster, servers)?;
                 self.federation.announce_datacenter(change, &self.cluster, &facts)?;
                 self.recovery.complete_handback(change, name);
@@ -65,14 +69,17 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn merge_revocations(&mut self, change: &mut ApplyContext, all: &[Revocation]) -> Result<(), Rejection> {
-        let is_new = |it: &&Revocation| {
-            self.revocation.revoked_leaves().find_by_key(it.key()).is_none_or(|own| own.until < it.until)
+    fn merge_revocations(&mut self, change: &mut ApplyContext, revocations: &[Revocation]) -> Result<(), Rejection> {
+        let is_new = |received: &&Revocation| {
+            self.revocation.revoked_leaves().find_by_key(received.key()).is_none_or(|own| own.until < received.until)
         };
-        let new = Vec::from_iter(all.iter().filter(is_new).cloned());
+        let new = Vec::from_iter(revocations.iter().filter(is_new).cloned());
         self.revocation.check_replicated_revocations(&new)?;
+
         self.replicate_revocations(change, &new);
-        new.iter().for_each(|it| change.record_for_replication(Table::Revocations, it.key().0));
+        for revocation in &new {
+            change.record_for_replication(Table::Revocations, revocation.key().0);
+        }
         Ok(())
     }
 
@@ -84,22 +91,23 @@ impl State {
         table: &CaTable,
         controls: &EmergencyControls,
     ) -> Result<Outcome, Rejection> {
-        let Some(takeover) = self.recovery.takeover().cloned().filter(|it| position > it.position.ca) else {
+        let Some(takeover) = self.recovery.takeover().cloned().filter(|takeover| position > takeover.position.ca)
+        else {
             return Ok(Outcome::Done);
         };
         self.roots.check_handed_back_ca(table, controls)?;
+
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
-        let (mut merged, mut merging) = (self.clone(), change.clone());
+        let mut merged = self.clone();
+        let mut merging = change.clone();
         merged.recovery.advance_ca_position(position);
         if merged.roots.rotation().is_some_and(|rotation| rotation.id < takeover.revision) {
             merged.roots.cancel_rotation(&mut merging, &merged.cluster, &merged.issuance);
         }
-        merged.merge_roots(
-            &mut merging,
-            &takeover.roots,
-            table,
-            &self.recovery.lineage_of_copy(&self.cluster, &self.revocation, position),
-        )?;
+
+        let lineage = self.recovery.lineage_of_copy(&self.cluster, &self.revocation, position);
+        merged.merge_roots(&mut merging, &takeover.roots, table, &lineage)?;
+
         for tainted in &controls.tainted {
             if merged.roots.mesh().find(&tainted.root).is_some_and(|root| root.phase == RootPhase::Retired) {
                 merged.roots.put_tainted(&mut merging, &merged.cluster, tainted.clone());
@@ -108,6 +116,7 @@ impl State {
         if controls.is_halted {
             merged.cluster.set_halt(&mut merging, true);
         }
+
         if let Some(active) = table.roots.iter().find(|root| merged.roots.is_active(&root.material.id)) {
             // A newer active root restarts the rotation, which must not undo the operator's pause.
             let was_paused = self.roots.rotation().is_some_and(|rotation| rotation.is_paused);
@@ -120,7 +129,9 @@ impl State {
                 pauses,
             )?;
         }
-        (*self, *change) = (merged, merging);
+
+        *self = merged;
+        *change = merging;
         Ok(Outcome::Done)
     }
 
@@ -147,25 +158,31 @@ impl State {
             }
         };
         drop_missing(self, change);
+
         let was_activated = |root: &&Root| root.phase != RootPhase::Prepared;
         for root in table.roots.iter().filter(was_activated) {
-            let made = match self.roots.external_provider(&root.material.provider).is_some() {
-                true => NewRoot { sealed_key: None, ..root.material.clone() },
-                false => root.material.without_key(),
+            let material = if self.roots.external_provider(&root.material.provider).is_some() {
+                NewRoot { sealed_key: None, ..root.material.clone() }
+            } else {
+                root.material.without_key()
             };
             // A banned root or a full trust bundle must not block the revocations in the later parts.
-            if self.roots.check_not_banned(&self.cluster, &made).is_ok() && self.roots.mesh().roots.len() < ROOTS_MAX {
-                self.add_retired_root(change, &made)?;
+            if self.roots.check_not_banned(&self.cluster, &material).is_ok()
+                && self.roots.mesh().roots.len() < ROOTS_MAX
+            {
+                self.add_retired_root(change, &material)?;
                 self.roots.record_cross_signature(&self.cluster, root);
             }
         }
+
         let Some(active) = self.roots.mesh().active().cloned() else { return Ok(()) };
-        let theirs = table.roots.iter().find(|root| root.phase == RootPhase::Active);
-        let theirs = theirs
+        let secondary_active = table.roots.iter().find(|root| root.phase == RootPhase::Active);
+        let secondary_active = secondary_active
             .and_then(|root| self.roots.mesh().find(&root.material.id))
-            .filter(|it| self.roots.tainted(&it.material.id).is_none());
+            .filter(|root| self.roots.tainted(&root.material.id).is_none());
+
         // A root that this primary has activated since the takeover stays active, with a higher activation number.
-        match theirs.filter(|_| inherited.contains(&active.material.id)).cloned() {
+        match secondary_active.filter(|_| inherited.contains(&active.material.id)).cloned() {
             Some(root) if root.material.id != active.material.id => {
                 self.roots.cancel_rotation(change, &self.cluster, &self.issuance);
                 let activation = table.activation.max(self.roots.mesh().activation + 1);

@@ -100,6 +100,7 @@ impl State {
                 };
             }
         };
+
         self.access.track_import(key)
     }
 
@@ -124,6 +125,7 @@ impl State {
         if changes_immutable_field {
             self.delete_acl_object(change, &id)?;
         }
+
         self.release_imported_name(change, &annotated.object)?;
         self.put_annotated(change, self.access.acl_object_revision(&id).unwrap_or_default(), annotated).map(drop)
     }
@@ -136,6 +138,7 @@ impl State {
         };
         let renamed =
             |name: &str, id: Uuid| format!("{}replaced-{id}", name.strip_suffix(split(name).1).unwrap_or_default());
+
         if let AclObject::Policy(policy) = object
             && let Some(other) = self.access.acl().policy_by_name(&policy.name).cloned()
             && is_other_import(self, AclObjectId::Policy(other.id))
@@ -147,6 +150,7 @@ impl State {
                 &Policy { name: renamed(&other.name, other.id.0), ..Policy::clone(&other) },
             )?;
         }
+
         if let AclObject::Role(role) = object
             && let Some(other) = self.access.acl().role_by_name(&role.name).cloned()
             && is_other_import(self, AclObjectId::Role(other.id))
@@ -164,6 +168,7 @@ impl State {
 
     fn delete_acl_object(&mut self, change: &mut ApplyContext, id: &AclObjectId) -> Result<(), Rejection> {
         let Some(expected) = self.access.acl_object_revision(id) else { return Ok(()) };
+
         let deleted = match id {
             AclObjectId::Token(accessor) if accessor.is_reserved() => {
                 self.access.put_token(change, &self.cluster, expected, &Token::anonymous())

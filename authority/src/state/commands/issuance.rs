@@ -49,11 +49,13 @@ impl State {
         let what = || format!("the DNS name list of service `{service}`");
         self.cluster.require_primary("a service's DNS names")?;
         self.cluster.require_readers(&self.federation, SERVICE_NAMES)?;
+
         let former = self.issuance.named_services().for_service(service).cloned();
-        let has = former.as_ref().map(|former| &former.names);
-        if has == Some(names) || (has.is_none() && names.is_empty()) {
+        let current = former.as_ref().map(|former| &former.names);
+        if current == Some(names) || (current.is_none() && names.is_empty()) {
             return Ok(Outcome::Done);
         }
+
         let found = former.as_ref().filter(|former| !former.names.is_empty());
         check::unchanged(what(), expected, found.map_or_else(Revision::default, |found| found.modified))?;
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
@@ -62,11 +64,14 @@ impl State {
         if former.is_none() {
             change.check_not_recreated(&what(), ServiceNamesKey::new(service).0)?;
         }
+
         self.issuance.check_name_list(&self.cluster, &self.federation, service, names)?;
         if !names.is_empty() {
             self.access.check_namespace(service.namespace())?;
         }
-        let new: Vec<&LeafName> = names.iter().filter(|name| !has.is_some_and(|has| has.contains(*name))).collect();
+
+        let new: Vec<&LeafName> =
+            names.iter().filter(|name| !current.is_some_and(|current| current.contains(*name))).collect();
         for name in &new {
             self.issuance.check_new_name(change, service, name, takes_over)?;
         }

@@ -64,6 +64,7 @@ impl State {
         if self.cluster.removed_member(node).is_some() {
             return Ok(Outcome::Done);
         }
+
         let member = self.cluster.require_member(node)?;
         check::unchanged(format!("server {}", member.name), expected, member.modified)?;
         if !member.is_leaving {
@@ -72,6 +73,7 @@ impl State {
                 "the server is not marked as leaving, because its removal has not been requested",
             ));
         }
+
         let member = member.clone();
         self.drop_member(change, &member);
         Ok(Outcome::Done)

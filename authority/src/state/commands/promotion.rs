@@ -20,6 +20,7 @@ impl State {
         if self.cluster.primary().is_none() {
             return Err(refused("this datacenter is already the primary"));
         }
+
         let pending = self.roots.pending_activation().and_then(|pending| self.roots.mesh().find(&pending.root));
         pending
             .or(self.roots.mesh().active())
@@ -41,6 +42,7 @@ impl State {
             check_sealed_key(sealed)?;
             self.cluster.check_recipients(sealed)?;
         }
+
         let former = self.cluster.primary().and_then(|name| self.federation.datacenter(name)).cloned();
         let former = former.ok_or_else(|| check::not_found("the primary datacenter"))?;
 

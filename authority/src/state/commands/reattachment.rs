@@ -20,7 +20,7 @@ pub(in crate::state) struct Reattachment<'a> {
 impl State {
     /// Rejects a reattachment of a primary, unless it was promoted or superseded.
     pub fn check_may_reattach(&self) -> Result<(), Rejection> {
-        let was_promoted = self.recovery.takeovers().any(|it| matches!(it.lost, LostServers::Primary(..)));
+        let was_promoted = self.recovery.takeovers().any(|takeover| matches!(takeover.lost, LostServers::Primary(..)));
         if self.cluster.primary().is_some() || was_promoted || self.cluster.superseded_by().is_some() {
             return Ok(());
         }

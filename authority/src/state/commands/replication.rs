@@ -29,13 +29,13 @@ impl State {
     pub(super) fn replicate_from_primary(
         &mut self,
         change: &mut ApplyContext,
-        followed: &ReplicationUpdate,
+        update: &ReplicationUpdate,
     ) -> Result<Outcome, Rejection> {
-        let ReplicationUpdate { table, change: heard, .. } = followed;
-        self.federation.check_next_update(&self.cluster, followed)?;
-        self.check_replicated_change(*table, heard)?;
+        let ReplicationUpdate { table, change: received, .. } = update;
+        self.federation.check_next_update(&self.cluster, update)?;
+        self.check_replicated_change(*table, received)?;
 
-        match heard {
+        match received {
             federation::Change::Nothing => {}
             federation::Change::Ca(ca) => self.replicate_ca(change, ca),
             federation::Change::CaAndSwitches(ca, controls) => {
@@ -63,7 +63,7 @@ impl State {
             | federation::Change::PoliciesAndNames { page, put, roles, keys, bundles, deleted, .. } => {
                 self.access.replicate_policies(change, page.as_ref(), put, deleted);
                 self.replicate_roles(change, page.as_ref(), roles, deleted)?;
-                self.issuance.replicate_names(change, page.as_ref(), &heard.assigned_names(), deleted);
+                self.issuance.replicate_names(change, page.as_ref(), &received.assigned_names(), deleted);
                 self.replicate_trust(change, page.as_ref(), (keys, bundles), deleted);
             }
             federation::Change::Tokens { page, put, deleted } => {
@@ -77,11 +77,11 @@ impl State {
                 self.replicate_revocations(change, put);
                 change.add_tombstones(tombstones.iter().cloned());
             }
-            federation::Change::RevokedIssuers(all) => self.replicate_revoked_issuers(change, all),
-            federation::Change::Withdrawals(all) => self.replicate_withdrawals(change, all),
+            federation::Change::RevokedIssuers(issuers) => self.replicate_revoked_issuers(change, issuers),
+            federation::Change::Withdrawals(withdrawals) => self.replicate_withdrawals(change, withdrawals),
         }
 
-        self.federation.advance_cursor(change, followed);
+        self.federation.advance_cursor(change, update);
         if *table == Table::Tokens {
             self.recovery.complete_reattachment();
         }
@@ -89,8 +89,8 @@ impl State {
     }
 
     /// Validates a replicated change completely before any state is modified.
-    fn check_replicated_change(&self, table: Table, heard: &federation::Change) -> Result<(), Rejection> {
-        match (heard, table) {
+    fn check_replicated_change(&self, table: Table, received: &federation::Change) -> Result<(), Rejection> {
+        match (received, table) {
             (federation::Change::Nothing, _) => Ok(()),
             (federation::Change::Ca(ca), Table::Ca) => self.roots.check_ca(&self.cluster, ca),
             (federation::Change::CaAndSwitches(ca, controls), Table::Ca) => self.check_ca_table(ca, controls),
@@ -129,10 +129,12 @@ impl State {
                 federation::Change::Revocations { put, .. } | federation::Change::RevocationsAndTombstones { put, .. },
                 Table::Revocations,
             ) => self.revocation.check_replicated_revocations(put),
-            (federation::Change::RevokedIssuers(all), Table::RevokedIssuers) => {
-                self.revocation.check_replicated_revoked_issuers(all)
+            (federation::Change::RevokedIssuers(issuers), Table::RevokedIssuers) => {
+                self.revocation.check_replicated_revoked_issuers(issuers)
             }
-            (federation::Change::Withdrawals(all), Table::RevokedIssuers) => self.revocation.check_withdrawals(all),
+            (federation::Change::Withdrawals(withdrawals), Table::RevokedIssuers) => {
+                self.revocation.check_withdrawals(withdrawals)
+            }
             _ => Err(check::invalid(
                 format!("the replicated change for table `{table}`"),
                 "the change belongs to another table",
@@ -231,6 +233,7 @@ impl State {
             self.federation.federated_bundles_by_key().len() + bundles.len(),
             2 * BUNDLES_MAX,
         )?;
+
         keys.iter().try_for_each(|key| check::der("a public key", &key.public_key.spki, PUBLIC_KEY_BYTES_MAX))?;
         bundles.iter().try_for_each(|bundle| check_bundle(bundle, self.federation.bundle_limits(&self.cluster).0))
     }
@@ -246,8 +249,10 @@ impl State {
     ) {
         // The primary's tombstones arrive on another stream, which may lag.
         let tombstone_of = |PolicyId(key): &PolicyId| {
-            let of_key = self.issuance.jwt_keys_by_key().get(key).map(|it| Tombstone::from(&**it));
-            of_key.or_else(|| self.federation.federated_bundles_by_key().get(key).map(|it| Tombstone::from(&**it)))
+            let of_key = self.issuance.jwt_keys_by_key().get(key).map(|jwt_key| Tombstone::from(&**jwt_key));
+            of_key.or_else(|| {
+                self.federation.federated_bundles_by_key().get(key).map(|bundle| Tombstone::from(&**bundle))
+            })
         };
         change.add_tombstones(deleted.iter().filter_map(tombstone_of));
 
@@ -255,15 +260,22 @@ impl State {
         self.federation.replicate_federated_bundles(change, page, bundles, deleted);
     }
 
-    fn replicate_withdrawals(&mut self, change: &mut ApplyContext, all: &Withdrawals) {
-        all.cross_signatures.iter().for_each(|signature| self.roots.merge_cross_signature(&self.cluster, signature));
-        self.replicate_revoked_issuers(change, &all.issuers);
-        self.revocation.replicate_removals(change, &all.datacenters);
-        self.revocation.replicate_issuer_certificates(change, &self.cluster, &self.roots, &all.issuer_certificates);
-        self.revocation.replicate_revoked_servers(change, &all.servers);
+    fn replicate_withdrawals(&mut self, change: &mut ApplyContext, withdrawals: &Withdrawals) {
+        for signature in &withdrawals.cross_signatures {
+            self.roots.merge_cross_signature(&self.cluster, signature);
+        }
+        self.replicate_revoked_issuers(change, &withdrawals.issuers);
+        self.revocation.replicate_removals(change, &withdrawals.datacenters);
+        self.revocation.replicate_issuer_certificates(
+            change,
+            &self.cluster,
+            &self.roots,
+            &withdrawals.issuer_certificates,
+        );
+        self.revocation.replicate_revoked_servers(change, &withdrawals.servers);
 
         let Some(own) = self.cluster.identity().cloned() else { return };
-        for server in all.servers.iter().filter(|server| server.cluster == own.id) {
+        for server in withdrawals.servers.iter().filter(|server| server.cluster == own.id) {
             if self.cluster.member(server.node).is_some() || had_server_root(self, server.node) {
                 self.put_compromised(change, &own.datacenter, server.node, "revoked in the primary datacenter");
             }

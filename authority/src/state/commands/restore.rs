@@ -36,13 +36,21 @@ impl State {
         let is_written = self.restorable_tables().iter().any(|table| change.has_touched(table));
         let found = if is_written { change.revision() } else { self.restorable_revision() };
         check::unchanged("the data to restore", expected, found)?;
+
         // The changes are applied to copies, so that a rejected change discards the earlier ones.
-        let (mut restored, mut restoring) = (self.clone(), change.clone());
+        let mut restored = self.clone();
+        let mut restoring = change.clone();
         let staged = restored.recovery.take_staged_restore();
         let changes = || staged.values().flat_map(|staged| &staged.chunk.changes);
-        changes().for_each(|next| restored.access.release_name(next));
-        changes().try_for_each(|next| restored.apply_restore_change(&mut restoring, next))?;
-        (*self, *change) = (restored, restoring);
+        for next in changes() {
+            restored.access.release_name(next);
+        }
+        for next in changes() {
+            restored.apply_restore_change(&mut restoring, next)?;
+        }
+
+        *self = restored;
+        *change = restoring;
         Ok(Outcome::Done)
     }
 

@@ -26,6 +26,7 @@ impl State {
         if self.revocation.revoked_issuers().find(issuer).is_some() {
             return Ok(Outcome::Done);
         }
+
         let found = self.trusted_issuers().into_iter().find(|found| found.id == *issuer);
         let found = found.ok_or_else(|| check::not_found(format!("issuer {issuer}")))?;
         if !is_forced {
@@ -33,13 +34,20 @@ impl State {
                 .check_issuer_unused(issuer, self.issuance.remote_issuer(issuer).map(|remote| &remote.datacenter))?;
         }
         check::has_capacity("revoked issuers", self.revocation.revoked_issuers().count(), REVOKED_ISSUERS_MAX)?;
+
         self.put_revoked_issuer(change, &found, reason);
         Ok(Outcome::Done)
     }
 
     pub(super) fn put_revoked_issuer(&mut self, change: &mut ApplyContext, issuer: &IssuerSummary, reason: &str) {
-        let (root, until, reason) = (issuer.root, issuer.not_after, reason.to_owned());
-        self.put_revoked(change, RevokedIssuer { issuer: issuer.id, root, until, reason, revoked_at: change.now });
+        let revoked = RevokedIssuer {
+            issuer: issuer.id,
+            root: issuer.root,
+            until: issuer.not_after,
+            reason: reason.to_owned(),
+            revoked_at: change.now,
+        };
+        self.put_revoked(change, revoked);
     }
 
     fn put_revoked(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {
@@ -47,6 +55,7 @@ impl State {
         if self.cluster.primary().is_some() && self.issuance.issuer(&revoked.issuer).is_some() {
             self.cluster.retire_join_secret(change, Retirement::Compromised);
         }
+
         self.issuance.retire_issuer(change, &revoked.issuer);
         if self.cluster.primary().is_none() && self.roots.mesh().find(&revoked.root).is_none() {
             self.roots.mark_root_revoked(change, &revoked.root);
@@ -56,15 +65,17 @@ impl State {
 
     /// Adds replicated issuer revocations. A revocation is never undone: one that the primary no longer lists has
     /// expired there and will expire here too.
-    pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, all: &[RevokedIssuer]) {
-        for heard in all {
-            let is_over = heard.until < change.ended_by;
-            if !is_over && self.revocation.revoked_issuers().find(&heard.issuer).map(|known| &**known) != Some(heard) {
-                self.put_revoked(change, heard.clone());
+    pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, issuers: &[RevokedIssuer]) {
+        for received in issuers {
+            let has_expired = received.until < change.ended_by;
+            if !has_expired
+                && self.revocation.revoked_issuers().find(&received.issuer).map(|known| &**known) != Some(received)
+            {
+                self.put_revoked(change, received.clone());
             }
         }
 
-        self.revocation.remove_orphaned_revoked_issuers(change, &self.cluster, &self.roots, all);
+        self.revocation.remove_orphaned_revoked_issuers(change, &self.cluster, &self.roots, issuers);
     }
 
     pub(super) fn revoke_leaf(

@@ -26,6 +26,7 @@ impl State {
             let reason = "certificates or datacenters still depend on it; see `carrack ca status`".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
+
         self.drop_root(change, id);
         Ok(Outcome::Done)
     }
@@ -77,11 +78,13 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the mesh CA's roots")?;
         check::text("the reason for tainting a root", reason, REASON_BYTES_MAX)?;
+
         let root = self.roots.require_root(Ca::Mesh, id)?;
         let is_compromised = self.is_root_compromised(&root);
         if self.roots.tainted(id).is_some_and(|tainted| tainted.is_compromised || !is_compromised) {
             return Ok(Outcome::Done);
         }
+
         if root.phase != RootPhase::Retired {
             let reason =
                 "only a retired root can be tainted, because its certificates must be renewed under another root; \
@@ -90,6 +93,7 @@ impl State {
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
         self.recovery.check_not_needed_by_handback(&self.roots, &root)?;
+
         let tainted_at = change.now;
         self.roots.put_tainted(
             change,
@@ -111,6 +115,7 @@ impl State {
     ) -> Result<Outcome, Rejection> {
         self.cluster.require_primary("the mesh CA's roots")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+
         // A root that has been pruned may still be trusted through its signer.
         let is_pruned = self.cluster.supports(EXPOSURE)
             && self.roots.mesh().find(id).is_none()
@@ -118,6 +123,7 @@ impl State {
         if !is_pruned {
             self.check_may_revoke(&*self.roots.require_root(Ca::Mesh, id)?, is_forced)?;
         }
+
         let is_signer = |root: &&Arc<Root>| {
             let is_removable = self.cluster.supports(EXPOSURE) && self.check_may_revoke(root, true).is_ok();
             is_forced
@@ -126,14 +132,12 @@ impl State {
                 && self.roots.trusted_through(&self.cluster, &root.material.id).contains(id)
         };
         let signers = Vec::from_iter(self.roots.mesh().roots.values().filter(is_signer).map(|root| root.material.id));
+
         for id in std::iter::once(id).chain(&signers) {
             self.roots.ban_root_key(change, &self.cluster, id);
             self.roots.mark_root_revoked(change, id);
-            self.roots.report_incomplete_histories(
-                change,
-                &self.cluster,
-                self.roots.mesh().find(id).map_or(change.now, |it| it.material.not_before),
-            );
+            let valid_from = self.roots.mesh().find(id).map_or(change.now, |root| root.material.not_before);
+            self.roots.report_incomplete_histories(change, &self.cluster, valid_from);
             self.drop_root(change, id);
         }
         Ok(Outcome::Done)
@@ -145,9 +149,10 @@ impl State {
                 RootPhase::Active => "the root still issues certificates; run `carrack ca rotate` first",
                 _ => "a rotation to this root is in progress; `carrack ca status` shows how to roll the rotation back",
             };
-            let (root, phase) = (root.material.id, root.phase.as_str().into());
-            return Err(Rejection::WrongPhase { root, phase, reason: reason.into() });
+            let phase = root.phase.as_str().into();
+            return Err(Rejection::WrongPhase { root: root.material.id, phase, reason: reason.into() });
         }
+
         self.recovery.check_not_needed_by_handback(&self.roots, root)?;
         if is_forced { Ok(()) } else { self.check_drained(root) }
     }

@@ -31,9 +31,14 @@ impl State {
     }
 
     /// Records the tombstones that a secondary hands back, and withdraws the subject of each new one.
-    pub(super) fn merge_tombstones(&mut self, change: &mut ApplyContext, all: &[Tombstone]) -> Result<(), Rejection> {
-        check::at_most("tombstones in one message", all.len(), TOMBSTONES_PER_BATCH_MAX)?;
-        for tombstone in all {
+    pub(super) fn merge_tombstones(
+        &mut self,
+        change: &mut ApplyContext,
+        tombstones: &[Tombstone],
+    ) -> Result<(), Rejection> {
+        check::at_most("tombstones in one message", tombstones.len(), TOMBSTONES_PER_BATCH_MAX)?;
+
+        for tombstone in tombstones {
             if self.put_tombstone(change, tombstone.clone()) {
                 self.withdraw(change, tombstone)?;
                 // The withdrawal can produce a tombstone that also follows in this batch.
@@ -46,19 +51,16 @@ impl State {
     fn withdraw(&mut self, change: &mut ApplyContext, tombstone: &Tombstone) -> Result<(), Rejection> {
         match &tombstone.subject {
             Withdrawn::Token { accessor, .. } => {
-                let token = self.access.acl().token(*accessor, Timestamp::EPOCH).filter(|it| !it.is_local);
-                let is_same = token.is_some_and(|it| Tombstone::from(&**it).subject == tombstone.subject);
+                let token = self.access.acl().token(*accessor, Timestamp::EPOCH).filter(|token| !token.is_local);
+                let is_same = token.is_some_and(|token| Tombstone::from(&**token).subject == tombstone.subject);
                 if is_same && !accessor.is_reserved() {
                     self.access.delete_token(change, &self.cluster, *accessor)?;
                 }
             }
             Withdrawn::JwtKey(id) => self.issuance.remove_jwt_keys(change, |key| key.public_key.id == *id),
-            Withdrawn::Partner { trust_domain, received_at: came_at } => {
-                if self
-                    .federation
-                    .federated_bundle(trust_domain)
-                    .is_some_and(|it| !self.recovery.was_added_again(it, *came_at))
-                {
+            Withdrawn::Partner { trust_domain, received_at } => {
+                let bundle = self.federation.federated_bundle(trust_domain);
+                if bundle.is_some_and(|bundle| !self.recovery.was_added_again(bundle, *received_at)) {
                     self.federation.delete_federated_bundle(change, &self.cluster, trust_domain)?;
                 }
             }

@@ -40,6 +40,7 @@ impl FederationState {
                 Err(Rejection::AlreadyExists { what: "a federation token with this secret".into() })
             };
         }
+
         let unused = self.federation_tokens.values().filter(|token| token.consumed.is_none()).count();
         check::has_capacity("unused federation tokens", unused, FEDERATION_TOKENS_MAX)?;
         if token.expires_at <= change.now || token.expires_at > change.now.plus(FEDERATION_TOKEN_TTL_MAX) {
@@ -50,9 +51,11 @@ impl FederationState {
         if !recovery.awaits_handback(&token.datacenter) {
             self.check_free_name(cluster, &token.datacenter)?;
         }
+
         self.evict_used_federation_token();
         let mut token = token.clone();
-        (token.consumed, token.created) = (None, change.revision());
+        token.consumed = None;
+        token.created = change.revision();
         self.federation_tokens.insert(token.secret, token);
         change.touch(WatchKey::FederationTokens);
         Ok(Outcome::Done)
@@ -64,6 +67,7 @@ impl FederationState {
         if self.federation_tokens.len() < 2 * FEDERATION_TOKENS_MAX {
             return;
         }
+
         let used = self.federation_tokens.values().filter(|token| token.consumed.is_some());
         if let Some(first) = used.min_by_key(|token| (token.expires_at, token.secret)).map(|token| token.secret) {
             self.federation_tokens.remove(&first);
@@ -85,14 +89,17 @@ impl FederationState {
         admit: &AdmitDatacenter,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("a datacenter")?;
+
         let refused = |reason: String| Rejection::FederationTokenRefused { reason };
         let facts = &admit.facts;
         let token = self.federation_tokens.get(&admit.secret).filter(|token| token.expires_at >= change.now);
         let token = token.ok_or_else(|| refused("the token is unknown or has expired".into()))?;
         if token.datacenter != facts.name {
-            let (wanted, found) = (&token.datacenter, &facts.name);
-            return Err(refused(format!("the token was created for datacenter `{wanted}`, not for `{found}`")));
+            let reason =
+                format!("the token was created for datacenter `{}`, not for `{}`", token.datacenter, facts.name);
+            return Err(refused(reason));
         }
+
         match token.consumed {
             Some(cluster_id) if cluster_id == facts.cluster && !cluster.supports(PERMISSIONS) => {
                 return self.announce_datacenter(change, cluster, facts);
@@ -102,13 +109,16 @@ impl FederationState {
             Some(_) => return Err(refused("the token was already used by another cluster".into())),
             None => {}
         }
+
         check_facts(facts)?;
         check::has_capacity("datacenters", self.datacenters.len(), DATACENTERS_MAX)?;
         self.check_free_name(cluster, &facts.name)?;
         self.check_free_cluster(cluster, &facts.cluster)?;
+
         let mut token = token.clone();
         token.consumed = Some(facts.cluster);
         self.federation_tokens.insert(admit.secret, token);
+
         let datacenter = Datacenter {
             name: facts.name.clone(),
             cluster: facts.cluster,

@@ -44,6 +44,7 @@ impl FederationState {
     ) -> Result<Outcome, Rejection> {
         let what = || format!("the bundle of the trust domain `{}`", bundle.trust_domain);
         cluster.require_primary("a bundle of another trust domain")?;
+
         let former = self.federated_bundle(&bundle.trust_domain).cloned();
         let mut bundle = bundle.clone();
         bundle.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -52,6 +53,7 @@ impl FederationState {
         if former.as_deref() == Some(&bundle) {
             return Ok(Outcome::Done);
         }
+
         check::unchanged(what(), expected, bundle.modified)?;
         if former.as_ref().is_some_and(|former| former.modified == change.revision()) {
             return Err(change.same_entry_conflict(what()));
@@ -66,6 +68,7 @@ impl FederationState {
             change.check_not_recreated(&what(), bundle.key())?;
             check::has_capacity("bundles of other trust domains", self.federated_bundles.len(), BUNDLES_MAX)?;
         }
+
         let (bytes_max, total_max) = self.bundle_limits(cluster);
         check_bundle(&bundle, bytes_max)?;
         // A secondary below feature level 3 would stop replicating at such a record.
@@ -75,6 +78,7 @@ impl FederationState {
         let others = self.federated_bundles().filter(|other| other.trust_domain != bundle.trust_domain);
         let bytes = others.map(|other| other.document.len()).sum::<usize>() + bundle.document.len();
         check::at_most("bytes in the bundles of other trust domains", bytes, total_max)?;
+
         if former.is_none_or(|former| former.document != bundle.document) {
             bundle.received_at = change.now;
         }
@@ -101,10 +105,11 @@ impl FederationState {
         trust_domain: &TrustDomain,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("a bundle of another trust domain")?;
+
         let key = FederatedBundle::key_of(trust_domain);
-        if let Some(gone) = self.federated_bundles.remove(&key) {
-            change.note_deletion(key, gone.modified);
-            change.add_tombstone((&*gone).into());
+        if let Some(deleted) = self.federated_bundles.remove(&key) {
+            change.note_deletion(key, deleted.modified);
+            change.add_tombstone((&*deleted).into());
             change.record_for_replication(Table::Policies, key);
             change.touch(WatchKey::FederatedBundles);
         }
@@ -126,6 +131,7 @@ impl FederationState {
 
 pub(in crate::state) fn check_bundle(bundle: &FederatedBundle, bytes_max: usize) -> Result<(), Rejection> {
     check::text("the bundle", &bundle.document, bytes_max)?;
+
     let Some(endpoint) = &bundle.endpoint else { return Ok(()) };
     check::text("the bundle endpoint URL", &endpoint.url, URL_BYTES_MAX)?;
     match &endpoint.profile {

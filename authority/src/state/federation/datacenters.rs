@@ -46,12 +46,13 @@ impl FederationState {
 
     /// Returns whether the lost servers are a former primary that is a member of the federation again.
     pub fn has_rejoined(&self, lost: &LostServers) -> bool {
-        matches!(lost, LostServers::Primary(name, cluster) if self.datacenter(name).is_some_and(|it| it.cluster == *cluster))
+        let LostServers::Primary(name, cluster) = lost else { return false };
+        self.datacenter(name).is_some_and(|member| member.cluster == *cluster)
     }
 
     pub(in crate::state) fn add_primary(&mut self, change: &mut ApplyContext, primary: &Datacenter) {
-        let (created, modified, joined_at) = (change.revision(), change.revision(), change.now);
-        let primary = Datacenter { created, modified, joined_at, ..primary.clone() };
+        let revision = change.revision();
+        let primary = Datacenter { created: revision, modified: revision, joined_at: change.now, ..primary.clone() };
         self.datacenters.insert(primary.name.clone(), Arc::new(primary));
         change.touch(WatchKey::Datacenters);
     }
@@ -67,6 +68,7 @@ impl FederationState {
         if found.server_roots == facts.server_roots && found.wan_addresses == facts.wan_addresses {
             return Ok(Outcome::Done);
         }
+
         let mut datacenter = Datacenter::clone(&found);
         datacenter.server_roots = facts.server_roots.clone();
         datacenter.wan_addresses = facts.wan_addresses.clone();
@@ -85,12 +87,14 @@ impl FederationState {
         cluster_id: &Uuid,
     ) -> Result<Arc<Datacenter>, Rejection> {
         cluster.require_primary("a datacenter")?;
+
         let found = self.datacenters.get(name).cloned();
         let found =
             found.ok_or_else(|| check::not_found(format!("the datacenter `{}`", Redacted::new(name.as_str()))))?;
         if found.cluster == *cluster_id {
             return Ok(found);
         }
+
         let what = format!("the datacenter `{name}` with cluster ID {cluster_id}");
         Err(check::invalid(what, "the datacenter name is registered with a different cluster ID"))
     }
@@ -106,19 +110,23 @@ impl FederationState {
     ) -> Result<Option<KnownServers>, Rejection> {
         self.announcing_datacenter(cluster, name, cluster_id)?;
         check_servers(name, servers)?;
+
         let found = self.servers_of.get(name);
-        let is_recovered = cluster.supports(TAKEOVER) && found.is_some_and(|it| servers.is_recovery_of(it, change.now));
-        if let Some(found) =
-            found.filter(|found| servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX))
+        let is_recovered =
+            cluster.supports(TAKEOVER) && found.is_some_and(|found| servers.is_recovery_of(found, change.now));
+        if let Some(found) = found
+            && servers.next.0 > found.next.0.saturating_add(NEW_SERVERS_PER_REPORT_MAX)
             && !is_recovered
         {
-            let (known, told) = (found.next, servers.next);
+            let known = found.next;
+            let next = servers.next;
             let reason = format!(
-                "the next server ID to assign, {told}, is too far above the previously reported {known}; at most \
+                "the next server ID to assign, {next}, is too far above the previously reported {known}; at most \
                  {NEW_SERVERS_PER_REPORT_MAX} servers can join between two reports"
             );
             return Err(check::invalid(format!("the server list reported by datacenter `{name}`"), reason));
         }
+
         let servers = found.map_or_else(|| servers.clone(), |found| found.merged_with(servers));
         if found == Some(&servers) {
             return Ok(None);
@@ -165,7 +173,7 @@ pub(in crate::state) fn check_facts(facts: &DatacenterInfo) -> Result<(), Reject
 /// Validates the server list that a datacenter reports.
 pub(in crate::state) fn check_servers(datacenter: &Name, servers: &KnownServers) -> Result<(), Rejection> {
     let what = || format!("the server list reported by datacenter `{datacenter}`");
-    servers.validation_error().map_or(Ok(()), |fault| Err(check::invalid(what(), fault)))
+    servers.validation_error().map_or(Ok(()), |error| Err(check::invalid(what(), error)))
 }
 
 /// Validates the server CA roots that authenticate a datacenter's servers, and the WAN addresses of those servers.
@@ -178,6 +186,7 @@ pub(super) fn check_roots_and_addresses(server_roots: &[Der], wan_addresses: &[S
         check::der("a server CA root", root, CERTIFICATE_BYTES_MAX)?;
     }
     check_server_roots_bytes(server_roots)?;
+
     check::at_most("WAN addresses of a datacenter", wan_addresses.len(), WAN_ADDRESSES_MAX)?;
     wan_addresses.iter().try_for_each(|address| check::text("WAN address", address, ADDRESS_BYTES_MAX))
 }

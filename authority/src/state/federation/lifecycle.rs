@@ -22,7 +22,7 @@ impl FederationState {
             forbidden_promotions: _,
             replaced_server_cas: _,
             // Replication resumes from the backup.
-            followed: _,
+            replication_progress: _,
         } = self;
 
         // These may have been used since the backup.
@@ -31,7 +31,7 @@ impl FederationState {
 
     pub(in crate::state) fn on_promote(&mut self) {
         let Self {
-            followed,
+            replication_progress,
             // The replicas become the originals. The promotion then removes the former primary.
             datacenters: _,
             servers_of: _,
@@ -42,7 +42,7 @@ impl FederationState {
             federation_tokens: _,
         } = self;
 
-        followed.clear();
+        replication_progress.clear();
     }
 
     pub(in crate::state) fn on_reattach(&mut self, change: &mut ApplyContext, reattachment: &Reattachment) {
@@ -50,7 +50,7 @@ impl FederationState {
             datacenters,
             servers_of,
             federation_tokens,
-            followed,
+            replication_progress,
             replaced_server_cas,
             // The full resync replaces these.
             forbidden_promotions: _,
@@ -61,10 +61,11 @@ impl FederationState {
             federation_tokens.clear();
         }
 
-        for (table, progress) in followed.clone() {
+        for (table, progress) in replication_progress.clone() {
             // The staleness limits keep counting from the last contact with the former primary.
             let last_sync = if table == Table::Datacenters { Timestamp::EPOCH } else { progress.last_contact };
-            followed.insert(table, ReplicationProgress { cursor: Cursor::default(), last_contact: last_sync });
+            replication_progress
+                .insert(table, ReplicationProgress { cursor: Cursor::default(), last_contact: last_sync });
         }
         change.touch(WatchKey::Replication);
 
@@ -84,7 +85,7 @@ impl FederationState {
             // A used token cannot admit the datacenter again. An unused one may be meant for its replacement.
             federation_tokens: _,
             // These do not refer to a secondary.
-            followed: _,
+            replication_progress: _,
             federated_bundles: _,
         } = self;
 
@@ -102,7 +103,7 @@ impl FederationState {
             datacenters: _,
             servers_of: _,
             federation_tokens: _,
-            followed: _,
+            replication_progress: _,
             federated_bundles: _,
         } = self;
     }

@@ -13,13 +13,14 @@ use crate::{
 impl FederationState {
     /// Returns a secondary's replication progress for one of the primary's tables.
     pub fn replication_progress(&self, table: Table) -> ReplicationProgress {
-        self.followed.get(&table).copied().unwrap_or_default()
+        self.replication_progress.get(&table).copied().unwrap_or_default()
     }
 
     fn check_primary_cluster(&self, cluster: &ClusterState, cluster_id: &Uuid) -> Result<(), Rejection> {
         let Some(name) = cluster.primary() else {
             return Err(check::invalid("the replicated data", "this datacenter is the primary"));
         };
+
         match self.datacenters.get(name) {
             Some(primary) if primary.cluster == *cluster_id => Ok(()),
             _ => Err(check::invalid(
@@ -31,16 +32,16 @@ impl FederationState {
 
     /// Limits the time of each table's last synchronization to `now`.
     pub(in crate::state) fn clamp_sync_times(&mut self, now: Timestamp) {
-        for (table, progress) in self.followed.clone() {
-            self.followed
+        for (table, progress) in self.replication_progress.clone() {
+            self.replication_progress
                 .insert(table, ReplicationProgress { last_contact: progress.last_contact.min(now), ..progress });
         }
     }
 
     /// Resets the replication cursors, which forces a full resync.
     pub(in crate::state) fn restart_replication(&mut self) {
-        for (table, progress) in self.followed.clone() {
-            self.followed.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
+        for (table, progress) in self.replication_progress.clone() {
+            self.replication_progress.insert(table, ReplicationProgress { cursor: Cursor::default(), ..progress });
         }
     }
 
@@ -72,7 +73,8 @@ impl FederationState {
         // Only a complete update counts as being in sync. After a partial one, the remainder may still delete a token.
         let last_sync = if update.is_all { change.now } else { self.replication_progress(update.table).last_contact };
 
-        self.followed.insert(update.table, ReplicationProgress { cursor: update.to, last_contact: last_sync });
+        self.replication_progress
+            .insert(update.table, ReplicationProgress { cursor: update.to, last_contact: last_sync });
         change.touch(WatchKey::Replication);
     }
 }

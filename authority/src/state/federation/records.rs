@@ -23,7 +23,7 @@ impl FederationState {
             datacenters,
             servers_of,
             federation_tokens,
-            followed,
+            replication_progress,
             federated_bundles,
             forbidden_promotions,
             replaced_server_cas,
@@ -37,7 +37,7 @@ impl FederationState {
         sections.add(Section::FederationTokens, federation_tokens.values().cloned().map(StateRecord::FederationToken));
         sections.add(
             Section::ReplicationProgress,
-            followed.iter().map(|(table, progress)| StateRecord::ReplicationProgress(*table, *progress)),
+            replication_progress.iter().map(|(table, progress)| StateRecord::ReplicationProgress(*table, *progress)),
         );
         sections.add(Section::FederatedBundles, federated_bundles.values().cloned().map(StateRecord::FederatedBundle));
         sections.add(
@@ -55,7 +55,7 @@ impl FederationState {
                 ensure_unique("a federation token", self.federation_tokens.insert(token.secret, token))
             }
             StateRecord::ReplicationProgress(table, progress) => {
-                ensure_unique("a table's replication progress", self.followed.insert(table, progress))
+                ensure_unique("a table's replication progress", self.replication_progress.insert(table, progress))
             }
             StateRecord::ServersOf(name, servers) => self.put_servers_record(name, servers),
             StateRecord::FederatedBundle(bundle) => {

@@ -16,18 +16,20 @@ impl FederationState {
         datacenters: &[&Datacenter],
     ) -> Result<(), Rejection> {
         check::at_most("datacenters", datacenters.len(), DATACENTERS_MAX + 1)?;
-        let known = cluster.primary().and_then(|name| self.datacenters.get(name));
-        let is_there = |known: &Arc<Datacenter>| {
+
+        let primary = cluster.primary().and_then(|name| self.datacenters.get(name));
+        let is_listed = |primary: &Arc<Datacenter>| {
             datacenters
                 .iter()
-                .any(|other| other.is_primary && other.name == known.name && other.cluster == known.cluster)
+                .any(|other| other.is_primary && other.name == primary.name && other.cluster == primary.cluster)
         };
-        if !known.is_some_and(is_there) || datacenters.iter().filter(|other| other.is_primary).count() != 1 {
+        if !primary.is_some_and(is_listed) || datacenters.iter().filter(|other| other.is_primary).count() != 1 {
             return Err(check::invalid(
                 "the primary's list of datacenters",
                 "the list must contain exactly one primary, which must be this datacenter's primary",
             ));
         }
+
         datacenters.iter().try_for_each(|other| check_roots_and_addresses(&other.server_roots, &other.wan_addresses))
     }
 
@@ -40,19 +42,22 @@ impl FederationState {
         let own = cluster.identity().map(|identity| identity.id);
         let others = datacenters.iter().copied().filter(|other| Some(other.cluster) != own);
         let others: Vec<&Datacenter> = others.collect();
-        let gone: Vec<_> =
+
+        let removed: Vec<_> =
             self.datacenters.keys().filter(|name| others.iter().all(|other| other.name != **name)).cloned().collect();
-        for name in gone {
+        for name in removed {
             self.datacenters.remove(&name);
             self.servers_of.remove(&name);
             change.touch(WatchKey::Datacenters);
         }
-        for heard in others {
-            let found = self.datacenters.get(&heard.name).cloned();
-            let mut other = Datacenter::clone(heard);
-            let first = (change.revision(), change.revision(), change.now);
-            (other.created, other.modified, other.joined_at) =
-                found.as_ref().map_or(first, |found| (found.created, found.modified, found.joined_at));
+
+        for received in others {
+            let found = self.datacenters.get(&received.name).cloned();
+            let mut other = Datacenter::clone(received);
+            other.created = found.as_ref().map_or(change.revision(), |found| found.created);
+            other.modified = found.as_ref().map_or(change.revision(), |found| found.modified);
+            other.joined_at = found.as_ref().map_or(change.now, |found| found.joined_at);
+
             if found.as_deref() != Some(&other) {
                 other.modified = change.revision();
                 self.datacenters.insert(other.name.clone(), Arc::new(other));
@@ -63,10 +68,12 @@ impl FederationState {
 
     pub(in crate::state) fn replicate_servers(&mut self, change: &mut ApplyContext, known: &[KnownDatacenter]) {
         for KnownDatacenter { datacenter, servers } in known {
-            let (name, found) = (&datacenter.name, self.servers_of.get(&datacenter.name));
+            let name = &datacenter.name;
+            let found = self.servers_of.get(&datacenter.name);
             if found == servers.as_ref() || !self.datacenters.contains_key(name) {
                 continue;
             }
+
             match servers {
                 Some(servers) => self.servers_of.insert(name.clone(), servers.clone()),
                 None => self.servers_of.remove(name),

@@ -36,7 +36,7 @@ impl FederationState {
     /// Starts the staleness limits of a former primary at `fenced_at`, when its tables were last authoritative.
     pub(in crate::state) fn start_staleness_limits(&mut self, fenced_at: Timestamp) {
         for table in [Table::Ca, Table::Tokens] {
-            self.followed
+            self.replication_progress
                 .insert(table, ReplicationProgress { last_contact: fenced_at, ..ReplicationProgress::default() });
         }
     }

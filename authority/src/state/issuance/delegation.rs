@@ -106,8 +106,8 @@ impl IssuanceState {
         let records = self.named_services.all().filter(|record| record.service.namespace() == namespace);
         let affected: Vec<_> = records.filter(|record| record.names.iter().any(is_released)).cloned().collect();
         for record in affected {
-            let kept = record.names.iter().filter(|name| !is_released(name)).cloned().collect();
-            self.write_names(change, cluster, revocation, &record.service, kept, remote_expiry);
+            let names = record.names.iter().filter(|name| !is_released(name)).cloned().collect();
+            self.write_names(change, cluster, revocation, &record.service, names, remote_expiry);
         }
     }
 }

@@ -45,9 +45,12 @@ impl IssuanceState {
         cluster: &'a ClusterState,
     ) -> impl Iterator<Item = IssuerSummary> {
         let own = cluster.identity().into_iter().flat_map(|identity| {
-            self.issuers().map(|it| (it.id, it.root, &identity.datacenter, it.node, it.not_after))
+            self.issuers().map(|issuer| (issuer.id, issuer.root, &identity.datacenter, issuer.node, issuer.not_after))
         });
-        let remote = self.remote_issuers().map(|it| (it.id, it.root, &it.datacenter, it.node, it.not_after));
+        let remote = self
+            .remote_issuers()
+            .map(|issuer| (issuer.id, issuer.root, &issuer.datacenter, issuer.node, issuer.not_after));
+
         own.chain(remote).map(|(id, root, datacenter, node, not_after)| IssuerSummary {
             id,
             root,
@@ -68,21 +71,23 @@ impl IssuanceState {
     ) -> Result<Outcome, Rejection> {
         check::proposed_by_self(request.node, proposer)?;
         cluster.require_member(request.node)?;
-        cluster
-            .identity()
-            .into_iter()
-            .try_for_each(|own| revocation.check_may_have_issuer(&own.datacenter, request.node))?;
+        if let Some(own) = cluster.identity() {
+            revocation.check_may_have_issuer(&own.datacenter, request.node)?;
+        }
         check::der("the CSR for an issuer", &request.csr, REQUEST_BYTES_MAX)?;
         roots.signing_root(&request.root)?;
+
         if self.issuer_requests.get(&request.node).is_some_and(|found| found.csr == request.csr) {
             return Ok(Outcome::Done);
         }
+
         let mut others = self.issuer_requests.values().filter(|other| other.node != request.node);
         if self.issuers.contains_key(&request.key) || others.any(|other| other.key == request.key) {
             return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", request.key) });
         }
         let own = self.issuers.values().filter(|issuer| issuer.node == request.node).count();
         check::has_capacity("unexpired issuers of one server", own, ISSUERS_PER_SERVER_MAX)?;
+
         let request = IssuerRequest { revision: change.revision(), ..request.clone() };
         self.issuer_requests.insert(request.node, Arc::new(request));
         change.touch(WatchKey::Issuers);
@@ -106,15 +111,19 @@ impl IssuanceState {
         if cluster.is_halted() {
             return Err(Rejection::Halted);
         }
+
         let request = self.issuer_requests.get(&signed.node).cloned();
         let request =
             request.ok_or_else(|| check::not_found(format!("the issuer request of server {}", signed.node)))?;
         check::unchanged(format!("the issuer request of server {}", signed.node), signed.expected, request.revision)?;
         check::has_capacity("issuers", self.issuers.len(), ISSUERS_MAX)?;
         check::der("the issuer's certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
+
         let root = roots.signing_root(&request.root)?;
-        let (not_before, not_after) = (signed.not_before, signed.not_after);
+        let not_before = signed.not_before;
+        let not_after = signed.not_after;
         self.check_issuer_dates(change, &root, not_before, not_after)?;
+
         self.replace_issuers(change, cluster, revocation, &request);
         let issuer = Issuer {
             id: request.key,
@@ -178,12 +187,18 @@ impl IssuanceState {
         self.retire_issuers(change, |issuer| issuer.id == *id);
     }
 
-    pub(in crate::state) fn retire_issuers(&mut self, change: &mut ApplyContext, is_meant: impl Fn(&Issuer) -> bool) {
-        let live = self.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && is_meant(issuer));
+    pub(in crate::state) fn retire_issuers(
+        &mut self,
+        change: &mut ApplyContext,
+        should_retire: impl Fn(&Issuer) -> bool,
+    ) {
+        let live = self.issuers.values().filter(|issuer| issuer.phase == IssuerPhase::Live && should_retire(issuer));
         let live: Vec<_> = live.cloned().collect();
+
         for issuer in live {
             let mut issuer = Issuer::clone(&issuer);
-            (issuer.phase, issuer.modified) = (IssuerPhase::Retired, change.revision());
+            issuer.phase = IssuerPhase::Retired;
+            issuer.modified = change.revision();
             self.issuers.insert(issuer.id, Arc::new(issuer));
             change.touch(WatchKey::Issuers);
         }
@@ -191,21 +206,27 @@ impl IssuanceState {
 
     /// Removes the issuers and issuer requests under a root that is leaving the trust bundle.
     pub(in crate::state) fn remove_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let issuers: Vec<KeyId> = self.issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
+        let issuers: Vec<KeyId> =
+            self.issuers.values().filter(|issuer| issuer.root == *root).map(|issuer| issuer.id).collect();
         let requests: Vec<NodeId> =
-            self.issuer_requests.values().filter(|it| it.root == *root).map(|it| it.node).collect();
+            self.issuer_requests.values().filter(|request| request.root == *root).map(|request| request.node).collect();
         if !issuers.is_empty() || !requests.is_empty() {
             change.touch(WatchKey::Issuers);
         }
-        issuers.iter().for_each(|id| drop(self.issuers.remove(id)));
-        requests.iter().for_each(|node| drop(self.issuer_requests.remove(node)));
+
+        for id in &issuers {
+            self.issuers.remove(id);
+        }
+        for node in &requests {
+            self.issuer_requests.remove(node);
+        }
     }
 
     pub(in crate::state) fn expire_issuers(&mut self, change: &mut ApplyContext) {
-        let now = change.ended_by;
-        let ended: Vec<KeyId> =
-            self.issuers.values().filter(|issuer| issuer.not_after < now).map(|issuer| issuer.id).collect();
-        for id in ended {
+        let cutoff = change.ended_by;
+        let expired: Vec<KeyId> =
+            self.issuers.values().filter(|issuer| issuer.not_after < cutoff).map(|issuer| issuer.id).collect();
+        for id in expired {
             self.issuers.remove(&id);
             change.touch(WatchKey::Issuers);
         }

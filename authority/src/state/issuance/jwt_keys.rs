@@ -46,8 +46,8 @@ impl IssuanceState {
     /// Returns the command that records that a datacenter publishes a JWT-SVID signing key, or `None` if no
     /// confirmation is pending.
     pub fn jwt_key_confirmation(&self, id: &KeyId, datacenter: &Name) -> Option<Command> {
-        let is_news = self.jwt_key(id).is_some_and(|key| key.unconfirmed.contains(datacenter));
-        is_news.then(|| Command::ConfirmJwtKey { key: *id, datacenter: datacenter.clone() })
+        let is_pending = self.jwt_key(id).is_some_and(|key| key.unconfirmed.contains(datacenter));
+        is_pending.then(|| Command::ConfirmJwtKey { key: *id, datacenter: datacenter.clone() })
     }
 
     pub(crate) const fn jwt_keys_by_key(&self) -> &OrdMap<Uuid, Arc<JwtKey>> {
@@ -61,10 +61,13 @@ impl IssuanceState {
         federation: &FederationState,
         revocation: &RevocationState,
         proposer: NodeId,
-        wanted: &JwtKey,
+        requested: &JwtKey,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("a JWT-SVID signing key")?;
-        let (datacenter, node, id) = (&wanted.datacenter, wanted.node, wanted.public_key.id);
+
+        let datacenter = &requested.datacenter;
+        let node = requested.node;
+        let id = requested.public_key.id;
         if let Some(found) = self.jwt_key(&id) {
             let is_same = found.datacenter == *datacenter && found.node == node;
             let taken = || Rejection::AlreadyExists { what: format!("the JWT-SVID signing key {id}") };
@@ -74,6 +77,7 @@ impl IssuanceState {
         if revocation.tombstones().contains(&Withdrawn::JwtKey(id)) {
             return Err(check::invalid("the key", format!("the JWT-SVID signing key {id} has been revoked")));
         }
+
         if cluster.identity().is_some_and(|identity| identity.datacenter == *datacenter) {
             check::proposed_by_self(node, proposer)?;
             cluster.require_member(node)?;
@@ -85,14 +89,15 @@ impl IssuanceState {
         if cluster.supports(COMPROMISED_JWT_KEYS) {
             revocation.check_may_publish_jwt_key(datacenter, node)?;
         }
-        if !can_sign_jwts(wanted.public_key.kind) {
-            let kind = wanted.public_key.kind;
+
+        if !can_sign_jwts(requested.public_key.kind) {
+            let kind = requested.public_key.kind;
             return Err(check::invalid(
                 "the key",
                 format!("SPIFFE does not allow JWT-SVIDs to be signed by {kind} keys"),
             ));
         }
-        check::der("the public key", &wanted.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
+        check::der("the public key", &requested.public_key.spki, PUBLIC_KEY_BYTES_MAX)?;
         check::has_capacity("JWT-SVID signing keys", self.jwt_keys.len(), JWT_KEYS_MAX)?;
         let own = self.jwt_keys().filter(|key| key.datacenter == *datacenter && key.node == node).count();
         check::has_capacity("JWT-SVID signing keys of one server", own, KEYS_PER_SERVER_MAX)?;
@@ -108,7 +113,7 @@ impl IssuanceState {
             not_after: signs_until.plus(JWT_KEY_GRACE_PERIOD),
             unconfirmed: federation.datacenters().map(|other| other.name.clone()).collect(),
             created: change.revision(),
-            ..wanted.clone()
+            ..requested.clone()
         };
         self.write_jwt_key(change, key);
         Ok(Outcome::Done)
@@ -147,9 +152,13 @@ impl IssuanceState {
         change.touch(WatchKey::JwtKeys);
     }
 
-    pub(in crate::state) fn remove_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
-        let gone: Vec<Uuid> = self.jwt_keys().filter(|key| is_gone(key)).map(|key| key.key()).collect();
-        for key in gone {
+    pub(in crate::state) fn remove_jwt_keys(
+        &mut self,
+        change: &mut ApplyContext,
+        should_remove: impl Fn(&JwtKey) -> bool,
+    ) {
+        let keys: Vec<Uuid> = self.jwt_keys().filter(|key| should_remove(key)).map(|key| key.key()).collect();
+        for key in keys {
             if let Some(removed) = self.jwt_keys.remove(&key) {
                 change.add_tombstone((&*removed).into());
             }
@@ -160,12 +169,20 @@ impl IssuanceState {
 
     /// Retires the JWT-SVID signing keys of removed servers. The keys stop signing immediately but stay published until
     /// the JWT-SVIDs that they signed have expired.
-    pub(in crate::state) fn retire_jwt_keys(&mut self, change: &mut ApplyContext, is_gone: impl Fn(&JwtKey) -> bool) {
-        let (now, published_until) = (change.now, change.now.plus(JWT_SVID_TTL_MAX));
+    pub(in crate::state) fn retire_jwt_keys(
+        &mut self,
+        change: &mut ApplyContext,
+        should_retire: impl Fn(&JwtKey) -> bool,
+    ) {
+        let now = change.now;
+        let published_until = change.now.plus(JWT_SVID_TTL_MAX);
         let is_live = |key: &JwtKey| key.signs_until > now || key.not_after > published_until;
-        let gone: Vec<Arc<JwtKey>> = self.jwt_keys().filter(|key| is_gone(key) && is_live(key)).cloned().collect();
-        for key in gone {
-            let (signs_until, not_after) = (key.signs_until.min(now), key.not_after.min(published_until));
+        let keys: Vec<Arc<JwtKey>> =
+            self.jwt_keys().filter(|key| should_retire(key) && is_live(key)).cloned().collect();
+
+        for key in keys {
+            let signs_until = key.signs_until.min(now);
+            let not_after = key.not_after.min(published_until);
             self.write_jwt_key(change, JwtKey { signs_until, not_after, ..JwtKey::clone(&key) });
         }
     }
@@ -195,6 +212,7 @@ impl IssuanceState {
     /// publishes other keys.
     pub(super) fn remove_jwt_publisher(&mut self, change: &mut ApplyContext, datacenter: &Name) {
         self.retire_jwt_keys(change, |key| key.datacenter == *datacenter);
+
         let waiting = self.jwt_keys().filter(|key| key.unconfirmed.contains(datacenter));
         let waiting: Vec<KeyId> = waiting.map(|key| key.public_key.id).collect();
         for id in waiting {
@@ -205,8 +223,8 @@ impl IssuanceState {
     /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
     pub(in crate::state) fn expire_jwt_keys(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
         if cluster.primary().is_none() && !self.jwt_keys.is_empty() {
-            let now = change.ended_by;
-            self.remove_jwt_keys(change, |key| key.not_after < now);
+            let cutoff = change.ended_by;
+            self.remove_jwt_keys(change, |key| key.not_after < cutoff);
         }
     }
 

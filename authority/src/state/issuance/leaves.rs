@@ -49,9 +49,10 @@ impl IssuanceState {
     ) -> Option<AcmeRevocation> {
         let issuance = &self.issuances.find(serial)?.issuance;
         let (credential, service) = issuance.acme_owner_at(cluster.feature_level())?;
+
         // An operator's reason is free text, such as "key compromise".
-        let letters = |text: &str| text.to_ascii_lowercase().replace([' ', '-', '_'], "");
-        let compromised_key = letters(reason).contains(&letters(KEY_COMPROMISE)).then_some(issuance.public_key);
+        let normalize = |text: &str| text.to_ascii_lowercase().replace([' ', '-', '_'], "");
+        let compromised_key = normalize(reason).contains(&normalize(KEY_COMPROMISE)).then_some(issuance.public_key);
         let until = compromised_key.map_or(issuance.not_after, |_| issuance.not_after.plus(COMPROMISED_KEY_TTL));
         Some(AcmeRevocation { serial: *serial, credential, service: service.clone(), compromised_key, until })
     }
@@ -65,7 +66,8 @@ impl IssuanceState {
     }
 
     fn check_deadline(&self, change: &ApplyContext, issuance: &Issuance) -> Result<(), Rejection> {
-        let (deadline, now) = (issuance.deadline, change.now);
+        let deadline = issuance.deadline;
+        let now = change.now;
         if deadline < now {
             return Err(Rejection::DeadlinePassed { deadline, now });
         }
@@ -85,6 +87,7 @@ impl IssuanceState {
         issuance: &Issuance,
     ) -> Result<(), Rejection> {
         let refused = |reason: &str| Rejection::IssuerRefused { issuer: issuance.issuer, reason: reason.into() };
+
         let issuer = self
             .issuers
             .get(&issuance.issuer)
@@ -96,11 +99,13 @@ impl IssuanceState {
         if revocation.crls().is_pending(&issuer.id) {
             return Err(refused("the verifiers that enforce CRLs do not have the issuer's CRL yet"));
         }
+
         let root =
             roots.mesh().find(&issuer.root).ok_or_else(|| refused("the issuer's root is not in the trust bundle"))?;
         if root.phase != RootPhase::Active {
             return Err(refused("the issuer's root is not the active root"));
         }
+
         if issuance.not_before < issuer.not_before || issuance.not_after > issuer.not_after.min(root.material.not_after)
         {
             return Err(dates_refused(
@@ -123,15 +128,17 @@ impl IssuanceState {
         if issuance.not_after <= change.now {
             return Err(dates_refused(issuance, "the certificate has expired"));
         }
-        let clocks = cluster.clock().to_wall_time(change.now);
-        if issuance.not_before > clocks {
+
+        let wall_time = cluster.clock().to_wall_time(change.now);
+        if issuance.not_before > wall_time {
             return Err(dates_refused(issuance, "the certificate is not valid yet"));
         }
-        if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < clocks
+        if issuance.not_before.plus(BACKDATING + DEADLINE_MAX) < wall_time
             && self.issuers.get(&issuance.issuer).is_none_or(|issuer| issuer.not_before != issuance.not_before)
         {
             return Err(dates_refused(issuance, "the certificate was signed too long ago"));
         }
+
         // The signer's cluster time may be ahead of the entry's timestamp, by as much as `not_before` is behind that
         // timestamp.
         let signed_at = if cluster.clock().ahead.is_zero() { issuance.not_before } else { change.now };
@@ -261,8 +268,7 @@ pub(in crate::state) fn refused(reason: String) -> Rejection {
 }
 
 fn dates_refused(issuance: &Issuance, reason: &str) -> Rejection {
-    let (not_before, not_after) = (issuance.not_before, issuance.not_after);
-    Rejection::DatesRefused { not_before, not_after, reason: reason.into() }
+    Rejection::DatesRefused { not_before: issuance.not_before, not_after: issuance.not_after, reason: reason.into() }
 }
 
 #[cfg(test)]
@@ -273,20 +279,24 @@ mod tests {
     use crate::{acl::AccessorId, spiffe::Name};
 
     #[test]
-    fn one_token_cannot_take_all_places_and_an_agent_is_bounded_by_itself() {
+    fn quota_applies_to_tokens_but_not_to_agents() {
         let token = Grant::Token(AccessorId(Uuid::from_u128(1)));
         assert_eq!(check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX - 1), Ok(()));
-        let refusal =
-            check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX).expect_err("it has all of its share").to_string();
+
+        let refusal = check_token_quota(&token, ISSUANCES_PER_TOKEN_MAX)
+            .expect_err("the token should have reached its quota")
+            .to_string();
         assert!(refusal.contains("unexpired certificates of token") && refusal.contains("250000"), "{refusal}");
-        let agent = Grant::Agent(Name::parse("agent", "web-1").expect("a name"));
+
+        let agent = Grant::Agent(Name::parse("agent", "web-1").expect("valid name"));
         assert_eq!(check_token_quota(&agent, ISSUANCES_PER_TOKEN_MAX), Ok(()));
     }
 
     #[test]
     fn a_service_account_has_a_quota() {
-        let method = Name::parse("auth method", "k8s").expect("a name");
+        let method = Name::parse("auth method", "k8s").expect("valid name");
         let grant = Grant::ServiceAccount(crate::issuance::ServiceAccount { method, name: "shop/web".into() }.into());
+
         assert_eq!(check_token_quota(&grant, ISSUANCES_PER_TOKEN_MAX - 1), Ok(()));
         assert!(matches!(check_token_quota(&grant, ISSUANCES_PER_TOKEN_MAX), Err(Rejection::LimitReached { .. })));
     }

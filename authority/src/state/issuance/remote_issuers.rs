@@ -24,11 +24,15 @@ impl IssuanceState {
 
     /// Removes the records of other datacenters' issuers under a root that is leaving the trust bundle.
     pub(in crate::state) fn remove_remote_issuers_under(&mut self, change: &mut ApplyContext, root: &KeyId) {
-        let gone: Vec<KeyId> = self.remote_issuers.values().filter(|it| it.root == *root).map(|it| it.id).collect();
-        if !gone.is_empty() {
+        let ids: Vec<KeyId> =
+            self.remote_issuers.values().filter(|issuer| issuer.root == *root).map(|issuer| issuer.id).collect();
+        if !ids.is_empty() {
             change.touch(WatchKey::RemoteIssuers);
         }
-        gone.iter().for_each(|id| drop(self.remote_issuers.remove(id)));
+
+        for id in &ids {
+            self.remote_issuers.remove(id);
+        }
     }
 
     pub(in crate::state) fn record_remote_issuer(
@@ -49,6 +53,7 @@ impl IssuanceState {
                 Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) })
             };
         }
+
         if cluster.is_halted() {
             return Err(Rejection::Halted);
         }
@@ -57,7 +62,8 @@ impl IssuanceState {
         }
         revocation.check_may_have_issuer(&issuer.datacenter, issuer.node)?;
         if !federation.has_reported_server(&issuer.datacenter, issuer.node) {
-            let (node, datacenter) = (issuer.node, &issuer.datacenter);
+            let node = issuer.node;
+            let datacenter = &issuer.datacenter;
             return Err(check::not_found(format!(
                 "server {node} in the server list reported by datacenter `{datacenter}`"
             )));
@@ -65,18 +71,20 @@ impl IssuanceState {
         if self.issuers.contains_key(&issuer.id) || self.issuer_requests.values().any(|other| other.key == issuer.id) {
             return Err(Rejection::AlreadyExists { what: format!("an issuer with the key {}", issuer.id) });
         }
-        let of_datacenter = self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
-        let (all, own) =
-            of_datacenter.fold((0, 0), |(all, own), other| (all + 1, own + usize::from(other.node == issuer.node)));
-        check::has_capacity("unexpired issuers of one datacenter", all, REMOTE_ISSUERS_MAX)?;
+
+        let of_datacenter = || self.remote_issuers.values().filter(|other| other.datacenter == issuer.datacenter);
+        let of_server = of_datacenter().filter(|other| other.node == issuer.node);
+        check::has_capacity("unexpired issuers of one datacenter", of_datacenter().count(), REMOTE_ISSUERS_MAX)?;
         check::has_capacity(
             "unexpired issuers of one server in another datacenter",
-            own,
+            of_server.count(),
             REMOTE_ISSUERS_PER_SERVER_MAX,
         )?;
+
         check::der("the issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
         let root = roots.signing_root(&issuer.root)?;
         self.check_issuer_dates(change, &root, issuer.not_before, issuer.not_after)?;
+
         let issuer = RemoteIssuer { created: change.revision(), ..issuer.clone() };
         self.remote_issuers.insert(issuer.id, Arc::new(issuer));
         change.touch(WatchKey::RemoteIssuers);
@@ -88,13 +96,17 @@ impl IssuanceState {
         change: &mut ApplyContext,
         roots: &RootsState,
         name: &Name,
-        all: &[RemoteIssuer],
+        issuers: &[RemoteIssuer],
     ) -> Result<(), Rejection> {
-        all.iter().try_for_each(|it| check::der("an issuer's certificate", &it.certificate, CERTIFICATE_BYTES_MAX))?;
+        for issuer in issuers {
+            check::der("an issuer's certificate", &issuer.certificate, CERTIFICATE_BYTES_MAX)?;
+        }
+
         let is_new = |id: &KeyId| !self.remote_issuers.contains_key(id) && !self.issuers.contains_key(id);
-        let capacity =
-            REMOTE_ISSUERS_MAX.saturating_sub(self.remote_issuers().filter(|it| it.datacenter == *name).count());
-        let new = all.iter().filter(|issuer| is_new(&issuer.id) && roots.mesh().find(&issuer.root).is_some());
+        let recorded = self.remote_issuers().filter(|issuer| issuer.datacenter == *name).count();
+        let capacity = REMOTE_ISSUERS_MAX.saturating_sub(recorded);
+        let new = issuers.iter().filter(|issuer| is_new(&issuer.id) && roots.mesh().find(&issuer.root).is_some());
+
         for issuer in Vec::from_iter(new.take(capacity)) {
             let issuer = RemoteIssuer { datacenter: name.clone(), created: change.revision(), ..issuer.clone() };
             self.remote_issuers.insert(issuer.id, Arc::new(issuer));

@@ -61,10 +61,11 @@ impl IssuanceState {
     ) {
         for name in names {
             if let Some(owner) = self.named_services.owner(name).filter(|owner| owner.service != *service).cloned() {
-                let left = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
-                self.write_names(change, cluster, revocation, &owner.service, left, remote_expiry);
+                let remaining = owner.names.iter().filter(|other| other.host() != name.host()).cloned().collect();
+                self.write_names(change, cluster, revocation, &owner.service, remaining, remote_expiry);
             }
         }
+
         self.write_names(change, cluster, revocation, service, names.clone(), remote_expiry);
     }
 
@@ -97,18 +98,20 @@ impl IssuanceState {
         }
 
         if let Some(owner) = self.named_services.owner(name) {
-            return match takes_over {
-                _ if owner.service == *service => Ok(()),
-                true if owner.modified == change.revision() => {
-                    Err(change.same_entry_conflict(format!("the DNS name list of service `{}`", owner.service)))
-                }
-                true => Ok(()),
-                false => refused(format!(
+            if owner.service == *service {
+                return Ok(());
+            }
+            if !takes_over {
+                return refused(format!(
                     "the name belongs to service `{}`; use `--take-over` to move it to `{service}` (existing \
-                     certificates keep the name until they expire)",
+                                 certificates keep the name until they expire)",
                     owner.service
-                )),
-            };
+                ));
+            }
+            if owner.modified == change.revision() {
+                return Err(change.same_entry_conflict(format!("the DNS name list of service `{}`", owner.service)));
+            }
+            return Ok(());
         }
 
         let former = self.named_services.former_owner(name, |other| other != service, change.ended_by);
@@ -144,26 +147,29 @@ impl IssuanceState {
                 self.last_expiry_with_name(cluster, revocation, service, name).max(remote_expiry),
             );
         }
+
         released.retain(|name, until| *until > change.ended_by && !names.contains(name));
         while released.len() > RELEASED_MAX
             && let Some(first) = released.iter().min_by_key(|(_, until)| **until).map(|(name, _)| name.clone())
         {
             released.remove(&first);
         }
+
         let record = AssignedNames { service: service.clone(), names, released, created, modified: change.revision() };
         let key = record.key();
         if record.is_obsolete(change.ended_by) {
             self.remove_service_names(change, key);
             return;
         }
+
         change.record_for_replication(Table::Policies, key.0);
         self.named_services.put(Arc::new(record));
         change.touch(WatchKey::ServiceNames);
     }
 
     fn remove_service_names(&mut self, change: &mut ApplyContext, key: ServiceNamesKey) {
-        if let Some(gone) = self.named_services.delete(key) {
-            change.note_deletion(key.0, gone.modified);
+        if let Some(deleted) = self.named_services.delete(key) {
+            change.note_deletion(key.0, deleted.modified);
             change.record_for_replication(Table::Policies, key.0);
             change.touch(WatchKey::ServiceNames);
         }
@@ -181,6 +187,7 @@ impl IssuanceState {
             SpiffeId::service(identity.trust_domain.clone(), identity.datacenter.clone(), service.clone())
         });
         let own = own.map(|id| Arc::new(Identity::Spiffe(id)));
+
         let records = own.iter().flat_map(|identity| self.issuances.for_identity(identity));
         let named = records.filter(|record| {
             let has_name =
@@ -193,9 +200,11 @@ impl IssuanceState {
 
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
     pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
-        let over = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
-        let over: Vec<ServiceNamesKey> = over.map(|record| record.key()).collect();
-        over.into_iter().for_each(|key| self.remove_service_names(change, key));
+        let obsolete = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
+        let obsolete: Vec<ServiceNamesKey> = obsolete.map(|record| record.key()).collect();
+        for key in obsolete {
+            self.remove_service_names(change, key);
+        }
     }
 
     /// Releases the DNS names of all services in a deleted namespace.
@@ -207,11 +216,12 @@ impl IssuanceState {
         namespace: &str,
         remote_expiry: Timestamp,
     ) {
-        let inside = self.named_services.all().filter(|record| record.service.namespace() == namespace);
-        let inside: Vec<Name> = inside.map(|record| record.service.clone()).collect();
-        inside
-            .iter()
-            .for_each(|service| self.write_names(change, cluster, revocation, service, BTreeSet::new(), remote_expiry));
+        let records = self.named_services.all().filter(|record| record.service.namespace() == namespace);
+        let services: Vec<Name> = records.map(|record| record.service.clone()).collect();
+
+        for service in &services {
+            self.write_names(change, cluster, revocation, service, BTreeSet::new(), remote_expiry);
+        }
     }
 
     /// Rejects a leaf with a DNS name that is not assigned to its service.
@@ -238,6 +248,7 @@ impl IssuanceState {
         if matches!(grant, Grant::Agent(_)) && names.iter().map(LeafName::as_str).eq([LOCALHOST]) {
             return cluster.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
         }
+
         let service = match identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => Some(service),
             _ => None,
@@ -273,6 +284,7 @@ impl IssuanceState {
         // Allow twice the limit: during a full resync, records that the primary has deleted may still be present here.
         let new = put.iter().filter(|record| self.named_services.for_service(&record.service).is_none()).count();
         check::at_most("services with DNS names", self.named_services.count() + new, 2 * NAMED_SERVICES_MAX)?;
+
         put.iter().try_for_each(|record| {
             check::at_most("DNS names of a service", record.names.len(), NAMES_MAX)?;
             check::at_most("released DNS names of a service", record.released.len(), RELEASED_MAX)
@@ -287,25 +299,27 @@ impl IssuanceState {
         put: &[AssignedNames],
         deleted: &[PolicyId],
     ) {
-        let mut gone: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
+        let mut obsolete: Vec<ServiceNamesKey> = deleted.iter().map(|id| ServiceNamesKey(id.0)).collect();
         if let Some(page) = page {
-            let here = self.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
-            let here = here.take_while(|key| page.contains(key.0));
-            gone.extend(here.filter(|key| put.iter().all(|record| record.key() != *key)));
+            let stored = self.named_services.after(page.after.map(ServiceNamesKey)).map(|record| record.key());
+            let stored = stored.take_while(|key| page.contains(key.0));
+            obsolete.extend(stored.filter(|key| put.iter().all(|record| record.key() != *key)));
         }
-        for key in gone {
+        for key in obsolete {
             if self.named_services.delete(key).is_some() {
                 change.touch(WatchKey::ServiceNames);
             }
         }
-        for heard in put {
-            let found = self.named_services.for_service(&heard.service).cloned();
-            let first = (change.revision(), change.revision());
-            let (created, modified) = found.as_ref().map_or(first, |found| (found.created, found.modified));
-            let mut record = AssignedNames { created, modified, ..heard.clone() };
+
+        for received in put {
+            let found = self.named_services.for_service(&received.service).cloned();
+            let created = found.as_ref().map_or(change.revision(), |found| found.created);
+            let modified = found.as_ref().map_or(change.revision(), |found| found.modified);
+            let mut record = AssignedNames { created, modified, ..received.clone() };
             if found.as_deref() == Some(&record) {
                 continue;
             }
+
             record.modified = change.revision();
             self.named_services.put(Arc::new(record));
             change.touch(WatchKey::ServiceNames);

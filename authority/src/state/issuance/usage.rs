@@ -49,7 +49,8 @@ impl IssuanceState {
 
     /// Counts this datacenter's proxy certificates that are in use under a root.
     pub fn proxies_under(&self, root: &KeyId, mesh: MeshKind) -> ProxyCount {
-        let issuers = BTreeSet::from_iter(self.issuers.values().filter(|it| it.root == *root).map(|it| it.id));
+        let issuers =
+            BTreeSet::from_iter(self.issuers.values().filter(|issuer| issuer.root == *root).map(|issuer| issuer.id));
         let under_root = self.issuances.of_mesh(mesh).filter(|record| issuers.contains(&record.issuance.issuer));
         count(under_root.filter(|record| self.issuances.is_in_use(record)), Timestamp::EPOCH)
     }
@@ -65,39 +66,49 @@ impl IssuanceState {
 
     /// Returns the number of this datacenter's unexpired leaves under a root that do not delay its pruning.
     pub(in crate::state) fn revoked_leaves_under(&self, cluster: &ClusterState, root: &KeyId) -> u64 {
-        let issuers = self.issuers.values().filter(|it| it.root == *root && cluster.supports(PRUNING_AFTER_REVOCATION));
+        let issuers =
+            self.issuers.values().filter(|issuer| issuer.root == *root && cluster.supports(PRUNING_AFTER_REVOCATION));
         issuers.map(|issuer| self.issuances.counts(&issuer.id).unexpired_revoked).sum()
     }
 
     /// Formats a few identities with leaves in use under a root, as a suffix for an error message.
     pub(in crate::state) fn example_identities_under(&self, root: &KeyId) -> String {
-        let named: Vec<String> =
-            self.in_use_under(*root).take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
-        if named.is_empty() { String::new() } else { format!(" (for example {})", named.join(", ")) }
+        let examples: Vec<String> = self
+            .in_use_under(*root)
+            .take(EXAMPLE_IDENTITIES_MAX)
+            .map(|record| record.issuance.identity.to_string())
+            .collect();
+        if examples.is_empty() { String::new() } else { format!(" (for example {})", examples.join(", ")) }
     }
 
     /// Fails if the local issuance log shows certificates in use under the issuer, or if the issuer belongs to another
     /// datacenter.
-    pub(in crate::state) fn check_issuer_unused(&self, issuer: &KeyId, of: Option<&Name>) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_issuer_unused(
+        &self,
+        issuer: &KeyId,
+        remote_datacenter: Option<&Name>,
+    ) -> Result<(), Rejection> {
         let refused = |reason: String| Err(check::invalid(format!("the revocation of issuer {issuer}"), reason));
-        if let Some(datacenter) = of {
+        if let Some(datacenter) = remote_datacenter {
             return refused(format!(
                 "the issuer's certificates are recorded in datacenter {datacenter} and cannot be counted here; \
                  revoking the issuer makes them invalid until they are renewed; use `--force` to revoke it anyway"
             ));
         }
+
         let count = self.issuances.counts(issuer).current;
         if count == 0 {
             return Ok(());
         }
+
         let current = self.issuances.for_issuer(*issuer).filter(|record| record.superseded_by.is_none());
-        let named: Vec<String> =
-            current.take(EXAMPLE_IDENTITIES_MAX).map(|it| it.issuance.identity.to_string()).collect();
+        let examples: Vec<String> =
+            current.take(EXAMPLE_IDENTITIES_MAX).map(|record| record.issuance.identity.to_string()).collect();
         refused(format!(
             "the issuer has {} in use (for example {}); once the issuer is revoked, its certificates are rejected \
              until they are renewed; use `--force` to revoke it anyway",
             counted(count, "certificate"),
-            named.join(", ")
+            examples.join(", ")
         ))
     }
 

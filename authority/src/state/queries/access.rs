@@ -29,6 +29,7 @@ impl State {
             let mut roles = token.roles.iter().filter_map(|id| self.access.acl().role(*id));
             is_management(&token.policies) || roles.any(|role| is_management(&role.policies))
         };
+
         let is_bootstrapped =
             self.cluster.primary().is_none() && self.access.acl().bootstrapped() != Revision::default();
         self.recovery.takeover().is_some() && is_bootstrapped && !self.access.acl().tokens().any(manages)

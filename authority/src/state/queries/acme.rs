@@ -13,6 +13,7 @@ impl State {
     pub fn valid_acme_leaves(&self, service: &Name) -> impl Iterator<Item = &Issuance> + use<'_> {
         let id = |own: &Cluster| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
         let identity = self.cluster.identity().map(|own| Arc::new(Identity::Spiffe(id(own))));
+
         let records = identity.into_iter().flat_map(|identity| self.issuance.log().for_identity(&identity));
         let leaves = records.map(|record| &record.issuance);
         leaves.filter(|leaf| {

@@ -22,15 +22,16 @@ impl State {
     /// Returns the key of the pending root that awaits an external CA's signature, if that key was sealed to this
     /// server.
     pub fn requested_root_known_to(&self, node: NodeId) -> Option<KeyId> {
-        let requested = self.roots.requested_root().filter(|it| it.sealed_key.is_some());
-        requested.filter(|it| self.cluster.was_member_since(node, it.created, it.requested_at)).map(|it| it.key)
+        let requested = self.roots.requested_root().filter(|requested| requested.sealed_key.is_some())?;
+        self.cluster.was_member_since(node, requested.created, requested.requested_at).then_some(requested.key)
     }
 
     /// Returns whether a root in the primary's trust bundle has this warning.
     pub fn has_root_warning(&self, root: &Root, warning: RootWarning) -> bool {
-        let is_found = match self.cluster.supports(EXPOSURE) {
-            true => self.roots.has_recorded_warning(root, warning),
-            false => self.roots.history_warning(&self.revisions, root, self.cluster.feature_level()) == Some(warning),
+        let is_found = if self.cluster.supports(EXPOSURE) {
+            self.roots.has_recorded_warning(root, warning)
+        } else {
+            self.roots.history_warning(&self.revisions, root, self.cluster.feature_level()) == Some(warning)
         };
         is_found && self.cluster.primary().is_none()
     }
@@ -44,10 +45,11 @@ impl State {
             return self
                 .issuance
                 .remote_issuers()
-                .any(|it| it.datacenter == *datacenter && it.node == node && it.root == id);
+                .any(|issuer| issuer.datacenter == *datacenter && issuer.node == node && issuer.root == id);
         }
+
         let had_key = self.cluster.primary().is_none() && self.cluster.had_root_key(node, root);
-        had_key || self.issuance.issuers().any(|it| it.node == node && it.root == id)
+        had_key || self.issuance.issuers().any(|issuer| issuer.node == node && issuer.root == id)
     }
 
     /// Returns whether a compromised server or a revoked datacenter can sign under this root, or whether another
@@ -62,11 +64,10 @@ impl State {
     /// secondary knows only its own.
     pub fn revoked_servers_of(&self, datacenter: &Name) -> BTreeSet<NodeId> {
         let cluster = self.cluster_of(datacenter);
-        let revoked =
-            self.revocation.revoked_servers().iter().filter(|it| Some(it.cluster) == cluster).map(|it| it.node);
-        revoked
-            .chain(self.revocation.compromised_servers().filter(|it| it.datacenter == *datacenter).map(|it| it.node))
-            .collect()
+        let revoked = self.revocation.revoked_servers().iter().filter(|server| Some(server.cluster) == cluster);
+        let compromised = self.revocation.compromised_servers().filter(|server| server.datacenter == *datacenter);
+
+        revoked.map(|server| server.node).chain(compromised.map(|server| server.node)).collect()
     }
 
     pub(in crate::state) fn cluster_of(&self, datacenter: &Name) -> Option<Uuid> {

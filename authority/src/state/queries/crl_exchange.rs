@@ -18,6 +18,7 @@ impl State {
     pub fn crl_inventory(&self) -> CrlInventory {
         let revision =
             |name| self.revocation.crls().reports.get(name).map(|(report, _)| report.revision).unwrap_or_default();
+
         CrlInventory {
             signers: self.revocation.trusted_signers(&self.cluster, &self.roots),
             crls: self
@@ -37,12 +38,17 @@ impl State {
             let crl = &record.crl;
             other.signers.includes(crl) && other.crls.get(&crl.signer).is_none_or(|theirs| *theirs < crl.version())
         });
-        let crls =
-            crls.map(|it| CrlItem::Crl { root: it.crl.root, issuer: it.issuer.clone(), der: it.crl.der.clone() });
+        let crls = crls.map(|record| CrlItem::Crl {
+            root: record.crl.root,
+            issuer: record.issuer.clone(),
+            der: record.crl.der.clone(),
+        });
+
         let reports = self.revocation.crls().reports.values().map(|(report, _)| report).filter(|report| {
             let may_send = self.cluster.primary().is_none() || self.federation.datacenter(&report.datacenter).is_none();
             may_send && other.reports.get(&report.datacenter).is_some_and(|theirs| *theirs != report.revision)
         });
+
         reports.take(ITEMS_MAX).cloned().map(CrlItem::Report).chain(crls.take(ITEMS_MAX)).collect()
     }
 }

@@ -22,6 +22,7 @@ impl State {
         if !self.revocation.has_crl_subscribers(&self.cluster) {
             return Ok(());
         }
+
         let reason = format!(
             "{cause}, so the verifiers that enforce CRLs would reject valid certificates; `carrack ca crl-subscribers` \
              lists those verifiers"
@@ -37,22 +38,25 @@ impl State {
     ) -> Result<Option<Subscriber>, Rejection> {
         self.cluster.require(CRLS)?;
         check_subscriber_id(&report.id)?;
+
         let mut updated = Subscriber {
             id: report.id.clone(),
             // A later revision comes from log entries that a restore has lost.
             acknowledged: Some(report.acknowledged)
-                .filter(|it| *it <= self.revisions.crl_revision())
+                .filter(|revision| *revision <= self.revisions.crl_revision())
                 .unwrap_or_default(),
             expires_at: report.expires_at.min(self.now().plus(self.roots.leaf_ttl())),
             subscribed_at: self.now(),
         };
-        let all = &self.revocation.crls().subscribers;
-        if let Some(known) = all.find(&report.id) {
+
+        let subscribers = &self.revocation.crls().subscribers;
+        if let Some(known) = subscribers.find(&report.id) {
             updated.acknowledged = updated.acknowledged.max(known.acknowledged);
             updated.expires_at = updated.expires_at.max(known.expires_at);
             updated.subscribed_at = known.subscribed_at;
             return Ok(Some(updated).filter(|updated| updated != known));
         }
+
         let refused = |reason: String| Err(check::invalid("the CRL subscription", reason));
         if updated.expires_at <= self.now() {
             return refused("the verifier's own certificate has expired".into());
@@ -66,10 +70,10 @@ impl State {
     }
 
     fn check_subscriber_capacity(&self, id: &SubscriberId, token: Option<ProgramToken>) -> Result<(), Rejection> {
-        let all = &self.revocation.crls().subscribers;
+        let subscribers = &self.revocation.crls().subscribers;
         if !id.has_agent() && self.cluster.supports(TENANT_SHARES) {
-            check::has_capacity("CRL subscribers", all.count(), SUBSCRIBERS_MAX)?;
-            return all.programs.check("CRL subscribers", id, token);
+            check::has_capacity("CRL subscribers", subscribers.count(), SUBSCRIBERS_MAX)?;
+            return subscribers.programs.check("CRL subscribers", id, token);
         }
 
         let (owner, owner_max, total_max) = if id.has_agent() {
@@ -77,7 +81,7 @@ impl State {
         } else {
             ("CRL subscribers of one namespace", SUBSCRIBERS_PER_NAMESPACE_MAX, SUBSCRIBERS_MAX / 2)
         };
-        check::has_capacity("CRL subscribers", all.count(), total_max)?;
-        check::has_capacity(owner, all.with_owner_of(id).count(), owner_max)
+        check::has_capacity("CRL subscribers", subscribers.count(), total_max)?;
+        check::has_capacity(owner, subscribers.with_owner_of(id).count(), owner_max)
     }
 }

@@ -49,12 +49,14 @@ impl State {
     /// that have not responded to the leader for a while.
     pub fn own_progress(&self, is_absent: impl Fn(NodeId) -> bool) -> RotationProgress {
         let servers: Vec<NodeId> = self.cluster.members().map(|member| member.node).collect();
-        let (absent, there): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
-        let lagging = there.iter().filter_map(|node| self.roots.acknowledgement(*node)).map(|told| told.lagging.count);
+        let (absent, present): (Vec<NodeId>, Vec<NodeId>) = servers.into_iter().partition(|node| is_absent(*node));
+        let lagging =
+            present.iter().filter_map(|node| self.roots.acknowledgement(*node)).map(|report| report.lagging.count);
+
         RotationProgress {
             activation: self.roots.mesh().activation,
             is_halted: self.cluster.is_halted(),
-            roots: self.roots.mesh().bundle().iter().map(|root| self.root_progress(root, &there)).collect(),
+            roots: self.roots.mesh().bundle().iter().map(|root| self.root_progress(root, &present)).collect(),
             absent: absent.len() as u64,
             lagging: lagging.sum(),
         }
@@ -78,23 +80,26 @@ impl State {
     /// Returns the reasons why a root must stay in the trust bundle, with this datacenter's first. An empty list means
     /// that the root can be pruned.
     pub fn root_dependencies(&self, root: &Root, now: Timestamp) -> Vec<RootDependency> {
-        let (id, now) = (root.material.id, self.cluster.clock().expiry_cutoff(now));
+        let id = root.material.id;
+        let now = self.cluster.clock().expiry_cutoff(now);
         if root.phase != RootPhase::Retired {
             return vec![RootDependency::NotRetired];
         }
-        let mut depends = Vec::from_iter(self.access.consul_dependency(root, now));
+
+        let mut dependencies = Vec::from_iter(self.access.consul_dependency(root, now));
         let own = self.root_progress(root, &[]);
         let until = own.last_not_after.plus(CLOCK_SKEW);
         let unexpired = own.unexpired - self.issuance.revoked_leaves_under(&self.cluster, &id);
         if unexpired > 0 || (own.last_not_after > Timestamp::EPOCH && until >= now) {
-            depends.push(RootDependency::Leaves { datacenter: None, unexpired, until });
+            dependencies.push(RootDependency::Leaves { datacenter: None, unexpired, until });
         }
-        depends.extend(
+
+        dependencies.extend(
             self.federation
                 .datacenter_names()
                 .filter_map(|name| self.roots.remote_root_dependency(&self.issuance, name, &id, now)),
         );
-        depends
+        dependencies
     }
 
     /// Fails if leaves under the root are in use in this datacenter, or if another datacenter has not reported that it
@@ -108,37 +113,42 @@ impl State {
             );
             Err(check::invalid(format!("the revocation of root {id}"), reason))
         };
+
         let is_compromised = self.roots.tainted(&id).is_some_and(|tainted| tainted.is_compromised);
         if !is_compromised && self.access.consul_dependency(root, self.now()).is_some() {
             return refused("certificates that Consul issued under this root may be in use".into());
         }
+
         let own = self.root_progress(root, &[]);
         // The response to a compromise has already cut off the mesh proxies, and carrack cannot make them renew.
         let skips_proxies = is_compromised && self.cluster.supports(MESH_TRUST);
-        if own.current > if skips_proxies { self.issuance.proxies_in_use(&id) } else { 0 } {
+        let exempt = if skips_proxies { self.issuance.proxies_in_use(&id) } else { 0 };
+        if own.current > exempt {
             return refused(format!(
                 "the root has {} in use{}",
                 counted(own.current, "certificate"),
                 self.issuance.example_identities_under(&id)
             ));
         }
+
         for name in self.federation.datacenter_names() {
-            let heard =
-                self.roots.progress_of(name).filter(|heard| heard.progress.activation == self.roots.mesh().activation);
-            let proxies = self.roots.proxy_report(name).filter(|_| skips_proxies).and_then(|it| it.for_root(&id));
-            match heard.map(|heard| heard.progress.for_root(&id)) {
-                Some(Some(left)) if left.current > proxies.map_or(0, |it| it.in_use) => {
-                    return refused(format!(
-                        "the root has {} in use in datacenter `{name}`",
-                        counted(left.current, "certificate")
-                    ));
-                }
-                Some(_) => {}
-                None => {
-                    return refused(format!(
-                        "datacenter `{name}` has not confirmed that it no longer uses certificates under this root"
-                    ));
-                }
+            let activation = self.roots.mesh().activation;
+            let Some(report) = self.roots.progress_of(name).filter(|report| report.progress.activation == activation)
+            else {
+                return refused(format!(
+                    "datacenter `{name}` has not confirmed that it no longer uses certificates under this root"
+                ));
+            };
+
+            let proxy_report = self.roots.proxy_report(name).filter(|_| skips_proxies);
+            let exempt = proxy_report.and_then(|report| report.for_root(&id)).map_or(0, |proxies| proxies.in_use);
+            if let Some(usage) = report.progress.for_root(&id)
+                && usage.current > exempt
+            {
+                return refused(format!(
+                    "the root has {} in use in datacenter `{name}`",
+                    counted(usage.current, "certificate")
+                ));
             }
         }
         Ok(())

@@ -45,19 +45,20 @@ impl State {
     /// Returns whether a secondary must reject a global token because its token table was last in sync with the primary
     /// more than `staleness_max` ago. With `None`, tokens never become stale.
     pub fn is_stale(&self, token: &Token, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.cluster.primary().is_some() && !token.is_local;
-        is_followed
-            && staleness_max
-                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Tokens).last_contact) > most)
+        let is_replicated = self.cluster.primary().is_some() && !token.is_local;
+        is_replicated && staleness_max.is_some_and(|limit| self.staleness(Table::Tokens, now) > limit)
     }
 
     /// Returns whether a secondary cannot tell if the primary has halted issuance everywhere, because its CA table was
     /// last in sync more than `staleness_max` ago, or never. With `None`, the secondary keeps issuing indefinitely.
     pub fn is_halt_unknown(&self, now: Timestamp, staleness_max: Option<Duration>) -> bool {
-        let is_followed = self.cluster.primary().is_some();
-        is_followed
-            && staleness_max
-                .is_some_and(|most| now.since(self.federation.replication_progress(Table::Ca).last_contact) > most)
+        let is_secondary = self.cluster.primary().is_some();
+        is_secondary && staleness_max.is_some_and(|limit| self.staleness(Table::Ca, now) > limit)
+    }
+
+    /// Returns the time since a replicated table was last in sync with the primary.
+    fn staleness(&self, table: Table, now: Timestamp) -> Duration {
+        now.since(self.federation.replication_progress(table).last_contact)
     }
 
     /// Returns the command that records the SPIFFE bundle refresh hint of a server or datacenter, or `None` if the hint
@@ -70,7 +71,7 @@ impl State {
 
     pub(crate) fn withdrawals(&self) -> Withdrawals {
         Withdrawals {
-            issuers: self.revocation.revoked_issuers().all().map(|it| RevokedIssuer::clone(it)).collect(),
+            issuers: self.revocation.revoked_issuers().all().map(|revoked| RevokedIssuer::clone(revoked)).collect(),
             cross_signatures: self.roots.shared_cross_signatures(),
             servers: self.revocation.revoked_servers().to_vec(),
             datacenters: self.revocation.shared_removals(),

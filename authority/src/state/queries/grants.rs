@@ -25,10 +25,12 @@ impl State {
             }
             Identity::Spiffe(id) => id,
         };
+
         self.check_local_spiffe_id(id)?;
         if let SpiffePath::Service { service, .. } = &id.path {
             self.access.check_namespace(service.namespace()).map_err(|rejection| refused(rejection.to_string()))?;
         }
+
         match &*issuance.grant {
             Grant::Token(accessor) => self.check_token_grant(*accessor, id),
             Grant::Review(review) => Err(refused(format!("the auth method `{}` does not exist", review.method))),
@@ -55,9 +57,10 @@ impl State {
         if !self.cluster.supports(PROXIES) {
             return Err(refused("auth methods cannot grant a Linkerd identity at the current feature level".into()));
         }
+
         let cluster = self.cluster.identity().ok_or(Rejection::NotBootstrapped)?;
-        let foreign = check_local(&issuance.identity, &cluster.trust_domain, &cluster.datacenter);
-        foreign.map_err(|foreign| refused(foreign.to_string()))?;
+        check_local(&issuance.identity, &cluster.trust_domain, &cluster.datacenter)
+            .map_err(|error| refused(error.to_string()))?;
         let linkerd = match &*issuance.identity {
             Identity::LinkerdDns(name) => {
                 let name = name.parse::<DnsName>().and_then(DnsName::into_linkerd);
@@ -65,6 +68,7 @@ impl State {
             }
             Identity::Spiffe(_) => None,
         };
+
         match &*issuance.grant {
             Grant::Review(review) => match self.access.logins().method(&review.method) {
                 Some(method) if method.kind == KUBERNETES => Ok(()),
@@ -87,7 +91,8 @@ impl State {
     fn check_local_spiffe_id(&self, id: &SpiffeId) -> Result<(), Rejection> {
         let cluster = self.cluster.identity().ok_or(Rejection::NotBootstrapped)?;
         if id.trust_domain != cluster.trust_domain {
-            let (theirs, ours) = (&id.trust_domain, &cluster.trust_domain);
+            let theirs = &id.trust_domain;
+            let ours = &cluster.trust_domain;
             return Err(refused(format!("SPIFFE ID in CSR from a different trust domain: {theirs}, we are {ours}")));
         }
         if let Some(theirs) = id.datacenter().filter(|theirs| **theirs != cluster.datacenter) {
@@ -114,12 +119,13 @@ impl State {
         let Some(token) = self.access.acl().token(accessor, self.now()) else {
             return Err(refused(format!("token {accessor} does not exist or has expired")));
         };
-        self.authorizer(token).check_identity(&id.path).map_err(|lacks| refused(lacks.message_for(accessor)))
+        self.authorizer(token).check_identity(&id.path).map_err(|denial| refused(denial.message_for(accessor)))
     }
 
     /// As for a login, the proposing server has evaluated the binding rules.
     fn check_pod_grant(&self, account: &ServiceAccount, issuance: &Issuance, id: &SpiffeId) -> Result<(), Rejection> {
         check::text("service account", &account.name, OBJECT_NAME_BYTES_MAX)?;
+
         let reason = if !matches!((&issuance.holder.id, &id.path), (HolderId::Pod(_), SpiffePath::Service { .. })) {
             "a service account authorizes only a service's certificate for a pod".into()
         } else if !self.access.pod_bundle_has_active_root(&self.roots, &account.method) {

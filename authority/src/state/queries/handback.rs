@@ -20,19 +20,23 @@ const TOKENS_PER_PART: usize = 2048;
 impl State {
     /// Returns the parts that this secondary hands back, in the order in which the primary must merge them.
     pub fn handback(&self) -> Vec<HandbackPart> {
-        let (Some(own), Some(cluster)) = (self.own_datacenter(), self.cluster.identity()) else { return Vec::new() };
+        let Some(own) = self.own_datacenter() else { return Vec::new() };
+        let Some(cluster) = self.cluster.identity() else { return Vec::new() };
+
         let position = self.recovery.replica_position(&self.federation);
         let controls = EmergencyControls {
             is_halted: self.cluster.is_primary_halted(),
             tainted: self.roots.tainted_roots().cloned().collect(),
         };
         let table = Box::new(self.roots.received_ca_table(cluster.trust_domain.clone()));
-        let signatures = Some(self.roots.shared_cross_signatures()).filter(|all| !all.is_empty());
+
+        let signatures = Some(self.roots.shared_cross_signatures()).filter(|signatures| !signatures.is_empty());
         let mut parts = Vec::from_iter(signatures.map(HandbackPart::CrossSignatures));
+
         // The primary needs the recoveries to interpret the roots, and the roots to replace a revoked one.
-        let tombstones = self.revocation.tombstones().by_key.values().map(|it| Tombstone::clone(it));
+        let tombstones = self.revocation.tombstones().by_key.values().map(|tombstone| Tombstone::clone(tombstone));
         let (recoveries, withdrawals): (Vec<_>, Vec<_>) =
-            tombstones.partition(|it| matches!(it.subject, Withdrawn::Revisions { .. }));
+            tombstones.partition(|tombstone| matches!(tombstone.subject, Withdrawn::Revisions { .. }));
         let batch = |batch: &[Tombstone]| HandbackPart::Tombstones(batch.into());
         parts.extend(recoveries.chunks(TOMBSTONES_PER_BATCH_MAX).map(batch));
         parts.push(HandbackPart::Ca { position: position.ca, table, controls });
@@ -52,25 +56,28 @@ impl State {
             not_after: issuer.not_after,
             created: Revision::default(),
         });
-        parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|it| HandbackPart::Issuers(it.into())));
+        parts.extend(Vec::from_iter(issuers).chunks(ISSUERS_PER_PART).map(|chunk| HandbackPart::Issuers(chunk.into())));
+
         parts.push(HandbackPart::RevokedIssuers(
-            self.revocation.revoked_issuers().all().map(|it| (**it).clone()).collect(),
+            self.revocation.revoked_issuers().all().map(|revoked| (**revoked).clone()).collect(),
         ));
+        for removed in self.revocation.shared_removals() {
+            parts.push(HandbackPart::RemovedDatacenter(removed.into()));
+        }
+        for chunk in self.revocation.revoked_servers().chunks(REVOKED_SERVERS_MAX) {
+            parts.push(HandbackPart::RevokedServers(chunk.into()));
+        }
+        let revocations =
+            Vec::from_iter(self.revocation.revoked_leaves().all().map(|revocation| Revocation::clone(revocation)));
         parts
-            .extend(self.revocation.shared_removals().into_iter().map(|it| HandbackPart::RemovedDatacenter(it.into())));
-        parts.extend(
-            self.revocation
-                .revoked_servers()
-                .chunks(REVOKED_SERVERS_MAX)
-                .map(|it| HandbackPart::RevokedServers(it.into())),
-        );
-        let revocations = Vec::from_iter(self.revocation.revoked_leaves().all().map(|it| Revocation::clone(it)));
-        parts.extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|it| HandbackPart::Revocations(it.into())));
+            .extend(revocations.chunks(REVOCATIONS_PER_BATCH_MAX).map(|chunk| HandbackPart::Revocations(chunk.into())));
 
         let global = self.access.replicated_tokens();
         let mut tokens = Vec::from_iter(global.map(|token| (token.accessor, token.secret)));
         tokens.sort();
-        let (mut after, mut rest) = (None, tokens.as_slice());
+
+        let mut after = None;
+        let mut rest = tokens.as_slice();
         loop {
             let (page, later) = rest.split_at(rest.len().min(TOKENS_PER_PART));
             let upto = page.last().filter(|_| !later.is_empty()).map(|(accessor, _)| accessor.0);
@@ -79,11 +86,14 @@ impl State {
                 page: Page { after, upto },
                 tokens: page.into(),
             });
-            (after, rest) = (upto, later);
+
+            after = upto;
+            rest = later;
             if later.is_empty() {
                 break;
             }
         }
+
         parts.push(HandbackPart::Done(Box::new(own.into()), self.cluster.own_servers()));
         parts
     }

@@ -31,8 +31,10 @@ impl State {
     /// Returns the issuers of all datacenters whose certificates verify against the trust bundle, including those
     /// under roots that have left it.
     pub fn trusted_issuers(&self) -> Vec<IssuerSummary> {
-        let (roots, cutoff) = (self.roots.trusted_roots(&self.cluster), self.cluster.expiry_cutoff());
-        let former = self.roots.former_issuers().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
+        let roots = self.roots.trusted_roots(&self.cluster);
+        let cutoff = self.cluster.expiry_cutoff();
+        let former =
+            self.roots.former_issuers().filter(|issuer| roots.contains(&issuer.root) && issuer.not_after >= cutoff);
         self.issuance.current_issuers(&self.cluster).chain(former.cloned()).collect()
     }
 
@@ -111,13 +113,17 @@ impl State {
         if !self.shares_issuer_certificates() {
             return Vec::new();
         }
-        let own = self.issuance.issuers().map(|it| (it.created, it.id, &it.certificate));
-        let mut recorded =
-            Vec::from_iter(own.chain(self.issuance.remote_issuers().map(|it| (it.created, it.id, &it.certificate))));
+
+        let own = self.issuance.issuers().map(|issuer| (issuer.created, issuer.id, &issuer.certificate));
+        let mut recorded = Vec::from_iter(
+            own.chain(self.issuance.remote_issuers().map(|issuer| (issuer.created, issuer.id, &issuer.certificate))),
+        );
         recorded.sort_by_key(|(created, id, _)| (Reverse(*created), *id));
+
         let replicated =
             self.revocation.replicated_issuers().iter().filter(|(id, _)| self.issuance.issuer(id).is_none()).cloned();
         let all = recorded.into_iter().map(|(_, id, certificate)| (id, certificate.clone())).chain(replicated);
+
         let mut bytes = 0;
         let fits = |(_, certificate): &(KeyId, Der)| {
             bytes += certificate.as_bytes().len();

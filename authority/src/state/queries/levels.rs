@@ -23,6 +23,7 @@ impl State {
         if self.cluster.feature_level() <= level {
             return WithheldRecords::default();
         }
+
         WithheldRecords {
             policies: self.access.acl().policies().filter(|policy| !is_readable(&***policy, level)).count(),
             tokens: self
@@ -31,7 +32,7 @@ impl State {
                 .tokens()
                 .filter(|token| !token.is_local && !is_token_readable(token, level))
                 .count(),
-            intentions: self.access.intentions().all().filter(|it| !is_readable(&***it, level)).count(),
+            intentions: self.access.intentions().all().filter(|intention| !is_readable(&***intention, level)).count(),
         }
     }
 
@@ -41,6 +42,7 @@ impl State {
         if has_usual_identifier && root.serial != Serial([0; 20]) {
             return Ok(());
         }
+
         self.cluster.require(KEY_IDENTIFIERS)?;
         self.cluster.require_readers(&self.federation, KEY_IDENTIFIERS)
     }

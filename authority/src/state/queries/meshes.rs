@@ -58,6 +58,7 @@ impl State {
             && self.cluster.supports(MESH_TRUST)
             && self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now);
         let linkerd = is_outdated.then_some(OutdatedMesh::Linkerd { are_anchors_known: known.is_some() });
+
         let istio =
             Some(self.roots.istio_proxies_without(&self.issuance, anchors, now)).filter(|proxies| proxies.count > 0);
         linkerd.into_iter().chain(istio.map(OutdatedMesh::Istio)).collect()
@@ -68,10 +69,12 @@ impl State {
         if rotation.activated_at.is_some() {
             return Vec::new();
         }
+
         let root = rotation.root.and_then(|id| self.roots.mesh().find(&id));
         let mut anchors = root.map(|root| self.roots.chain_anchors(root, now)).unwrap_or_default();
         let awaits_cross_cert = rotation.is_cross_signed && root.is_none_or(|root| root.cross_cert.is_none());
         anchors.extend(awaits_cross_cert.then_some(rotation.former));
+
         self.meshes_without(&anchors, now)
     }
 
@@ -91,9 +94,11 @@ impl State {
         if !self.cluster.supports(MESH_TRUST) || !self.roots.has_mesh(&self.issuance, MeshKind::Linkerd, now) {
             return None;
         }
+
         let Some(anchors) = self.roots.linkerd_anchors() else {
             return self.roots.has_banned_key_outside_bundle().then(BTreeSet::new);
         };
+
         let revoked: BTreeSet<_> = anchors.iter().flat_map(|anchor| self.revoked_roots_behind(anchor)).collect();
         Some(revoked).filter(|revoked| !revoked.is_empty())
     }
@@ -114,6 +119,7 @@ impl State {
         if self.roots.mesh_trust().istio.as_ref().is_some_and(|(_, confirmed_at)| *confirmed_at > revoked_at) {
             return ProxyCount::default();
         }
+
         let reported = self.roots.reported_proxies(now, |report| {
             let is_current =
                 report.istio.count == 0 || report.revoked_roots >= self.revocation.count_revoked_roots(&self.roots);
@@ -126,19 +132,23 @@ impl State {
     /// last left the trust bundle. Those proxies cannot have restarted with the current bundle.
     pub fn predates_root_revocation(&self, mesh: MeshKind, now: Timestamp) -> bool {
         let newest = self.issuance.log().of_mesh(mesh).next_back();
-        newest.is_some_and(|it| it.index < self.roots.mesh_trust().root_revoked_at.0 && it.issuance.not_after >= now)
+        newest.is_some_and(|record| {
+            record.index < self.roots.mesh_trust().root_revoked_at.0 && record.issuance.not_after >= now
+        })
     }
 
     /// Returns this datacenter's report for the primary. It reads every proxy certificate.
     pub fn own_proxy_report(&self) -> ProxyReport {
         let linkerd = self.issuance.linkerd_proxies(self.now());
         let istio = self.issuance.istio_issued_before(Revision(u64::MAX), self.now());
+
         let roots =
             self.roots.mesh().roots.values().filter(|_| linkerd.count + istio.count > 0).map(|root| RootProxies {
                 root: root.material.id,
                 in_use: self.issuance.proxies_in_use(&root.material.id),
                 istio_without_root: self.issuance.istio_issued_before(root.created, self.now()),
             });
+
         let istio_with_revoked_root =
             self.issuance.istio_issued_before(self.roots.mesh_trust().root_revoked_at, self.now());
         let revoked_roots = if istio.count > 0 { self.revocation.count_revoked_roots(&self.roots) } else { 0 };

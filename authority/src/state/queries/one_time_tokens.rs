@@ -16,14 +16,19 @@ impl State {
             expires_at,
             created,
         };
+
         let servers = self.cluster.join_tokens().filter(|token| token.consumed.is_none());
         let datacenters = self.federation.federation_tokens().filter(|token| token.consumed.is_none());
         let agents = self.cluster.agent_tokens().filter(|token| token.consumed.is_none());
-        let servers =
-            servers.map(move |it| unused(JoinerKind::Server, &it.secret, &it.node_name, it.expires_at, it.created));
-        let datacenters = datacenters
-            .map(move |it| unused(JoinerKind::Datacenter, &it.secret, &it.datacenter, it.expires_at, it.created));
-        let agents = agents.map(move |it| unused(JoinerKind::Agent, &it.secret, &it.node, it.expires_at, it.created));
+
+        let servers = servers.map(move |token| {
+            unused(JoinerKind::Server, &token.secret, &token.node_name, token.expires_at, token.created)
+        });
+        let datacenters = datacenters.map(move |token| {
+            unused(JoinerKind::Datacenter, &token.secret, &token.datacenter, token.expires_at, token.created)
+        });
+        let agents = agents
+            .map(move |token| unused(JoinerKind::Agent, &token.secret, &token.node, token.expires_at, token.created));
         servers.chain(datacenters).chain(agents)
     }
 }

@@ -29,9 +29,11 @@ impl State {
 
     /// Returns the issuers of a removed datacenter that are still trusted and not revoked.
     pub fn accepted_issuers_of<'a>(&self, removed: &'a RemovedDatacenter) -> Vec<&'a IssuerSummary> {
-        let (roots, cutoff) = (self.roots.trusted_roots(&self.cluster), self.cluster.expiry_cutoff());
-        let trusted = removed.issuers.iter().filter(|it| roots.contains(&it.root) && it.not_after >= cutoff);
-        trusted.filter(|it| self.revocation.revoked_issuers().find(&it.id).is_none()).collect()
+        let roots = self.roots.trusted_roots(&self.cluster);
+        let cutoff = self.cluster.expiry_cutoff();
+        let trusted =
+            removed.issuers.iter().filter(|issuer| roots.contains(&issuer.root) && issuer.not_after >= cutoff);
+        trusted.filter(|issuer| self.revocation.revoked_issuers().find(&issuer.id).is_none()).collect()
     }
 
     /// Derives the datacenters that were removed below feature level 4 from the issuers that they left behind.
@@ -43,14 +45,24 @@ impl State {
 
     pub(in crate::state) fn describe_removal(&self, name: &Name, cluster: Option<Uuid>) -> RemovedDatacenter {
         let issuers = Vec::from_iter(self.trusted_issuers().into_iter().filter(|issuer| issuer.datacenter == *name));
+
         // Before its handback, a datacenter may have issuers under inherited roots that this primary has no record of.
         let inherited =
             self.recovery.roots_of_lost_servers(&self.roots).filter(|_| self.recovery.awaits_handback(name));
         let inherited = inherited.map(|root| (root.material.id, root.material.not_after));
+
         let (roots, expiries): (_, Vec<Timestamp>) =
             issuers.iter().map(|issuer| (issuer.root, issuer.not_after)).chain(inherited).unzip();
         let until = expiries.into_iter().fold(self.now().plus(JWT_SVID_TTL_MAX), Timestamp::max);
-        let (name, created, decision) = (name.clone(), Revision(self.index), RemovalDecision::Pending);
-        RemovedDatacenter { name, cluster, created, issuers, roots, until, decision }
+
+        RemovedDatacenter {
+            name: name.clone(),
+            cluster,
+            created: Revision(self.index),
+            issuers,
+            roots,
+            until,
+            decision: RemovalDecision::Pending,
+        }
     }
 }

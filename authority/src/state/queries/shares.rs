@@ -45,15 +45,17 @@ impl State {
 
     /// Rejects a command that takes a namespace other than `default` above its share, or into the reserve.
     pub(in crate::state) fn check_share(&self, command: &Command) -> Result<(), Rejection> {
-        let Some(addition) = self.addition(command).filter(|it| it.namespace != DEFAULT_NAMESPACE) else {
+        let Some(addition) = self.addition(command).filter(|addition| addition.namespace != DEFAULT_NAMESPACE) else {
             return Ok(());
         };
+
         let Addition { table, namespace, count } = &addition;
         let (noun, total, limit) = self.table_usage(*table);
         if total + count > share(limit) {
             let what = format!("{noun} in the namespace `{namespace}` (its share of the datacenter's limit)");
             check::at_most(&what, self.namespace_usage(*table, namespace) + count, share(limit))?;
         }
+
         self.check_outside_reserve(&addition)
     }
 
@@ -62,6 +64,7 @@ impl State {
         if total + addition.count <= limit - reserve(limit) {
             return Ok(());
         }
+
         let what = format!("{noun} in this datacenter (the last {} are reserved for operators)", reserve(limit));
         Err(Rejection::LimitReached { what, limit: (limit - reserve(limit)) as u64 })
     }
@@ -80,7 +83,7 @@ impl State {
     fn namespace_usage(&self, table: SharedTable, namespace: &str) -> usize {
         match table {
             SharedTable::Tokens => {
-                self.access.namespace(namespace).map_or(0, |it| self.access.acl().token_count_with_role(it.id))
+                self.access.namespace(namespace).map_or(0, |record| self.access.acl().token_count_with_role(record.id))
             }
             SharedTable::Policies => self.access.acl().namespace_contents(namespace).0.len(),
             // The namespace's own record is a role too.
@@ -96,28 +99,31 @@ impl State {
             let namespace = if namespace == "*" { DEFAULT_NAMESPACE } else { namespace };
             (count > 0).then(|| Addition { table, namespace: namespace.into(), count })
         };
-        let token = |it: &Token| {
-            let is_new = self.access.acl().token(it.accessor, self.now()).is_none();
-            add(SharedTable::Tokens, self.access.namespace_of(it).as_str(), is_new.into())
+
+        let add_token = |token: &Token| {
+            let is_new = self.access.acl().token(token.accessor, self.now()).is_none();
+            add(SharedTable::Tokens, self.access.namespace_of(token).as_str(), is_new.into())
         };
-        let policy =
-            |it: &Policy| add(SharedTable::Policies, it.namespace(), self.access.acl().policy(it.id).is_none().into());
-        let role = |it: &Role| {
-            let namespace = if it.of_namespace.is_some() { DEFAULT_NAMESPACE } else { it.namespace() };
-            add(SharedTable::Roles, namespace, self.access.acl().role(it.id).is_none().into())
+        let add_policy = |policy: &Policy| {
+            add(SharedTable::Policies, policy.namespace(), self.access.acl().policy(policy.id).is_none().into())
         };
+        let add_role = |role: &Role| {
+            let namespace = if role.of_namespace.is_some() { DEFAULT_NAMESPACE } else { role.namespace() };
+            add(SharedTable::Roles, namespace, self.access.acl().role(role.id).is_none().into())
+        };
+
         match command {
             Command::PutAnnotated { object, .. } => match &object.object {
-                AclObject::Token(it) => token(it),
-                AclObject::Policy(it) => policy(it),
-                AclObject::Role(it) => role(it),
+                AclObject::Token(token) => add_token(token),
+                AclObject::Policy(policy) => add_policy(policy),
+                AclObject::Role(role) => add_role(role),
                 AclObject::AuthMethod(_) | AclObject::BindingRule(_) => None,
             },
-            Command::PutPolicy { policy: it, .. } => policy(it),
-            Command::PutRole { role: it, .. } => role(it),
-            Command::PutIntention { intention: it, .. } => {
-                let is_new = self.access.intentions().exact(&it.destination, &it.source).is_none();
-                add(SharedTable::Intentions, it.destination.namespace(), is_new.into())
+            Command::PutPolicy { policy, .. } => add_policy(policy),
+            Command::PutRole { role, .. } => add_role(role),
+            Command::PutIntention { intention, .. } => {
+                let is_new = self.access.intentions().exact(&intention.destination, &intention.source).is_none();
+                add(SharedTable::Intentions, intention.destination.namespace(), is_new.into())
             }
             Command::PutServiceIntentions { destination, intentions, .. } => {
                 let count =
@@ -128,7 +134,7 @@ impl State {
                 let namespace = issuance.namespace()?;
                 add(SharedTable::Certificates, namespace, self.issuance.log().find(&issuance.serial).is_none().into())
             }
-            command => token(command.token()?),
+            command => add_token(command.token()?),
         }
     }
 }

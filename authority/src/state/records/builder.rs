@@ -22,11 +22,13 @@ impl StateBuilder {
         if let Some(state) = &mut self.state {
             return state.put_record(record, &mut self.holders);
         }
+
         let StateRecord::Head(head) = record else { return Err(InvalidSnapshot::NoHead) };
         let counters = [head.next_node.0, head.mesh_activation, head.server_activation, head.issuance_length];
         if let Some(last) = counters.into_iter().find(|counter| *counter > COUNTER_MAX) {
             return Err(contradiction("the snapshot header", format!("the counter {last} exceeds {COUNTER_MAX}")));
         }
+
         self.state = Some(State::from_head(&head));
         Ok(())
     }
@@ -35,6 +37,7 @@ impl StateBuilder {
     pub fn finish(self) -> Result<State, InvalidSnapshot> {
         let mut state = self.state.ok_or(InvalidSnapshot::NoHead)?;
         state.revisions.rebuild_uppercase_revisions(&state.access);
+
         if let Some(sequence) = state.issuance.log().names_without_record() {
             return Err(contradiction(
                 format!("the DNS name list of issuance record {sequence}"),

@@ -31,6 +31,7 @@ pub enum Handback {
 impl StateRecord {
     pub const fn survival(&self) -> Survival {
         use Handback::{Deletions, Derived, Merged, Never};
+
         let (is_replicated, is_backed_up, is_restored, handback) = match self {
             // Withdrawals of trust, and the roots and issuers that they refer to.
             Self::Root(Ca::Mesh, _)
@@ -133,6 +134,7 @@ impl StateRecord {
             | Self::FederationToken(_)
             | Self::StagedChunk(_) => (false, false, false, Never),
         };
+
         Survival { is_replicated, is_backed_up, is_restored, handback }
     }
 }

@@ -34,6 +34,7 @@ impl RecoveryState {
     pub(crate) fn check_not_needed_by_handback(&self, roots: &RootsState, root: &Root) -> Result<(), Rejection> {
         let is_inherited = self.roots_of_lost_servers(roots).any(|root| root.phase == RootPhase::Active);
         let Some(name) = self.awaited_handbacks().next().filter(|_| is_inherited) else { return Ok(()) };
+
         let reason = format!(
             "datacenter `{name}` has not connected since this datacenter took over, and may use this root; connect or \
              remove that datacenter, or complete `carrack ca rotate` first"
@@ -55,7 +56,7 @@ impl RecoveryState {
         revocation: &RevocationState,
         position: Revision,
     ) -> Lineage {
-        let is_recovered = self.takeover.as_ref().is_some_and(|it| matches!(it.lost, LostServers::Own(_)));
+        let is_recovered = self.takeover.as_ref().is_some_and(|takeover| matches!(takeover.lost, LostServers::Own(_)));
         let identity = cluster.identity().filter(|_| is_recovered).map(|own| own.id);
         revocation.tombstones().lineage(identity.unwrap_or_default(), position)
     }

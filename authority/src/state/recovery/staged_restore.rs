@@ -26,6 +26,7 @@ impl RecoveryState {
         if chunk.number > staged {
             return Err(interrupted());
         }
+
         if staged == 0 {
             self.staged_restore.clear();
         }

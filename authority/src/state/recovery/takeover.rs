@@ -38,10 +38,10 @@ impl RecoveryState {
 
     pub(super) fn remember_lost_servers(&mut self, cluster: &ClusterState, takeover: Arc<Takeover>) {
         if cluster.supports(TAKEOVER_REPAIRS) {
-            let all = Arc::make_mut(&mut self.former_takeovers);
-            all.retain(|earlier| earlier.lost != takeover.lost);
-            all.insert(0, takeover);
-            all.truncate(FORMER_TAKEOVERS_MAX);
+            let takeovers = Arc::make_mut(&mut self.former_takeovers);
+            takeovers.retain(|earlier| earlier.lost != takeover.lost);
+            takeovers.insert(0, takeover);
+            takeovers.truncate(FORMER_TAKEOVERS_MAX);
         }
     }
 
@@ -62,9 +62,10 @@ impl RecoveryState {
         federation: &FederationState,
         roots: &RootsState,
     ) {
-        if let Some(position) = self.former_takeovers.iter().position(|it| federation.has_rejoined(&it.lost)) {
+        if let Some(position) = self.former_takeovers.iter().position(|former| federation.has_rejoined(&former.lost)) {
             Arc::make_mut(&mut self.former_takeovers).remove(position);
         }
+
         let Some(takeover) = self.takeover.as_ref().filter(|_| self.awaited_handbacks.is_empty()) else { return };
         if takeover.is_dismissed || self.roots_of_lost_servers(roots).next().is_none() {
             self.retire_takeover(cluster);

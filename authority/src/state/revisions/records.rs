@@ -64,6 +64,7 @@ impl Revisions {
             );
             return Err(contradiction(format!("the change at revision {revision} in table {table}"), reason));
         }
+
         history.record(revision, key);
         Ok(())
     }
@@ -75,6 +76,7 @@ impl Revisions {
                 what: format!("the start of the retained history of table {table}"),
             });
         }
+
         history.set_forgotten(revision);
         Ok(())
     }

@@ -40,10 +40,12 @@ impl RevocationState {
         if self.crls.subscribers.expire(change.ended_by) {
             change.touch(WatchKey::CrlSubscribers);
         }
+
         let has_subscribers = self.crls.subscribers.count() > 0;
         if has_subscribers != self.crls.delivery.subscribed_since.is_some() {
             let delivery = Arc::make_mut(&mut self.crls.delivery);
-            (delivery.subscribed_since, delivery.is_started) = (has_subscribers.then_some(change.revision()), false);
+            delivery.subscribed_since = has_subscribers.then_some(change.revision());
+            delivery.is_started = false;
         }
     }
 

@@ -38,7 +38,7 @@ impl RevocationState {
 
     pub fn accepts_crl(&self, cluster: &ClusterState, roots: &RootsState, crl: &Crl) -> bool {
         self.trusted_signers(cluster, roots).includes(crl)
-            && self.crls.find(&crl.signer).is_none_or(|it| it.crl.version() < crl.version())
+            && self.crls.find(&crl.signer).is_none_or(|stored| stored.crl.version() < crl.version())
     }
 
     pub(in crate::state) fn publish_crl(
@@ -50,22 +50,31 @@ impl RevocationState {
     ) -> Result<(), Rejection> {
         check::der("the CRL", &record.crl.der, CRL_BYTES_MAX)?;
         check::at_most("entries in a CRL", record.serials.len(), CRL_ENTRIES_MAX)?;
-        record.issuer.iter().try_for_each(|it| check::der("the issuer's certificate", it, CERTIFICATE_BYTES_MAX))?;
+        if let Some(issuer) = &record.issuer {
+            check::der("the issuer's certificate", issuer, CERTIFICATE_BYTES_MAX)?;
+        }
         if !self.accepts_crl(cluster, roots, &record.crl) {
             return Ok(());
         }
-        let (signer, modified) = (record.crl.signer, change.revision());
+
+        let signer = record.crl.signer;
+        let modified = change.revision();
         let previous = self.crls.find(&signer).cloned();
         if previous.is_none() {
             check::has_capacity("CRLs", self.crls.by_signer.len(), CRLS_MAX)?;
             // The deadline counts from the first moment at which a subscriber can load the CRL.
-            Arc::make_mut(&mut self.crls.delivery).pending_issuers.entry(signer).and_modify(|it| *it = change.now);
+            Arc::make_mut(&mut self.crls.delivery)
+                .pending_issuers
+                .entry(signer)
+                .and_modify(|since| *since = change.now);
         }
-        let listed_since = |serial| previous.as_ref().and_then(|it| it.serials.get(serial).copied());
+
+        let listed_since = |serial| previous.as_ref().and_then(|previous| previous.serials.get(serial).copied());
         let serials = record.serials.keys().map(|serial| (*serial, listed_since(serial).unwrap_or(modified))).collect();
         let created = previous.map_or(modified, |previous| previous.created);
-        let (crl, issuer) = (record.crl.clone(), record.issuer.clone());
-        self.crls.by_signer.insert(signer, Arc::new(CrlRecord { crl, issuer, serials, created, modified }));
+
+        let stored = CrlRecord { crl: record.crl.clone(), issuer: record.issuer.clone(), serials, created, modified };
+        self.crls.by_signer.insert(signer, Arc::new(stored));
         change.touch(WatchKey::Crls);
         Ok(())
     }
@@ -77,10 +86,12 @@ impl RevocationState {
         federation: &FederationState,
         new: &Arc<DatacenterCrlReport>,
     ) -> Result<(), Rejection> {
-        let (name, report) = (&new.datacenter, &new.report);
+        let name = &new.datacenter;
+        let report = &new.report;
         if !cluster.is_own_datacenter(name) && federation.datacenter(name).is_none() {
             return Err(check::not_found(format!("datacenter `{name}`")));
         }
+
         check::at_most("datacenters in a CRL report", report.confirmed.len(), DATACENTERS_MAX)?;
         check::at_most("issuers in a CRL report", report.issuers.len(), ISSUERS_MAX)?;
         check::at_most("CRLs in a CRL report", report.delivered.len(), CRLS_MAX)?;
@@ -88,8 +99,9 @@ impl RevocationState {
         check::at_most("subscribers in a CRL report", report.late.named.len(), LAGGING_NAMED_MAX)?;
         check::at_most("serial numbers in a CRL report", report.withdrawn_serials.len(), WITHDRAWN_SERIALS_MAX)?;
         report.late.named.iter().try_for_each(check_subscriber_id)?;
-        let is_outdated = self.crls.reports.get(name).is_some_and(|(known, at)| {
-            let is_recent = (*at..at.plus(REPORT_DELAY_MAX)).contains(&change.now);
+
+        let is_outdated = self.crls.reports.get(name).is_some_and(|(known, received_at)| {
+            let is_recent = (*received_at..received_at.plus(REPORT_DELAY_MAX)).contains(&change.now);
             known == new || (known.revision > new.revision && is_recent)
         });
         if !is_outdated {

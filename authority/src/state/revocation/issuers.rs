@@ -25,8 +25,8 @@ impl RevocationState {
     /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
     /// own cluster time.
     pub(in crate::state) fn expire_revoked_issuers(&mut self, change: &mut ApplyContext) {
-        let now = change.ended_by;
-        if self.revoked_issuers.remove_where(|revoked| revoked.until < now) {
+        let cutoff = change.ended_by;
+        if self.revoked_issuers.remove_where(|revoked| revoked.until < cutoff) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
@@ -41,23 +41,31 @@ impl RevocationState {
         dropped: &KeyId,
         was_trusted: &BTreeSet<KeyId>,
     ) {
-        let (trusted, is_primary) = (roots.trusted_roots(cluster), cluster.primary().is_none());
+        let trusted = roots.trusted_roots(cluster);
+        let is_primary = cluster.primary().is_none();
         let knows_signatures = cluster.supports(EXPOSURE);
+
         // A secondary can receive a revocation before its root, and must keep that one.
-        let is_needless = |revoked: &RevokedIssuer| match knows_signatures {
-            true => !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root)),
-            false => revoked.root == *dropped,
+        let is_needless = |revoked: &RevokedIssuer| {
+            if knows_signatures {
+                !trusted.contains(&revoked.root) && (is_primary || was_trusted.contains(&revoked.root))
+            } else {
+                revoked.root == *dropped
+            }
         };
         if self.revoked_issuers.remove_where(is_needless) {
             change.touch(WatchKey::RevokedIssuers);
         }
     }
 
-    pub(in crate::state) fn check_replicated_revoked_issuers(&self, all: &[RevokedIssuer]) -> Result<(), Rejection> {
+    pub(in crate::state) fn check_replicated_revoked_issuers(
+        &self,
+        issuers: &[RevokedIssuer],
+    ) -> Result<(), Rejection> {
         // Allow twice the limit: revocations that have expired in the primary may still be present here.
-        let new = all.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
+        let new = issuers.iter().filter(|revoked| self.revoked_issuers.find(&revoked.issuer).is_none()).count();
         check::at_most("revoked issuers", self.revoked_issuers.count() + new, 2 * REVOKED_ISSUERS_MAX)?;
-        all.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
+        issuers.iter().try_for_each(|revoked| check::text("the revocation reason", &revoked.reason, REASON_BYTES_MAX))
     }
 
     pub(in crate::state) fn shares_issuer_certificates(&self, cluster: &ClusterState, roots: &RootsState) -> bool {
@@ -96,14 +104,15 @@ impl RevocationState {
         }
     }
 
-    pub(in crate::state) fn check_withdrawals(&self, all: &Withdrawals) -> Result<(), Rejection> {
-        check::at_most("cross-signatures", all.cross_signatures.len(), CROSS_SIGNATURES_MAX)?;
-        check::at_most("revoked servers", all.servers.len(), REVOKED_SERVERS_MAX)?;
-        check::at_most("removed datacenters", all.datacenters.len(), REMOVED_DATACENTERS_MAX)?;
-        all.datacenters.iter().try_for_each(check_shared_removal)?;
-        let bytes = all.issuer_certificates.iter().map(|(_, certificate)| certificate.as_bytes().len()).sum();
+    pub(in crate::state) fn check_withdrawals(&self, withdrawals: &Withdrawals) -> Result<(), Rejection> {
+        check::at_most("cross-signatures", withdrawals.cross_signatures.len(), CROSS_SIGNATURES_MAX)?;
+        check::at_most("revoked servers", withdrawals.servers.len(), REVOKED_SERVERS_MAX)?;
+        check::at_most("removed datacenters", withdrawals.datacenters.len(), REMOVED_DATACENTERS_MAX)?;
+        withdrawals.datacenters.iter().try_for_each(check_shared_removal)?;
+
+        let bytes = withdrawals.issuer_certificates.iter().map(|(_, certificate)| certificate.as_bytes().len()).sum();
         check::at_most("bytes in issuer certificates", bytes, ISSUER_CERTIFICATES_BYTES_MAX)?;
-        self.check_replicated_revoked_issuers(&all.issuers)
+        self.check_replicated_revoked_issuers(&withdrawals.issuers)
     }
 
     pub(in crate::state) fn add_revoked_issuer(&mut self, change: &mut ApplyContext, revoked: RevokedIssuer) {

@@ -43,10 +43,12 @@ impl RevocationState {
     ) -> Result<Option<Arc<Revocation>>, Rejection> {
         cluster.require_primary("a revocation")?;
         check::text("the revocation reason", reason, REASON_BYTES_MAX)?;
+
         let found = self.revocations.find_by_serial(serial).cloned();
         if found.as_ref().is_some_and(|found| found.until >= until && found.reason == reason) {
             return Ok(None);
         }
+
         let latest = change.now.plus(LEAF_TTL_MAX + BACKDATING);
         if until <= change.now || until > latest {
             let reason = format!(
@@ -59,6 +61,7 @@ impl RevocationState {
         if found.is_none() {
             check::has_capacity("revoked certificates", self.revocations.count(), REVOCATIONS_MAX)?;
         }
+
         Ok(Some(self.put_revocation(change, cluster, serial, until, reason)))
     }
 
@@ -68,21 +71,29 @@ impl RevocationState {
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
-        all: &[Revocation],
+        revocations: &[Revocation],
     ) -> Result<Vec<Arc<Revocation>>, Rejection> {
-        check::at_most("revocations in one command", all.len(), REVOCATIONS_PER_BATCH_MAX)?;
-        all.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))?;
-        let new = all.iter().filter(|it| self.revocations.find_by_serial(&it.serial).is_none()).count();
+        check::at_most("revocations in one command", revocations.len(), REVOCATIONS_PER_BATCH_MAX)?;
+        for revocation in revocations {
+            check::text("the revocation reason", &revocation.reason, REASON_BYTES_MAX)?;
+        }
+        let new = revocations
+            .iter()
+            .filter(|revocation| self.revocations.find_by_serial(&revocation.serial).is_none())
+            .count();
         if new > 0 {
             check::has_capacity("revoked certificates", self.revocations.count() + new - 1, REVOCATIONS_MAX)?;
         }
 
         let mut written = Vec::new();
-        for Revocation { serial, until, reason, .. } in all {
+        for Revocation { serial, until, reason, .. } in revocations {
             let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
-            if until < change.ended_by || self.revocations.find_by_serial(serial).is_some_and(|it| it.until >= until) {
+            if until < change.ended_by
+                || self.revocations.find_by_serial(serial).is_some_and(|stored| stored.until >= until)
+            {
                 continue;
             }
+
             written.push(self.put_revocation(change, cluster, serial, until, reason));
             if cluster.primary().is_some() {
                 Arc::make_mut(&mut self.unforwarded_revocations).insert(*serial);
@@ -126,7 +137,8 @@ impl RevocationState {
         reason: &str,
     ) -> Arc<Revocation> {
         let found = self.revocations.find_by_serial(serial).cloned();
-        let (revision, now) = (change.revision(), change.now);
+        let revision = change.revision();
+        let now = change.now;
         let revocation = Revocation {
             serial: *serial,
             // Revoking a certificate again never shortens the revocation.
@@ -136,6 +148,7 @@ impl RevocationState {
             created: found.as_ref().map_or(revision, |found| found.created),
             modified: revision,
         };
+
         if cluster.primary().is_none() {
             change.record_for_replication(Table::Revocations, revocation.key().0);
         }
@@ -160,7 +173,7 @@ impl RevocationState {
         // present here.
         let new = put.iter().filter(|revocation| self.revocations.find_by_key(revocation.key()).is_none()).count();
         check::at_most("revoked certificates", self.revocations.count() + new, 2 * REVOCATIONS_MAX)?;
-        put.iter().try_for_each(|it| check::text("the revocation reason", &it.reason, REASON_BYTES_MAX))
+        put.iter().try_for_each(|revocation| check::text("the revocation reason", &revocation.reason, REASON_BYTES_MAX))
     }
 
     /// Adds replicated revocations and never deletes any. A revocation that is missing from a resync page has expired
@@ -171,24 +184,26 @@ impl RevocationState {
         put: &[Revocation],
     ) -> Vec<Arc<Revocation>> {
         let mut written = Vec::new();
-        for heard in put {
-            if heard.until < change.ended_by {
+        for received in put {
+            if received.until < change.ended_by {
                 continue;
             }
-            let found = self.revocations.find_by_key(heard.key()).cloned();
-            if self.is_unforwarded(&heard.serial) && found.as_ref().is_some_and(|own| own.until > heard.until) {
+
+            let found = self.revocations.find_by_key(received.key()).cloned();
+            if self.is_unforwarded(&received.serial) && found.as_ref().is_some_and(|own| own.until > received.until) {
                 continue;
             }
-            if self.stop_forwarding(&heard.serial) {
+            if self.stop_forwarding(&received.serial) {
                 change.touch(WatchKey::Revocations);
             }
-            let (created, modified) = found
-                .as_ref()
-                .map_or((change.revision(), Revision::default()), |found| (found.created, found.modified));
-            let mut revocation = Revocation { created, modified, ..heard.clone() };
+
+            let created = found.as_ref().map_or(change.revision(), |found| found.created);
+            let modified = found.as_ref().map_or(Revision::default(), |found| found.modified);
+            let mut revocation = Revocation { created, modified, ..received.clone() };
             if found.as_deref() == Some(&revocation) {
                 continue;
             }
+
             revocation.modified = change.revision();
             written.push(self.store_revocation(change, revocation));
         }

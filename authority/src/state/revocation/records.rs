@@ -76,7 +76,9 @@ impl RevocationState {
             StateRecord::ChargedRevocation(serial, datacenter) => {
                 ensure_unique("a charged revocation", self.charged_revocations.insert(serial, datacenter))
             }
-            StateRecord::Tombstone(it) => ensure_unique("a tombstone", (!self.tombstones.insert(it)).then_some(())),
+            StateRecord::Tombstone(tombstone) => {
+                ensure_unique("a tombstone", (!self.tombstones.insert(tombstone)).then_some(()))
+            }
             StateRecord::Crl(record) => ensure_unique("a CRL record", self.crls.restore(record).then_some(())),
             _ => unreachable!("`State::put_record` passes each record to its owner"),
         }

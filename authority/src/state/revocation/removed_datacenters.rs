@@ -20,8 +20,8 @@ impl RevocationState {
     /// Returns a revoked datacenter that can sign under this root.
     pub fn revoked_datacenter_under(&self, cluster: &ClusterState, root: &KeyId) -> Option<&RemovedDatacenter> {
         let is_revoked = |removed: &&RemovedDatacenter| matches!(removed.decision, RemovalDecision::Revoked(_));
-        let all = self.removed_datacenters.iter().filter(|_| cluster.primary().is_none());
-        all.filter(is_revoked).find(|removed| removed.roots.contains(root))
+        let removals = self.removed_datacenters.iter().filter(|_| cluster.primary().is_none());
+        removals.filter(is_revoked).find(|removed| removed.roots.contains(root))
     }
 
     pub(in crate::state) fn push_removal(
@@ -31,24 +31,26 @@ impl RevocationState {
         roots: &RootsState,
         removal: RemovedDatacenter,
     ) {
-        let mut all = self.unexpired_removals(cluster);
-        if all.len() >= REMOVED_DATACENTERS_MAX {
-            let is_open = |it: &RemovedDatacenter| {
-                it.decision != RemovalDecision::Dismissed && roots.is_still_trusted(cluster, it)
+        let mut removals = self.unexpired_removals(cluster);
+        if removals.len() >= REMOVED_DATACENTERS_MAX {
+            let is_open = |removed: &RemovedDatacenter| {
+                removed.decision != RemovalDecision::Dismissed && roots.is_still_trusted(cluster, removed)
             };
-            all.remove(all.iter().position(|it| !is_open(it)).unwrap_or_default());
+            removals.remove(removals.iter().position(|removed| !is_open(removed)).unwrap_or_default());
         }
-        all.push(removal);
-        self.removed_datacenters = Arc::new(all);
+
+        removals.push(removal);
+        self.removed_datacenters = Arc::new(removals);
         change.touch(WatchKey::RevokedIssuers);
     }
 
     /// Deletes the removal record of a cluster that has joined again. The response to a revocation continues, but no
     /// longer concerns that member.
     pub(in crate::state) fn forget_removal(&mut self, change: &mut ApplyContext, cluster: Uuid) {
-        if self.removed_datacenters.iter().any(|it| it.cluster == Some(cluster)) {
-            Arc::make_mut(&mut self.removed_datacenters).retain_mut(|it| {
-                it.cluster.take_if(|id| *id == cluster).is_none() || matches!(it.decision, RemovalDecision::Revoked(_))
+        if self.removed_datacenters.iter().any(|removed| removed.cluster == Some(cluster)) {
+            Arc::make_mut(&mut self.removed_datacenters).retain_mut(|removed| {
+                let has_rejoined = removed.cluster.take_if(|id| *id == cluster).is_some();
+                !has_rejoined || matches!(removed.decision, RemovalDecision::Revoked(_))
             });
             change.touch(WatchKey::RevokedIssuers);
         }
@@ -56,20 +58,20 @@ impl RevocationState {
 
     /// Returns the removed datacenters in the form that other datacenters receive.
     pub(in crate::state) fn shared_removals(&self) -> Vec<RemovedDatacenter> {
-        let mut all = self.removed_datacenters.to_vec();
-        for removed in &mut all {
+        let mut removals = self.removed_datacenters.to_vec();
+        for removed in &mut removals {
             removed.issuers.sort_by_key(|issuer| Reverse(issuer.not_after));
             removed.issuers.truncate(SHARED_ISSUERS_MAX);
         }
-        all
+        removals
     }
 
-    pub(in crate::state) fn replicate_removals(&mut self, change: &ApplyContext, all: &[RemovedDatacenter]) {
+    pub(in crate::state) fn replicate_removals(&mut self, change: &ApplyContext, removals: &[RemovedDatacenter]) {
         let with_own_revision = |new: &RemovedDatacenter| {
             let own = self.find_removal(new);
             RemovedDatacenter { created: own.map_or(change.revision(), |own| own.created), ..new.clone() }
         };
-        self.removed_datacenters = Arc::new(all.iter().map(with_own_revision).collect());
+        self.removed_datacenters = Arc::new(removals.iter().map(with_own_revision).collect());
     }
 
     /// Records a decision on every removed datacenter with this name, and returns their records. A revocation is final.
@@ -86,6 +88,7 @@ impl RevocationState {
         if found.is_empty() {
             return Err(check::not_found(format!("the removed datacenter `{}`", Redacted::new(name.as_str()))));
         }
+
         for removed in Arc::make_mut(&mut self.removed_datacenters).iter_mut().filter(|removed| removed.name == *name) {
             if !matches!(removed.decision, RemovalDecision::Revoked(_)) {
                 removed.decision = decision.clone();

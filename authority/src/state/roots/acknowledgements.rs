@@ -19,7 +19,7 @@ impl RootsState {
 
     /// Returns whether all responsive agents of a server have this root in their trust bundle.
     pub fn has_acknowledged(&self, node: NodeId, root: &Root) -> bool {
-        self.acknowledgements.get(&node).is_some_and(|told| told.bundle >= root.created)
+        self.acknowledgements.get(&node).is_some_and(|recorded| recorded.bundle >= root.created)
     }
 
     pub(in crate::state) fn acknowledge_bundle(
@@ -32,6 +32,7 @@ impl RootsState {
         lagging: &LaggingAgents,
     ) -> Result<Outcome, Rejection> {
         cluster.require_member(node)?;
+
         // Include changes by earlier commands in the same log entry.
         let is_changed_here = BUNDLE.iter().any(|key| change.has_touched(key));
         let newest = if is_changed_here { change.revision() } else { revisions.bundle_revision() };
@@ -39,6 +40,7 @@ impl RootsState {
             let reason = format!("the latest revision is only {newest}");
             return Err(check::invalid(format!("trust bundle revision {bundle}"), reason));
         }
+
         if lagging.named.len() > LAGGING_NAMED_MAX || lagging.named.len() as u64 > lagging.count {
             let reason = format!(
                 "the report may name at most {LAGGING_NAMED_MAX} agents, and no more than its own count of \
@@ -50,21 +52,30 @@ impl RootsState {
                 reason,
             ));
         }
-        if let Some(told) = self.acknowledgements.get(&node) {
-            if told.bundle == bundle && told.lagging == *lagging {
+
+        if let Some(recorded) = self.acknowledgements.get(&node) {
+            if recorded.bundle == bundle && recorded.lagging == *lagging {
                 return Ok(Outcome::Done);
             }
             // A delayed report must not lower the acknowledged revision.
-            if told.bundle > bundle {
+            if recorded.bundle > bundle {
                 let what = format!("the trust bundle acknowledged by the agents of server {node}");
-                return Err(Rejection::Conflict { what, expected: bundle, found: told.bundle });
+                return Err(Rejection::Conflict { what, expected: bundle, found: recorded.bundle });
             }
         }
+
         self.note_root_arrival(change, &BundleHost::Server(node), |roots, root| {
             bundle >= root.created && !roots.has_acknowledged(node, root)
         });
-        let (lagging, told_at, modified) = (lagging.clone(), change.now, change.revision());
-        self.acknowledgements.insert(node, Acknowledgement { node, bundle, lagging, reported_at: told_at, modified });
+
+        let acknowledgement = Acknowledgement {
+            node,
+            bundle,
+            lagging: lagging.clone(),
+            reported_at: change.now,
+            modified: change.revision(),
+        };
+        self.acknowledgements.insert(node, acknowledgement);
         change.touch(WatchKey::Acknowledgements);
         Ok(Outcome::Done)
     }

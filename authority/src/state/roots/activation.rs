@@ -22,8 +22,9 @@ impl RootsState {
     /// Returns the sequence number for the next root activation, which is higher than any that a datacenter has
     /// reported.
     fn next_activation(&self, ca: Ca) -> u64 {
-        let told = self.standings.values().map(|heard| heard.progress.activation).filter(|_| ca == Ca::Mesh);
-        told.fold(self.for_ca(ca).activation, u64::max) + 1
+        let reported =
+            self.progress_reports.values().map(|report| report.progress.activation).filter(|_| ca == Ca::Mesh);
+        reported.fold(self.for_ca(ca).activation, u64::max) + 1
     }
 
     /// Switches issuance from the active root to `to`, and records the activation number. For the mesh CA, the command
@@ -41,15 +42,16 @@ impl RootsState {
             if ca == Ca::Mesh {
                 self.record_fence(cluster, issuance, &active, activation);
             }
-            let (phase, phase_since) = (RootPhase::Retired, change.now);
-            self.put_root(change, cluster, ca, Root { phase, phase_since, ..Root::clone(&active) });
+            let retired = Root { phase: RootPhase::Retired, phase_since: change.now, ..Root::clone(&active) };
+            self.put_root(change, cluster, ca, retired);
         }
+
         self.for_ca_mut(ca).activation = activation;
         if ca == Ca::Mesh {
             self.fences.remove(&to.material.id);
         }
-        let (phase, phase_since) = (RootPhase::Active, change.now);
-        self.put_root(change, cluster, ca, Root { phase, phase_since, activation, ..to.clone() });
+        let activated = Root { phase: RootPhase::Active, phase_since: change.now, activation, ..to.clone() };
+        self.put_root(change, cluster, ca, activated);
     }
 
     /// Switches a secondary to the root that the primary has activated. The leader proposes this once the local agents
@@ -64,16 +66,18 @@ impl RootsState {
         if self.mesh.activation == activation && self.pending_activation.is_none() {
             return Ok(None);
         }
-        let heard = self.pending_activation.filter(|heard| heard.activation == activation);
-        let Some(heard) = heard else {
-            let found = Revision(self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation));
+
+        let pending = self.pending_activation.filter(|pending| pending.activation == activation);
+        let Some(pending) = pending else {
+            let found = Revision(self.pending_activation.map_or(self.mesh.activation, |pending| pending.activation));
             return Err(Rejection::Conflict {
                 what: "the pending root activation".into(),
                 expected: Revision(activation),
                 found,
             });
         };
-        let root = self.require_root(Ca::Mesh, &heard.root)?;
+
+        let root = self.require_root(Ca::Mesh, &pending.root)?;
         self.switch_active_root(change, cluster, issuance, Ca::Mesh, &root, activation);
         self.pending_activation = None;
         Ok(Some(root.material.id))
@@ -93,6 +97,7 @@ impl RootsState {
         if root.phase == RootPhase::Active {
             return Ok(false);
         }
+
         self.require_root_ownership(cluster, ca)?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         let active = self.for_ca(ca).active().cloned();
@@ -104,10 +109,12 @@ impl RootsState {
             let reason = "only a prepared root can be activated".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
+
         if ca == Ca::Mesh {
             self.check_rotation_activates(&root)?;
             self.carry_over_linkerd_anchors(cluster, issuance);
         }
+
         let activation = self.next_activation(ca);
         self.switch_active_root(change, cluster, issuance, ca, &root, activation);
         if ca == Ca::Mesh {
@@ -124,16 +131,17 @@ impl RootsState {
         issuance: &IssuanceState,
         revocation: &RevocationState,
         expected_active: &KeyId,
-        made: &NewRoot,
+        material: &NewRoot,
     ) -> Result<Outcome, Rejection> {
         let active = self.server.active().cloned().ok_or_else(|| check::not_found("an active server CA root"))?;
-        if active.material.id == made.id && active.material.certificate == made.certificate {
+        if active.material.id == material.id && active.material.certificate == material.certificate {
             return Ok(Outcome::Done);
         }
         if active.material.id != *expected_active {
-            let (what, expected, found) = ("the server CA root".into(), Revision::default(), active.modified);
-            return Err(Rejection::Conflict { what, expected, found });
+            let what = "the server CA root".into();
+            return Err(Rejection::Conflict { what, expected: Revision::default(), found: active.modified });
         }
+
         // A server CA expires only if the servers are down for years. A time jump is therefore expected just before an
         // operator replaces an expired one.
         let is_expired = cluster.supports(EXPIRED_SERVER_CA)
@@ -149,9 +157,11 @@ impl RootsState {
                 reason: reason.into(),
             });
         }
-        self.add_prepared_root(change, cluster, Ca::Server, made)?;
-        let root = self.require_root(Ca::Server, &made.id)?;
+
+        self.add_prepared_root(change, cluster, Ca::Server, material)?;
+        let root = self.require_root(Ca::Server, &material.id)?;
         self.switch_active_root(change, cluster, issuance, Ca::Server, &root, self.server.activation + 1);
+
         // A compromised server could have installed a succession key of its own.
         if revocation.has_own_compromised_server(cluster) {
             self.discard_succession_key(change);
@@ -165,11 +175,13 @@ impl RootsState {
         if self.mesh.active().is_none() {
             return Ok(());
         }
+
         let id = root.material.id;
         let refused = |reason: String| {
             let phase = root.phase.as_str().into();
             Err(Rejection::WrongPhase { root: id, phase, reason })
         };
+
         let Some(rotation) = self.rotation.as_ref().filter(|rotation| rotation.root == Some(id)) else {
             return refused("the root is not the target of a rotation in progress".into());
         };
@@ -183,26 +195,24 @@ impl RootsState {
     }
 
     fn note_activation(&mut self, change: &mut ApplyContext, cluster: &ClusterState, root: &KeyId) {
-        let rotation = self.rotation.clone().filter(|rotation| rotation.root == Some(*root));
-        if let Some(rotation) = rotation {
-            self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
-            if rotation.cause == RotationCause::Compromise {
-                let has_parent = |id| {
-                    let made = self.mesh.find(id).map(|root| &root.material);
-                    made.is_some_and(|made| {
-                        !made.chain.is_empty() || !names_itself_as_issuer(made.certificate.as_bytes())
-                    })
-                };
-                if has_parent(&rotation.former) && !has_parent(root) {
-                    self.warn(cluster, *root, RootWarning::ReplacedCompanyRoot);
-                }
-                let (root, reason) = (rotation.former, rotation.cause.as_str().to_owned());
-                self.put_tainted(
-                    change,
-                    cluster,
-                    TaintedRoot { root, reason, tainted_at: change.now, is_compromised: true },
-                );
-            }
+        let Some(rotation) = self.rotation.clone().filter(|rotation| rotation.root == Some(*root)) else { return };
+        self.put_rotation(change, Rotation { activated_at: Some(change.now), ..Rotation::clone(&rotation) });
+        if rotation.cause != RotationCause::Compromise {
+            return;
         }
+
+        if self.has_parent_ca(&rotation.former) && !self.has_parent_ca(root) {
+            self.warn(cluster, *root, RootWarning::ReplacedCompanyRoot);
+        }
+
+        let reason = rotation.cause.as_str().to_owned();
+        let tainted = TaintedRoot { root: rotation.former, reason, tainted_at: change.now, is_compromised: true };
+        self.put_tainted(change, cluster, tainted);
+    }
+
+    /// Returns whether another CA has issued the certificate of a root in the trust bundle.
+    fn has_parent_ca(&self, id: &KeyId) -> bool {
+        let Some(root) = self.mesh.find(id) else { return false };
+        !root.material.chain.is_empty() || !names_itself_as_issuer(root.material.certificate.as_bytes())
     }
 }

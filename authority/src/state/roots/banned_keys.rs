@@ -38,6 +38,7 @@ impl RootsState {
     /// [`Self::check_not_banned`] checked for space when the root was added.
     pub(in crate::state) fn ban_root_key(&mut self, change: &mut ApplyContext, cluster: &ClusterState, root: &KeyId) {
         let Some(root) = self.mesh.find(root).filter(|_| cluster.supports(BANNED_ROOT_KEYS)) else { return };
+
         let key = root_key_id(&root.material);
         self.banned_root_keys.insert(key);
         if cluster.primary().is_none() {
@@ -68,6 +69,7 @@ impl RootsState {
     /// Rejects a new mesh CA root whose key is banned.
     pub fn check_not_banned(&self, cluster: &ClusterState, root: &NewRoot) -> Result<(), Rejection> {
         check::has_capacity("banned root keys", self.banned_root_keys.len() + ROOTS_MAX, BANNED_ROOT_KEYS_MAX)?;
+
         if self.is_root_key_banned(&root_key_id(root)) {
             let reason = "its key belongs to a root that was revoked, tainted or compromised, and can never be used again; \
                  use a new key";
@@ -111,6 +113,7 @@ impl RootsState {
         let retired = self.mesh.roots.values().filter(|root| root.phase == RootPhase::Retired);
         let banned =
             retired.filter(|root| self.has_banned_key(&root.material) && self.tainted(&root.material.id).is_none());
+
         for root in Vec::from_iter(banned.map(|root| root.material.id)) {
             let reason = "another datacenter has banned its key".into();
             self.put_tainted(

@@ -29,8 +29,8 @@ impl RootsState {
     /// configuration.
     pub fn written_ca_config(&self) -> Option<&str> {
         let written = self.written_config.as_ref()?;
-        let holds = written.config == self.config.config && written.rotation_period == self.rotation_period;
-        holds.then_some(written.keys.as_str())
+        let is_current = written.config == self.config.config && written.rotation_period == self.rotation_period;
+        is_current.then_some(written.keys.as_str())
     }
 
     pub(in crate::state) fn set_rotation_period(
@@ -41,6 +41,7 @@ impl RootsState {
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("the CA configuration")?;
         check_rotation_period(period, self.config.config.leaf_ttl)?;
+
         self.put_rotation_period(change, period);
         Ok(Outcome::Done)
     }
@@ -63,8 +64,10 @@ impl RootsState {
         cluster.require_primary("the CA configuration")?;
         check::unchanged("CA configuration", expected, self.config.modified)?;
         check::text("the submitted text of the CA configuration", keys, WRITTEN_BYTES_MAX)?;
-        let (config, rotation_period) = (self.config.config, self.rotation_period);
-        self.written_config = Some(Arc::new(WrittenCaConfig { keys: keys.into(), config, rotation_period }));
+
+        let written =
+            WrittenCaConfig { keys: keys.into(), config: self.config.config, rotation_period: self.rotation_period };
+        self.written_config = Some(Arc::new(written));
         Ok(Outcome::Done)
     }
 
@@ -86,9 +89,11 @@ impl RootsState {
         if self.config.config == *config && self.rotation_period == period && rotation.is_none() {
             return Ok(Outcome::Done);
         }
+
         check::unchanged("CA configuration", expected, self.config.modified)?;
         config.validate().map_err(Rejection::BadCaConfig)?;
         check_rotation_period(period, config.leaf_ttl)?;
+
         let kind = rotation.map_or(self.config.config.key_kind, |request| request.source.key_kind());
         if config.key_kind != kind {
             let reason = format!(
@@ -97,6 +102,7 @@ impl RootsState {
             );
             return Err(check::invalid(format!("key type {}", config.key_kind), reason));
         }
+
         if let Some(request) = rotation {
             self.start_rotation(change, cluster, issuance, request)?;
         }
@@ -153,16 +159,18 @@ impl RootsState {
 
 fn check_rotation_period(period: Option<Duration>, leaf_ttl: Duration) -> Result<(), Rejection> {
     let Some(period) = period else { return Ok(()) };
-    let least = leaf_ttl.saturating_mul(ROTATION_PERIOD_LEAVES_MIN);
-    if (least..=ROTATION_PERIOD_MAX).contains(&period) {
+    let minimum = leaf_ttl.saturating_mul(ROTATION_PERIOD_LEAVES_MIN);
+    if (minimum..=ROTATION_PERIOD_MAX).contains(&period) {
         return Ok(());
     }
-    let bound = match period < least {
-        true => format!(
+
+    let bound = if period < minimum {
+        format!(
             "too short: the minimum is {} ({ROTATION_PERIOD_LEAVES_MIN} * LeafCertTTL)",
-            format_go_duration(least)
-        ),
-        false => format!("too long: the maximum is {}", format_go_duration(ROTATION_PERIOD_MAX)),
+            format_go_duration(minimum)
+        )
+    } else {
+        format!("too long: the maximum is {}", format_go_duration(ROTATION_PERIOD_MAX))
     };
     let reason = format!(
         "the period is {bound}; choose another period, or disable scheduled rotation with `carrack ca schedule \

@@ -40,18 +40,18 @@ impl RootsState {
         write: &ProviderWrite,
     ) -> Result<Outcome, Rejection> {
         let mut version = CredentialVersion { known_since: change.revision(), is_exposed_by_former_primary: false };
-        for other in write.shares_credentials_with.iter().filter_map(|id| self.outside_providers.get(id)) {
+        for other in write.shares_credentials_with.iter().filter_map(|id| self.external_providers.get(id)) {
             let shared = self.current_credentials(other);
             version.known_since = version.known_since.min(shared.known_since);
             version.is_exposed_by_former_primary |= shared.is_exposed_by_former_primary;
         }
 
         let id = &write.provider.id;
-        let former = self.outside_providers.get(id).cloned();
+        let former = self.external_providers.get(id).cloned();
         self.put_external_provider(change, cluster, write.expected, &write.provider)?;
 
         // A repeated command must not count as another replacement.
-        if self.outside_providers.get(id) == former.as_ref() {
+        if self.external_providers.get(id) == former.as_ref() {
             return Ok(Outcome::Done);
         }
 
@@ -65,7 +65,7 @@ impl RootsState {
     /// Keeps each provider's current credentials, and those at the publication of each root.
     fn prune_credential_history(&mut self) {
         let history = Arc::make_mut(&mut self.credential_history);
-        history.versions.retain(|id, _| self.outside_providers.contains_key(id));
+        history.versions.retain(|id, _| self.external_providers.contains_key(id));
 
         for versions in history.versions.values_mut() {
             let revisions = self.mesh.roots.values().map(|root| root.created).chain([Revision(u64::MAX)]);
@@ -76,7 +76,7 @@ impl RootsState {
 
     /// Records that a revoked server of a former primary may have every credential that the provider has used so far.
     pub(in crate::state) fn inherit_exposed_credentials(&mut self, id: &str) {
-        let Some(provider) = self.outside_providers.get(id) else { return };
+        let Some(provider) = self.external_providers.get(id) else { return };
         let original = self.credentials_before(provider, Revision(0));
 
         let versions = Arc::make_mut(&mut self.credential_history).versions.entry(id.to_owned()).or_default();

@@ -50,14 +50,18 @@ impl RootsState {
     /// A cross-signed certificate has path length 1, so a path can skip one root that has left the trust bundle, but
     /// not two in a row.
     pub fn trusted_through(&self, cluster: &ClusterState, anchor: &KeyId) -> Vec<KeyId> {
-        let recorded = self.cross_signatures().map(|it| (it.signed_by, it.root, it.not_after));
+        let recorded =
+            self.cross_signatures().map(|signature| (signature.signed_by, signature.root, signature.not_after));
         // Below feature level 4, only the roots in the trust bundle show who cross-signed them.
         let current = self.mesh.roots.values().filter_map(|root| {
             root.cross_cert.as_ref().map(|cross_cert| (cross_cert.signed_by, root.material.id, cross_cert.not_after))
         });
         let cutoff = cluster.expiry_cutoff();
         let edges = Vec::from_iter(recorded.chain(current).filter(|(.., not_after)| *not_after >= cutoff));
-        let (mut trusted, mut expanded, mut next) = (vec![*anchor], BTreeSet::new(), vec![*anchor]);
+
+        let mut trusted = vec![*anchor];
+        let mut expanded = BTreeSet::new();
+        let mut next = vec![*anchor];
         let is_present = |id: &KeyId| id == anchor || self.mesh.find(id).is_some();
         while let Some(signer) = next.pop() {
             for (_, root, _) in edges.iter().filter(|(signed_by, ..)| *signed_by == signer) {
@@ -74,35 +78,42 @@ impl RootsState {
 
     pub(in crate::state) fn is_root_revoked(&self, id: &KeyId) -> bool {
         self.tainted(id).is_some_and(|tainted| tainted.is_compromised)
-            || self.cross_signatures().any(|it| it.root == *id && it.is_revoked)
+            || self.cross_signatures().any(|signature| signature.root == *id && signature.is_revoked)
     }
 
     /// Returns whether a root with this public key would make verifiers accept a revoked root again.
     pub(super) fn has_signed_revoked_root(&self, cluster: &ClusterState, key: &KeyId) -> bool {
-        self.cross_signatures()
-            .any(|it| it.signer_key == *key && self.revoked_root_behind(cluster, &it.signed_by).is_some())
+        self.cross_signatures().any(|signature| {
+            signature.signer_key == *key && self.revoked_root_behind(cluster, &signature.signed_by).is_some()
+        })
     }
 
     /// Returns the cross-signatures in the form that other datacenters receive.
     pub(crate) fn shared_cross_signatures(&self) -> Vec<CrossSignature> {
-        self.cross_signatures().map(|it| CrossSignature { issuers: Vec::new(), ..*it }).collect()
+        self.cross_signatures().map(|signature| CrossSignature { issuers: Vec::new(), ..*signature }).collect()
     }
 
     /// Returns the issuers under cross-signed roots that have left the trust bundle.
     pub(in crate::state) fn former_issuers(&self) -> impl Iterator<Item = &IssuerSummary> {
-        self.cross_signatures().flat_map(|it| &it.issuers)
+        self.cross_signatures().flat_map(|signature| &signature.issuers)
     }
 
     /// Records the cross-signature of a root, if it has one.
     pub(in crate::state) fn record_cross_signature(&mut self, cluster: &ClusterState, root: &Root) {
         let Some(cross_cert) = &root.cross_cert else { return };
-        let (signed_by, not_after) = (cross_cert.signed_by, cross_cert.not_after);
+        let signed_by = cross_cert.signed_by;
+        let not_after = cross_cert.not_after;
         let signer_key = self.mesh.find(&signed_by).map_or(signed_by, |signer| root_key_id(&signer.material));
-        let (root, issuers) = (root.material.id, Vec::new());
-        self.merge_cross_signature(
-            cluster,
-            &CrossSignature { root, signed_by, signer_key, not_after, is_revoked: false, issuers },
-        );
+
+        let signature = CrossSignature {
+            root: root.material.id,
+            signed_by,
+            signer_key,
+            not_after,
+            is_revoked: false,
+            issuers: Vec::new(),
+        };
+        self.merge_cross_signature(cluster, &signature);
     }
 
     /// Adds a cross-signature. The merge never shortens a record or undoes a revocation.
@@ -110,18 +121,29 @@ impl RootsState {
         if !cluster.supports(EXPOSURE) {
             return;
         }
-        let all = Arc::make_mut(&mut self.cross_signatures);
-        let record = all.entry((new.root, new.signed_by)).or_insert(CrossSignature { issuers: Vec::new(), ..*new });
+
+        let signatures = Arc::make_mut(&mut self.cross_signatures);
+        let record =
+            signatures.entry((new.root, new.signed_by)).or_insert(CrossSignature { issuers: Vec::new(), ..*new });
         record.not_after = record.not_after.max(new.not_after);
         record.is_revoked |= new.is_revoked;
-        if all.len() <= CROSS_SIGNATURES_MAX {
-            return;
+
+        if signatures.len() > CROSS_SIGNATURES_MAX {
+            self.evict_cross_signature(cluster);
         }
-        let (trusted, cutoff) = (self.trusted_roots(cluster), cluster.expiry_cutoff());
-        let value = |it: &&CrossSignature| {
-            (it.not_after >= cutoff && trusted.contains(&it.root), self.mesh.find(&it.root).is_some(), it.is_revoked)
+    }
+
+    /// Evicts the least important cross-signature, and adds a warning to the roots that lead to it.
+    fn evict_cross_signature(&mut self, cluster: &ClusterState) {
+        let trusted = self.trusted_roots(cluster);
+        let cutoff = cluster.expiry_cutoff();
+        let importance = |signature: &&CrossSignature| {
+            let is_trusted = signature.not_after >= cutoff && trusted.contains(&signature.root);
+            let is_in_bundle = self.mesh.find(&signature.root).is_some();
+            (is_trusted, is_in_bundle, signature.is_revoked, signature.not_after)
         };
-        let Some(evicted) = self.cross_signatures().min_by_key(|it| (value(it), it.not_after)).cloned() else { return };
+        let Some(evicted) = self.cross_signatures().min_by_key(importance).cloned() else { return };
+
         let warning =
             if evicted.is_revoked { RootWarning::UnknownCrossSignatures } else { RootWarning::IncompleteHistory };
         self.warn_signers_of(cluster, &evicted.root, warning);
@@ -131,9 +153,12 @@ impl RootsState {
     /// Records that a root outside the trust bundle, or about to leave it, must no longer be accepted. The leader then
     /// replaces every root that leads to it.
     pub(in crate::state) fn mark_root_revoked(&mut self, change: &mut ApplyContext, id: &KeyId) {
-        if self.cross_signatures().any(|it| it.root == *id && !it.is_revoked) {
+        if self.cross_signatures().any(|signature| signature.root == *id && !signature.is_revoked) {
             let signatures = Arc::make_mut(&mut self.cross_signatures).values_mut();
-            signatures.filter(|it| it.root == *id).for_each(|it| it.is_revoked = true);
+            for signature in signatures.filter(|signature| signature.root == *id) {
+                signature.is_revoked = true;
+            }
+
             change.touch(WatchKey::Roots(Ca::Mesh));
             change.touch(WatchKey::RevokedIssuers);
         }
@@ -160,13 +185,15 @@ impl RootsState {
             self.warn_signers_of(cluster, &id, RootWarning::UnknownCrossSignatures);
         }
         Arc::make_mut(&mut self.root_warnings).retain(|(root, _)| *root != id);
-        if cluster.primary().is_none() && self.cross_signatures().any(|it| it.root == id) {
-            let issuers = Vec::from_iter(issuance.current_issuers(cluster).filter(|it| it.root == id));
+
+        if cluster.primary().is_none() && self.cross_signatures().any(|signature| signature.root == id) {
+            let issuers = Vec::from_iter(issuance.current_issuers(cluster).filter(|issuer| issuer.root == id));
             let cutoff = change.ended_by;
             for signature in Arc::make_mut(&mut self.cross_signatures).values_mut() {
-                signature.issuers.extend(issuers.iter().filter(|it| it.root == signature.root).cloned());
-                signature.issuers.retain(|it| it.not_after >= cutoff);
+                signature.issuers.extend(issuers.iter().filter(|issuer| issuer.root == signature.root).cloned());
+                signature.issuers.retain(|issuer| issuer.not_after >= cutoff);
             }
+
             // A secondary that joins later cannot learn of this cross-signature from the roots.
             change.touch(WatchKey::RevokedIssuers);
         }

@@ -36,6 +36,7 @@ impl RootsState {
                 revoked > 0 && revoked == issuance.leaves_under(cluster, &root.material.id).unexpired
             })
         };
+
         for fence in Vec::from_iter(self.fences.values().filter(is_released).copied()) {
             self.fences.insert(fence.root, Fence { last_not_after: to, ..fence });
             change.touch(WatchKey::Rotation);
@@ -66,18 +67,23 @@ impl RootsState {
         root: &KeyId,
         now: Timestamp,
     ) -> Option<RootDependency> {
-        let heard = self.standings.get(name).filter(|heard| heard.progress.activation == self.mesh.activation);
-        if let Some(heard) = heard {
-            let left = heard.progress.for_root(root)?;
+        let report =
+            self.progress_reports.get(name).filter(|report| report.progress.activation == self.mesh.activation);
+        if let Some(report) = report {
+            let usage = report.progress.for_root(root)?;
+
             // A leaf cannot outlive its issuer, so cap the reported expiry at that of the issuers.
-            let issuers = issuance.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
-            let last = issuers.map(|issuer| issuer.not_after).max().unwrap_or(left.last_not_after);
-            let until = left.last_not_after.min(last).plus(CLOCK_SKEW);
-            let is_left = left.unexpired > 0 || left.last_not_after > Timestamp::EPOCH;
-            let (datacenter, unexpired) = (Some(name.clone()), left.unexpired);
-            return (is_left && until >= now).then_some(RootDependency::Leaves { datacenter, unexpired, until });
+            let issuers = issuance.remote_issuers().filter(|issuer| issuer.datacenter == *name && issuer.root == *root);
+            let issuer_expiry = issuers.map(|issuer| issuer.not_after).max().unwrap_or(usage.last_not_after);
+            let until = usage.last_not_after.min(issuer_expiry).plus(CLOCK_SKEW);
+
+            let has_leaves = usage.unexpired > 0 || usage.last_not_after > Timestamp::EPOCH;
+            let datacenter = Some(name.clone());
+            let unexpired = usage.unexpired;
+            return (has_leaves && until >= now).then_some(RootDependency::Leaves { datacenter, unexpired, until });
         }
-        let issuers = issuance.remote_issuers().filter(|it| it.datacenter == *name && it.root == *root);
+
+        let issuers = issuance.remote_issuers().filter(|issuer| issuer.datacenter == *name && issuer.root == *root);
         // Under an imported or restored root, the datacenter may have issuers that this primary has no record of.
         let unrecorded = self.mesh.find(root).filter(|_| self.unlogged_roots.contains(root));
         let expiries = issuers.map(|issuer| issuer.not_after).chain(unrecorded.map(|root| root.material.not_after));

@@ -25,8 +25,10 @@ impl RootsState {
     ) -> Result<(), Rejection> {
         check::at_most("roots", table.roots.len().max(controls.tainted.len()), ROOTS_MAX)?;
         table.roots.iter().try_for_each(|root| check_root_form(&root.material))?;
-        let mut reasons = controls.tainted.iter().map(|tainted| &tainted.reason);
-        reasons.try_for_each(|reason| check::text("the reason for tainting a root", reason, REASON_BYTES_MAX))?;
+        for tainted in &controls.tainted {
+            check::text("the reason for tainting a root", &tainted.reason, REASON_BYTES_MAX)?;
+        }
+
         if table.activation > self.mesh.activation.saturating_add(FORGOTTEN_ACTIVATIONS_MAX) {
             let reason = format!("the primary's latest root activation is number {}", self.mesh.activation);
             return Err(check::invalid(format!("root activation {}", table.activation), reason));
@@ -47,29 +49,34 @@ impl RootsState {
         if !root.material.is_key_lost() {
             return Ok(None);
         }
+
         let (provider, sealed_key) = match key {
             RootKeyLocation::Sealed(sealed) => {
                 check_sealed_key(sealed)?;
                 cluster.check_recipients(sealed)?;
                 (BUILTIN.into(), Some(sealed.clone()))
             }
-            RootKeyLocation::Provider(provider) if self.outside_providers.contains_key(provider) => {
+            RootKeyLocation::Provider(provider) if self.external_providers.contains_key(provider) => {
                 (provider.clone(), None)
             }
             RootKeyLocation::Provider(provider) => {
                 return Err(check::not_found(format!("the CA provider `{}`", Redacted::new(provider))));
             }
         };
-        let made = NewRoot { provider, sealed_key, ..root.material.clone() };
-        self.put_root(change, cluster, Ca::Mesh, Root { material: made, ..Root::clone(&root) });
+
+        let material = NewRoot { provider, sealed_key, ..root.material.clone() };
+        self.put_root(change, cluster, Ca::Mesh, Root { material, ..Root::clone(&root) });
         change.touch(WatchKey::CaConfig);
-        let is_needless = |it: &Arc<Rotation>| it.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
+
+        let is_needless =
+            |rotation: &Arc<Rotation>| rotation.cause == RotationCause::LostKey && root.phase == RootPhase::Active;
         Ok(self.rotation.clone().filter(|rotation| rotation.former == *id && is_needless(rotation)))
     }
 
     /// Records that a root may have certificates that are not in the issuance log.
     pub(in crate::state) fn mark_unlogged(&mut self, cluster: &ClusterState, issuance: &IssuanceState, id: &KeyId) {
         let Some(root) = self.mesh.find(id).filter(|_| cluster.supports(UNLOGGED_ROOTS)).cloned() else { return };
+
         self.unlogged_roots.insert(*id);
         if root.phase == RootPhase::Retired {
             self.record_fence(cluster, issuance, &root, self.mesh.activation);
@@ -95,6 +102,7 @@ impl RootsState {
         {
             return Ok(Outcome::Done);
         }
+
         let request = RotationRequest {
             cause: RotationCause::LostKey,
             expected_active: original.id,

@@ -27,7 +27,7 @@ impl RootsState {
         let Self {
             server,
             former_server_roots,
-            standings,
+            progress_reports,
             proxy_reports,
             bundle_version,
             parties,
@@ -37,12 +37,12 @@ impl RootsState {
             // The mesh CA continues from the backup, until a handback or the primary supplies a later state.
             mesh: _,
             written_config: _,
-            outside_providers: _,
+            external_providers: _,
             credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
-            taken_back: _,
+            last_rolled_back: _,
             rotation_period: _,
             leaf_lifetimes,
             pending_activation: _,
@@ -60,7 +60,7 @@ impl RootsState {
         } = self;
 
         // The secondaries' reports are outdated.
-        standings.clear();
+        progress_reports.clear();
         proxy_reports.clear();
 
         // The lost servers may have issued certificates that the backup lacks, also to an agent that was down then.
@@ -110,13 +110,13 @@ impl RootsState {
             unlogged_roots: _,
             // Only the former primary had these.
             written_config: _,
-            outside_providers: _,
+            external_providers: _,
             credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
-            taken_back: _,
-            standings: _,
+            last_rolled_back: _,
+            progress_reports: _,
             proxy_reports: _,
             // These describe this datacenter.
             server: _,
@@ -159,16 +159,16 @@ impl RootsState {
             mesh,
             pending_activation,
             written_config,
-            outside_providers,
+            external_providers,
             credential_history,
             requested_root,
             last_rotation,
-            taken_back,
+            last_rolled_back,
             rotation_period,
             mesh_trust,
             // A former primary has already canceled its rotation and removed its secondaries.
             rotation: _,
-            standings: _,
+            progress_reports: _,
             proxy_reports: _,
             partner_polling: _,
             // The new primary's CA table replaces these.
@@ -192,11 +192,11 @@ impl RootsState {
 
         if reattachment.was_primary {
             *written_config = None;
-            *outside_providers = Arc::default();
+            *external_providers = Arc::default();
             *credential_history = Arc::default();
             *requested_root = None;
             *last_rotation = None;
-            *taken_back = None;
+            *last_rolled_back = None;
             *rotation_period = None;
             *mesh_trust = Arc::new(MeshTrust { root_revoked_at: mesh_trust.root_revoked_at, ..MeshTrust::default() });
             change.touch(WatchKey::Rotation);
@@ -217,7 +217,7 @@ impl RootsState {
 
     pub(in crate::state) fn on_remove_datacenter(&mut self, change: &mut ApplyContext, removed: &Datacenter) {
         let Self {
-            standings,
+            progress_reports,
             proxy_reports,
             parties,
             // The call below deletes the datacenter's refresh hint.
@@ -231,12 +231,12 @@ impl RootsState {
             succession_key: _,
             config: _,
             written_config: _,
-            outside_providers: _,
+            external_providers: _,
             credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
-            taken_back: _,
+            last_rolled_back: _,
             rotation_period: _,
             leaf_lifetimes: _,
             pending_activation: _,
@@ -252,7 +252,7 @@ impl RootsState {
 
         proxy_reports.remove(&removed.name);
         parties.remove(&PartyId::Datacenter(removed.name.clone()));
-        if standings.remove(&removed.name).is_some() {
+        if progress_reports.remove(&removed.name).is_some() {
             change.touch(WatchKey::Rotation);
         }
 
@@ -270,17 +270,17 @@ impl RootsState {
             succession_key: _,
             config: _,
             written_config: _,
-            outside_providers: _,
+            external_providers: _,
             credential_history: _,
             requested_root: _,
             rotation: _,
             last_rotation: _,
-            taken_back: _,
+            last_rolled_back: _,
             rotation_period: _,
             leaf_lifetimes: _,
             pending_activation: _,
             acknowledgements: _,
-            standings: _,
+            progress_reports: _,
             proxy_reports: _,
             mesh_trust: _,
             partner_polling: _,

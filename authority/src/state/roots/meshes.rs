@@ -20,7 +20,8 @@ use crate::{
 impl RootsState {
     /// Returns whether a mesh has an unexpired certificate in any datacenter.
     pub fn has_mesh(&self, issuance: &IssuanceState, mesh: MeshKind, now: Timestamp) -> bool {
-        let reported = self.reported_proxies(now, |it| if mesh == MeshKind::Linkerd { it.linkerd } else { it.istio });
+        let reported =
+            self.reported_proxies(now, |report| if mesh == MeshKind::Linkerd { report.linkerd } else { report.istio });
         reported.count > 0 || issuance.log().of_mesh(mesh).rev().any(|record| record.issuance.not_after >= now)
     }
 
@@ -29,7 +30,7 @@ impl RootsState {
         match &self.mesh_trust.linkerd {
             LinkerdAnchors::Confirmed(anchors) => Some(anchors.clone()),
             LinkerdAnchors::Unrecorded if self.mesh.activation == 1 => {
-                self.mesh.active().map(|it| [it.material.id].into())
+                self.mesh.active().map(|root| [root.material.id].into())
             }
             LinkerdAnchors::Unrecorded | LinkerdAnchors::Overridden => None,
         }
@@ -38,8 +39,8 @@ impl RootsState {
     /// Returns the roots that each verify a chain that is issued under `root` at time `at`. A leaf is served without a
     /// cross-signed certificate that expires before it.
     pub fn chain_anchors(&self, root: &Root, at: Timestamp) -> Vec<KeyId> {
-        let cross_cert = root.cross_cert.iter().filter(|it| it.not_after >= at.plus(self.config.config.leaf_ttl));
-        std::iter::once(root.material.id).chain(cross_cert.map(|it| it.signed_by)).collect()
+        let cross_cert = root.cross_cert.iter().filter(|cert| cert.not_after >= at.plus(self.config.config.leaf_ttl));
+        std::iter::once(root.material.id).chain(cross_cert.map(|cert| cert.signed_by)).collect()
     }
 
     pub(in crate::state) fn istio_proxies_without(
@@ -53,10 +54,14 @@ impl RootsState {
         if published.iter().any(|root| confirmed.is_some_and(|roots| roots.contains(&root.material.id))) {
             return ProxyCount::default();
         }
+
         let first = published.iter().map(|root| root.created).min().unwrap_or(Revision(u64::MAX));
         let reported = self.reported_proxies(now, |report| {
             let without = published.iter().filter_map(|root| report.for_root(&root.material.id));
-            without.map(|it| it.istio_without_root).min_by_key(|it| it.count).unwrap_or(report.istio)
+            without
+                .map(|proxies| proxies.istio_without_root)
+                .min_by_key(|proxies| proxies.count)
+                .unwrap_or(report.istio)
         });
         [issuance.istio_issued_before(first, now), reported].into_iter().collect()
     }
@@ -67,7 +72,7 @@ impl RootsState {
         now: Timestamp,
         select: impl Fn(&ProxyReport) -> ProxyCount,
     ) -> ProxyCount {
-        self.proxy_reports.values().map(|report| select(report)).filter(|it| it.until >= now).collect()
+        self.proxy_reports.values().map(|report| select(report)).filter(|proxies| proxies.until >= now).collect()
     }
 
     pub(in crate::state) fn announce_proxies(
@@ -79,6 +84,7 @@ impl RootsState {
     ) -> Result<Outcome, Rejection> {
         federation.announcing_datacenter(cluster, name, cluster_id)?;
         check::at_most("roots in a datacenter's report of its proxies", report.roots.len(), ROOTS_MAX)?;
+
         self.proxy_reports.insert(name.clone(), Arc::new(report.clone()));
         change.touch(WatchKey::Rotation);
         Ok(Outcome::Done)
@@ -91,6 +97,7 @@ impl RootsState {
         confirmation: &MeshConfirmation,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary("the trust anchors of a mesh")?;
+
         let bundle = BTreeSet::from_iter(self.for_ca(Ca::Mesh).roots.keys().copied());
         match confirmation {
             MeshConfirmation::Linkerd(anchors) => {
@@ -115,6 +122,7 @@ impl RootsState {
         if !cluster.supports(MESH_TRUST) {
             return;
         }
+
         Arc::make_mut(&mut self.mesh_trust).linkerd = if self.has_mesh(issuance, MeshKind::Linkerd, cluster.now()) {
             self.linkerd_anchors().map_or(LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed)
         } else {

@@ -50,8 +50,8 @@ impl RootsState {
                 cluster.require_member(*node)?;
                 WatchKey::Members
             }
-            BundleHost::Datacenter(name, identity) => {
-                federation.announcing_datacenter(cluster, name, identity)?;
+            BundleHost::Datacenter(name, cluster_id) => {
+                federation.announcing_datacenter(cluster, name, cluster_id)?;
                 WatchKey::Rotation
             }
         };
@@ -59,6 +59,7 @@ impl RootsState {
             let reason = format!("the maximum is {} seconds", REFRESH_HINT_MAX.as_secs());
             return Err(check::invalid(format!("a SPIFFE bundle refresh hint of {} seconds", hint.as_secs()), reason));
         }
+
         if self.partner_polling.refresh_hints.get(host).copied() != refresh_hint {
             let hints = &mut Arc::make_mut(&mut self.partner_polling).refresh_hints;
             match refresh_hint {
@@ -114,10 +115,13 @@ impl RootsState {
         if !is_touched || !cluster.supports(TRUST) {
             return;
         }
+
         let roots = self.mesh.roots.keys().map(|id| id.0);
         let keys = issuance.jwt_keys().map(|key| key.public_key.id.0);
         let hash = roots.chain([[0; 20]]).chain(keys).fold(Sha256::new(), |hash, id| hash.chain_update(id));
-        let (content, former) = (Digest(hash.finalize().into()), self.bundle_version);
+        let content = Digest(hash.finalize().into());
+        let former = self.bundle_version;
+
         if former.is_none_or(|former| former.content != content) {
             let next = former.map_or(1, |former| former.sequence.saturating_add(1));
             self.bundle_version = Some(BundleVersion { content, sequence: next.max(cluster.now().0 / 1000) });

@@ -30,18 +30,18 @@ impl RootsState {
             former_server_roots,
             succession_key,
             written_config,
-            outside_providers,
+            external_providers,
             credential_history,
             requested_root,
             rotation,
             last_rotation,
-            taken_back,
+            last_rolled_back,
             rotation_period,
             leaf_lifetimes,
             pending_activation,
             acknowledgements,
             parties,
-            standings,
+            progress_reports,
             proxy_reports,
             mesh_trust,
             partner_polling,
@@ -66,15 +66,15 @@ impl RootsState {
         sections.add(Section::TaintedRoots, tainted.values().cloned().map(StateRecord::TaintedRoot));
         sections.add(
             Section::RotationProgress,
-            standings.iter().map(|(name, record)| StateRecord::RotationProgress(name.clone(), record.clone())),
+            progress_reports.iter().map(|(name, record)| StateRecord::RotationProgress(name.clone(), record.clone())),
         );
         sections.add(Section::PendingActivation, pending_activation.map(StateRecord::PendingActivation));
         sections.add(Section::RotationPeriod, rotation_period.map(StateRecord::RotationPeriod));
         sections.add(Section::LeafLifetimes, unless_default(leaf_lifetimes).map(StateRecord::LeafLifetimes));
         sections.add(Section::WrittenConfig, written_config.iter().cloned().map(StateRecord::WrittenCaConfig));
-        sections.add(Section::RolledBack, taken_back.iter().cloned().map(StateRecord::RolledBack));
+        sections.add(Section::RolledBack, last_rolled_back.iter().cloned().map(StateRecord::RolledBack));
         sections
-            .add(Section::ExternalProviders, outside_providers.values().cloned().map(StateRecord::ExternalProvider));
+            .add(Section::ExternalProviders, external_providers.values().cloned().map(StateRecord::ExternalProvider));
         sections
             .add(Section::CredentialHistory, unless_default(credential_history).map(StateRecord::CredentialHistory));
         sections.add(Section::RequestedRoot, requested_root.iter().cloned().map(StateRecord::RequestedRoot));
@@ -116,12 +116,14 @@ impl RootsState {
     ) -> Result<(), InvalidSnapshot> {
         match record {
             StateRecord::Root(ca, root) => self.put_root_record(ca, root),
-            StateRecord::Acknowledgement(told) => self.put_acknowledgement_record(cluster, told),
+            StateRecord::Acknowledgement(report) => self.put_acknowledgement_record(cluster, report),
             StateRecord::Rotation(rotation) => {
                 ensure_unique("the rotation in progress", self.rotation.replace(rotation))
             }
             StateRecord::LastRotation(last) => ensure_unique("the previous rotation", self.last_rotation.replace(last)),
-            StateRecord::RolledBack(taken) => ensure_unique("the rolled back rotation", self.taken_back.replace(taken)),
+            StateRecord::RolledBack(last) => {
+                ensure_unique("the rolled back rotation", self.last_rolled_back.replace(last))
+            }
             StateRecord::Fence(fence) => ensure_unique(
                 "the record of when issuance stopped under a retired root",
                 self.fences.insert(fence.root, fence),
@@ -129,8 +131,8 @@ impl RootsState {
             StateRecord::TaintedRoot(tainted) => {
                 ensure_unique("a tainted root", self.tainted.insert(tainted.root, tainted))
             }
-            StateRecord::RotationProgress(name, heard) => self.put_progress_record(federation, name, heard),
-            StateRecord::PendingActivation(heard) => self.put_pending_activation_record(heard),
+            StateRecord::RotationProgress(name, report) => self.put_progress_record(federation, name, report),
+            StateRecord::PendingActivation(pending) => self.put_pending_activation_record(pending),
             StateRecord::RotationPeriod(period) => {
                 ensure_unique("the RotationPeriod", self.rotation_period.replace(period))
             }
@@ -146,7 +148,7 @@ impl RootsState {
                 ensure_unique("the history of provider credentials", unless_default(&former))
             }
             StateRecord::ExternalProvider(provider) => {
-                let former = Arc::make_mut(&mut self.outside_providers).insert(provider.id.clone(), provider);
+                let former = Arc::make_mut(&mut self.external_providers).insert(provider.id.clone(), provider);
                 ensure_unique("a CA provider", former)
             }
             StateRecord::RequestedRoot(requested) => {
@@ -168,9 +170,9 @@ impl RootsState {
                     Some(former).filter(|former| **former != PartnerPolling::default()),
                 )
             }
-            StateRecord::CrossSignature(it) => {
-                let all = Arc::make_mut(&mut self.cross_signatures);
-                ensure_unique("a cross-signature", all.insert((it.root, it.signed_by), it))
+            StateRecord::CrossSignature(signature) => {
+                let signatures = Arc::make_mut(&mut self.cross_signatures);
+                ensure_unique("a cross-signature", signatures.insert((signature.root, signature.signed_by), signature))
             }
             StateRecord::RootWarning(root, warning) => {
                 ensure_unique("a warning", Arc::make_mut(&mut self.root_warnings).replace((root, warning)))
@@ -195,7 +197,9 @@ impl RootsState {
 
     fn put_root_record(&mut self, ca: Ca, root: Arc<Root>) -> Result<(), InvalidSnapshot> {
         let set = self.for_ca_mut(ca);
-        let (id, phase) = (root.material.id, root.phase);
+        let id = root.material.id;
+        let phase = root.phase;
+
         // Only the active phase must be unique. A secondary that missed a rotation can have two prepared roots once the
         // next one starts.
         if phase == RootPhase::Active && set.active().is_some() {
@@ -211,28 +215,29 @@ impl RootsState {
             );
             return Err(contradiction(format!("root {id}"), reason));
         }
+
         ensure_unique("a root", set.roots.insert(id, root))
     }
 
     fn put_acknowledgement_record(
         &mut self,
         cluster: &ClusterState,
-        told: Acknowledgement,
+        report: Acknowledgement,
     ) -> Result<(), InvalidSnapshot> {
-        if cluster.member(told.node).is_none() {
+        if cluster.member(report.node).is_none() {
             return Err(contradiction(
-                format!("the trust bundle acknowledgement of server {}", told.node),
+                format!("the trust bundle acknowledgement of server {}", report.node),
                 "the server is not a cluster member",
             ));
         }
-        ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(told.node, told))
+        ensure_unique("a server's trust bundle acknowledgement", self.acknowledgements.insert(report.node, report))
     }
 
     fn put_progress_record(
         &mut self,
         federation: &FederationState,
         name: Name,
-        heard: Arc<ReportedProgress>,
+        report: Arc<ReportedProgress>,
     ) -> Result<(), InvalidSnapshot> {
         if federation.datacenter(&name).is_none() {
             return Err(contradiction(
@@ -240,19 +245,20 @@ impl RootsState {
                 "the datacenter does not exist",
             ));
         }
-        ensure_unique("the rotation status of a datacenter", self.standings.insert(name, heard))
+        ensure_unique("the rotation status of a datacenter", self.progress_reports.insert(name, report))
     }
 
-    fn put_pending_activation_record(&mut self, heard: PendingActivation) -> Result<(), InvalidSnapshot> {
-        if heard.activation <= self.mesh.activation || self.mesh.find(&heard.root).is_none() {
+    fn put_pending_activation_record(&mut self, pending: PendingActivation) -> Result<(), InvalidSnapshot> {
+        if pending.activation <= self.mesh.activation || self.mesh.find(&pending.root).is_none() {
             let reason = format!(
                 "the activation number is not higher than the last applied one ({}), or the root to activate is \
                  missing",
                 self.mesh.activation
             );
-            return Err(contradiction(format!("the pending root activation {}", heard.activation), reason));
+            return Err(contradiction(format!("the pending root activation {}", pending.activation), reason));
         }
-        ensure_unique("the pending root activation", self.pending_activation.replace(heard))
+
+        ensure_unique("the pending root activation", self.pending_activation.replace(pending))
     }
 
     pub(in crate::state) fn compare(&self, after: &Self, differences: &mut Differences) {
@@ -302,8 +308,8 @@ impl RootsState {
         let histories = both.map(|part| unless_default(&part.credential_history));
         differences.value(Subject::CredentialHistory, histories, StateRecord::CredentialHistory);
 
-        for (id, provider) in after.outside_providers.iter() {
-            let versions = [self.outside_providers.get(id).cloned(), Some(provider.clone())];
+        for (id, provider) in after.external_providers.iter() {
+            let versions = [self.external_providers.get(id).cloned(), Some(provider.clone())];
             differences.value(Subject::ExternalProviders, versions, StateRecord::ExternalProvider);
         }
 
@@ -325,8 +331,8 @@ impl RootsState {
             }
         }
 
-        for provider in self.outside_providers.values() {
-            if !after.outside_providers.contains_key(&provider.id) {
+        for provider in self.external_providers.values() {
+            if !after.external_providers.contains_key(&provider.id) {
                 differences.value(
                     Subject::DeletedProviders,
                     [Some(provider.clone()), None],

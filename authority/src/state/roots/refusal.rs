@@ -30,7 +30,7 @@ impl RootsState {
     /// Returns the sequence number of the last root activation that this secondary has received from the primary,
     /// whether or not it issues under that root yet.
     pub(super) fn received_activation(&self) -> u64 {
-        self.pending_activation.map_or(self.mesh.activation, |heard| heard.activation)
+        self.pending_activation.map_or(self.mesh.activation, |pending| pending.activation)
     }
 
     /// Builds a change that applies only the primary's halt flag and tainted roots. The rejected roots and
@@ -39,16 +39,18 @@ impl RootsState {
         &self,
         cluster: &ClusterState,
         refused: &CaTable,
-        switches: &EmergencyControls,
+        controls: &EmergencyControls,
     ) -> Change {
         let ca =
             self.received_ca_table(cluster.identity().map_or(&refused.trust_domain, |own| &own.trust_domain).clone());
+
         // Keep the local taint on any root that the primary does not have, because the primary cannot know that the
         // root is safe.
         let is_known = |tainted: &&TaintedRoot| refused.roots.iter().any(|root| root.material.id == tainted.root);
         let own = self.tainted_roots().filter(|tainted| !is_known(tainted)).cloned();
-        let tainted = switches.tainted.iter().cloned().chain(own).collect();
-        Change::ca(ca, EmergencyControls { tainted, ..switches.clone() }, self.rotation_settings(cluster))
+        let tainted = controls.tainted.iter().cloned().chain(own).collect();
+
+        Change::ca(ca, EmergencyControls { tainted, ..controls.clone() }, self.rotation_settings(cluster))
     }
 
     /// Returns the CA table that this secondary last accepted from the primary.
@@ -61,7 +63,7 @@ impl RootsState {
     /// local one while this secondary has yet to switch to the primary's active root.
     fn as_received(&self, root: &Root) -> Root {
         let phase = match (&self.pending_activation, root.phase) {
-            (Some(heard), _) if heard.root == root.material.id => RootPhase::Active,
+            (Some(pending), _) if pending.root == root.material.id => RootPhase::Active,
             (Some(_), RootPhase::Active) => RootPhase::Retired,
             (_, phase) => phase,
         };

@@ -20,15 +20,18 @@ impl RootsState {
         }
         ca.config.validate().map_err(Rejection::BadCaConfig)?;
         check::at_most("roots", ca.roots.len(), ROOTS_MAX)?;
+
         let activation = self.received_activation();
         if ca.activation < activation {
             let reason = format!("this datacenter has already received a later root activation (number {activation})");
             return Err(check::invalid(format!("the primary's root activation {}", ca.activation), reason));
         }
+
         let active = ca.roots.iter().filter(|root| root.phase == RootPhase::Active).count();
         if active > 1 {
             return Err(check::invalid("the primary's root list", "more than one root is active"));
         }
+
         for root in &ca.roots {
             if root.material.sealed_key.is_some() || root.activation > ca.activation {
                 let reason = "it includes a sealed key, or its activation number is higher than the primary's latest";
@@ -46,10 +49,10 @@ impl RootsState {
     /// The first root is activated immediately, because no agent trusts an earlier one. A new root is also activated
     /// immediately if the locally active root has left the trust bundle, because no other root could issue.
     fn must_defer_activation(&self, ca: &CaTable) -> bool {
-        let is_news = ca.activation > self.mesh.activation && self.mesh.activation > 0;
+        let is_newer = ca.activation > self.mesh.activation && self.mesh.activation > 0;
         let active = ca.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.material.id);
         let is_other = self.mesh.active().is_some_and(|root| Some(root.material.id) != active);
-        is_news && is_other
+        is_newer && is_other
     }
 
     fn replicate_root(
@@ -57,26 +60,28 @@ impl RootsState {
         change: &mut ApplyContext,
         cluster: &ClusterState,
         issuance: &IssuanceState,
-        heard: &Root,
+        received: &Root,
     ) {
-        let found = self.mesh.find(&heard.material.id).cloned();
-        let mut root = Root { created: change.revision(), phase_since: change.now, ..heard.clone() };
+        let found = self.mesh.find(&received.material.id).cloned();
+        let mut root = Root { created: change.revision(), phase_since: change.now, ..received.clone() };
+
         if self.pending_activation.is_some() {
             // Until this datacenter switches issuance, its active root stays active and the new root stays prepared.
-            let here = found.as_ref().map(|found| (found.phase, found.activation));
-            (root.phase, root.activation) = match (heard.phase, here) {
+            let local = found.as_ref().map(|found| (found.phase, found.activation));
+            (root.phase, root.activation) = match (received.phase, local) {
                 (RootPhase::Retired | RootPhase::Prepared, Some((RootPhase::Active, activation))) => {
                     (RootPhase::Active, activation)
                 }
                 (RootPhase::Active, Some((_, activation))) => (RootPhase::Prepared, activation),
                 (RootPhase::Active, None) => (RootPhase::Prepared, 0),
-                (phase, here) => (phase, here.map_or(0, |(_, activation)| activation)),
+                (phase, local) => (phase, local.map_or(0, |(_, activation)| activation)),
             };
         } else if root.phase == RootPhase::Retired
             && let Some(found) = found.as_ref().filter(|found| found.phase == RootPhase::Active)
         {
             self.record_fence(cluster, issuance, found, self.mesh.activation);
         }
+
         if let Some(found) = &found {
             root.created = found.created;
             root.modified = found.modified;
@@ -84,6 +89,7 @@ impl RootsState {
                 root.phase_since = found.phase_since;
             }
         }
+
         if found.as_deref() != Some(&root) {
             self.put_root(change, cluster, Ca::Mesh, root);
         }
@@ -93,12 +99,15 @@ impl RootsState {
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
-        switches: &EmergencyControls,
+        controls: &EmergencyControls,
     ) {
-        let untainted: Vec<KeyId> = self.tainted.keys().copied().collect();
-        let untainted = untainted.into_iter().filter(|id| switches.tainted.iter().all(|tainted| tainted.root != *id));
-        untainted.for_each(|id| self.untaint(change, &id));
-        for tainted in &switches.tainted {
+        let is_cleared = |id: &KeyId| controls.tainted.iter().all(|tainted| tainted.root != *id);
+        let cleared: Vec<KeyId> = self.tainted.keys().copied().filter(is_cleared).collect();
+        for id in &cleared {
+            self.untaint(change, id);
+        }
+
+        for tainted in &controls.tainted {
             if self.mesh.find(&tainted.root).is_some() && self.tainted.get(&tainted.root) != Some(tainted) {
                 self.put_tainted(change, cluster, tainted.clone());
             }

@@ -15,24 +15,26 @@ use crate::{
 impl RootsState {
     /// Returns the most recently rolled back rotation, whether or not it had activated its root.
     pub const fn last_rolled_back(&self) -> Option<&Arc<LastRotation>> {
-        self.taken_back.as_ref()
+        self.last_rolled_back.as_ref()
     }
 
-    /// Rolls back a rotation. `seen` is the ID of the rotation that the operator selected, either the current or the
-    /// previous one. Returns the rotation if it has not activated its root, and the command must abandon it.
+    /// Rolls back the rotation that the operator `selected`, which is either the current or the previous one. Returns
+    /// the rotation if it has not activated its root, and the command must abandon it.
     pub(in crate::state) fn request_roll_back(
         &mut self,
         change: &mut ApplyContext,
         cluster: &ClusterState,
-        seen: Revision,
+        selected: Revision,
     ) -> Result<Option<Arc<Rotation>>, Rejection> {
         cluster.require_primary("the root")?;
+
         let Some(rotation) = self.rotation.clone() else {
-            let last = self.last_rotation.clone().filter(|last| last.rotation.id == seen);
-            if last.is_none() && self.was_rolled_back(seen) {
+            let last = self.last_rotation.clone().filter(|last| last.rotation.id == selected);
+            if last.is_none() && self.was_rolled_back(selected) {
                 return Ok(None);
             }
-            let last = last.ok_or_else(|| check::not_found(format!("rotation {seen}")))?;
+
+            let last = last.ok_or_else(|| check::not_found(format!("rotation {selected}")))?;
             self.check_can_reactivate(cluster, &last.rotation)?;
             return match last.end {
                 RotationEnd::Abandoned => Ok(None),
@@ -43,24 +45,28 @@ impl RootsState {
                 }
             };
         };
-        if rotation.id != seen && self.was_rolled_back(seen) {
+
+        if rotation.id != selected && self.was_rolled_back(selected) {
             return Ok(None);
         }
-        if rotation.id != seen {
+        if rotation.id != selected {
             let what = format!("the rotation in progress (now rotation {})", rotation.id);
-            return Err(Rejection::Conflict { what, expected: seen, found: rotation.id });
+            return Err(Rejection::Conflict { what, expected: selected, found: rotation.id });
         }
+
         // A rotation to a root that is not yet valid cannot succeed, so abandon it regardless of its cause. The
         // schedule or compromise that triggered it remains and starts the next rotation.
         if self.is_rotation_to_future_root(cluster, change.now) {
             return Ok(Some(rotation));
         }
+
         self.check_can_reactivate(cluster, &rotation)?;
         if rotation.activated_at.is_some() {
             self.begin_roll_back(change, cluster, &rotation)?;
             self.disable_triggering_schedule(change, &rotation);
             return Ok(None);
         }
+
         self.disable_triggering_schedule(change, &rotation);
         // Below the `ROTATIONS` feature level, a repeated rollback request carried the ID of the rollback that the
         // first request had started, so it must not cancel that rollback.
@@ -71,7 +77,7 @@ impl RootsState {
     /// Returns whether this rotation was already rolled back. This makes the request idempotent when two operators send
     /// it.
     fn was_rolled_back(&self, rotation: Revision) -> bool {
-        self.taken_back.as_ref().is_some_and(|taken| taken.rotation.id == rotation)
+        self.last_rolled_back.as_ref().is_some_and(|last| last.rotation.id == rotation)
     }
 
     fn record_rolled_back(
@@ -83,7 +89,7 @@ impl RootsState {
     ) {
         if cluster.supports(ROTATIONS) {
             let rotation = rotation.clone();
-            self.taken_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
+            self.last_rolled_back = Some(Arc::new(LastRotation { rotation, end, ended_at: change.now }));
         }
     }
 
@@ -93,15 +99,18 @@ impl RootsState {
         if !cluster.supports(PERMISSIONS) {
             return Ok(());
         }
+
         let former = rotation.former;
-        let why = match self.tainted(&former) {
+        let cause = match self.tainted(&former) {
             _ if rotation.cause == RotationCause::Compromise => "the root's key was compromised".into(),
             Some(tainted) if tainted.reason.is_empty() => "the root is tainted".into(),
             Some(tainted) => format!("the root is tainted: {}", tainted.reason),
             None => return Ok(()),
         };
-        let reason =
-            format!("root {former} cannot be reactivated because {why}; run `carrack ca rotate` to create a new root");
+
+        let reason = format!(
+            "root {former} cannot be reactivated because {cause}; run `carrack ca rotate` to create a new root"
+        );
         Err(check::invalid(format!("the rollback of rotation {}", rotation.id), reason))
     }
 
@@ -123,6 +132,7 @@ impl RootsState {
         if let Some(former) = self.mesh.find(&rotation.former) {
             self.put_key_kind(change, former.material.key_kind);
         }
+
         let active = self.mesh.active().map(|root| root.material.id);
         let last = self.last_rotation.clone().filter(|last| {
             let was_activated = last.end != RotationEnd::Abandoned && last.rotation.root == active;
@@ -135,6 +145,7 @@ impl RootsState {
             }
             _ => last,
         });
+
         self.record_rolled_back(change, cluster, rotation, RotationEnd::Abandoned);
         self.end_rotation(change, rotation, RotationEnd::Abandoned);
         self.last_rotation = last.or(self.last_rotation.take());
@@ -164,6 +175,7 @@ impl RootsState {
                 "only the latest activation can be rolled back, and another root has been activated since".into(),
             );
         }
+
         let Some(former) = self.mesh.find(&rotation.former).cloned() else {
             return refused(format!("the previous root {} has already been pruned", rotation.former));
         };
@@ -178,28 +190,34 @@ impl RootsState {
                 rotation.former
             ));
         }
+
         if former.material.not_after <= change.now.plus(self.config.config.leaf_ttl) {
-            let (id, end) = (rotation.former, former.material.not_after);
+            let id = rotation.former;
+            let expiry = former.material.not_after;
             return refused(format!(
-                "the previous root {id} expires at {end}, before the certificates that it would issue"
+                "the previous root {id} expires at {expiry}, before the certificates that it would issue"
             ));
         }
         if cluster.supports(CLOCKS) && former.material.not_before > change.now {
-            let (id, begin) = (rotation.former, former.material.not_before);
-            return refused(format!("the previous root {id} is not valid before {begin}"));
+            let id = rotation.former;
+            let valid_from = former.material.not_before;
+            return refused(format!("the previous root {id} is not valid before {valid_from}"));
         }
         if cluster.is_halted() {
             return Err(Rejection::Halted);
         }
+
         self.record_rolled_back(change, cluster, rotation, RotationEnd::RolledBack);
         if self.rotation.is_some() {
             self.end_rotation(change, &Arc::new(rotation.clone()), RotationEnd::RolledBack);
         }
-        let (phase, phase_since) = (RootPhase::Prepared, change.now);
-        self.put_root(change, cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&former) });
+
+        let prepared = Root { phase: RootPhase::Prepared, phase_since: change.now, ..Root::clone(&former) };
+        self.put_root(change, cluster, Ca::Mesh, prepared);
         self.put_key_kind(change, former.material.key_kind);
         self.untaint(change, &rotation.former);
-        let back = Rotation {
+
+        let rollback = Rotation {
             id: change.revision(),
             cause: RotationCause::RollBack,
             former: rotation.root.unwrap_or(rotation.former),
@@ -215,7 +233,7 @@ impl RootsState {
             activated_at: None,
             modified: change.revision(),
         };
-        self.put_rotation(change, back);
+        self.put_rotation(change, rollback);
         Ok(())
     }
 }

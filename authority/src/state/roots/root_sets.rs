@@ -74,20 +74,23 @@ impl RootsState {
     pub(in crate::state) fn check_server_certificate(
         &self,
         change: &ApplyContext,
-        made: &ServerCertificate,
+        signed: &ServerCertificate,
     ) -> Result<(), Rejection> {
-        check::der("the server certificate", &made.certificate, CERTIFICATE_BYTES_MAX)?;
-        let root = self.server.find(&made.root);
-        let root = root.ok_or_else(|| check::not_found(format!("the server CA root {}", made.root)))?;
+        check::der("the server certificate", &signed.certificate, CERTIFICATE_BYTES_MAX)?;
+
+        let root = self.server.find(&signed.root);
+        let root = root.ok_or_else(|| check::not_found(format!("the server CA root {}", signed.root)))?;
         if root.phase == RootPhase::Retired {
             let phase = root.phase.as_str().into();
             return Err(Rejection::WrongPhase {
-                root: made.root,
+                root: signed.root,
                 phase,
                 reason: "the root can no longer sign certificates".into(),
             });
         }
-        let (not_before, not_after) = (made.not_before, made.not_after);
+
+        let not_before = signed.not_before;
+        let not_after = signed.not_after;
         let is_within = not_before >= root.material.not_before && not_after <= root.material.not_after;
         if is_within && not_before < not_after && not_after > change.now {
             return Ok(());
@@ -101,22 +104,24 @@ impl RootsState {
         change: &mut ApplyContext,
         cluster: &ClusterState,
         ca: Ca,
-        made: &NewRoot,
+        material: &NewRoot,
     ) -> Result<Outcome, Rejection> {
-        if let Some(found) = self.for_ca(ca).find(&made.id) {
-            let is_duplicate = found.material.certificate == made.certificate;
+        if let Some(found) = self.for_ca(ca).find(&material.id) {
+            let is_duplicate = found.material.certificate == material.certificate;
             return if is_duplicate {
                 Ok(Outcome::Done)
             } else {
-                Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) })
+                Err(Rejection::AlreadyExists { what: format!("the root {}", material.id) })
             };
         }
+
         self.require_root_ownership(cluster, ca)?;
         if ca == Ca::Mesh && self.mesh.active().is_some() {
             let reason = "an active root already exists; run `carrack ca rotate` to replace it".into();
-            return Err(Rejection::Invalid { what: format!("the root {}", made.id), reason });
+            return Err(Rejection::Invalid { what: format!("the root {}", material.id), reason });
         }
-        self.add_prepared_root(change, cluster, ca, made)?;
+
+        self.add_prepared_root(change, cluster, ca, material)?;
         Ok(Outcome::Done)
     }
 
@@ -126,26 +131,28 @@ impl RootsState {
         change: &mut ApplyContext,
         cluster: &ClusterState,
         ca: Ca,
-        made: &NewRoot,
+        material: &NewRoot,
     ) -> Result<(), Rejection> {
-        if self.for_ca(ca).find(&made.id).is_some() {
-            return Err(Rejection::AlreadyExists { what: format!("the root {}", made.id) });
+        if self.for_ca(ca).find(&material.id).is_some() {
+            return Err(Rejection::AlreadyExists { what: format!("the root {}", material.id) });
         }
         check::has_capacity("roots", self.for_ca(ca).roots.len(), ROOTS_MAX)?;
         if self.for_ca(ca).roots.values().any(|root| root.phase == RootPhase::Prepared) {
             return Err(Rejection::AlreadyExists { what: "a prepared root".into() });
         }
-        check_root(change, made)?;
+
+        check_root(change, material)?;
         if ca == Ca::Mesh {
-            self.check_not_banned(cluster, made)?;
+            self.check_not_banned(cluster, material)?;
         }
         if ca == Ca::Server {
-            check_server_roots_bytes(self.server_trust_anchors().iter().chain([&made.certificate]))?;
+            check_server_roots_bytes(self.server_trust_anchors().iter().chain([&material.certificate]))?;
         }
-        if let Some(sealed) = &made.sealed_key {
+        if let Some(sealed) = &material.sealed_key {
             cluster.check_recipients(sealed)?;
         }
-        self.put_root(change, cluster, ca, change.new_root(made, RootPhase::Prepared));
+
+        self.put_root(change, cluster, ca, change.new_root(material, RootPhase::Prepared));
         Ok(())
     }
 
@@ -162,6 +169,7 @@ impl RootsState {
             let reason = "only a retired root can be removed from the trust bundle".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
+
         self.server.roots.remove(id);
         self.remember_server_root(cluster, *id);
         change.touch(WatchKey::Roots(Ca::Server));
@@ -184,9 +192,11 @@ impl RootsState {
         if root.material.sealed_key.as_ref() == Some(sealed) {
             return Ok(Outcome::Done);
         }
+
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         check_sealed_key(sealed)?;
         cluster.check_recipients(sealed)?;
+
         let mut root = Root::clone(&root);
         root.material.sealed_key = Some(sealed.clone());
         self.put_root(change, cluster, ca, root);
@@ -238,25 +248,28 @@ impl RootsState {
 }
 
 /// Validates a new root from any provider.
-pub(in crate::state) fn check_root(change: &ApplyContext, made: &NewRoot) -> Result<(), Rejection> {
-    let (not_before, not_after) = (made.not_before, made.not_after);
+pub(in crate::state) fn check_root(change: &ApplyContext, material: &NewRoot) -> Result<(), Rejection> {
+    let not_before = material.not_before;
+    let not_after = material.not_after;
     let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
+
     if not_after <= change.now {
         return refused("the root has expired");
     }
     if not_after <= not_before {
         return refused("the root expires before it becomes valid");
     }
-    check_root_form(made)
+
+    check_root_form(material)
 }
 
 /// Checks a root's size limits. These checks do not depend on the current time.
-pub(super) fn check_root_form(made: &NewRoot) -> Result<(), Rejection> {
-    check::text("CA provider ID", &made.provider, PROVIDER_BYTES_MAX)?;
-    check::der("the root's certificate", &made.certificate, CERTIFICATE_BYTES_MAX)?;
-    check::at_most("certificates in a root's parent chain", made.chain.len(), ROOT_CHAIN_MAX)?;
-    for above in &made.chain {
-        check::der("a certificate in the root's parent chain", above, CERTIFICATE_BYTES_MAX)?;
+pub(super) fn check_root_form(material: &NewRoot) -> Result<(), Rejection> {
+    check::text("CA provider ID", &material.provider, PROVIDER_BYTES_MAX)?;
+    check::der("the root's certificate", &material.certificate, CERTIFICATE_BYTES_MAX)?;
+    check::at_most("certificates in a root's parent chain", material.chain.len(), ROOT_CHAIN_MAX)?;
+    for parent in &material.chain {
+        check::der("a certificate in the root's parent chain", parent, CERTIFICATE_BYTES_MAX)?;
     }
-    made.sealed_key.as_ref().map_or(Ok(()), check_sealed_key)
+    material.sealed_key.as_ref().map_or(Ok(()), check_sealed_key)
 }

@@ -42,13 +42,15 @@ impl RootsState {
     pub fn check_may_rotate(&self, cluster: &ClusterState) -> Result<(), Rejection> {
         cluster.require_primary("the root")?;
         if let Some(rotation) = &self.rotation {
-            let (id, began_at) = (rotation.id, rotation.started_at);
+            let id = rotation.id;
+            let started_at = rotation.started_at;
             let what = format!(
-                "rotation {id} (in progress since {began_at}; inspect it with `carrack ca status` or cancel it with \
+                "rotation {id} (in progress since {started_at}; inspect it with `carrack ca status` or cancel it with \
                  `carrack ca rollback {id}`)"
             );
             return Err(Rejection::AlreadyExists { what });
         }
+
         if cluster.is_halted() {
             return Err(Rejection::Halted);
         }
@@ -65,13 +67,15 @@ impl RootsState {
         self.check_may_rotate(cluster)?;
         let active = self.mesh.active().cloned().ok_or_else(|| check::not_found("an active root"))?;
         if active.material.id != request.expected_active {
-            let (expected, found) = (Revision::default(), active.modified);
+            let expected = Revision::default();
+            let found = active.modified;
             return Err(Rejection::Conflict { what: "the active root".into(), expected, found });
         }
         if request.ack_timeout > ACK_TIMEOUT_MAX {
             let reason = format!("the maximum is {} seconds", ACK_TIMEOUT_MAX.as_secs());
             return Err(check::invalid(format!("an ack_timeout of {} s", request.ack_timeout.as_secs()), reason));
         }
+
         let mut rotation = Rotation {
             id: change.revision(),
             cause: request.cause,
@@ -86,17 +90,19 @@ impl RootsState {
             activated_at: None,
             modified: change.revision(),
         };
+
         match &request.source {
             RootSource::Generated { provider, key_kind } => {
                 check::text("CA provider ID", provider, PROVIDER_BYTES_MAX)?;
                 rotation.root_to_generate = Some((provider.clone(), *key_kind));
             }
-            RootSource::Supplied(made) => {
-                self.add_prepared_root(change, cluster, Ca::Mesh, made)?;
-                self.mark_unlogged(cluster, issuance, &made.id);
-                rotation.root = Some(made.id);
+            RootSource::Supplied(material) => {
+                self.add_prepared_root(change, cluster, Ca::Mesh, material)?;
+                self.mark_unlogged(cluster, issuance, &material.id);
+                rotation.root = Some(material.id);
             }
         }
+
         self.put_key_kind(change, request.source.key_kind());
         self.put_rotation(change, rotation);
         Ok(Outcome::Done)
@@ -109,7 +115,9 @@ impl RootsState {
         if retired().count() < RETIRED_MAX {
             return Ok(());
         }
-        let (id, since) = (oldest.material.id, oldest.phase_since);
+
+        let id = oldest.material.id;
+        let since = oldest.phase_since;
         let what = format!(
             "retired roots (the oldest is {id}, retired since {since}; `carrack ca status` shows why it is still \
              needed)"
@@ -124,26 +132,29 @@ impl RootsState {
         issuance: &IssuanceState,
         id: Revision,
         expected: Revision,
-        made: &NewRoot,
+        material: &NewRoot,
     ) -> Result<Outcome, Rejection> {
         let rotation = self.require_rotation(cluster, id)?;
         if let Some(root) = &rotation.root {
-            let is_duplicate = self.mesh.find(root).is_some_and(|root| root.material.certificate == made.certificate);
+            let is_duplicate =
+                self.mesh.find(root).is_some_and(|root| root.material.certificate == material.certificate);
             let found = rotation.modified;
             let raced = || Rejection::Conflict { what: format!("the root of rotation {id}"), expected, found };
             return if is_duplicate { Ok(Outcome::Done) } else { Err(raced()) };
         }
         check::unchanged(format!("rotation {id}"), expected, rotation.modified)?;
-        self.add_prepared_root(change, cluster, Ca::Mesh, made)?;
+
+        self.add_prepared_root(change, cluster, Ca::Mesh, material)?;
         // The provider may have signed certificates under this root before carrack used it.
-        if self.outside_providers.contains_key(&made.provider) {
-            self.mark_unlogged(cluster, issuance, &made.id);
+        if self.external_providers.contains_key(&material.provider) {
+            self.mark_unlogged(cluster, issuance, &material.id);
         }
         if cluster.supports(EXTERNAL_ROOTS) {
             // A root that already existed in an external provider determines the key type.
-            self.put_key_kind(change, made.key_kind);
+            self.put_key_kind(change, material.key_kind);
         }
-        let root = Some(made.id);
+
+        let root = Some(material.id);
         self.put_rotation(change, Rotation { root, root_to_generate: None, ..Rotation::clone(&rotation) });
         Ok(Outcome::Done)
     }
@@ -154,37 +165,47 @@ impl RootsState {
         cluster: &ClusterState,
         id: &KeyId,
         expected: Revision,
-        bridge: &CrossCert,
+        cross_cert: &CrossCert,
     ) -> Result<Outcome, Rejection> {
         let root = self.require_root(Ca::Mesh, id)?;
-        if root.cross_cert.as_ref() == Some(bridge) {
+        if root.cross_cert.as_ref() == Some(cross_cert) {
             return Ok(Outcome::Done);
         }
+
         cluster.require_primary("the mesh CA's roots")?;
         check::unchanged(format!("root {id}"), expected, root.modified)?;
         if root.phase != RootPhase::Prepared {
             let reason = "only a prepared root can be cross-signed".into();
             return Err(Rejection::WrongPhase { root: *id, phase: root.phase.as_str().into(), reason });
         }
-        let former = self.require_root(Ca::Mesh, &bridge.signed_by)?;
+
+        let former = self.require_root(Ca::Mesh, &cross_cert.signed_by)?;
         if former.phase != RootPhase::Active {
             let reason = "only the active root can cross-sign a new root".into();
-            return Err(Rejection::WrongPhase { root: bridge.signed_by, phase: former.phase.as_str().into(), reason });
+            return Err(Rejection::WrongPhase {
+                root: cross_cert.signed_by,
+                phase: former.phase.as_str().into(),
+                reason,
+            });
         }
-        check::der("the cross-signed certificate", &bridge.certificate, CERTIFICATE_BYTES_MAX)?;
-        let (not_before, not_after) = (bridge.not_before, bridge.not_after);
+
+        check::der("the cross-signed certificate", &cross_cert.certificate, CERTIFICATE_BYTES_MAX)?;
+        let not_before = cross_cert.not_before;
+        let not_after = cross_cert.not_after;
         let refused = |reason: &str| Err(Rejection::DatesRefused { not_before, not_after, reason: reason.into() });
         if not_before < former.material.not_before || not_after > former.material.not_after.min(root.material.not_after)
         {
             return refused("a cross-signed certificate must be within the validity periods of both roots");
         }
+
         // A cross-signed certificate that expired earlier would cut off verifiers that still trust only the old root.
         let covered =
             change.now.plus(self.config.config.leaf_ttl).min(former.material.not_after).min(root.material.not_after);
         if not_after < covered {
             return refused("the cross-signed certificate would expire before the leaf certificates that depend on it");
         }
-        self.put_root(change, cluster, Ca::Mesh, Root { cross_cert: Some(bridge.clone()), ..Root::clone(&root) });
+
+        self.put_root(change, cluster, Ca::Mesh, Root { cross_cert: Some(cross_cert.clone()), ..Root::clone(&root) });
         Ok(Outcome::Done)
     }
 
@@ -203,14 +224,19 @@ impl RootsState {
                 .to_owned();
             return Err(check::invalid(format!("pausing rotation {id}"), reason));
         }
+
         if confirms_anchors {
             self.confirm_mesh(change, cluster, &MeshConfirmation::Linkerd(None))?;
         }
+
         let mut changed = Rotation::clone(&rotation);
         match control {
             RotationControl::Pause => changed.is_paused = true,
             RotationControl::Resume => changed.is_paused = false,
-            RotationControl::Force => (changed.is_forced, changed.is_paused) = (true, false),
+            RotationControl::Force => {
+                changed.is_forced = true;
+                changed.is_paused = false;
+            }
             RotationControl::SkipPartnerWait => {
                 Arc::make_mut(&mut self.partner_polling).skipped = Some(id);
                 change.touch(WatchKey::Rotation);
@@ -237,6 +263,7 @@ impl RootsState {
                 "the rotation has not activated the new root yet",
             ));
         }
+
         let end = match rotation.cause {
             RotationCause::RollBack => RotationEnd::RolledBack,
             _ => RotationEnd::Finished,
@@ -254,12 +281,14 @@ impl RootsState {
         issuance: &IssuanceState,
     ) {
         let Some(rotation) = self.rotation().cloned() else { return };
+
         let root = rotation.root.and_then(|root| self.mesh.find(&root)).cloned();
         if let Some(root) = root.filter(|root| root.phase == RootPhase::Prepared) {
             self.record_fence(cluster, issuance, &root, self.mesh.activation);
-            let (phase, phase_since) = (RootPhase::Retired, change.now);
-            self.put_root(change, cluster, Ca::Mesh, Root { phase, phase_since, ..Root::clone(&root) });
+            let retired = Root { phase: RootPhase::Retired, phase_since: change.now, ..Root::clone(&root) };
+            self.put_root(change, cluster, Ca::Mesh, retired);
         }
+
         let end = if rotation.activated_at.is_some() { RotationEnd::Finished } else { RotationEnd::Abandoned };
         self.end_rotation(change, &rotation, end);
     }

@@ -42,14 +42,17 @@ impl RootsState {
             self.discard_succession_key(change);
             return Ok(Outcome::Done);
         };
+
         check_root(change, key)?;
         let roots = self.server.roots.values().map(|root| &root.material.certificate);
         check_server_roots_bytes(roots.chain([&key.certificate]))?;
+
         let recovery = cluster.identity().and_then(|identity| identity.recovery.as_ref());
         let sealed = key.sealed_key.as_ref().filter(|sealed| sealed.slots.is_empty());
         if recovery.is_none() || sealed.and_then(|sealed| sealed.recovery.as_ref()) != recovery {
             return Err(Rejection::WrongRecipients);
         }
+
         self.succession_key = Some(Arc::new(key.clone()));
         change.touch(WatchKey::Roots(Ca::Server));
         Ok(Outcome::Done)

@@ -25,7 +25,9 @@ impl RootsState {
     pub(in crate::state) fn warn_signers_of(&mut self, cluster: &ClusterState, id: &KeyId, warning: RootWarning) {
         let signers =
             self.mesh.roots.keys().filter(|anchor| *anchor != id && self.trusted_through(cluster, anchor).contains(id));
-        Vec::from_iter(signers.copied()).into_iter().for_each(|signer| self.warn(cluster, signer, warning));
+        for signer in Vec::from_iter(signers.copied()) {
+            self.warn(cluster, signer, warning);
+        }
     }
 
     /// Reports the roots with an incomplete history that are old enough to have cross-signed a root that is now
@@ -70,18 +72,21 @@ impl RootsState {
     ) -> Option<RootWarning> {
         let id = root.material.id;
         let is_successor = |other: &Arc<Root>| {
-            other.activation == root.activation + 1 || other.cross_cert.as_ref().is_some_and(|it| it.signed_by == id)
+            other.activation == root.activation + 1
+                || other.cross_cert.as_ref().is_some_and(|cert| cert.signed_by == id)
         };
         let lacks_successor =
             root.phase == RootPhase::Retired && root.activation > 0 && !self.mesh.roots.values().any(is_successor);
+
         // After a rollback, a root can have cross-signed more roots than its successor.
-        let has_seen_rollback = self.taken_back.iter().chain(&self.last_rotation).any(|last| {
+        let has_seen_rollback = self.last_rolled_back.iter().chain(&self.last_rotation).any(|last| {
             let is_rollback = last.end != RotationEnd::Finished || last.rotation.cause == RotationCause::RollBack;
             is_rollback && last.rotation.id > root.created
         });
         if !lacks_successor && !has_seen_rollback {
             return None;
         }
+
         // Below feature level 3, the revocation of a root left no trace.
         let predates_bans = level < BANNED_ROOT_KEYS
             || root.created < revisions.last_change(&WatchKey::FeatureLevel(BANNED_ROOT_KEYS)).unwrap_or_default();
@@ -103,6 +108,7 @@ impl RootsState {
             let reason = format!("verifiers accept the revoked root {revoked} through it; run `carrack status`");
             return Err(check::invalid(format!("dismissing root {id}"), reason));
         }
+
         let is_reported = |warning: &RootWarning| *warning != RootWarning::IncompleteHistory;
         Arc::make_mut(&mut self.root_warnings).retain(|(root, warning)| root != id || !is_reported(warning));
         change.touch(WatchKey::Rotation);

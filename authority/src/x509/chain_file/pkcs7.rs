@@ -31,12 +31,14 @@ pub(super) fn certificates(content_info: BerElement<'_>) -> Result<Vec<&[u8]>, D
     if take(&mut fields, tag::OBJECT_IDENTIFIER)? != SIGNED_DATA {
         return Err(DerError::BadValue { what: "the PKCS#7 content type, which must be signedData," });
     }
+
     let mut content = take(&mut fields, tag::context_constructed(0))?;
     let mut fields = take(&mut content, tag::SEQUENCE)?;
     // Skip the version, the digest algorithms and the encapsulated content.
     for skipped in [tag::INTEGER, tag::SET, tag::SEQUENCE] {
         take(&mut fields, skipped)?;
     }
+
     let mut found = Vec::new();
     if fields.first() == Some(&tag::context_constructed(0)) {
         let mut choices = take(&mut fields, tag::context_constructed(0))?;
@@ -58,6 +60,7 @@ fn take<'a>(bytes: &mut &'a [u8], expected: u8) -> Result<&'a [u8], DerError> {
     if element.tag != expected {
         return Err(DerError::UnexpectedTag { what: "PKCS#7", expected, found: element.tag });
     }
+
     *bytes = rest;
     Ok(element.content)
 }
@@ -80,9 +83,11 @@ fn skip_indefinite(mut rest: &[u8]) -> Result<&[u8], DerError> {
     let mut depth = 1_usize;
     while depth > 0 {
         if let Some(after) = rest.strip_prefix(END_OF_CONTENTS) {
-            (depth, rest) = (depth - 1, after);
+            depth -= 1;
+            rest = after;
             continue;
         }
+
         let (_, length, body) = read_header(rest)?;
         depth += usize::from(length.is_none());
         rest = body.get(length.unwrap_or(0)..).ok_or(DerError::Truncated)?;
@@ -96,6 +101,7 @@ fn read_header(bytes: &[u8]) -> Result<(u8, Option<usize>, &[u8]), DerError> {
     if tag & 0x1f == 0x1f {
         return Err(DerError::LongTag);
     }
+
     match *first {
         short @ ..INDEFINITE_LENGTH => Ok((*tag, Some(short.into()), rest)),
         INDEFINITE_LENGTH => Ok((*tag, None, rest)),

@@ -29,6 +29,7 @@ impl ExternalKey {
         let (algorithm, bits) = split_spki(spki)?;
         // Some encoders omit the NULL parameter of rsaEncryption, so only the object identifier is compared.
         let identifier = Reader::new(algorithm).expect(tag::OBJECT_IDENTIFIER, "public key algorithm")?;
+
         Ok(if alg_id::RSA_ENCRYPTION.starts_with(identifier.whole) {
             Self::from_pkcs1(bits)?
         } else if algorithm == alg_id::ECDSA_P256.as_ref() {
@@ -55,11 +56,13 @@ impl ExternalKey {
     pub fn from_certificate(der: &[u8]) -> Result<Self, DerError> {
         let mut certificate = Reader::single(der, tag::SEQUENCE, "certificate")?.inside();
         let mut fields = certificate.expect(tag::SEQUENCE, "TBSCertificate")?.inside();
+
         fields.optional(tag::context_constructed(0))?;
         fields.expect(tag::INTEGER, "serial number")?;
         for field in ["signature algorithm", "issuer", "validity", "subject"] {
             fields.expect(tag::SEQUENCE, field)?;
         }
+
         Self::from_spki(fields.expect(tag::SEQUENCE, "public key")?.whole)
     }
 }
