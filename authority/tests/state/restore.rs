@@ -43,7 +43,9 @@ fn put_role(state: &mut State, role: Role) {
 fn put_names(state: &mut State, service: &str, names: &[&str]) {
     let service = Name::parse_service("service", service).unwrap();
     let found = state.issuance().named_services().for_service(&service).filter(|found| !found.names.is_empty());
-    let (expected, names) = (found.map_or(Revision(0), |it| it.modified), names.iter().map(|it| it.parse().unwrap()));
+    let expected = found.map_or(Revision(0), |record| record.modified);
+    let names = names.iter().map(|name| name.parse().unwrap());
+
     apply(state, Command::PutServiceNames { expected, service, names: names.collect(), takes_over: true });
 }
 
@@ -58,6 +60,7 @@ fn put_method_with_rule(state: &mut State, method: AuthMethod) {
         created: Revision(0),
         modified: Revision(0),
     };
+
     apply(state, Command::PutAuthMethod { expected: Revision(0), method: Box::new(method) });
     apply(state, Command::PutBindingRule { expected: Revision(0), rule: Box::new(rule) });
 }
@@ -71,6 +74,7 @@ fn namespace(number: u128, name: &str, deletion: Option<Deletion>) -> Role {
 fn populated() -> State {
     let mut state = issuing();
     raise(&mut state);
+
     [1, 2].into_iter().for_each(|number| put_policy(&mut state, policy(number)));
     put_role(&mut state, Role { policies: vec![policy_id(1)], ..role(1) });
     apply(&mut state, put_intention(0, intention("web", "db", Action::Deny)));
@@ -85,12 +89,16 @@ fn planned(current: &State, backup: &State) -> RestorePlan {
 }
 
 fn described(plan: &RestorePlan) -> Vec<String> {
-    plan.differences.iter().map(|it| format!("{:?} {} {}", it.action, it.kind, it.name)).collect()
+    plan.differences
+        .iter()
+        .map(|difference| format!("{:?} {} {}", difference.action, difference.kind, difference.name))
+        .collect()
 }
 
 /// Stages each change in its own chunk, and returns the command that commits them.
 fn stage(state: &mut State, changes: Vec<RestoreChange>) -> Command {
-    let (expected, chunks) = (state.restorable_revision(), changes.len() as u64);
+    let expected = state.restorable_revision();
+    let chunks = changes.len() as u64;
     for (change, number) in changes.into_iter().zip(0..) {
         apply(state, Command::StageRestore(Arc::new(RestoreChunk { restore: RESTORE, number, changes: vec![change] })));
     }
@@ -100,9 +108,11 @@ fn stage(state: &mut State, changes: Vec<RestoreChange>) -> Command {
 fn restore(state: &mut State, backup: &State) -> Vec<String> {
     let plan = planned(state, backup);
     let commit = stage(state, plan.changes.clone());
+
     // Staged chunks survive a snapshot.
     *state = State::from_records(state.to_records()).unwrap();
     apply(state, commit);
+
     assert_eq!(planned(state, backup).changes, []);
     described(&plan)
 }
@@ -112,6 +122,7 @@ fn a_restore_undoes_changes_but_does_not_bring_back_a_token() {
     let mut state = populated();
     apply(&mut state, Command::PutToken { expected: Revision(0), token: token(5) });
     let backup = state.clone();
+
     apply(&mut state, Command::DeleteToken { accessor: accessor(5) });
     apply(&mut state, Command::PutToken { expected: Revision(0), token: token(6) });
     apply(&mut state, Command::DeletePolicy { policy: policy_id(1) });
@@ -137,18 +148,21 @@ fn a_restore_undoes_changes_but_does_not_bring_back_a_token() {
         "Create binding rule 00000000-0000-0000-0000-000000000007 (auth method platform)",
     ];
     assert_eq!(BTreeSet::from_iter(restore(&mut state, &backup)), expected.map(str::to_owned).into());
+
     let tokens: Vec<_> = state.access().acl().tokens().map(|token| token.accessor).collect();
     assert_eq!(tokens, [accessor(1), accessor(6)]);
 }
 
 #[test]
 fn exchanged_names_and_dangling_links_are_restored_and_replicated() {
-    let (mut state, mut replica) = (populated(), secondary());
+    let mut state = populated();
+    let mut replica = secondary();
     raise(&mut replica);
     put_policy(&mut state, policy(3));
     put_role(&mut state, Role { policies: vec![policy_id(1), policy_id(3)], ..role(2) });
     apply(&mut state, Command::DeletePolicy { policy: policy_id(3) });
     let backup = state.clone();
+
     for (number, name) in [(1, "spare"), (2, "policy-1"), (1, "policy-2")] {
         put_policy(&mut state, Policy { name: name.into(), ..policy(number) });
     }
@@ -158,6 +172,7 @@ fn exchanged_names_and_dangling_links_are_restored_and_replicated() {
     restore(&mut state, &backup);
     assert_eq!(state.access().acl().policy_by_name("policy-1").unwrap().id, policy_id(1));
     assert_eq!(state.access().acl().role(role_id(2)).unwrap().policies, [policy_id(1)]);
+
     follow_all(&state, &mut replica);
     expect_equal(&state, &replica);
 }
@@ -170,6 +185,7 @@ fn namespaces_are_neither_deleted_nor_revived() {
     put_policy(&mut state, Policy { name: "old/readers".into(), ..policy(10) });
     put_policy(&mut state, Policy { name: "kept/readers".into(), ..policy(11) });
     let backup = state.clone();
+
     put_role(&mut state, namespace(10, "old", Some(Deletion::default())));
     put_role(&mut state, Role { policies: vec![policy_id(1)], ..namespace(11, "kept", None) });
     apply(&mut state, Command::DeletePolicy { policy: policy_id(11) });
@@ -202,8 +218,12 @@ fn namespaces_are_neither_deleted_nor_revived() {
 fn a_secondary_restores_only_its_own_records() {
     let mut state = secondary();
     raise(&mut state);
+
     let differences = restore(&mut state, &populated());
-    assert!(differences.iter().all(|it| it.contains("auth method")) && differences.len() == 2, "{differences:?}");
+    assert!(
+        differences.iter().all(|difference| difference.contains("auth method")) && differences.len() == 2,
+        "{differences:?}"
+    );
 }
 
 #[test]
@@ -212,6 +232,7 @@ fn a_rejected_change_discards_the_whole_restore() {
     let dangling = Role { policies: vec![policy_id(9)], ..role(2) };
     let changes = vec![RestoreChange::DeletePolicy(policy_id(1)), RestoreChange::PutRole(Arc::new(dangling))];
     let commit = stage(&mut state, changes);
+
     assert!(matches!(propose(&mut state, START, commit), Outcome::Rejected(Rejection::NotFound { .. })));
     assert!(state.access().acl().policy(policy_id(1)).is_some());
 }
@@ -240,18 +261,21 @@ fn a_restore_is_rejected_after_a_concurrent_write_or_an_interruption() {
 }
 
 #[test]
-fn deleting_an_auth_method_announces_the_tokens_that_go_with_it() {
+fn plan_reports_the_tokens_deleted_with_an_auth_method() {
     let mut state = populated();
     let backup = state.clone();
+
     let rogue = AuthMethod { name: name("rogue"), ..method(None) };
     apply(&mut state, Command::PutAuthMethod { expected: Revision(0), method: Box::new(rogue) });
     let login =
         Token { auth_method: Some(name("rogue")), is_local: true, expires_at: Some(START.plus(DAY)), ..token(5) };
     apply(&mut state, Command::PutToken { expected: Revision(0), token: login });
+
     assert_eq!(
         planned(&state, &backup).differences[0].note.as_deref(),
         Some("also deletes the tokens of its logins (1)")
     );
+
     restore(&mut state, &backup);
     assert_eq!(state.access().acl().token_count(), 1);
 }
@@ -263,12 +287,14 @@ fn new_recovery_recipients_require_every_key_to_be_resealed() {
     };
     let mut state = issuing();
     assert!(matches!(propose(&mut state, START, set(&["age1x"])), Outcome::Rejected(Rejection::LevelTooLow { .. })));
+
     raise(&mut state);
     let nine = ["1", "2", "3", "4", "5", "6", "7", "8", "9"];
     for invalid in [&[][..], &["age1a"], &["age1x,age1y"], &nine] {
         assert!(matches!(propose(&mut state, START, set(invalid)), Outcome::Rejected(_)), "{invalid:?}");
     }
     assert_eq!(seal::plan(&state), []);
+
     apply(&mut state, set(&["age1y", "age1x"]));
     assert_eq!(state.cluster().reviewer_token_recipients(), ["age1a", "age1x", "age1y"]);
     let resealed: Vec<_> = seal::plan(&state).into_iter().map(|reseal| reseal.recovery.unwrap()).collect();

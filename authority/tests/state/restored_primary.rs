@@ -1,4 +1,4 @@
-//! The primary goes on from copies that are older than what a secondary has followed.
+//! The primary restarts from a file-level copy that is older than the state a secondary has replicated.
 
 use carrack_authority::{
     Command, State,
@@ -14,8 +14,8 @@ use crate::{
     world::*,
 };
 
-/// All that the primary says of its roots, from the beginning.
-fn told(primary: &State) -> (CaTable, EmergencyControls, Cursor) {
+/// Returns the primary's complete CA table, with its emergency controls and cursor.
+fn full_ca_update(primary: &State) -> (CaTable, EmergencyControls, Cursor) {
     match next_update(primary, Table::Ca, &Cursor::default()) {
         Some(TableUpdate { change: Change::CaAndSwitches(ca, switches), to, .. }) => (*ca, switches, to),
         other => panic!("{other:?}"),
@@ -27,11 +27,13 @@ fn roots(state: &State) -> Vec<Root> {
 }
 
 #[test]
-fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
+fn halt_reaches_a_secondary_that_rejects_stale_roots_without_changing_its_roots() {
     for is_waiting in [false, true] {
-        let (mut primary, mut secondary) = (issuing(), secondary());
+        let mut primary = issuing();
+        let mut secondary = secondary();
         hear(&mut secondary, &primary);
         let mut copy = primary.clone();
+
         rotate_to(&mut primary, "root 2", "issuer 2");
         hear(&mut secondary, &primary);
         if !is_waiting {
@@ -39,18 +41,21 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
             issuer_under(&mut secondary, "root 2", "own issuer");
             done(&mut secondary, Command::FollowActivation { activation: 2 });
         }
+
         done(&mut copy, Command::SetHalt { halted: true });
-        let (ca, switches, to) = told(&copy);
+        let (ca, switches, to) = full_ca_update(&copy);
         let from = secondary.federation().replication_progress(Table::Ca).cursor;
-        let all = Change::CaAndSwitches(Box::new(ca.clone()), switches.clone());
+        let full_change = Change::CaAndSwitches(Box::new(ca.clone()), switches.clone());
         assert!(
-            refused(&mut secondary, followed(Table::Ca, from, to, all)).contains("a later root activation (number 2)")
+            refused(&mut secondary, followed(Table::Ca, from, to, full_change))
+                .contains("a later root activation (number 2)")
         );
         assert!(secondary.roots().root_refusal(secondary.cluster(), &ca).is_some_and(|refused| refused.is_forgotten));
+
         let before =
             (roots(&secondary), secondary.roots().pending_activation().copied(), *secondary.roots().ca_config());
-        let alone = secondary.roots().switches_only_change(secondary.cluster(), &ca, &switches);
-        done(&mut secondary, followed(Table::Ca, from, to, alone));
+        let controls_only = secondary.roots().switches_only_change(secondary.cluster(), &ca, &switches);
+        done(&mut secondary, followed(Table::Ca, from, to, controls_only));
         assert!(secondary.cluster().is_halted());
         assert_eq!(
             (roots(&secondary), secondary.roots().pending_activation().copied(), *secondary.roots().ca_config()),
@@ -60,23 +65,26 @@ fn a_halt_reaches_a_secondary_that_refuses_the_roots_and_changes_none() {
 }
 
 #[test]
-fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_both_on() {
-    let (mut primary, mut secondary) = (issuing(), secondary());
+fn restored_primary_detects_lost_activations_and_one_rotation_resynchronizes_the_secondary() {
+    let mut primary = issuing();
+    let mut secondary = secondary();
     raise(&mut primary);
     admit_dc2(&mut primary);
     let mut copy = primary.clone();
+
     for number in 2..5 {
         rotate_to(&mut primary, &format!("root {number}"), &format!("issuer {number}"));
     }
     hear(&mut secondary, &primary);
-    let stands = |activation| {
-        let mut standing = secondary.own_progress(|_| false);
-        standing.activation = activation;
-        Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress: Box::new(standing) }
+
+    let announce = |activation| {
+        let mut progress = secondary.own_progress(|_| false);
+        progress.activation = activation;
+        Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress: Box::new(progress) }
     };
-    assert!(refused(&mut copy, stands(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("latest root activation is number 1"));
-    done(&mut copy, stands(9));
-    done(&mut copy, stands(4));
+    assert!(refused(&mut copy, announce(2 + FORGOTTEN_ACTIVATIONS_MAX)).contains("latest root activation is number 1"));
+    done(&mut copy, announce(9));
+    done(&mut copy, announce(4));
     assert_eq!(copy.roots().forgotten_activation(&name("dc2")), Some(4));
 
     done(&mut copy, start_rotation("root 1"));
@@ -84,16 +92,18 @@ fn the_primary_knows_who_follows_what_it_has_forgotten_and_one_rotation_leads_bo
         let command = step(&copy, "another root");
         done(&mut copy, command);
     }
+
     acknowledge(&mut copy);
     issuer_under(&mut copy, "another root", "another issuer");
     assert_eq!(rotate(&copy, copy.now(), &Presence::default()).waits, []);
     let command = activate(&copy, "another root");
     done(&mut copy, command);
     assert_eq!(phases(&copy), [("active", 5), ("retired", 1)]);
-    let (ca, switches, to) = told(&copy);
+
+    let (ca, switches, to) = full_ca_update(&copy);
     assert_eq!(secondary.roots().root_refusal(secondary.cluster(), &ca), None);
-    let all = Change::CaAndSwitches(Box::new(ca), switches);
+    let full_change = Change::CaAndSwitches(Box::new(ca), switches);
     let from = secondary.federation().replication_progress(Table::Ca).cursor;
-    done(&mut secondary, followed(Table::Ca, from, to, all));
+    done(&mut secondary, followed(Table::Ca, from, to, full_change));
     assert_eq!(phases(&secondary), [("active", 5), ("retired", 1)]);
 }

@@ -1,4 +1,4 @@
-//! A revision names one content of a record: whoever compares with it changes what he has seen, or nothing.
+//! A revision identifies one version of a record, so a compare-and-set changes that version or nothing.
 
 use carrack_authority::{
     Command, Entry, Outcome, Proposal, Rejection, State,
@@ -8,8 +8,8 @@ use carrack_authority::{
 
 use crate::world::*;
 
-/// Proposals that share an entry.
-fn together(state: &mut State, commands: Vec<Command>) -> Vec<Outcome> {
+/// Applies all commands in a single log entry.
+fn apply_in_one_entry(state: &mut State, commands: Vec<Command>) -> Vec<Outcome> {
     let proposals = commands.into_iter().map(|command| Proposal { proposer: NodeId(1), command });
     let entry = Entry { stamp: START, proposals: proposals.collect() };
     state.apply(state.index() + 1, &entry).outcomes
@@ -21,12 +21,13 @@ fn put(expected: Revision, description: &str) -> Command {
 }
 
 #[test]
-fn what_an_entry_wrote_and_deleted_is_not_made_anew_in_it() {
+fn record_written_and_deleted_in_one_entry_cannot_be_recreated_in_that_entry() {
     let mut state = issuing();
     propose(&mut state, START, put(Revision(0), "first")).into_result().unwrap();
     let first = state.access().acl().policy(policy_id(1)).unwrap().modified;
+
     let delete = || Command::DeletePolicy { policy: policy_id(1) };
-    let outcomes = together(&mut state, vec![put(first, "second"), delete(), put(Revision(0), "third")]);
+    let outcomes = apply_in_one_entry(&mut state, vec![put(first, "second"), delete(), put(Revision(0), "third")]);
     assert_eq!(outcomes[..2], [Outcome::Done, Outcome::Done]);
     assert!(matches!(outcomes[2], Outcome::Rejected(Rejection::Conflict { .. })), "{outcomes:?}");
     assert!(state.access().acl().policy(policy_id(1)).is_none());
@@ -36,16 +37,20 @@ fn what_an_entry_wrote_and_deleted_is_not_made_anew_in_it() {
         Command::PutToken { expected: Revision(0), token }
     };
     let delete = Command::DeleteToken { accessor: accessor(7) };
-    let outcomes = together(&mut state, vec![token("first"), delete, token("second")]);
+    let outcomes = apply_in_one_entry(&mut state, vec![token("first"), delete, token("second")]);
     assert!(matches!(outcomes[2], Outcome::Rejected(Rejection::Conflict { .. })), "{outcomes:?}");
 }
 
 #[test]
-fn what_an_earlier_entry_wrote_may_be_replaced_within_one() {
+fn record_from_an_earlier_entry_can_be_deleted_and_recreated_in_one_entry() {
     let mut state = issuing();
     propose(&mut state, START, put(Revision(0), "first")).into_result().unwrap();
-    let outcomes =
-        together(&mut state, vec![Command::DeletePolicy { policy: policy_id(1) }, put(Revision(0), "second")]);
+
+    let outcomes = apply_in_one_entry(
+        &mut state,
+        vec![Command::DeletePolicy { policy: policy_id(1) }, put(Revision(0), "second")],
+    );
+
     assert_eq!(outcomes, [Outcome::Done, Outcome::Done]);
     assert_eq!(state.access().acl().policy(policy_id(1)).unwrap().description, "second");
 }

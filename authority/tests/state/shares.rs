@@ -33,6 +33,7 @@ fn upgrade(state: &mut State) {
 pub(crate) fn accepted(state: &mut State, commands: impl Iterator<Item = Command>) -> usize {
     let proposals = commands.map(|command| Proposal { proposer: NodeId(1), command }).collect();
     let outcomes = state.apply(state.index() + 1, &Entry { stamp: START, proposals }).outcomes;
+
     let is_accepted = |outcome: &&Outcome| match outcome {
         Outcome::Rejected(Rejection::LimitReached { .. }) => false,
         Outcome::Rejected(rejection) => panic!("{rejection}"),
@@ -49,10 +50,12 @@ fn new_policy(prefix: &str, number: u128) -> Command {
 #[test]
 fn namespaces_get_a_quarter_of_the_policies_each_and_leave_a_tenth_to_operators() {
     let mut state = with_teams(FeatureLevel::SUPPORTED);
+
     let counts = [1, 2, 3, 4].map(|team: u128| {
         let prefix = format!("{}/", TEAMS[team as usize - 1]);
         accepted(&mut state, (0..2600).map(|number| new_policy(&prefix, team * 10_000 + number)))
     });
+
     assert_eq!(counts, [2500, 2500, 2500, 1500]);
     assert!(state.check_reserve(&new_policy("", 90_000)).is_err());
     assert_eq!(accepted(&mut state, (90_000..92_000).map(|number| new_policy("", number))), 1000);
@@ -62,9 +65,11 @@ fn namespaces_get_a_quarter_of_the_policies_each_and_leave_a_tenth_to_operators(
 fn a_namespace_above_its_share_can_still_update_and_delete() {
     let mut state = with_teams(FeatureLevel(3));
     assert_eq!(accepted(&mut state, (1000..4000).map(|number| new_policy("team-a/", number))), 3000);
+
     upgrade(&mut state);
     let mut state = State::from_records(state.to_records()).unwrap();
     assert_eq!(accepted(&mut state, [new_policy("team-a/", 9000), new_policy("team-b/", 9001)].into_iter()), 1);
+
     let stored = Policy {
         description: "changed".into(),
         ..state.access().policy(state.cluster(), policy_id(1000)).unwrap().clone()
@@ -85,9 +90,12 @@ fn roles_and_intentions_have_shares_that_deletions_free_again() {
     let entry = |destination: &str, sources: usize| Command::PutServiceIntentions {
         expected: None,
         destination: party(destination),
-        intentions: Vec::from_iter((0..sources).map(|it| intention(&format!("s{it}"), destination, Action::Allow))),
+        intentions: Vec::from_iter(
+            (0..sources).map(|number| intention(&format!("s{number}"), destination, Action::Allow)),
+        ),
     };
     assert_eq!(accepted(&mut state, (0..60).map(|number| entry(&format!("team-a/d{number}"), 500))), 50);
+
     let mut state = State::from_records(state.to_records()).unwrap();
     let single = |destination| put_intention(0, intention("web", destination, Action::Deny));
     assert_eq!(accepted(&mut state, [single("team-a/db"), single("team-b/db"), single("db")].into_iter()), 2);
@@ -104,12 +112,14 @@ fn a_namespace_that_fills_the_traffic_table_evicts_only_its_own_flows() {
     };
     let others = ["db", "team-b/db"].map(|name| flow(name.into()));
     assert_eq!(propose(&mut state, START, Command::NoteFlows(others.to_vec())), Outcome::Done);
+
     let flood = Vec::from_iter((0..FLOWS_MAX + 1000).map(|number| flow(format!("team-a/s{number}"))));
     for report in flood.chunks(FLOWS_PER_REPORT_MAX) {
         assert_eq!(propose(&mut state, START.plus(HOUR / 3600), Command::NoteFlows(report.to_vec())), Outcome::Done);
     }
+
     assert_eq!(state.access().flows().count(), FLOWS_MAX);
-    assert!(others.iter().all(|it| state.access().flows().find(&it.destination, &it.source).is_some()));
+    assert!(others.iter().all(|other| state.access().flows().find(&other.destination, &other.source).is_some()));
 }
 
 /// Returns a state in which role 21 is a default of `team-a`, that role with `global-management`, and the namespace.
@@ -125,6 +135,7 @@ fn with_default_role(level: FeatureLevel) -> (State, Role, Role) {
 fn a_default_role_cannot_get_management_in_either_order() {
     let (mut state, management, record) = with_default_role(FeatureLevel::SUPPORTED);
     assert!(put(&mut state, &management).into_result().is_err());
+
     assert_eq!(
         [put(&mut state, &namespace(11, "team-a")), put(&mut state, &management)],
         [Outcome::Done, Outcome::Done]
@@ -138,8 +149,10 @@ fn a_stored_default_role_with_management_grants_none_and_blocks_no_deletion() {
     let member = carrack_authority::acl::Token { roles: vec![role_id(11)], service_identities: Vec::new(), ..token(5) };
     assert_eq!(put(&mut state, &management), Outcome::Done);
     assert!(state.is_operator(&member));
+
     upgrade(&mut state);
     assert!(!state.is_operator(&member));
+
     record.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
     assert_eq!(put(&mut state, &record), Outcome::Done);
     assert!(!state.access().has_namespace("team-a"));

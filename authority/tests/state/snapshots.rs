@@ -1,4 +1,4 @@
-//! Records of a snapshot are not trusted: whatever cannot be is a named error, and what is taken is the same state.
+//! Snapshot records are untrusted input. Invalid records cause a specific error, and valid ones restore the same state.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use proptest::prelude::*;
 
 use crate::world::*;
 
-/// A state with something in every table.
+/// Returns a state with records in every table.
 fn full() -> State {
     let mut state = issuing();
     let commands = [
@@ -36,10 +36,12 @@ fn full() -> State {
     for command in commands {
         propose(&mut state, START, command).into_result().unwrap();
     }
+
     for number in 0..40 {
         let service = format!("service-{}", number % 7);
         propose(&mut state, START, Command::RecordIssuance(issuance(number, &service, START))).into_result().unwrap();
     }
+
     state
 }
 
@@ -51,7 +53,7 @@ fn error_of(records: Vec<StateRecord>) -> InvalidSnapshot {
     State::from_records(records).map(|state| state.index()).unwrap_err()
 }
 
-/// The error after one kind of record was changed, wherever it is.
+/// Applies `edit` to every record, and returns the error from restoring them.
 fn error_after(mut edit: impl FnMut(&mut StateRecord)) -> InvalidSnapshot {
     let mut records = records();
     records.iter_mut().for_each(&mut edit);
@@ -68,15 +70,17 @@ fn error_after_issuance(sequence: u64, edit: impl Fn(&mut IssuanceRecord)) -> Ba
 }
 
 #[test]
-fn what_is_restored_is_the_same_and_goes_on_the_same() {
+fn restored_state_equals_the_original_and_applies_commands_identically() {
     let mut state = full();
     let mut restored = State::from_records(records()).unwrap();
     assert_eq!(restored.to_records().collect::<Vec<_>>(), records());
+
     for number in 30..60 {
         let command = Command::RecordIssuance(issuance(number, "service-3", START.plus(HOUR)));
         let outcome = propose(&mut state, START.plus(HOUR), command.clone());
         assert_eq!(outcome, propose(&mut restored, START.plus(HOUR), command));
     }
+
     for stamp in [START.plus(DAY), START.plus(DAY + HOUR), START.plus(DAY * 400)] {
         propose(&mut state, stamp, Command::SetHalt { halted: false });
         propose(&mut restored, stamp, Command::SetHalt { halted: false });
@@ -86,43 +90,46 @@ fn what_is_restored_is_the_same_and_goes_on_the_same() {
 }
 
 #[test]
-fn a_state_that_has_not_begun_is_restored() {
+fn empty_state_is_restored() {
     let state = State::default();
     assert_eq!(State::from_records(state.to_records()).unwrap().to_records().count(), 1);
 }
 
 #[test]
-fn the_head_comes_first_and_once() {
+fn snapshot_must_start_with_exactly_one_head() {
     assert_eq!(error_of(Vec::new()), InvalidSnapshot::NoHead);
     assert_eq!(error_of(records().split_off(1)), InvalidSnapshot::NoHead);
+
     let mut twice = records();
     twice.push(twice[0].clone());
     assert_eq!(error_of(twice), InvalidSnapshot::SecondHead);
 }
 
 #[test]
-fn any_record_twice_is_an_error() {
-    for place in 1..records().len() {
+fn duplicate_record_is_rejected() {
+    for position in 1..records().len() {
         let mut doubled = records();
-        doubled.push(doubled[place].clone());
+        doubled.push(doubled[position].clone());
+
         let error = error_of(doubled);
-        let is_named = match &error {
+        let is_expected = match &error {
             InvalidSnapshot::Duplicate { .. } | InvalidSnapshot::Issuance(BadIssuance::OutOfOrder { .. }) => true,
             InvalidSnapshot::Contradiction { what, .. } => what.starts_with("root"),
             _ => false,
         };
-        assert!(is_named, "{place}: {error}");
+        assert!(is_expected, "{position}: {error}");
     }
 }
 
 #[test]
-fn counters_at_their_end_are_no_head() {
+fn head_with_an_exhausted_counter_is_rejected() {
     let edits: [fn(&mut StateHead); 4] = [
         |head| head.next_node = NodeId(u64::MAX),
         |head| head.mesh_activation = u64::MAX,
         |head| head.server_activation = u64::MAX,
         |head| head.issuance_length = u64::MAX,
     ];
+
     for edit in edits {
         let error = error_after(|record| {
             if let StateRecord::Head(head) = record {
@@ -134,7 +141,7 @@ fn counters_at_their_end_are_no_head() {
 }
 
 #[test]
-fn an_id_that_could_be_given_again_is_refused() {
+fn snapshot_that_allows_server_id_reuse_is_rejected() {
     let error = error_after(|record| {
         if let StateRecord::Head(head) = record {
             head.next_node = NodeId(3)
@@ -145,6 +152,7 @@ fn an_id_that_could_be_given_again_is_refused() {
         "server 3 is inconsistent with the rest of the snapshot: the server ID is out of range, \
          because the next ID to assign is 3"
     );
+
     let error = error_after(|record| {
         if let StateRecord::RemovedMember(removed) = record {
             removed.node = NodeId(2);
@@ -165,6 +173,7 @@ fn two_active_roots_are_refused() {
     second.material.id = key_id("x");
     records.push(StateRecord::Root(Ca::Mesh, Arc::new(second)));
     assert!(error_of(records).to_string().ends_with("rest of the snapshot: another root is also in the active phase"));
+
     let error = error_after(|record| {
         if let StateRecord::Root(Ca::Mesh, root) = record {
             Arc::make_mut(root).activation = 9;
@@ -197,6 +206,7 @@ fn a_changed_issuance_breaks_the_chain() {
     assert!(broken(error_after_issuance(7, |record| record.recorded_at = START.plus(HOUR))));
     assert!(broken(error_after_issuance(7, |record| record.hash = Digest([7; 32]))));
     assert!(broken(error_after_issuance(40, |record| record.hash = Digest([7; 32]))));
+
     let error = error_after(|record| {
         if let StateRecord::Head(head) = record {
             head.issuance_head = Digest([7; 32])
@@ -206,39 +216,44 @@ fn a_changed_issuance_breaks_the_chain() {
 }
 
 #[test]
-fn issuances_that_no_log_has_are_named() {
+fn inconsistent_issuance_records_cause_specific_errors() {
     let error = error_after(|record| {
         if let StateRecord::Head(head) = record {
             head.issuance_length = 39
         }
     });
     assert!(matches!(error, InvalidSnapshot::Issuance(_)), "{error}");
+
     let serial = issuance(0, "x", START).serial;
     let error = error_after_issuance(2, |record| record.issuance.serial = serial);
     assert_eq!(error, BadIssuance::DuplicateSerial { serial, sequence: 2, former: 1 });
+
     for (by, sequence) in [(1, 1), (0, 5), (41, 5), (4, 5)] {
         let error = error_after_issuance(sequence, |record| record.superseded_by = Some(by));
         assert_eq!(error, BadIssuance::BadSuccession { sequence, other: by });
     }
-    // 34 and 41 would be of the same service: 33 is superseded by 40, and may not be current beside it.
+
+    // Records 33 and 40 belong to the same service, so they cannot both be current.
     let error = error_after_issuance(33, |record| record.superseded_by = None);
     assert_eq!(error, BadIssuance::BadSuccession { sequence: 40, other: 33 });
 }
 
 proptest! {
     #[test]
-    fn records_that_are_lost_doubled_or_moved_never_panic(
+    fn missing_duplicated_or_reordered_records_never_panic(
         moves in prop::collection::vec((any::<prop::sample::Index>(), any::<prop::sample::Index>(), 0..3), 1..6),
     ) {
         let mut records = records();
-        for (from, to, what) in moves {
-            let (from, to) = (from.index(records.len()), to.index(records.len()));
-            match what {
+        for (from, to, operation) in moves {
+            let from = from.index(records.len());
+            let to = to.index(records.len());
+            match operation {
                 0 => drop(records.remove(from)),
                 1 => records.insert(to, records[from].clone()),
                 _ => records.swap(from, to),
             }
         }
+
         if let Ok(state) = State::from_records(records) {
             let again = State::from_records(state.to_records()).unwrap();
             prop_assert_eq!(again.to_records().collect::<Vec<_>>(), state.to_records().collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! The stories: each is a file of `tests/golden`.
+//! Command sequences whose transcripts are compared with the files in `tests/golden`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,8 +26,9 @@ fn modified(story: &Transcript, node: u64) -> Revision {
 }
 
 #[test]
-fn a_datacenter_begins_and_servers_join() {
+fn datacenter_bootstraps_and_admits_servers_with_join_tokens() {
     let mut story = Transcript::new(State::default());
+
     story.title("nothing happens before the beginning");
     story.step("halt", Command::SetHalt { halted: true });
     let begin = |edit: &dyn Fn(&mut carrack_authority::command::Bootstrap)| {
@@ -35,16 +36,25 @@ fn a_datacenter_begins_and_servers_join() {
         edit(&mut bootstrap);
         Command::Bootstrap(Box::new(bootstrap))
     };
-    story.step("begin with server 0", begin(&|it| it.member.node = NodeId(0)));
-    story.step("begin with the last id there is", begin(&|it| it.member.node = NodeId(u64::MAX)));
-    story.step("begin at a level that the server does not know", begin(&|it| it.feature_level = FeatureLevel(2)));
-    story.step("begin with another recovery recipient", begin(&|it| it.recovery = None));
-    story.step("begin with a leaf TTL of a minute", begin(&|it| it.config.leaf_ttl = Duration::from_secs(60)));
-    story.step("begin with a root that has ended", begin(&|it| it.server_root.not_after = START));
-    story.step("begin with an address of 300 bytes", begin(&|it| it.member.addresses.raft = "a".repeat(300)));
+    story.step("begin with server 0", begin(&|bootstrap| bootstrap.member.node = NodeId(0)));
+    story.step("begin with the last id there is", begin(&|bootstrap| bootstrap.member.node = NodeId(u64::MAX)));
+    story.step(
+        "begin at a level that the server does not know",
+        begin(&|bootstrap| bootstrap.feature_level = FeatureLevel(2)),
+    );
+    story.step("begin with another recovery recipient", begin(&|bootstrap| bootstrap.recovery = None));
+    story.step(
+        "begin with a leaf TTL of a minute",
+        begin(&|bootstrap| bootstrap.config.leaf_ttl = Duration::from_secs(60)),
+    );
+    story.step("begin with a root that has ended", begin(&|bootstrap| bootstrap.server_root.not_after = START));
+    story.step(
+        "begin with an address of 300 bytes",
+        begin(&|bootstrap| bootstrap.member.addresses.raft = "a".repeat(300)),
+    );
     story.step("begin", begin(&|_| {}));
     story.step("begin again", begin(&|_| {}));
-    story.step("begin something else", begin(&|it| it.cluster = Uuid::from_u128(8)));
+    story.step("begin something else", begin(&|bootstrap| bootstrap.cluster = Uuid::from_u128(8)));
 
     story.title("join tokens");
     let until = START.plus(HOUR);
@@ -73,6 +83,7 @@ fn a_datacenter_begins_and_servers_join() {
     story.wait(HOUR + Duration::from_secs(1));
     story.step("b lost the answer, an hour later", admit_command(admit("b")));
     story.step("c comes", admit_command(admit("c")));
+
     story.show();
     story.check("join");
 }
@@ -97,7 +108,8 @@ fn servers_announce_themselves_and_get_certificates() {
 
     story.title("the feature level");
     let raise = |expected: u32, level: u32| {
-        let (expected, level) = (FeatureLevel(expected), FeatureLevel(level));
+        let expected = FeatureLevel(expected);
+        let level = FeatureLevel(level);
         Command::RaiseFeatureLevel { expected, level }
     };
     story.step("from 1 to 2, but a does not know it", raise(1, 2));
@@ -116,7 +128,8 @@ fn servers_announce_themselves_and_get_certificates() {
 
     story.title("server certificates");
     let request = |of: &str| {
-        let (csr, public_key) = (der(&format!("csr {of}")), digest(&format!("key {of}")));
+        let csr = der(&format!("csr {of}"));
+        let public_key = digest(&format!("key {of}"));
         let request = ServerCertificateRequest { csr, public_key, revision: Revision(0) };
         Command::RequestServerCertificate { node: NodeId(2), request }
     };
@@ -131,50 +144,56 @@ fn servers_announce_themselves_and_get_certificates() {
         let expected = Revision(expected);
         Command::RecordServerCertificate { node: NodeId(2), expected, certificate }
     };
-    let at = story.state.cluster().member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0;
-    story.step("b's first request is answered with another key", record(at, certificate("x")));
-    story.step("... for another request", record(at + 1, certificate("b")));
+
+    let revision =
+        story.state.cluster().member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0;
+    story.step("b's first request is answered with another key", record(revision, certificate("x")));
+    story.step("... for another request", record(revision + 1, certificate("b")));
     story.step(
         "... by a root that is not there",
-        record(at, ServerCertificate { root: key_id("x"), ..certificate("b") }),
+        record(revision, ServerCertificate { root: key_id("x"), ..certificate("b") }),
     );
     let not_after = START.plus(DAY * 36_500);
-    story.step("... past its root's end", record(at, ServerCertificate { not_after, ..certificate("b") }));
+    story.step("... past its root's end", record(revision, ServerCertificate { not_after, ..certificate("b") }));
     story.step(
         "... with dates that have passed",
-        record(at, ServerCertificate { not_after: START, ..certificate("b") }),
+        record(revision, ServerCertificate { not_after: START, ..certificate("b") }),
     );
-    story.step("... well", record(at, certificate("b")));
-    story.step("... well, again", record(at, certificate("b")));
+    story.step("... well", record(revision, certificate("b")));
+    story.step("... well, again", record(revision, certificate("b")));
     story.step(
         "... with another certificate",
-        record(at, ServerCertificate { certificate: der("x"), ..certificate("b") }),
+        record(revision, ServerCertificate { certificate: der("x"), ..certificate("b") }),
     );
+
     story.step("a asks for b", request("b2"));
     story.step_of(2, "b asks for a new one", request("b2"));
     story.step_of(2, "b asks again", request("b2"));
     let former_key = |story: &Transcript| story.state.cluster().member(NodeId(2)).and_then(|member| member.former_key);
-    let asked_at = |story: &Transcript| {
+    let request_revision = |story: &Transcript| {
         story.state.cluster().member(NodeId(2)).and_then(|member| member.request.clone()).unwrap().revision.0
     };
     assert_eq!(former_key(&story), None);
-    story.step("b is renewed", record(asked_at(&story), certificate("b2")));
-    assert_eq!(former_key(&story), Some(digest("key b")), "until b has heard of it, it has only the old key");
+    story.step("b is renewed", record(request_revision(&story), certificate("b2")));
+    assert_eq!(former_key(&story), Some(digest("key b")), "b uses the old key until it receives the certificate");
     story.step_of(2, "b has not heard of it and asks again, with the same key", request("b2"));
     let not_after = START.plus(DAY * 31);
-    story.step("it is answered", record(asked_at(&story), ServerCertificate { not_after, ..certificate("b2") }));
-    assert_eq!(former_key(&story), Some(digest("key b")), "the key that b shows is not forgotten");
+    story
+        .step("it is answered", record(request_revision(&story), ServerCertificate { not_after, ..certificate("b2") }));
+    assert_eq!(former_key(&story), Some(digest("key b")), "the key that b presents must stay recorded");
+
     story.show();
     story.check("servers");
 }
 
 #[test]
-fn a_removed_server_never_comes_back() {
+fn removed_server_cannot_rejoin_with_its_old_id_token_or_store() {
     let mut story = Transcript::new(State::default());
     story.step("begin", Command::Bootstrap(Box::new(bootstrap())));
     story.step("remove the last server", Command::RequestRemoval { node: NodeId(1) });
     story.step("a token for b", Command::CreateJoinToken(join_token("b", START.plus(HOUR))));
     story.step("b comes", admit_command(admit("b")));
+
     story.step("remove server 9", Command::RequestRemoval { node: NodeId(9) });
     let expected = modified(&story, 2);
     story.step("b is forgotten unasked", Command::RemoveServer { node: NodeId(2), expected });
@@ -198,12 +217,13 @@ fn a_removed_server_never_comes_back() {
     let server = AdmitServer { secret: digest("join b again"), ..admit("b") };
     story.step("with its old store", admit_command(server.clone()));
     story.step("with an empty store", admit_command(AdmitServer { store: store("b again"), ..server }));
+
     story.show();
     story.check("removal");
 }
 
 #[test]
-fn roots_are_published_activated_and_sealed_anew() {
+fn roots_are_published_activated_and_resealed() {
     let mut story = Transcript::new(State::default());
     story.step("begin", Command::Bootstrap(Box::new(bootstrap())));
     let publish = |root| Command::PublishRoot { ca: Ca::Mesh, root };
@@ -228,49 +248,53 @@ fn roots_are_published_activated_and_sealed_anew() {
 
     story.title("activation compares and sets");
     let activate = |of: &str, expected: u64, active: Option<&str>| {
-        let (root, expected_active) = (key_id(of), active.map(key_id));
+        let root = key_id(of);
+        let expected_active = active.map(key_id);
         Command::ActivateRoot { ca: Ca::Mesh, root, expected: Revision(expected), expected_active }
     };
-    let at = |story: &Transcript, of: &str| story.state.roots().mesh().find(&key_id(of)).unwrap().modified.0;
-    let seen = at(&story, "root 1");
-    story.step("an unknown root", activate("root 9", seen, None));
-    story.step("as it was before", activate("root 1", seen - 1, None));
-    story.step("after another one", activate("root 1", seen, Some("root 9")));
-    story.step("root 1", activate("root 1", seen, None));
-    story.step("root 1 again", activate("root 1", seen, None));
+    let revision_of = |story: &Transcript, of: &str| story.state.roots().mesh().find(&key_id(of)).unwrap().modified.0;
+    let revision = revision_of(&story, "root 1");
+    story.step("an unknown root", activate("root 9", revision, None));
+    story.step("as it was before", activate("root 1", revision - 1, None));
+    story.step("after another one", activate("root 1", revision, Some("root 9")));
+    story.step("root 1", activate("root 1", revision, None));
+    story.step("root 1 again", activate("root 1", revision, None));
 
     story.title("a new server gets its slot");
     story.step("a token for b", Command::CreateJoinToken(join_token("b", START.plus(HOUR))));
     story.step("b comes", admit_command(admit("b")));
     let reseal = |expected: u64, sealed| {
-        let (ca, root, expected) = (Ca::Mesh, key_id("root 1"), Revision(expected));
+        let ca = Ca::Mesh;
+        let root = key_id("root 1");
+        let expected = Revision(expected);
         Command::ResealRoot { ca, root, expected, sealed }
     };
-    let seen = at(&story, "root 1");
+    let revision = revision_of(&story, "root 1");
     story.step(
         "to a alone",
-        reseal(seen, carrack_authority::root::SealedKey { ciphertext: der("new"), ..sealed(&[(1, "a")]) }),
+        reseal(revision, carrack_authority::root::SealedKey { ciphertext: der("new"), ..sealed(&[(1, "a")]) }),
     );
-    story.step("to both, as the root was before", reseal(seen - 1, sealed(&[(1, "a"), (2, "b")])));
-    story.step("to both", reseal(seen, sealed(&[(1, "a"), (2, "b")])));
-    story.step("to both again", reseal(seen, sealed(&[(1, "a"), (2, "b")])));
+    story.step("to both, as the root was before", reseal(revision - 1, sealed(&[(1, "a"), (2, "b")])));
+    story.step("to both", reseal(revision, sealed(&[(1, "a"), (2, "b")])));
+    story.step("to both again", reseal(revision, sealed(&[(1, "a"), (2, "b")])));
 
     story.title("the next root");
     story.step("root 2", publish(new_root("root 2", START, Some(sealed(&[(1, "a"), (2, "b")])))));
     story.step("a rotation", start_rotation("root 1"));
     story.step("root 2", publish_rotation_root(&story.state, "root 2"));
     story.step("its bridge", cross_cert_for(&story.state, "root 2"));
-    let seen = at(&story, "root 2");
-    story.step("active after none", activate("root 2", seen, None));
-    story.step("active after root 1", activate("root 2", seen, Some("root 1")));
-    let seen = at(&story, "root 1");
-    story.step("root 1 again", activate("root 1", seen, Some("root 2")));
+    let revision = revision_of(&story, "root 2");
+    story.step("active after none", activate("root 2", revision, None));
+    story.step("active after root 1", activate("root 2", revision, Some("root 1")));
+    let revision = revision_of(&story, "root 1");
+    story.step("root 1 again", activate("root 1", revision, Some("root 2")));
+
     story.show();
     story.check("roots");
 }
 
 #[test]
-fn issuers_answer_requests() {
+fn issuer_is_recorded_only_if_it_matches_a_pending_request() {
     let mut story = Transcript::new(State::default());
     story.step("begin", Command::Bootstrap(Box::new(bootstrap())));
     let request = |node, root: &str, key: &str| Command::RequestIssuer(issuer_request(node, root, key));
@@ -281,28 +305,29 @@ fn issuers_answer_requests() {
     story.step_of(9, "a request of a server that is not there", request(9, "root 1", "k1"));
     story.step("a request", request(1, "root 1", "k1"));
     story.step("again", request(1, "root 1", "k1"));
-    let seen = story.state.issuance().issuer_requests().next().unwrap().revision.0;
+    let revision = story.state.issuance().issuer_requests().next().unwrap().revision.0;
     let sign = |expected: u64| SignedIssuer { certificate: der("certificate 1"), ..signed_issuer(1, expected, START) };
     let record = Command::RecordIssuer;
 
     story.title("the leader signs");
-    story.step("for another request", record(sign(seen + 1)));
-    story.step("for another server", record(SignedIssuer { node: NodeId(2), ..sign(seen) }));
-    story.step("from before the root", record(SignedIssuer { not_before: START.minus(HOUR), ..sign(seen) }));
-    story.step("past the root's end", record(SignedIssuer { not_after: START.plus(DAY * 3651), ..sign(seen) }));
-    story.step("for a time that has passed", record(SignedIssuer { not_after: START, ..sign(seen) }));
+    story.step("for another request", record(sign(revision + 1)));
+    story.step("for another server", record(SignedIssuer { node: NodeId(2), ..sign(revision) }));
+    story.step("from before the root", record(SignedIssuer { not_before: START.minus(HOUR), ..sign(revision) }));
+    story.step("past the root's end", record(SignedIssuer { not_after: START.plus(DAY * 3651), ..sign(revision) }));
+    story.step("for a time that has passed", record(SignedIssuer { not_after: START, ..sign(revision) }));
     story.step("halt", Command::SetHalt { halted: true });
-    story.step("while halted", record(sign(seen)));
+    story.step("while halted", record(sign(revision)));
     story.step("resume", Command::SetHalt { halted: false });
-    story.step("well", record(sign(seen)));
-    story.step("again", record(sign(seen)));
+    story.step("well", record(sign(revision)));
+    story.step("again", record(sign(revision)));
 
     story.title("a newer issuer replaces the former");
     story.step("a request with the same key", request(1, "root 1", "k1"));
     story.step("a request with a new key", request(1, "root 1", "k2"));
-    let seen = story.state.issuance().issuer_requests().next().unwrap().revision.0;
-    story.step("it is signed", record(SignedIssuer { certificate: der("certificate 2"), ..sign(seen) }));
+    let revision = story.state.issuance().issuer_requests().next().unwrap().revision.0;
+    story.step("it is signed", record(SignedIssuer { certificate: der("certificate 2"), ..sign(revision) }));
     story.show();
+
     story.wait(DAY * 366);
     story.step("resume, a year later", Command::SetHalt { halted: false });
     story.show();
@@ -310,7 +335,7 @@ fn issuers_answer_requests() {
 }
 
 #[test]
-fn issuing_is_a_committed_decision() {
+fn issuance_is_validated_and_recorded_exactly_once() {
     let mut story = Transcript::new(issuing());
     let now = START;
     let leaf = |number: u64| issuance(number, "web", now);
@@ -321,7 +346,7 @@ fn issuing_is_a_committed_decision() {
     story.step("with a deadline in an hour", record(Issuance { deadline: now.plus(HOUR), ..leaf(1) }));
     story.step("with a negative serial", record(Issuance { serial: Serial([0x80; 20]), ..leaf(1) }));
     story.step("with the serial zero", record(Issuance { serial: Serial([0; 20]), ..leaf(1) }));
-    let holder = |keeper, slot: &str| Arc::new(Holder { id: keeper, slot: slot.into() });
+    let holder = |holder_id, slot: &str| Arc::new(Holder { id: holder_id, slot: slot.into() });
     story.step(
         "in a slot of 65 bytes",
         record(Issuance { holder: holder(HolderId::Server(NodeId(1)), &"x".repeat(65)), ..leaf(1) }),
@@ -385,14 +410,15 @@ fn issuing_is_a_committed_decision() {
         grant: Arc::new(Grant::Token(accessor(5))),
         ..issuance(number, service, now)
     };
-    let here = ServiceIdentity { service: name("web"), datacenters: Vec::new() };
-    let there = ServiceIdentity { service: name("db"), datacenters: vec![name("dc2")] };
+    let local = ServiceIdentity { service: name("web"), datacenters: Vec::new() };
+    let remote = ServiceIdentity { service: name("db"), datacenters: vec![name("dc2")] };
     let nodes = vec![NodeIdentity { node: name("n1"), datacenter: name("dc1") }];
-    let token = Token { service_identities: vec![here, there], node_identities: nodes, ..token(5) };
+    let token = Token { service_identities: vec![local, remote], node_identities: nodes, ..token(5) };
     let agent = |node: &str| {
         let path = SpiffePath::Agent { datacenter: name("dc1"), node: name(node) };
         Arc::new(Identity::Spiffe(SpiffeId { trust_domain: "example.org".parse().unwrap(), path }))
     };
+
     story.step("a token for web, for db in dc2, for node n1", Command::PutToken { expected: Revision(0), token });
     story.step("web", record(of(5, "web")));
     story.step("db", record(of(6, "db")));
@@ -414,7 +440,7 @@ fn issuing_is_a_committed_decision() {
 }
 
 #[test]
-fn issuing_follows_roots_issuers_and_configuration() {
+fn issuance_respects_the_active_root_and_the_ca_configuration() {
     let mut story = Transcript::new(issuing());
     let record = Command::RecordIssuance;
     story.step("a leaf", record(issuance(1, "web", START)));
@@ -455,6 +481,7 @@ fn issuing_follows_roots_issuers_and_configuration() {
     let expected = story.state.issuance().issuer_requests().next().unwrap().revision.0;
     let signed = SignedIssuer { certificate: der("2"), ..signed_issuer(1, expected, START.minus(HOUR)) };
     story.step("it is signed", Command::RecordIssuer(signed));
+
     let leaf = |number, issuer: &str| {
         let issuer = key_id(issuer);
         Issuance { issuer, not_after: START.plus(HOUR), ..issuance(number, "web", START) }
@@ -470,19 +497,21 @@ fn issuing_follows_roots_issuers_and_configuration() {
     story.step("a leaf of it", record(leaf(5, "issuer 2")));
     story.step("a leaf of the former", record(leaf(6, "issuer a")));
     story.step("an issuer under the former", Command::RequestIssuer(issuer_request(1, "root 1", "issuer 3")));
+
     story.show();
     story.check("issuing_and_roots");
 }
 
 #[test]
-fn tokens_and_policies_live_and_end() {
+fn tokens_and_policies_are_validated_updated_deleted_and_expired() {
     let mut story = Transcript::new(State::default());
     story.step("begin", Command::Bootstrap(Box::new(bootstrap())));
     let boot = |token, reset| Command::BootstrapAcl { token, reset };
+
     story.title("bootstrap, once");
     story.step("with a token that may do nothing", boot(token(1), None));
-    let ends = Some(START.plus(DAY));
-    story.step("with a token that ends", boot(Token { expires_at: ends, ..management_token() }, None));
+    let expiry = Some(START.plus(DAY));
+    story.step("with a token that ends", boot(Token { expires_at: expiry, ..management_token() }, None));
     story.step("well", boot(management_token(), None));
     story.step("again, with the same token", boot(management_token(), None));
     let second = || Token { policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..token(2) };
@@ -505,9 +534,9 @@ fn tokens_and_policies_live_and_end() {
     story.step("a policy", put(0, policy(1)));
     story.step("the same", put(0, policy(1)));
     story.step("the same name under another id", put(0, named(2, "policy-1")));
-    let at = story.state.access().acl().policy(policy_id(1)).unwrap().modified.0;
-    story.step("another name, as it was before", put(at - 1, named(1, "renamed")));
-    story.step("another name", put(at, named(1, "renamed")));
+    let revision = story.state.access().acl().policy(policy_id(1)).unwrap().modified.0;
+    story.step("another name, as it was before", put(revision - 1, named(1, "renamed")));
+    story.step("another name", put(revision, named(1, "renamed")));
     story.step("its old name is free", put(0, named(2, "policy-1")));
     let source = "x".repeat((64 << 10) + 1);
     story.step("rules of more than 64 KiB", put(0, carrack_authority::acl::Policy { source, ..policy(3) }));
@@ -529,11 +558,11 @@ fn tokens_and_policies_live_and_end() {
     story.step("a token", put(0, described("first")));
     story.step("the same", put(0, described("first")));
     story.step("another description for nobody", put(0, described("second")));
-    let at = story.state.access().acl().token(accessor(4), START).unwrap().modified.0;
-    story.step("another secret", put(at, Token { secret: digest("x"), ..described("first") }));
-    story.step("another end", put(at, Token { expires_at: ends, ..described("first") }));
-    story.step("another locality", put(at, Token { is_local: true, ..described("first") }));
-    story.step("another description", put(at, described("second")));
+    let revision = story.state.access().acl().token(accessor(4), START).unwrap().modified.0;
+    story.step("another secret", put(revision, Token { secret: digest("x"), ..described("first") }));
+    story.step("another end", put(revision, Token { expires_at: expiry, ..described("first") }));
+    story.step("another locality", put(revision, Token { is_local: true, ..described("first") }));
+    story.step("another description", put(revision, described("second")));
     story.step("its policy is deleted", Command::DeletePolicy { policy: policy_id(1) });
     story.step("its policy is deleted again", Command::DeletePolicy { policy: policy_id(1) });
     story.step("management is deleted", Command::DeletePolicy { policy: PolicyId::GLOBAL_MANAGEMENT });
@@ -541,8 +570,9 @@ fn tokens_and_policies_live_and_end() {
     story.step("the token is deleted again", Command::DeleteToken { accessor: accessor(4) });
 
     story.title("a token ends by itself");
-    story.step("a token for a day", put(0, Token { expires_at: ends, ..token(5) }));
+    story.step("a token for a day", put(0, Token { expires_at: expiry, ..token(5) }));
     story.wait(DAY);
     story.step("it is deleted, when it is over", Command::DeleteToken { accessor: accessor(5) });
+
     story.check("acl");
 }

@@ -1,4 +1,4 @@
-//! Who talks to whom is added up, and forgotten when nobody has seen it for long.
+//! Traffic observations are summed per source and destination, and expire after the retention period.
 
 use std::time::Duration;
 
@@ -23,45 +23,50 @@ pub(crate) fn seen(source: &str, destination: &str, allowed: u64, denied: u64) -
     }
 }
 
-fn begun() -> State {
+fn state_at_latest_level() -> State {
     let mut state = issuing();
     raise(&mut state);
     state
 }
 
 #[test]
-fn sums_grow_and_the_last_decision_stands() {
-    let mut state = begun();
+fn flow_sums_its_counts_keeps_the_last_decision_and_expires() {
+    let mut state = state_at_latest_level();
     done(&mut state, Command::NoteFlows(vec![seen("web", "db", 3, 0), seen("web", "cache", 1, 0)]));
     let first_at = state.now();
     propose(&mut state, first_at.plus(HOUR), Command::NoteFlows(vec![seen("web", "db", 0, 2)]));
+
     let flow = state.access().flows().find(&name("db"), &seen("web", "db", 0, 0).source).unwrap();
     assert_eq!((flow.observation.allowed, flow.observation.denied, flow.observation.is_allowed), (3, 2, false));
     assert_eq!((flow.first_at, flow.last_at), (first_at, first_at.plus(HOUR)));
+
     let records: Vec<_> = state.to_records().collect();
     assert!(State::from_records(records.clone()).unwrap().to_records().eq(records));
 
-    // By a jump nothing ends before the servers have run for an hour.
+    // After a clock jump, nothing expires until the servers have run for an hour.
     let later = first_at.plus(FLOW_RETENTION + HOUR / 2);
     for minute in (0..62).rev() {
         propose(&mut state, later.minus(Duration::from_secs(60 * minute)), Command::SetHalt { halted: false });
     }
-    assert_eq!(state.access().flows().count(), 1, "the one that was seen an hour later");
+    assert_eq!(state.access().flows().count(), 1, "only the flow observed an hour later remains");
 }
 
 #[test]
-fn their_number_is_bounded_and_the_oldest_go() {
-    let mut state = begun();
+fn flow_table_is_bounded_and_evicts_the_oldest_flows() {
+    let mut state = state_at_latest_level();
     for page in 0..=FLOWS_MAX / FLOWS_PER_REPORT_MAX {
-        let all = (0..FLOWS_PER_REPORT_MAX).map(|number| seen(&format!("s{page}-{number}"), "db", 1, 0)).collect();
+        let report = (0..FLOWS_PER_REPORT_MAX).map(|number| seen(&format!("s{page}-{number}"), "db", 1, 0)).collect();
         let at = state.now().plus(Duration::from_secs(1));
-        propose(&mut state, at, Command::NoteFlows(all));
+        propose(&mut state, at, Command::NoteFlows(report));
     }
+
     assert_eq!(state.access().flows().count(), FLOWS_MAX);
-    let is_there = |source: &str| state.access().flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
-    assert!(!is_there("s0-0") && is_there("s1-511"));
+    let has_flow = |source: &str| state.access().flows().find(&name("db"), &seen(source, "db", 0, 0).source).is_some();
+    assert!(!has_flow("s0-0") && has_flow("s1-511"));
+
     let many = vec![seen("web", "db", 1, 0); FLOWS_PER_REPORT_MAX + 1];
     assert!(refused(&mut state, Command::NoteFlows(many)).contains("pairs in a traffic report"));
+
     let long = TrafficObservation { decider: "x".repeat(DECIDER_BYTES_MAX + 1), ..seen("web", "db", 1, 0) };
     assert!(refused(&mut state, Command::NoteFlows(vec![long])).contains("the description of the deciding rule"));
 }

@@ -206,8 +206,8 @@ fn a_revoked_leaf_harms_only_a_disconnected_agent_that_authorizes() {
 #[test]
 fn a_secondary_is_reported_until_it_has_dropped_a_revoked_root() {
     let report_current_roots = |state: &mut State| {
-        let standing = state.own_progress(|_| false).into();
-        done(state, Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress: standing });
+        let progress = state.own_progress(|_| false).into();
+        done(state, Command::AnnounceProgress { datacenter: name("dc2"), cluster: SECONDARY, progress });
     };
 
     let mut state = issuing();

@@ -1,4 +1,4 @@
-//! Values to build commands from: everything has a short name, and equal names give equal values.
+//! Fixtures for building commands. Each value is derived deterministically from a short label.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -20,7 +20,7 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-/// When every story begins: 2026-01-01T00:00:00Z.
+/// The start time of every test: 2026-01-01T00:00:00Z.
 pub(crate) const START: Timestamp = Timestamp(1_767_225_600_000);
 pub(crate) const HOUR: Duration = Duration::from_secs(3600);
 pub(crate) const DAY: Duration = Duration::from_secs(86_400);
@@ -29,12 +29,12 @@ pub(crate) fn name(text: &str) -> Name {
     Name::parse("name", text).unwrap()
 }
 
-pub(crate) fn digest(of: &str) -> Digest {
-    Der::from(of.as_bytes()).digest()
+pub(crate) fn digest(label: &str) -> Digest {
+    Der::from(label.as_bytes()).digest()
 }
 
-pub(crate) fn key_id(of: &str) -> KeyId {
-    KeyId(digest(of).0[..20].try_into().unwrap())
+pub(crate) fn key_id(label: &str) -> KeyId {
+    KeyId(digest(label).0[..20].try_into().unwrap())
 }
 
 pub(crate) fn serial(number: u64) -> Serial {
@@ -43,8 +43,8 @@ pub(crate) fn serial(number: u64) -> Serial {
     Serial(bytes)
 }
 
-pub(crate) fn der(of: &str) -> Der {
-    Der::from(of.as_bytes())
+pub(crate) fn der(label: &str) -> Der {
+    Der::from(label.as_bytes())
 }
 
 pub(crate) fn accessor(number: u128) -> AccessorId {
@@ -55,24 +55,24 @@ pub(crate) fn policy_id(number: u128) -> PolicyId {
     PolicyId(Uuid::from_u128(2 << 64 | number))
 }
 
-pub(crate) fn store(of: &str) -> StoreId {
-    StoreId(digest(of).0[..16].try_into().unwrap())
+pub(crate) fn store(label: &str) -> StoreId {
+    StoreId(digest(label).0[..16].try_into().unwrap())
 }
 
-pub(crate) fn addresses(of: &str) -> Addresses {
-    Addresses { raft: format!("{of}:8300"), grpc: format!("{of}:8503"), wan: None }
+pub(crate) fn addresses(label: &str) -> Addresses {
+    Addresses { raft: format!("{label}:8300"), grpc: format!("{label}:8503"), wan: None }
 }
 
 pub(crate) fn sealed(slots: &[(u64, &str)]) -> SealedKey {
-    let slots = slots.iter().map(|(node, of)| (NodeId(*node), format!("age1{of}"))).collect();
+    let slots = slots.iter().map(|(node, label)| (NodeId(*node), format!("age1{label}"))).collect();
     SealedKey { ciphertext: der("sealed"), slots, recovery: Some("age1recovery".into()) }
 }
 
-pub(crate) fn new_root(of: &str, from: Timestamp, sealed_key: Option<SealedKey>) -> NewRoot {
+pub(crate) fn new_root(label: &str, from: Timestamp, sealed_key: Option<SealedKey>) -> NewRoot {
     NewRoot {
-        id: key_id(of),
+        id: key_id(label),
         provider: "builtin".into(),
-        certificate: der(of),
+        certificate: der(label),
         chain: Vec::new(),
         key_kind: KeyKind::EcP256,
         not_before: from,
@@ -108,26 +108,26 @@ pub(crate) fn bootstrap() -> Bootstrap {
     }
 }
 
-pub(crate) fn join_token(of: &str, until: Timestamp) -> JoinToken {
+pub(crate) fn join_token(label: &str, until: Timestamp) -> JoinToken {
     JoinToken {
-        secret: digest(&format!("join {of}")),
-        node_name: name(of),
+        secret: digest(&format!("join {label}")),
+        node_name: name(label),
         expires_at: until,
         consumed: None,
         created: Revision(0),
     }
 }
 
-pub(crate) fn admit(of: &str) -> AdmitServer {
+pub(crate) fn admit(label: &str) -> AdmitServer {
     AdmitServer {
-        secret: digest(&format!("join {of}")),
-        name: name(of),
-        store: store(of),
-        addresses: addresses(of),
-        sealing_recipient: format!("age1{of}"),
+        secret: digest(&format!("join {label}")),
+        name: name(label),
+        store: store(label),
+        addresses: addresses(label),
+        sealing_recipient: format!("age1{label}"),
         supports: FeatureLevel(1),
-        csr: der(&format!("csr {of}")),
-        public_key: digest(&format!("key {of}")),
+        csr: der(&format!("csr {label}")),
+        public_key: digest(&format!("key {label}")),
     }
 }
 
@@ -191,7 +191,7 @@ pub(crate) fn role_id(number: u128) -> RoleId {
     RoleId(Uuid::from_u128(0x2000 + number))
 }
 
-/// A role whose tokens may be `service-<number>`.
+/// Returns a role that grants the service identity `service-<number>`.
 pub(crate) fn role(number: u128) -> Role {
     Role {
         id: role_id(number),
@@ -255,22 +255,22 @@ pub(crate) fn served_pod(uid: &str) -> Arc<ServedPod> {
 }
 
 /// A leaf of server 1's first issuer, signed at `at` for a day, held by that server.
-pub(crate) fn issuance(number: u64, of: &str, at: Timestamp) -> Issuance {
+pub(crate) fn issuance(number: u64, service_name: &str, at: Timestamp) -> Issuance {
     Issuance {
         serial: serial(number),
-        identity: service("dc1", of),
+        identity: service("dc1", service_name),
         grant: Arc::new(Grant::Token(accessor(1))),
         public_key: digest(&format!("key {number}")),
         certificate: digest(&format!("certificate {number}")),
         not_before: at.minus(Duration::from_secs(60)),
         not_after: at.plus(DAY),
         issuer: key_id("issuer a"),
-        holder: Arc::new(Holder { id: HolderId::Server(NodeId(1)), slot: of.into() }),
+        holder: Arc::new(Holder { id: HolderId::Server(NodeId(1)), slot: service_name.into() }),
         deadline: at.plus(Duration::from_secs(5)),
     }
 }
 
-/// Applies one command of server 1's as one entry.
+/// Applies one command, proposed by server 1, in its own entry.
 pub(crate) fn propose(state: &mut State, stamp: Timestamp, command: Command) -> Outcome {
     let entry = Entry { stamp, proposals: vec![Proposal { proposer: NodeId(1), command }] };
     let mut applied = state.apply(state.index() + 1, &entry);
@@ -310,7 +310,7 @@ pub(crate) fn raise_to(state: &mut State, level: FeatureLevel) {
     }
 }
 
-/// A rotation away from a root, to one that the provider makes.
+/// Returns a request to rotate from `active` to a root that the built-in provider generates.
 pub(crate) fn rotation_from(active: &str) -> RotationRequest {
     RotationRequest {
         cause: RotationCause::Operator,
@@ -326,7 +326,7 @@ pub(crate) fn start_rotation(active: &str) -> Command {
     Command::StartRotation(Box::new(rotation_from(active)))
 }
 
-/// The root of the rotation under way, sealed to the recorded servers.
+/// Returns the command that publishes the current rotation's root, sealed to the recorded servers.
 pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
     let rotation = state.roots().rotation().unwrap();
     let recovery = Some("age1recovery".into());
@@ -335,16 +335,18 @@ pub(crate) fn publish_rotation_root(state: &State, root: &str) -> Command {
     Command::PublishRotationRoot { rotation: rotation.id, expected: rotation.modified, root }
 }
 
-/// The bridge from the active root to another one, for as long as both live.
+/// Returns the command that cross-signs `root` with the active root, valid until either root expires.
 pub(crate) fn cross_cert_for(state: &State, root: &str) -> Command {
-    let (active, new) = (state.roots().mesh().active().unwrap(), state.roots().mesh().find(&key_id(root)).unwrap());
-    let bridge = CrossCert {
+    let active = state.roots().mesh().active().unwrap();
+    let new = state.roots().mesh().find(&key_id(root)).unwrap();
+
+    let cross_cert = CrossCert {
         certificate: der(&format!("bridge to {root}")),
         signed_by: active.material.id,
         not_before: active.material.not_before,
         not_after: active.material.not_after.min(new.material.not_after),
     };
-    Command::CrossSignRoot { root: key_id(root), expected: new.modified, cross_cert: Box::new(bridge) }
+    Command::CrossSignRoot { root: key_id(root), expected: new.modified, cross_cert: Box::new(cross_cert) }
 }
 
 pub(crate) fn activate(state: &State, root: &str) -> Command {
@@ -353,26 +355,30 @@ pub(crate) fn activate(state: &State, root: &str) -> Command {
     Command::ActivateRoot { ca: Ca::Mesh, root: key_id(root), expected, expected_active }
 }
 
-/// Server 1 has an issuer under a root.
+/// Requests and records an issuer for server 1 under `root`.
 pub(crate) fn issuer_under(state: &mut State, root: &str, issuer: &str) {
     let request = Command::RequestIssuer(issuer_request(1, root, issuer));
     assert_eq!(propose(state, state.now(), request), Outcome::Done);
+
     let signed = SignedIssuer { certificate: der(issuer), ..signed_issuer(1, state.index(), START.minus(HOUR)) };
     assert_eq!(propose(state, state.now(), Command::RecordIssuer(signed)), Outcome::Done);
 }
 
-/// Rotates to another root, without waiting for anybody.
+/// Runs a complete rotation without waiting for acknowledgements.
 pub(crate) fn rotate_to(state: &mut State, root: &str, issuer: &str) {
     let active = state.roots().mesh().active().unwrap().material.id;
     let request = RotationRequest { expected_active: active, ..rotation_from("") };
     assert_eq!(propose(state, state.now(), Command::StartRotation(Box::new(request))), Outcome::Done);
+
     for step in [publish_rotation_root, cross_cert_for] {
         let command = step(state, root);
         assert_eq!(propose(state, state.now(), command), Outcome::Done);
     }
+
     issuer_under(state, root, issuer);
     let command = activate(state, root);
     assert_eq!(propose(state, state.now(), command), Outcome::Done);
+
     let rotation = state.roots().rotation().unwrap();
     let command = Command::FinishRotation { rotation: rotation.id, expected: rotation.modified };
     assert_eq!(propose(state, state.now(), command), Outcome::Done);
