@@ -1,6 +1,6 @@
-//! Golden bytes of what the log and snapshots hold: one line for each kind of command, record and outcome, in a folder
-//! for the feature level that brought it. They decode for ever; a file of a released level is never changed, that of a
-//! new one is written with `UPDATE_EXPECT=1`.
+//! Golden encodings of log entries and snapshots. Each kind of command, record and outcome has one line, in the folder
+//! of the feature level that introduced it. These bytes must stay decodable, so never change the files of a released
+//! level. Run with `UPDATE_EXPECT=1` to write the files of a new level.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod acme;
@@ -69,7 +69,8 @@ fn addresses() -> Addresses {
 }
 
 fn certificate() -> ServerCertificate {
-    let (not_before, not_after) = (Timestamp(1), Timestamp(2));
+    let not_before = Timestamp(1);
+    let not_after = Timestamp(2);
     ServerCertificate {
         certificate: der("crt"),
         public_key: Digest([1; 32]),
@@ -162,7 +163,7 @@ fn policy() -> Policy {
     }
 }
 
-fn issuance(path: SpiffePath, grant: Grant, keeper: HolderId) -> Issuance {
+fn issuance(path: SpiffePath, grant: Grant, holder_id: HolderId) -> Issuance {
     let id = SpiffeId { trust_domain: "example.org".parse().unwrap(), path };
     Issuance {
         serial: Serial([30; 20]),
@@ -173,27 +174,35 @@ fn issuance(path: SpiffePath, grant: Grant, keeper: HolderId) -> Issuance {
         not_before: Timestamp(33),
         not_after: Timestamp(34),
         issuer: KeyId([35; 20]),
-        holder: Arc::new(Holder { id: keeper, slot: "slot".into() }),
+        holder: Arc::new(Holder { id: holder_id, slot: "slot".into() }),
         deadline: Timestamp(36),
     }
 }
 
 fn issuances() -> [Issuance; 4] {
-    let (datacenter, service, node) = (name("dc1"), name("web"), name("n"));
+    let datacenter = name("dc1");
+    let service = name("web");
+    let node = name("n");
     let review = Arc::new(Review { method: name("k8s"), digest: Digest([37; 32]) });
     let token = Grant::Token(AccessorId(Uuid::from_u128(38)));
+
     let path = SpiffePath::Service { datacenter: datacenter.clone(), service };
     let of_service = issuance(path, token.clone(), HolderId::Server(NodeId(39)));
+
     let path = SpiffePath::Agent { datacenter: datacenter.clone(), node: node.clone() };
     let of_agent = issuance(path, Grant::Agent(node.clone()), HolderId::Agent(node));
+
     let login = HolderId::Login(AccessorId(Uuid::from_u128(40)));
     let of_server = issuance(SpiffePath::Server { datacenter }, Grant::Review(review), login);
+
     let linkerd = Arc::new(Identity::LinkerdDns("web.ns.serviceaccount.identity.linkerd.example.org".into()));
     [Issuance { identity: linkerd, ..of_service.clone() }, of_service, of_agent, of_server]
 }
 
 fn issuer_request() -> IssuerRequest {
-    let (node, root, key) = (NodeId(41), KeyId([42; 20]), KeyId([43; 20]));
+    let node = NodeId(41);
+    let root = KeyId([42; 20]);
+    let key = KeyId([43; 20]);
     IssuerRequest { node, root, csr: der("csr"), key, key_kind: KeyKind::Ed25519, revision: Revision(44) }
 }
 
@@ -234,7 +243,10 @@ fn admit() -> AdmitServer {
 }
 
 fn commands() -> Vec<Command> {
-    let (node, expected, root, ca) = (NodeId(56), Revision(57), KeyId([58; 20]), Ca::Mesh);
+    let node = NodeId(56);
+    let expected = Revision(57);
+    let root = KeyId([58; 20]);
+    let ca = Ca::Mesh;
     let signed = SignedIssuer {
         node,
         expected,
@@ -242,6 +254,7 @@ fn commands() -> Vec<Command> {
         not_before: Timestamp(59),
         not_after: Timestamp(60),
     };
+
     let mut commands = vec![
         Command::Bootstrap(Box::new(bootstrap())),
         Command::RaiseFeatureLevel { expected: FeatureLevel(61), level: FeatureLevel(62) },
@@ -264,7 +277,7 @@ fn commands() -> Vec<Command> {
             rotation_period: Some(Duration::from_secs(70)),
             rotation: Some(Box::new(rotations::request(
                 carrack_authority::rotation::RotationCause::Configuration,
-                rotations::made(),
+                rotations::generated_root(),
             ))),
         },
         Command::BootstrapAcl { token: token(), reset: Some(65) },
@@ -273,6 +286,7 @@ fn commands() -> Vec<Command> {
         Command::PutPolicy { expected, policy: policy() },
         Command::DeletePolicy { policy: PolicyId(Uuid::from_u128(67)) },
     ];
+
     commands.extend(issuances().map(Command::RecordIssuance));
     commands.extend(federation_commands());
     commands.extend(intentions::commands());
@@ -284,13 +298,16 @@ fn commands() -> Vec<Command> {
 }
 
 fn facts() -> DatacenterInfo {
-    let (server_roots, wan_addresses) = (vec![der("server root")], vec!["x:8302".into()]);
+    let server_roots = vec![der("server root")];
+    let wan_addresses = vec!["x:8302".into()];
     DatacenterInfo { name: name("dc2"), cluster: Uuid::from_u128(130), server_roots, wan_addresses }
 }
 
 fn datacenter() -> Datacenter {
     let DatacenterInfo { name, cluster, server_roots, wan_addresses } = facts();
-    let (joined_at, created, modified) = (Timestamp(131), Revision(132), Revision(133));
+    let joined_at = Timestamp(131);
+    let created = Revision(132);
+    let modified = Revision(133);
     Datacenter { name, cluster, server_roots, wan_addresses, is_primary: true, joined_at, created, modified }
 }
 
@@ -335,8 +352,11 @@ fn federation_commands() -> Vec<Command> {
     let page = Some(Page { after: None, upto: key });
     let trust_domain = "example.org".parse().unwrap();
     let ca = CaTable { trust_domain, config: config(), roots: vec![root()], activation: 150 };
-    let (policies, tokens) = (vec![policy()], vec![token()]);
-    let (policy, accessor) = (PolicyId(Uuid::from_u128(151)), AccessorId(Uuid::from_u128(152)));
+    let policies = vec![policy()];
+    let tokens = vec![token()];
+    let policy = PolicyId(Uuid::from_u128(151));
+    let accessor = AccessorId(Uuid::from_u128(152));
+
     let changes = [
         (Table::Ca, Change::Nothing),
         (Table::Ca, Change::Ca(Box::new(ca))),
@@ -344,10 +364,13 @@ fn federation_commands() -> Vec<Command> {
         (Table::Policies, Change::Policies { page, put: policies, deleted: vec![policy] }),
         (Table::Tokens, Change::Tokens { page: None, put: tokens, deleted: vec![accessor] }),
     ];
-    let followed = changes.map(|(table, change)| {
-        let (primary, from, to) = (Uuid::from_u128(153), cursor(None, None), cursor(Some(Revision(154)), key));
+    let updates = changes.map(|(table, change)| {
+        let primary = Uuid::from_u128(153);
+        let from = cursor(None, None);
+        let to = cursor(Some(Revision(154)), key);
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate { primary, table, from, to, change, is_all: true }))
     });
+
     let mut commands = vec![
         Command::BootstrapSecondary { bootstrap: Box::new(bootstrap()), primary: Box::new(datacenter()) },
         Command::CreateFederationToken(federation_token()),
@@ -356,7 +379,7 @@ fn federation_commands() -> Vec<Command> {
         Command::RemoveDatacenter { name: name("dc2") },
         Command::RecordRemoteIssuer(Box::new(remote_issuer())),
     ];
-    commands.extend(followed);
+    commands.extend(updates);
     commands.extend(server_commands());
     commands.extend(agents::commands());
     commands.extend(agents::revocations());
@@ -369,15 +392,18 @@ fn servers() -> KnownServers {
 
 fn server_commands() -> [Command; 2] {
     let known = [Some(servers()), None].map(|servers| KnownDatacenter { datacenter: datacenter(), servers });
-    let (primary, table, at) = (Uuid::from_u128(167), Table::Datacenters, Cursor::default());
+    let primary = Uuid::from_u128(167);
+    let table = Table::Datacenters;
+    let cursor = Cursor::default();
     let change = Change::DatacentersAndServers(known.into());
     let cluster = Uuid::from_u128(168);
+
     [
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
             primary,
             table,
-            from: at,
-            to: at,
+            from: cursor,
+            to: cursor,
             change,
             is_all: false,
         })),
@@ -396,6 +422,7 @@ fn federation_records() -> Vec<StateRecord> {
         StateRecord::Changed(Table::Policies, Revision(160), Uuid::from_u128(161)),
         StateRecord::Forgotten(Table::Tokens, Revision(162)),
     ];
+
     let keys = [WatchKey::Datacenters, WatchKey::FederationTokens, WatchKey::RemoteIssuers, WatchKey::Replication];
     records.extend(keys.map(|key| StateRecord::Modified(key, Revision(163))));
     records
@@ -423,6 +450,7 @@ fn records() -> Vec<StateRecord> {
     };
     let removed =
         RemovedMember { node: NodeId(80), name: name("c"), store: StoreId([81; 16]), removed_at: Timestamp(82) };
+
     let issuer = |phase| Issuer {
         id: KeyId([83; 20]),
         node: NodeId(84),
@@ -435,27 +463,36 @@ fn records() -> Vec<StateRecord> {
         created: Revision(88),
         modified: Revision(89),
     };
+
     let root = |phase| {
-        let (certificate, signed_by) = (der("bridge"), KeyId([90; 20]));
-        let (not_before, not_after) = (Timestamp(91), Timestamp(92));
-        let bridge = Some(CrossCert { certificate, signed_by, not_before, not_after });
-        let (created, modified) = (Revision(94), Revision(95));
+        let certificate = der("bridge");
+        let signed_by = KeyId([90; 20]);
+        let not_before = Timestamp(91);
+        let not_after = Timestamp(92);
+        let cross_cert = Some(CrossCert { certificate, signed_by, not_before, not_after });
+        let created = Revision(94);
+        let modified = Revision(95);
         let root = Root {
             material: new_root(),
             phase,
             activation: 93,
-            cross_cert: bridge,
+            cross_cert,
             phase_since: Timestamp(96),
             created,
             modified,
         };
         StateRecord::Root(Ca::Mesh, Arc::new(root))
     };
+
     let issuance = |superseded_by| {
         let [_, issuance, ..] = issuances();
-        let (sequence, recorded_at, index, hash) = (97, Timestamp(98), 99, Digest([100; 32]));
+        let sequence = 97;
+        let recorded_at = Timestamp(98);
+        let index = 99;
+        let hash = Digest([100; 32]);
         StateRecord::Issuance(IssuanceRecord { issuance, sequence, recorded_at, index, hash, superseded_by })
     };
+
     let mut records = vec![
         StateRecord::Head(head),
         StateRecord::Cluster(Arc::new(cluster)),
@@ -473,6 +510,7 @@ fn records() -> Vec<StateRecord> {
         StateRecord::Token(Arc::new(token())),
         StateRecord::Policy(Arc::new(policy())),
     ];
+
     let keys = [
         WatchKey::Cluster,
         WatchKey::Members,
@@ -487,6 +525,7 @@ fn records() -> Vec<StateRecord> {
         WatchKey::Policies,
     ];
     records.extend(keys.map(|key| StateRecord::Modified(key, Revision(103))));
+
     records.extend(federation_records());
     records.push(StateRecord::ServersOf(name("dc2"), servers()));
     records.push(StateRecord::HiddenToken(Arc::new(Token { is_local: false, ..token() })));
@@ -494,8 +533,10 @@ fn records() -> Vec<StateRecord> {
     records.push(StateRecord::Revocation(Arc::new(agents::revocation())));
     records.push(StateRecord::Modified(WatchKey::Revocations, Revision(188)));
     records.extend(intentions::records());
-    let (table, at) = (Table::Intentions, Revision(192));
-    records.extend([StateRecord::Changed(table, at, Uuid::from_u128(193)), StateRecord::Forgotten(table, at)]);
+    let table = Table::Intentions;
+    let revision = Revision(192);
+    records
+        .extend([StateRecord::Changed(table, revision, Uuid::from_u128(193)), StateRecord::Forgotten(table, revision)]);
     records.extend(agents::acknowledgement_records());
     records.extend(agents::revoked_issuer_records());
     records.extend(rotations::records());
@@ -504,8 +545,12 @@ fn records() -> Vec<StateRecord> {
 }
 
 fn outcomes() -> Vec<Outcome> {
-    let (node, what, reason) = (NodeId(104), || "what".to_owned(), || "reason".to_owned());
-    let (not_before, not_after) = (Timestamp(105), Timestamp(106));
+    let node = NodeId(104);
+    let what = || "what".to_owned();
+    let reason = || "reason".to_owned();
+    let not_before = Timestamp(105);
+    let not_after = Timestamp(106);
+
     let rejections = [
         Rejection::NotBootstrapped,
         Rejection::AlreadyBootstrapped,
@@ -533,37 +578,39 @@ fn outcomes() -> Vec<Outcome> {
         Rejection::FederationTokenRefused { reason: reason() },
         Rejection::AgentTokenRefused { reason: reason() },
     ];
+
     let mut outcomes = vec![Outcome::Done, Outcome::Recorded { sequence: 121 }, Outcome::Admitted { node }];
     outcomes.extend(rejections.map(Outcome::Rejected));
     outcomes
 }
 
 #[test]
-fn commands_of_each_level() {
+fn commands_match_the_golden_bytes_of_their_level() {
     check_levels("commands", Kind::Commands, commands(), Command::level);
     assert_eq!(names(&commands()).len(), 124, "a new command needs its golden bytes");
 }
 
 #[test]
-fn an_entry_of_schema_1() {
+fn entry_matches_its_golden_bytes() {
     let proposals = vec![Proposal { proposer: NodeId(1), command: Command::SetHalt { halted: false } }];
     check("entry", Kind::Commands, &[Entry { stamp: Timestamp(2), proposals }]);
 }
 
 #[test]
-fn records_of_each_level() {
+fn records_match_the_golden_bytes_of_their_level() {
     check_levels("records", Kind::SnapshotRecords, records(), StateRecord::level);
     assert_eq!(names(&records()).len(), 98, "a new kind of record needs its golden bytes");
 }
 
 #[test]
-fn outcomes_of_schema_1() {
+fn outcomes_match_their_golden_bytes() {
     check("outcomes", Kind::Outcomes, &outcomes());
 }
 
 #[test]
-fn single_values_of_schema_1() {
+fn enum_variants_match_their_golden_bytes() {
     check("key_kinds", Kind::Commands, &KeyKind::CLASSICAL);
+
     let all = [
         Resource::Acl,
         Resource::Agent,
@@ -583,6 +630,7 @@ fn single_values_of_schema_1() {
     ];
     check("resources", Kind::Commands, &all);
     check("accesses", Kind::Commands, &[Access::Deny, Access::Read, Access::List, Access::Write]);
+
     let seconds = Duration::from_secs;
     let bad = [
         BadCaConfig::LeafTooShort(seconds(1)),

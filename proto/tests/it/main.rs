@@ -1,4 +1,4 @@
-//! The wire and the store, seen from outside of the crate.
+//! Tests of the wire and storage formats through the crate's public API.
 
 mod commands;
 mod nesting;

@@ -1,4 +1,4 @@
-//! The digest of a state: equal for equal states, other for any change of one, the same after a snapshot.
+//! The state digest is equal for equal states, changes with every entry, and survives a snapshot round trip.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use carrack_authority::{
@@ -15,7 +15,9 @@ use carrack_proto::stored::{Kind, Schema, decode, encode, state_digest};
 
 fn bootstrap() -> Command {
     let name = |text: &str| carrack_authority::spiffe::Name::parse("name", text).unwrap();
-    let (not_before, not_after) = (Timestamp(1000), Timestamp(1_000_000_000));
+    let not_before = Timestamp(1000);
+    let not_after = Timestamp(1_000_000_000);
+
     let member = Member {
         node: NodeId(1),
         name: name("a"),
@@ -41,6 +43,7 @@ fn bootstrap() -> Command {
         not_after,
         sealed_key: None,
     };
+
     Command::Bootstrap(Box::new(Bootstrap {
         cluster: uuid::Uuid::from_u128(3),
         datacenter: name("dc1"),
@@ -60,9 +63,11 @@ fn apply(state: &mut State, stamp: u64, command: Command) -> Digest {
 }
 
 #[test]
-fn every_entry_changes_the_digest_of_every_replica_alike() {
-    let (mut one, mut other) = (State::default(), State::default());
+fn every_entry_produces_a_new_digest_that_all_replicas_share() {
+    let mut one = State::default();
+    let mut other = State::default();
     let mut seen = vec![state_digest(&one).unwrap()];
+
     for (stamp, command) in [
         (2000, bootstrap()),
         (2000, Command::SetHalt { halted: true }),
@@ -71,31 +76,35 @@ fn every_entry_changes_the_digest_of_every_replica_alike() {
     ] {
         let digest = apply(&mut one, stamp, command.clone());
         assert_eq!(digest, apply(&mut other, stamp, command));
-        assert!(!seen.contains(&digest), "the digest stayed though index, time or content did not");
+        assert!(!seen.contains(&digest), "the index, time or content changed, but the digest did not");
         seen.push(digest);
     }
 }
 
 #[test]
-fn a_state_that_went_through_stored_records_has_the_same_digest() {
+fn digest_survives_a_snapshot_round_trip() {
     let mut state = State::default();
     let digest = apply(&mut state, 2000, bootstrap());
+
     let records: Vec<StateRecord> = state.to_records().collect();
     let bytes = encode(Kind::SnapshotRecords, Schema::FIRST, &records).unwrap();
     let records: Vec<StateRecord> = decode(Kind::SnapshotRecords, &bytes).unwrap();
+
     assert_eq!(state_digest(&State::from_records(records).unwrap()).unwrap(), digest);
 }
 
 #[test]
-fn a_name_that_breaks_its_grammar_is_no_value() {
+fn invalid_names_and_trust_domains_fail_to_decode() {
     let good = encode(Kind::Commands, Schema::FIRST, "web").unwrap();
     assert!(decode::<carrack_authority::spiffe::Name>(Kind::Commands, &good).is_ok());
+
     let texts = ["", "a/b", "a b", "*", "\u{430}", "x\0", &"x".repeat(256), "..", &"x".repeat(129)];
-    for (place, text) in texts.into_iter().enumerate() {
+    for (position, text) in texts.into_iter().enumerate() {
         let bytes = encode(Kind::Commands, Schema::FIRST, text).unwrap();
         assert!(decode::<carrack_authority::spiffe::Name>(Kind::Commands, &bytes).is_err(), "{text:?}");
-        // The last two are no names, but a trust domain may be so.
+
+        // The last two are invalid names but valid trust domains.
         let trust_domain = decode::<carrack_authority::spiffe::TrustDomain>(Kind::Commands, &bytes);
-        assert_eq!(trust_domain.is_ok(), place >= 7, "{text:?}");
+        assert_eq!(trust_domain.is_ok(), position >= 7, "{text:?}");
     }
 }

@@ -1,5 +1,5 @@
-//! Golden bytes of each released schema: they decode for ever, and what is written today is what was written then.
-//! A file here is never changed; `UPDATE_EXPECT=1` is for new ones.
+//! Golden bytes of each released schema. They must stay decodable, and the current encoder must reproduce them.
+//! Never change an existing file; use `UPDATE_EXPECT=1` only to add new ones.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{
@@ -32,6 +32,7 @@ fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(name: &str, kind: 
     let hex = hex(&encode(kind, Schema::FIRST, value).unwrap());
     let path = format!("{}/tests/golden/v1/{name}.hex", env!("CARGO_MANIFEST_DIR"));
     expect_test::expect_file![path.as_str()].assert_eq(&hex);
+
     let golden = std::fs::read_to_string(&path).unwrap();
     assert_eq!(decode::<T>(kind, &from_hex(&golden)).unwrap(), *value, "{name}");
 }
@@ -57,7 +58,7 @@ fn membership() -> Membership {
 }
 
 #[test]
-fn log_entries() {
+fn log_entries_match_their_golden_bytes() {
     check("log_entry_blank", Kind::LogEntry, &LogEntry { id: ID, payload: Payload::Blank });
     let commands = Payload::Commands(Bytes::from_static(b"envelope"));
     check("log_entry_commands", Kind::LogEntry, &LogEntry { id: ID, payload: commands });
@@ -65,18 +66,20 @@ fn log_entries() {
 }
 
 #[test]
-fn the_high_water_file() {
+fn high_water_file_matches_its_golden_bytes() {
     let vote = Vote { term: 9, candidate: 1, is_committed: true };
     let full = HighWater { store: StoreId([7; 16]), vote: Some(vote), last_index: Some(77) };
+
     check("high_water", Kind::HighWater, &full);
     check("high_water_new", Kind::HighWater, &HighWater { store: StoreId([7; 16]), vote: None, last_index: None });
 }
 
 #[test]
-fn the_file_of_starts() {
+fn incarnations_file_matches_its_golden_bytes() {
     let start = |number, id| Incarnation { number, id };
     let others = BTreeMap::from([(2, KnownIncarnation { start: start(5, 0x1234), durable_index: 77 })]);
     let refusal = Some("an old copy".to_owned());
+
     check(
         "starts",
         Kind::Incarnations,
@@ -85,14 +88,14 @@ fn the_file_of_starts() {
 }
 
 #[test]
-fn the_store_s_own_records() {
+fn store_metadata_matches_its_golden_bytes() {
     check("store_identity", Kind::StoreIdentity, &StoreIdentity { store: StoreId([0xab; 16]), node: 4 });
     check("committed", Kind::Committed, &ID);
     check("purged", Kind::Purged, &ID);
 }
 
 #[test]
-fn the_frame_of_a_snapshot() {
+fn snapshot_header_and_trailer_match_their_golden_bytes() {
     let head = SnapshotHead { last: Some(ID), membership_at: Some(ID), membership: membership() };
     check("snapshot_head", Kind::SnapshotHead, &head);
     check("snapshot_end", Kind::SnapshotEnd, &SnapshotEnd { records: 12, checksum: 0xdead_beef });
@@ -115,20 +118,22 @@ fn issuance() -> Issuance {
 }
 
 #[test]
-fn the_commands_of_an_entry() {
+fn entry_commands_match_their_golden_bytes() {
     let proposal = |command| Proposal { proposer: NodeId(2), command };
     let entry = Entry {
         stamp: Timestamp(1_800_000_000_123),
         proposals: vec![proposal(Command::SetHalt { halted: true }), proposal(Command::RecordIssuance(issuance()))],
     };
+
     check("commands", Kind::Commands, &entry);
     check("commands_none", Kind::Commands, &Entry { stamp: Timestamp(7), proposals: Vec::new() });
 }
 
 #[test]
-fn the_records_of_a_snapshot() {
+fn snapshot_records_match_their_golden_bytes() {
     let mut state = State::default();
     state.apply(9, &Entry { stamp: Timestamp(1_800_000_000_123), proposals: Vec::new() });
+
     let records: Vec<StateRecord> = state.to_records().collect();
     check("snapshot_records", Kind::SnapshotRecords, &records);
 }

@@ -1,4 +1,4 @@
-//! What goes over the WAN comes back as it was, and what is not in its form is refused by name.
+//! WAN messages survive a round trip, and errors for malformed messages name the invalid field.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -48,7 +48,7 @@ fn id(number: u128) -> Uuid {
     Uuid::from_u128(number)
 }
 
-fn root(phase: RootPhase, bridge: Option<CrossCert>) -> Root {
+fn root(phase: RootPhase, cross_cert: Option<CrossCert>) -> Root {
     Root {
         material: NewRoot {
             id: KeyId([1; 20]),
@@ -62,7 +62,7 @@ fn root(phase: RootPhase, bridge: Option<CrossCert>) -> Root {
         },
         phase,
         activation: 4,
-        cross_cert: bridge,
+        cross_cert,
         phase_since: Timestamp::EPOCH,
         created: Revision(0),
         modified: Revision(0),
@@ -87,6 +87,7 @@ fn every_rule() -> Arc<[Rule]> {
         Resource::Service,
         Resource::Session,
     ];
+
     let rule = |resource, scope, access| Rule { resource, scope, access };
     let all = resources.map(|resource| rule(resource, Scope::All, Access::Deny));
     let more = [
@@ -97,10 +98,11 @@ fn every_rule() -> Arc<[Rule]> {
     all.into_iter().chain(more).collect()
 }
 
-/// One for connections and one for requests, with every kind of test.
+/// Returns an L4 intention, and an L7 intention with every kind of matcher.
 fn intentions() -> Vec<Intention> {
     let claims = vec![ClaimTest { path: vec!["realm".into(), "roles".into()], value: "admin".into() }];
     let jwt = JwtRequirement { providers: vec![JwtProvider { name: "okta".into(), claims }] };
+
     let text = || "text".to_owned();
     let values = [
         ValueTest::Present,
@@ -116,6 +118,7 @@ fn intentions() -> Vec<Intention> {
         is_inverted: *value == ValueTest::Present,
         ignores_case: *value == ValueTest::Exact(text()),
     };
+
     let paths = [
         PathTest::Any,
         PathTest::Exact("/a".into()),
@@ -129,6 +132,7 @@ fn intentions() -> Vec<Intention> {
         methods: Method::ALL.to_vec(),
         jwt: Some(jwt.clone()),
     });
+
     let plain = Intention {
         destination: Party::Any,
         source: Party::Service(name("web")),
@@ -142,7 +146,9 @@ fn intentions() -> Vec<Intention> {
         created: Revision(0),
         modified: Revision(0),
     };
-    let (destination, source) = (Party::Service(name("db")), Party::Any);
+
+    let destination = Party::Service(name("db"));
+    let source = Party::Any;
     let effect = Effect::Permissions(permissions.into());
     let by_request = Intention {
         destination,
@@ -153,22 +159,26 @@ fn intentions() -> Vec<Intention> {
         legacy_id: None,
         ..plain.clone()
     };
+
     vec![plain, by_request]
 }
 
 fn jwt_key() -> JwtKey {
-    // What stands before the point of a P-256 key in its SubjectPublicKeyInfo.
+    // The bytes that precede the point in a P-256 SubjectPublicKeyInfo.
     let head =
         b"\x30\x59\x30\x13\x06\x07\x2a\x86\x48\xce\x3d\x02\x01\x06\x08\x2a\x86\x48\xce\x3d\x03\x01\x07\x03\x42\x00\x04";
     let public_key = PublicKey::from_spki(&[head.as_slice(), &[41; 64]].concat()).unwrap();
+
     let mut key = JwtKey::new(name("dc2"), NodeId(37), public_key);
-    (key.signs_until, key.not_after, key.unconfirmed) = (Timestamp(38), Timestamp(39), [name("dc3")].into());
+    key.signs_until = Timestamp(38);
+    key.not_after = Timestamp(39);
+    key.unconfirmed = [name("dc3")].into();
     key
 }
 
 fn bundles() -> Vec<FederatedBundle> {
     let endpoint = |profile| BundleEndpoint { url: "https://other.org".into(), profile };
-    let of = |endpoint| FederatedBundle {
+    let bundle = |endpoint| FederatedBundle {
         trust_domain: "other.org".parse().unwrap(),
         document: "{}".into(),
         endpoint,
@@ -176,21 +186,26 @@ fn bundles() -> Vec<FederatedBundle> {
         created: Revision(0),
         modified: Revision(0),
     };
-    let known = BundleProfile::Spiffe("spiffe://other.org/server".into());
-    vec![of(None), of(Some(endpoint(BundleProfile::Web))), of(Some(endpoint(known)))]
+
+    let spiffe_profile = BundleProfile::Spiffe("spiffe://other.org/server".into());
+    vec![bundle(None), bundle(Some(endpoint(BundleProfile::Web))), bundle(Some(endpoint(spiffe_profile)))]
 }
 
 fn changes() -> Vec<Change> {
-    let bridge = CrossCert {
+    let cross_cert = CrossCert {
         certificate: der("bridge"),
         signed_by: KeyId([5; 20]),
         not_before: Timestamp(6),
         not_after: Timestamp(7),
     };
-    let roots =
-        vec![root(RootPhase::Active, None), root(RootPhase::Prepared, Some(bridge)), root(RootPhase::Retired, None)];
+    let roots = vec![
+        root(RootPhase::Active, None),
+        root(RootPhase::Prepared, Some(cross_cert)),
+        root(RootPhase::Retired, None),
+    ];
     let config = CaConfig { csr_max_per_second: 8, leaf_ttl: Duration::from_millis(9), ..CaConfig::default() };
     let ca = CaTable { trust_domain: "example.org".parse().unwrap(), config, roots, activation: 10 };
+
     let datacenter = Datacenter {
         name: name("dc2"),
         cluster: id(11),
@@ -202,8 +217,9 @@ fn changes() -> Vec<Change> {
         modified: Revision(0),
     };
     let servers = KnownServers { present: vec![NodeId(1), NodeId(3)], next: NodeId(4) };
-    let silent = KnownDatacenter { datacenter: datacenter.clone(), servers: None };
-    let known = vec![KnownDatacenter { datacenter, servers: Some(servers) }, silent];
+    let without_servers = KnownDatacenter { datacenter: datacenter.clone(), servers: None };
+    let known = vec![KnownDatacenter { datacenter, servers: Some(servers) }, without_servers];
+
     let policy = Policy {
         id: PolicyId(id(12)),
         name: "operators".into(),
@@ -214,6 +230,7 @@ fn changes() -> Vec<Change> {
         created: Revision(0),
         modified: Revision(0),
     };
+
     let token = Token {
         accessor: AccessorId(id(13)),
         secret: Digest([14; 32]),
@@ -229,8 +246,9 @@ fn changes() -> Vec<Change> {
         created: Revision(0),
         modified: Revision(0),
     };
-    let endless = Token { expires_at: None, ..token.clone() };
+    let without_expiry = Token { expires_at: None, ..token.clone() };
     let pages = [None, Some(Page { after: None, upto: Some(id(18)) }), Some(Page { after: Some(id(19)), upto: None })];
+
     let with_settings =
         [LinkerdAnchors::Overridden, LinkerdAnchors::Confirmed([KeyId([37; 20])].into())].map(|linkerd| {
             let istio = Some(IstioAnchors { roots: [KeyId([38; 20])].into(), is_after_revocation: true });
@@ -239,22 +257,28 @@ fn changes() -> Vec<Change> {
             let settings = RotationSettings { period: Some(Duration::from_secs(39)), linkerd, istio, leaf_lifetimes };
             Change::ca(ca.clone(), EmergencyControls::default(), settings)
         });
+
     let ca = |switches: EmergencyControls| Change::CaAndSwitches(Box::new(ca.clone()), switches);
     let tainted =
         TaintedRoot { root: KeyId([34; 20]), reason: "stolen".into(), tainted_at: Timestamp(35), is_compromised: true };
     let switched = ca(EmergencyControls { is_halted: true, tainted: vec![tainted] });
     let limited = Change::DatacentersAndLimits(known.clone(), [known[0].datacenter.name.clone()].into());
+
     let mut changes = vec![Change::Nothing, ca(EmergencyControls::default()), Change::DatacentersAndServers(known)];
-    let (issuer, root, reason) = (KeyId([30; 20]), KeyId([31; 20]), "lost machine".to_owned());
+    let issuer = KeyId([30; 20]);
+    let root = KeyId([31; 20]);
+    let reason = "lost machine".to_owned();
     let revoked = RevokedIssuer { issuer, root, until: Timestamp(32), reason, revoked_at: Timestamp(33) };
+
     for page in pages {
         changes.push(Change::Policies { page, put: vec![policy.clone()], deleted: vec![PolicyId(id(20))] });
-        let put = vec![token.clone(), endless.clone()];
+        let put = vec![token.clone(), without_expiry.clone()];
         changes.push(Change::Tokens { page, put, deleted: vec![AccessorId(id(21))] });
         changes.push(Change::Intentions { page, put: intentions(), deleted: vec![IntentionKey(id(29))] });
     }
     changes.push(limited);
     changes.extend(with_settings);
+
     let text = |text: &str| text.parse().unwrap();
     let names = vec![ServiceNames {
         service: name("web"),
@@ -277,50 +301,58 @@ fn changes() -> Vec<Change> {
 }
 
 #[test]
-fn every_change_comes_as_it_was_sent() {
+fn every_change_survives_a_wire_round_trip() {
     let cursors = [
         Cursor::default(),
         Cursor { revision: Revision(22), reading: None, after: Some(id(23)) },
         Cursor { revision: Revision(24), reading: Some(Revision(0)), after: None },
     ];
+
     for change in changes() {
         for to in cursors {
             let bytes = follow_response_to_wire(&change, &to, true, Revision(25)).encode_to_vec();
-            let heard = follow_response_from_wire(wan::FollowResponse::decode(&*bytes).unwrap()).unwrap();
-            assert_eq!(heard, (change.clone(), to, true, Revision(25)));
+            let decoded = follow_response_from_wire(wan::FollowResponse::decode(&*bytes).unwrap()).unwrap();
+            assert_eq!(decoded, (change.clone(), to, true, Revision(25)));
         }
     }
+
     for table in Table::ALL {
         assert_eq!(table_from_wire(table_to_wire(table).into()), Ok(table));
     }
 }
 
 #[test]
-fn what_is_not_in_its_form_is_refused_by_name() {
-    let sent = |change: &Change| follow_response_to_wire(change, &Cursor::default(), false, Revision(1));
+fn malformed_response_is_rejected_with_the_name_of_the_invalid_field() {
+    let to_wire = |change: &Change| follow_response_to_wire(change, &Cursor::default(), false, Revision(1));
     let refusal = |response: wan::FollowResponse| follow_response_from_wire(response).unwrap_err().to_string();
     let changes = changes();
-    let mut cursor = sent(&changes[0]);
+
+    let mut cursor = to_wire(&changes[0]);
     cursor.to = Some(wan::Cursor { after: vec![1, 2].into(), ..wan::Cursor::default() });
     assert!(refusal(cursor).contains("cursor"));
-    let mut ca = sent(&changes[1]);
+
+    let mut ca = to_wire(&changes[1]);
     let Some(wan::follow_response::Change::Ca(table)) = &mut ca.change else { panic!("no CA") };
     table.trust_domain = "UPPER".into();
     assert!(refusal(ca.clone()).contains("trust domain"));
+
     let Some(wan::follow_response::Change::Ca(table)) = &mut ca.change else { panic!("no CA") };
     table.trust_domain = "example.org".into();
     table.roots[0].phase = 99;
     assert!(refusal(ca).contains("root"));
-    let mut policies = sent(&changes[3]);
+
+    let mut policies = to_wire(&changes[3]);
     let Some(wan::follow_response::Change::Policies(change)) = &mut policies.change else { panic!("no policies") };
     change.put[0].rules[0].resource = "everything".into();
     assert!(refusal(policies).contains("everything"));
-    let mut tokens = sent(&changes[4]);
+
+    let mut tokens = to_wire(&changes[4]);
     let Some(wan::follow_response::Change::Tokens(change)) = &mut tokens.change else { panic!("no tokens") };
     change.put[0].secret_digest = vec![0; 31].into();
     assert!(refusal(tokens).contains("digest"));
-    type Spoil = fn(&mut wan::Intention);
-    let spoilt: [(Spoil, &str); 6] = [
+
+    type Corruption = fn(&mut wan::Intention);
+    let cases: [(Corruption, &str); 6] = [
         (|intention| intention.source = "a b".into(), "source"),
         (|intention| intention.destination = String::new(), "destination"),
         (|intention| intention.action = "maybe".into(), "maybe"),
@@ -328,19 +360,21 @@ fn what_is_not_in_its_form_is_refused_by_name() {
         (|intention| intention.permissions = vec![wan::Permission::default()], "action and permissions"),
         (|intention| intention.action = String::new(), "unknown action"),
     ];
-    for (spoil, named) in spoilt {
-        let mut intentions = sent(&changes[5]);
+    for (corrupt, expected) in cases {
+        let mut intentions = to_wire(&changes[5]);
         let Some(wan::follow_response::Change::Intentions(change)) = &mut intentions.change else {
             panic!("no intentions")
         };
-        spoil(&mut change.put[0]);
-        assert!(refusal(intentions).contains(named), "{named}");
+        corrupt(&mut change.put[0]);
+        assert!(refusal(intentions).contains(expected), "{expected}");
     }
-    let mut intentions = sent(&changes[5]);
+
+    let mut intentions = to_wire(&changes[5]);
     let Some(wan::follow_response::Change::Intentions(change)) = &mut intentions.change else {
         panic!("no intentions")
     };
     change.put[1].permissions[0].methods[0] = "get".into();
     assert!(refusal(intentions).contains("unknown HTTP method `get`"));
+
     assert!(table_from_wire(0).is_err() && table_from_wire(77).is_err());
 }

@@ -21,7 +21,9 @@ fn credential() -> AcmeCredential {
 }
 
 fn account() -> AcmeAccount {
-    let (id, key, contacts) = (Uuid::from_u128(3), AccountKey("{}".into()), vec!["mailto:a@example.org".into()]);
+    let id = Uuid::from_u128(3);
+    let key = AccountKey("{}".into());
+    let contacts = vec!["mailto:a@example.org".into()];
     AcmeAccount { id, credential: token().accessor, key, contacts, is_deactivated: true, busy_until: Timestamp(4) }
 }
 
@@ -38,7 +40,9 @@ fn order() -> AcmeOrder {
 }
 
 pub(crate) fn commands() -> [Command; 7] {
-    let (issuance, names) = (issuances()[0].clone(), ["web.internal".parse().unwrap()].into());
+    let issuance = issuances()[0].clone();
+    let names = ["web.internal".parse().unwrap()].into();
+
     let all = [
         AcmeCommand::CreateCredential(
             NewCredential { token: token(), credential: credential(), key: Some(sealed()) }.into(),
@@ -54,7 +58,10 @@ pub(crate) fn commands() -> [Command; 7] {
 }
 
 pub(crate) fn records() -> [StateRecord; 6] {
-    let (serial, compromised_key, until) = (Serial([8; 20]), Some(Digest([11; 32])), Timestamp(12));
+    let serial = Serial([8; 20]);
+    let compromised_key = Some(Digest([11; 32]));
+    let until = Timestamp(12);
+
     let all = [
         AcmeRecord::Key(AcmeKey { sealed: sealed(), modified: Revision(13) }.into()),
         AcmeRecord::Credential(credential().into()),

@@ -1,4 +1,4 @@
-//! Values of agents and of revoked leaves.
+//! The commands and records of agents and revocations.
 
 use std::sync::Arc;
 
@@ -16,12 +16,17 @@ use uuid::Uuid;
 use super::name;
 
 fn agent_token() -> AgentToken {
-    let (secret, node, created) = (Digest([169; 32]), name("n1"), Revision(170));
+    let secret = Digest([169; 32]);
+    let node = name("n1");
+    let created = Revision(170);
     AgentToken { secret, node, expires_at: Timestamp(171), consumed: Some(Digest([172; 32])), created }
 }
 
 pub(crate) fn commands() -> [Command; 3] {
-    let (secret, node, public_key) = (Digest([173; 32]), name("n1"), Digest([174; 32]));
+    let secret = Digest([173; 32]);
+    let node = name("n1");
+    let public_key = Digest([174; 32]);
+
     [
         Command::CreateAgentToken(agent_token()),
         Command::AdmitAgent { secret, node: node.clone(), public_key },
@@ -30,21 +35,26 @@ pub(crate) fn commands() -> [Command; 3] {
 }
 
 pub(crate) fn revocation() -> Revocation {
-    let (serial, until, reason) = (Serial([182; 20]), Timestamp(183), "lost laptop".to_owned());
+    let serial = Serial([182; 20]);
+    let until = Timestamp(183);
+    let reason = "lost laptop".to_owned();
     Revocation { serial, until, reason, revoked_at: Timestamp(184), created: Revision(185), modified: Revision(186) }
 }
 
 pub(crate) fn revocations() -> [Command; 2] {
     let Revocation { serial, until, reason, .. } = revocation();
-    let (primary, table, at) = (Uuid::from_u128(187), Table::Revocations, Cursor::default());
+    let primary = Uuid::from_u128(187);
+    let table = Table::Revocations;
+    let cursor = Cursor::default();
     let change = Change::Revocations { page: None, put: vec![revocation()] };
+
     [
         Command::RevokeLeaf { serial, until, reason },
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
             primary,
             table,
-            from: at,
-            to: at,
+            from: cursor,
+            to: cursor,
             change,
             is_all: true,
         })),
@@ -52,8 +62,11 @@ pub(crate) fn revocations() -> [Command; 2] {
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
-    let (node, public_key, joined_at) = (name("n1"), Digest([176; 32]), Timestamp(177));
+    let node = name("n1");
+    let public_key = Digest([176; 32]);
+    let joined_at = Timestamp(177);
     let agent = Agent { node, public_key, joined_at, created: Revision(178), modified: Revision(179) };
+
     let keys = [WatchKey::Agents, WatchKey::Agent(Digest([180; 32])), WatchKey::AgentTokens];
     let mut records = vec![StateRecord::Agent(Arc::new(agent)), StateRecord::AgentToken(agent_token())];
     records.extend(keys.map(|key| StateRecord::Modified(key, Revision(181))));
@@ -69,27 +82,34 @@ pub(crate) fn acknowledgement() -> Command {
 }
 
 pub(crate) fn acknowledgement_records() -> [StateRecord; 2] {
-    let (node, bundle, told_at) = (NodeId(195), Revision(196), Timestamp(197));
-    let told = Acknowledgement { node, bundle, lagging: lagging(), reported_at: told_at, modified: Revision(198) };
-    [StateRecord::Acknowledgement(told), StateRecord::Modified(WatchKey::Acknowledgements, Revision(199))]
+    let node = NodeId(195);
+    let bundle = Revision(196);
+    let reported_at = Timestamp(197);
+    let acknowledgement = Acknowledgement { node, bundle, lagging: lagging(), reported_at, modified: Revision(198) };
+    [StateRecord::Acknowledgement(acknowledgement), StateRecord::Modified(WatchKey::Acknowledgements, Revision(199))]
 }
 
 pub(crate) fn revoked_issuer() -> RevokedIssuer {
-    let (issuer, root, reason) = (KeyId([200; 20]), KeyId([201; 20]), "lost machine".to_owned());
+    let issuer = KeyId([200; 20]);
+    let root = KeyId([201; 20]);
+    let reason = "lost machine".to_owned();
     RevokedIssuer { issuer, root, until: Timestamp(202), reason, revoked_at: Timestamp(203) }
 }
 
 pub(crate) fn revoked_issuers() -> [Command; 2] {
     let RevokedIssuer { issuer, reason, .. } = revoked_issuer();
-    let (primary, table, at) = (Uuid::from_u128(204), Table::RevokedIssuers, Cursor::default());
+    let primary = Uuid::from_u128(204);
+    let table = Table::RevokedIssuers;
+    let cursor = Cursor::default();
     let change = Change::RevokedIssuers(vec![revoked_issuer()]);
+
     [
         Command::RevokeIssuer { issuer, reason, is_forced: true },
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
             primary,
             table,
-            from: at,
-            to: at,
+            from: cursor,
+            to: cursor,
             change,
             is_all: true,
         })),

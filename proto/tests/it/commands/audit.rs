@@ -26,9 +26,12 @@ pub(crate) fn records() -> Vec<StateRecord> {
 fn an_entry_is_decoded_with_or_without_origins() {
     let login = Some(LoginIdentity { method: name("ci"), subject: "alice".into() });
     let actor = Actor::Token { accessor: AccessorId::ANONYMOUS, description: "d".into(), login };
-    let (request, action, address) = (RequestId([1; 12]), "token.create".into(), Some("192.0.2.1".into()));
+    let request = RequestId([1; 12]);
+    let action = "token.create".into();
+    let address = Some("192.0.2.1".into());
     let origins = vec![None, Some(Origin { request, action, target: None, actor, address, via: None })];
     let entry = Entry { stamp: Timestamp(2), proposals: Vec::new() };
+
     let attributed = encode(Kind::AttributedCommands, Schema::for_level(AUDIT), &(&entry, &origins)).unwrap();
     assert_eq!(decode_entry(&attributed).unwrap(), (entry.clone(), origins));
     assert_eq!(decode_entry(&encode(Kind::Commands, Schema::FIRST, &entry).unwrap()).unwrap(), (entry, Vec::new()));

@@ -18,7 +18,7 @@ use super::{issuances, name};
 fn assigned() -> AssignedNames {
     AssignedNames {
         service: name("web"),
-        names: ["CN=app", "web.internal"].map(|it| it.parse().unwrap()).into(),
+        names: ["CN=app", "web.internal"].map(|text| text.parse().unwrap()).into(),
         released: [("CN=old".parse().unwrap(), Timestamp(1))].into(),
         created: Revision(2),
         modified: Revision(3),
@@ -26,11 +26,14 @@ fn assigned() -> AssignedNames {
 }
 
 pub(crate) fn commands() -> [Command; 4] {
-    let (AssignedNames { service, names, .. }, cursor) = (assigned(), Cursor::default());
+    let AssignedNames { service, names, .. } = assigned();
+    let cursor = Cursor::default();
     let (put, roles, keys, bundles, deleted) = Default::default();
     let change = Change::PoliciesAndNames { page: None, put, roles, names: vec![assigned()], keys, bundles, deleted };
-    let (primary, table) = (Uuid::from_u128(4), Table::Policies);
+    let primary = Uuid::from_u128(4);
+    let table = Table::Policies;
     let changes = vec![RestoreChange::AssignNames(service.clone(), names.clone())];
+
     [
         Command::RecordLeaf(issuances()[0].clone(), names.clone()),
         Command::AssignNames(NameAssignment { expected: Revision(5), service, names, takes_over: true }),

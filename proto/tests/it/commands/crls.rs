@@ -19,7 +19,8 @@ const ROOT: KeyId = KeyId([1; 20]);
 const ISSUER: KeyId = KeyId([2; 20]);
 
 fn crl() -> Arc<CrlRecord> {
-    let (this_update, not_after) = (Timestamp(4), Timestamp(5));
+    let this_update = Timestamp(4);
+    let not_after = Timestamp(5);
     Arc::new(CrlRecord {
         crl: Crl { signer: ISSUER, root: ROOT, number: 3, this_update, not_after, der: der("crl") },
         issuer: Some(der("issuer")),
@@ -66,6 +67,7 @@ pub(super) fn records() -> impl Iterator<Item = StateRecord> {
         pending_issuers: [(ISSUER, Timestamp(17))].into(),
         changes: [(Timestamp(18), Revision(19))].into(),
     };
+
     let all = [
         CrlStateRecord::Crl(crl()),
         CrlStateRecord::Report(report(), Timestamp(20)),

@@ -27,6 +27,7 @@ where
     for value in values {
         by_level.entry(level(&value)).or_default().push(value);
     }
+
     by_level.iter().for_each(|(level, values)| check_level(*level, file, kind, values));
 }
 
@@ -35,7 +36,7 @@ pub(crate) fn check<T: Serialize + DeserializeOwned + PartialEq + Debug>(file: &
     check_level(FeatureLevel(1), file, kind, values);
 }
 
-/// Each value on a line of its own: the variant's name and its envelope.
+/// Checks encoding and decoding against a file with one line per value: the variant's name and its envelope in hex.
 fn check_level<T>(level: FeatureLevel, file: &str, kind: Kind, values: &[T])
 where
     T: Serialize + DeserializeOwned + PartialEq + Debug,
@@ -43,6 +44,7 @@ where
     let lines: Vec<String> = values.iter().map(|value| format!("{}\n", line(kind, value))).collect();
     let path = format!("{}/tests/golden/v{level}/{file}.txt", env!("CARGO_MANIFEST_DIR"));
     expect_test::expect_file![path.as_str()].assert_eq(&lines.concat());
+
     let golden = std::fs::read_to_string(&path).unwrap();
     for (line, value) in golden.lines().zip(values) {
         let (_, hex) = line.split_once(' ').unwrap();

@@ -21,8 +21,10 @@ pub(crate) fn commands() -> Vec<Command> {
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
-    let (roots, leaf_ttl) = ([KeyId([3; 20])].into(), Duration::from_secs(4));
+    let roots = [KeyId([3; 20])].into();
+    let leaf_ttl = Duration::from_secs(4);
     let migration = Migration { run: RUN, consul_index: 2, roots, leaf_ttl, finished_at: Some(Timestamp(5)) };
+
     vec![
         StateRecord::Migration(migration.into()),
         StateRecord::Imported(ImportKey::Acl(object().object.id()), ImportStatus::Revoked),

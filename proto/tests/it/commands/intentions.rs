@@ -1,4 +1,4 @@
-//! Values of intentions.
+//! The commands and records of intentions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -22,7 +22,7 @@ fn jwt() -> JwtRequirement {
     JwtRequirement { providers: vec![JwtProvider { name: "okta".into(), claims }] }
 }
 
-/// Every kind of test is in one of them.
+/// Returns permissions that cover every kind of path and header matcher.
 fn permissions() -> Vec<Permission> {
     let text = || "text".to_owned();
     let paths = [
@@ -31,6 +31,7 @@ fn permissions() -> Vec<Permission> {
         PathTest::Prefix("/b".into()),
         PathTest::Regex(Pattern::new("/c.*")),
     ];
+
     let values = [
         ValueTest::Present,
         ValueTest::Exact(text()),
@@ -41,6 +42,7 @@ fn permissions() -> Vec<Permission> {
     ];
     let header = |value| HeaderTest { name: "X-A".into(), value, is_inverted: true, ignores_case: true };
     let headers = values.map(header).to_vec();
+
     let permission = |path| Permission {
         action: Action::Allow,
         path,
@@ -73,28 +75,35 @@ fn intentions() -> [Intention; 2] {
 }
 
 pub(crate) fn commands() -> Vec<Command> {
-    let (destination, source, expected) = (Party::Service(name("db")), Party::Any, Some(Revision(169)));
+    let destination = Party::Service(name("db"));
+    let source = Party::Any;
+    let expected = Some(Revision(169));
+
     let put = |intention| Command::PutIntention { expected: Revision(170), intention: Box::new(intention) };
     let mut commands = intentions().map(put).to_vec();
     commands.extend([
         Command::DeleteIntention { destination: destination.clone(), source },
         Command::PutServiceIntentions { expected, destination: destination.clone(), intentions: intentions().to_vec() },
         Command::DeleteServiceIntentions { expected: None, destination },
-        followed(),
+        replication_command(),
     ]);
     commands
 }
 
-fn followed() -> Command {
-    let (primary, at, key) = (Uuid::from_u128(190), Cursor::default(), Uuid::from_u128(191));
+fn replication_command() -> Command {
+    let primary = Uuid::from_u128(190);
+    let cursor = Cursor::default();
+    let key = Uuid::from_u128(191);
     let page = Some(Page { after: None, upto: Some(key) });
-    let (table, deleted) = (Table::Intentions, vec![IntentionKey(key)]);
+    let table = Table::Intentions;
+    let deleted = vec![IntentionKey(key)];
     let change = Change::Intentions { page, put: intentions().to_vec(), deleted };
+
     Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
         primary,
         table,
-        from: at,
-        to: at,
+        from: cursor,
+        to: cursor,
         change,
         is_all: true,
     }))
@@ -102,6 +111,7 @@ fn followed() -> Command {
 
 pub(crate) fn records() -> Vec<StateRecord> {
     let mut records = intentions().map(|intention| StateRecord::Intention(Arc::new(intention))).to_vec();
+
     let keys = [
         WatchKey::Intentions,
         WatchKey::IntentionsOf(DestinationKey(Uuid::from_u128(171))),
@@ -109,7 +119,10 @@ pub(crate) fn records() -> Vec<StateRecord> {
         WatchKey::IntentionsGone,
     ];
     records.extend(keys.map(|key| StateRecord::Modified(key, Revision(172))));
-    let (table, at) = (Table::Intentions, Revision(192));
-    records.extend([StateRecord::Changed(table, at, Uuid::from_u128(193)), StateRecord::Forgotten(table, at)]);
+
+    let table = Table::Intentions;
+    let revision = Revision(192);
+    records
+        .extend([StateRecord::Changed(table, revision, Uuid::from_u128(193)), StateRecord::Forgotten(table, revision)]);
     records
 }

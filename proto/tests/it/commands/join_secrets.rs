@@ -23,6 +23,7 @@ pub(crate) fn commands() -> Vec<Command> {
         csr: vec![3].into(),
         public_key: Digest([4; 32]),
     };
+
     vec![
         Command::ActivateJoinSecret { fingerprint: Digest([5; 32]) },
         Command::DisableJoinSecret,
@@ -31,6 +32,7 @@ pub(crate) fn commands() -> Vec<Command> {
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
-    let retired = [Retirement::Replaced, Retirement::Disabled, Retirement::Compromised].map(|it| (Digest([6; 32]), it));
+    let retired =
+        [Retirement::Replaced, Retirement::Disabled, Retirement::Compromised].map(|reason| (Digest([6; 32]), reason));
     vec![StateRecord::JoinSecrets(Arc::new(JoinSecrets { active: Some(Digest([7; 32])), retired: retired.into() }))]
 }

@@ -1,4 +1,4 @@
-//! What came after the first feature level.
+//! The commands and records introduced after feature level 1.
 
 use std::{sync::Arc, time::Duration};
 
@@ -72,7 +72,7 @@ fn restore_chunk() -> Arc<RestoreChunk> {
 }
 
 fn party(text: &str) -> Party {
-    Party::parse("name", text).expect("it is a name")
+    Party::parse("name", text).expect("invalid party name")
 }
 
 fn method() -> AuthMethod {
@@ -164,7 +164,7 @@ fn bundles() -> [FederatedBundle; 2] {
     })
 }
 
-fn seen() -> TrafficObservation {
+fn observation() -> TrafficObservation {
     TrafficObservation {
         source: "spiffe://td/ns/default/dc/dc1/svc/web".parse().unwrap(),
         destination: Name::parse_service("service", "team-a/db").unwrap(),
@@ -175,8 +175,10 @@ fn seen() -> TrafficObservation {
     }
 }
 
-fn followed_roles() -> Command {
-    let (primary, table, at) = (Uuid::from_u128(18), Table::Policies, Cursor::default());
+fn replicate_roles() -> Command {
+    let primary = Uuid::from_u128(18);
+    let table = Table::Policies;
+    let cursor = Cursor::default();
     let change = Change::PoliciesAndRoles {
         page: None,
         put: Vec::new(),
@@ -186,11 +188,12 @@ fn followed_roles() -> Command {
         bundles: bundles().into(),
         deleted: Vec::new(),
     };
+
     Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
         primary,
         table,
-        from: at,
-        to: at,
+        from: cursor,
+        to: cursor,
         change,
         is_all: false,
     }))
@@ -209,7 +212,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::CreateJoinTokenBy { token: join_token(), creator: AccessorId(Uuid::from_u128(8)) },
         Command::PutRole { expected: Revision(13), role: Box::new(role()) },
         Command::DeleteRole { role: role().id },
-        followed_roles(),
+        replicate_roles(),
         Command::PutAuthMethod { expected: Revision(21), method: Box::new(method()) },
         Command::DeleteAuthMethod { name: name("m") },
         Command::PutBindingRule { expected: Revision(22), rule: Box::new(rule()) },
@@ -237,7 +240,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::DeleteJwtKey { key: KeyId([55; 20]) },
         Command::PutFederatedBundle { expected: Revision(56), bundle: Box::new(bundles()[0].clone()) },
         Command::DeleteFederatedBundle { trust_domain: "other.org".parse().unwrap() },
-        Command::NoteFlows(vec![seen()]),
+        Command::NoteFlows(vec![observation()]),
         Command::AnnounceRefreshHint {
             host: BundleHost::Server(NodeId(63)),
             refresh_hint: Some(Duration::from_secs(64)),
@@ -251,6 +254,7 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::CommitRestore { restore: Uuid::from_u128(80), chunks: 81, expected: Revision(82) },
         Command::SetRecoveryRecipients { recipients: ["age1x".into(), "age1y".into()].into() },
     ];
+
     readers
         .into_iter()
         .chain(others)
@@ -280,6 +284,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
         reported_at: Timestamp(6),
         created: Revision(7),
     };
+
     let others = [
         StateRecord::Clock(Arc::new(clock)),
         StateRecord::CompromisedServer(Arc::new(compromised)),
@@ -296,7 +301,11 @@ pub(crate) fn records() -> Vec<StateRecord> {
         StateRecord::JwtKey(Arc::new(jwt_key())),
         StateRecord::FederatedBundle(Arc::new(bundles()[1].clone())),
         StateRecord::BundleVersion(BundleVersion { content: Digest([57; 32]), sequence: 58 }),
-        StateRecord::Flow(Arc::new(Flow { observation: seen(), first_at: Timestamp(59), last_at: Timestamp(60) })),
+        StateRecord::Flow(Arc::new(Flow {
+            observation: observation(),
+            first_at: Timestamp(59),
+            last_at: Timestamp(60),
+        })),
         StateRecord::RemovedBy(NodeId(61), Revision(62)),
         StateRecord::BannedRootKey(KeyId([72; 20])),
         StateRecord::PartnerPolling(Arc::new(PartnerPolling {
@@ -312,6 +321,7 @@ pub(crate) fn records() -> Vec<StateRecord> {
             rotation_period: Some(Duration::from_secs(20)),
         })),
     ];
+
     readers
         .into_iter()
         .chain(others)

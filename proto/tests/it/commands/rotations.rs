@@ -1,4 +1,4 @@
-//! Values of rotations.
+//! The commands and records of rotations.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,26 +30,26 @@ const CAUSES: [RotationCause; 8] = [
     RotationCause::FollowsProvider,
 ];
 
-pub(crate) fn request(cause: RotationCause, wanted: RootSource) -> RotationRequest {
+pub(crate) fn request(cause: RotationCause, source: RootSource) -> RotationRequest {
     RotationRequest {
         cause,
         expected_active: KeyId([206; 20]),
-        source: wanted,
+        source,
         is_cross_signed: true,
         pauses_before_activation: false,
         ack_timeout: Duration::from_secs(207),
     }
 }
 
-fn start(cause: RotationCause, wanted: RootSource) -> Command {
-    Command::StartRotation(Box::new(request(cause, wanted)))
+fn start(cause: RotationCause, source: RootSource) -> Command {
+    Command::StartRotation(Box::new(request(cause, source)))
 }
 
-pub(crate) fn made() -> RootSource {
+pub(crate) fn generated_root() -> RootSource {
     RootSource::Generated { provider: "builtin".into(), key_kind: KeyKind::Ed25519 }
 }
 
-fn standing() -> RotationProgress {
+fn progress() -> RotationProgress {
     let root = RootProgress {
         root: KeyId([208; 20]),
         is_acknowledged: true,
@@ -66,15 +66,19 @@ fn tainted() -> TaintedRoot {
 }
 
 pub(crate) fn commands() -> Vec<Command> {
-    let (rotation, expected, root) = (Revision(217), Revision(218), KeyId([219; 20]));
-    let (not_before, not_after) = (Timestamp(220), Timestamp(221));
-    let bridge = CrossCert { certificate: der("bridge"), signed_by: KeyId([222; 20]), not_before, not_after };
+    let rotation = Revision(217);
+    let expected = Revision(218);
+    let root = KeyId([219; 20]);
+    let not_before = Timestamp(220);
+    let not_after = Timestamp(221);
+    let cross_cert = CrossCert { certificate: der("bridge"), signed_by: KeyId([222; 20]), not_before, not_after };
     let reason = || "stolen".to_owned();
-    let mut commands: Vec<Command> = CAUSES.map(|cause| start(cause, made())).into();
+
+    let mut commands: Vec<Command> = CAUSES.map(|cause| start(cause, generated_root())).into();
     commands.push(start(RotationCause::Operator, RootSource::Supplied(Box::new(new_root()))));
     commands.extend([
         Command::PublishRotationRoot { rotation, expected, root: Box::new(new_root()) },
-        Command::CrossSignRoot { root, expected, cross_cert: Box::new(bridge) },
+        Command::CrossSignRoot { root, expected, cross_cert: Box::new(cross_cert) },
         Command::RollBack { rotation },
         Command::FinishRotation { rotation, expected },
         Command::PruneRoot { root, expected },
@@ -85,17 +89,22 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::AnnounceProgress {
             datacenter: name("dc2"),
             cluster: Uuid::from_u128(225),
-            progress: Box::new(standing()),
+            progress: Box::new(progress()),
         },
     ]);
+
     let controls = [RotationControl::Pause, RotationControl::Resume, RotationControl::Force];
     commands.extend(controls.map(|control| Command::ControlRotation { rotation, control }));
+
     let trust_domain = "example.org".parse().unwrap();
     let ca = CaTable { trust_domain, config: config(), roots: vec![super::root()], activation: 226 };
     let change = Change::CaAndSwitches(Box::new(ca), EmergencyControls { is_halted: true, tainted: vec![tainted()] });
-    let (primary, table, at) = (Uuid::from_u128(227), Table::Ca, Cursor::default());
-    let followed = ReplicationUpdate { primary, table, from: at, to: at, change, is_all: true };
-    commands.push(Command::ReplicateFromPrimary(Box::new(followed)));
+    let primary = Uuid::from_u128(227);
+    let table = Table::Ca;
+    let cursor = Cursor::default();
+    let update = ReplicationUpdate { primary, table, from: cursor, to: cursor, change, is_all: true };
+    commands.push(Command::ReplicateFromPrimary(Box::new(update)));
+
     commands
 }
 
@@ -117,15 +126,16 @@ fn rotation() -> Rotation {
 }
 
 pub(crate) fn records() -> Vec<StateRecord> {
-    let ends = [RotationEnd::Finished, RotationEnd::Abandoned, RotationEnd::RolledBack];
-    let last = ends.map(|end| LastRotation { rotation: rotation(), end, ended_at: Timestamp(235) });
-    let heard = ReportedProgress { progress: standing(), received_at: Timestamp(236) };
+    let outcomes = [RotationEnd::Finished, RotationEnd::Abandoned, RotationEnd::RolledBack];
+    let last = outcomes.map(|end| LastRotation { rotation: rotation(), end, ended_at: Timestamp(235) });
+    let reported = ReportedProgress { progress: progress(), received_at: Timestamp(236) };
+
     let mut records = vec![StateRecord::Rotation(Arc::new(rotation()))];
     records.extend(last.map(|last| StateRecord::LastRotation(Arc::new(last))));
     records.extend([
         StateRecord::Fence(Fence { root: KeyId([237; 20]), activation: 238, last_not_after: Timestamp(239) }),
         StateRecord::TaintedRoot(tainted()),
-        StateRecord::RotationProgress(name("dc2"), Arc::new(heard)),
+        StateRecord::RotationProgress(name("dc2"), Arc::new(reported)),
         StateRecord::PendingActivation(PendingActivation { activation: 240, root: KeyId([241; 20]) }),
         StateRecord::PrimaryHalted(true),
         StateRecord::RotationPeriod(Duration::from_secs(242)),

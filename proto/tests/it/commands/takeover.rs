@@ -29,6 +29,7 @@ const POSITION: ReplicaPosition = ReplicaPosition { ca: Revision(1), tokens: Rev
 pub(crate) fn commands() -> Vec<Command> {
     let table = CaTable { trust_domain: "td".parse().unwrap(), config: config(), roots: vec![root()], activation: 3 };
     let with_settings = ca_with_settings(table.clone());
+
     let page = Page { after: Some(Uuid::from_u128(4)), upto: None };
     let tokens = vec![(AccessorId(Uuid::from_u128(5)), Digest([6; 32]))];
     let parts = [
@@ -40,6 +41,7 @@ pub(crate) fn commands() -> Vec<Command> {
         HandbackPart::Done(Box::new(facts()), servers()),
     ];
     let parts = parts.map(|part| Command::MergeHandback { datacenter: name("dc2"), cluster: Uuid::from_u128(9), part });
+
     let others = [
         Command::SetSuccessionKey(Some(Box::new(new_root()))),
         Command::Promote { root_key: Some((KeyId([10; 20]), sealed())) },
@@ -63,8 +65,9 @@ pub(crate) fn commands() -> Vec<Command> {
             change: Change::DatacentersAndLimits(Vec::new(), [name("dc2")].into()),
             is_all: true,
         })),
-        Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::made()))),
+        Command::StartRotation(Box::new(rotations::request(RotationCause::LostKey, rotations::generated_root()))),
     ];
+
     parts.into_iter().chain(others).chain([with_settings]).chain(switchover_steps().map(Command::from)).collect()
 }
 

@@ -32,18 +32,22 @@ fn issuer() -> IssuerSummary {
 }
 
 fn signature() -> CrossSignature {
-    let (signed_by, signer_key, not_after) = (KeyId([6; 20]), KeyId([7; 20]), Timestamp(8));
+    let signed_by = KeyId([6; 20]);
+    let signer_key = KeyId([7; 20]);
+    let not_after = Timestamp(8);
     CrossSignature { root: ROOT, signed_by, signer_key, not_after, is_revoked: true, issuers: vec![issuer()] }
 }
 
 fn login() -> Login {
-    let (role, policy) = (RoleId(Uuid::from_u128(9)), PolicyId(Uuid::from_u128(10)));
+    let role = RoleId(Uuid::from_u128(9));
+    let policy = PolicyId(Uuid::from_u128(10));
     let grants = [
         LoginGrant::Service(name("web")),
         LoginGrant::Node(name("n")),
         LoginGrant::Role(role),
         LoginGrant::Policy(policy),
     ];
+
     Login { attributes: "{}".into(), grants: grants.into(), evaluated: Revision(11) }
 }
 
@@ -93,9 +97,13 @@ pub(crate) fn commands() -> Vec<Command> {
         Command::ConfirmMesh(MeshConfirmation::Linkerd(Some([ROOT].into()))),
         Command::ConfirmMesh(MeshConfirmation::Istio),
     ];
-    let (secret, expires_at, created) = (Digest([53; 32]), Timestamp(54), Revision(55));
+
+    let secret = Digest([53; 32]);
+    let expires_at = Timestamp(54);
+    let created = Revision(55);
     let token = AgentToken { secret, node: name("agent"), expires_at, consumed: None, created };
     let for_node = Command::CreateAgentTokenForNode(token, proven_node());
+
     all.into_iter()
         .chain(super::crls::commands())
         .chain(super::parties::commands())
@@ -131,7 +139,7 @@ pub(crate) fn tombstones() -> Vec<Tombstone> {
         Withdrawn::Token { accessor: ACCESSOR, secret: Digest([26; 32]), created_at: Timestamp(27) },
         Withdrawn::JwtKey(KeyId([28; 20])),
         Withdrawn::Partner {
-            trust_domain: "partner.example".parse().expect("it is valid"),
+            trust_domain: "partner.example".parse().expect("invalid trust domain"),
             received_at: Timestamp(29),
         },
         Withdrawn::RootKey(KeyId([30; 20])),
@@ -185,9 +193,10 @@ pub(crate) fn records() -> Vec<StateRecord> {
         mesh_trust(LinkerdAnchors::Overridden),
         StateRecord::ProxyReport(name("dc2"), proxies().into()),
     ];
+
     let warnings = warnings.into_iter().map(|warning| StateRecord::RootWarning(ROOT, warning));
     warnings
-        .chain(decisions.map(|it| StateRecord::RemovedDatacenter(removed(it).into())))
+        .chain(decisions.map(|decision| StateRecord::RemovedDatacenter(removed(decision).into())))
         .chain(others)
         .chain(super::crls::records())
         .chain(super::parties::records())
