@@ -24,13 +24,13 @@ fn entry(index: u64) -> Entry {
     Entry { log_id: log_id(index), payload: EntryPayload::Normal(Commands(vec![7; 3000].into())) }
 }
 
-fn ports(place: &Path, engine: OpenEngine) -> LogPorts {
+fn ports(directory: &Path, engine: OpenEngine) -> LogPorts {
     let fatal: FatalHook = Arc::new(|reason| panic!("{reason}"));
-    LogPorts { engine, files: Arc::new(Directory::open(place).unwrap()), workers: Arc::new(NamedThreads), fatal }
+    LogPorts { engine, files: Arc::new(Directory::open(directory).unwrap()), workers: Arc::new(NamedThreads), fatal }
 }
 
-fn on_sled(place: &Path) -> OpenEngine {
-    let path = place.join("log");
+fn on_sled(directory: &Path) -> OpenEngine {
+    let path = directory.join("log");
     Box::new(move || Ok(Box::new(SledEngine::open(&path)?)))
 }
 
@@ -39,8 +39,8 @@ fn on_memory(disk: &MemoryDisk) -> OpenEngine {
     Box::new(move || Ok(engine))
 }
 
-async fn on_disk(place: &Path, disk: &MemoryDisk, owner: LogOwner) -> Result<LogStore, LogError> {
-    LogStore::open(owner, ports(place, on_memory(disk))).await
+async fn on_disk(directory: &Path, disk: &MemoryDisk, owner: LogOwner) -> Result<LogStore, LogError> {
+    LogStore::open(owner, ports(directory, on_memory(disk))).await
 }
 
 async fn indexes(log: &mut LogStore) -> Vec<u64> {
@@ -50,22 +50,26 @@ async fn indexes(log: &mut LogStore) -> Vec<u64> {
 struct Builder {
     on_sled: bool,
     /// The suite drops its guards before it is done with the stores.
-    places: Mutex<Vec<tempfile::TempDir>>,
+    directories: Mutex<Vec<tempfile::TempDir>>,
 }
 
 fn builder(on_sled: bool) -> Builder {
-    Builder { on_sled, places: Mutex::default() }
+    Builder { on_sled, directories: Mutex::default() }
 }
 
 impl openraft::testing::log::StoreBuilder<TypeConfig, LogStore, StateMachine> for Builder {
     async fn build(&self) -> Result<((), LogStore, StateMachine), openraft::StorageError<TypeConfig>> {
-        let place = tempfile::tempdir().unwrap();
-        let engine = if self.on_sled { on_sled(place.path()) } else { on_memory(&MemoryDisk::default()) };
-        let ports = ports(place.path(), engine);
-        let (files, workers, fatal) = (ports.files.clone(), ports.workers.clone(), ports.fatal.clone());
+        let directory = tempfile::tempdir().unwrap();
+        let engine = if self.on_sled { on_sled(directory.path()) } else { on_memory(&MemoryDisk::default()) };
+        let ports = ports(directory.path(), engine);
+        let files = ports.files.clone();
+        let workers = ports.workers.clone();
+        let fatal = ports.fatal.clone();
+
         let log = LogStore::open(OWNER, ports).await.unwrap();
         let (snapshots, loaded) = crate::snapshot::Snapshots::open(files, workers).await.unwrap();
-        self.places.lock().unwrap().push(place);
+        self.directories.lock().unwrap().push(directory);
+
         let supports = carrack_authority::id::FeatureLevel::SUPPORTED;
         let digests = Arc::new(crate::state_digests::StateDigests::new(OWNER.node, std::time::Duration::from_secs(60)));
         Ok(((), log, StateMachine::new(loaded, supports, snapshots, digests, None, fatal)))
@@ -80,19 +84,20 @@ fn run_storage_suite(on_sled: bool) {
 }
 
 #[test]
-fn openraft_s_storage_suite_passes_on_sled() {
+fn openraft_storage_suite_passes_on_sled() {
     run_storage_suite(true);
 }
 
 #[test]
-fn openraft_s_storage_suite_passes_in_memory() {
+fn openraft_storage_suite_passes_in_memory() {
     run_storage_suite(false);
 }
 
 #[tokio::test]
-async fn a_stopped_store_opens_with_everything_in_it() {
-    let place = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(OWNER, ports(place.path(), on_sled(place.path()))).await.unwrap();
+async fn reopened_store_has_its_entries_vote_and_commit_index() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = LogStore::open(OWNER, ports(directory.path(), on_sled(directory.path()))).await.unwrap();
+
     let vote = Vote { leader_id: LeaderId { term: 4, node_id: 2 }, committed: false };
     log.save_vote(&vote).await.unwrap();
     log.blocking_append((0..=400).map(entry)).await.unwrap();
@@ -100,7 +105,8 @@ async fn a_stopped_store_opens_with_everything_in_it() {
     log.save_committed(Some(log_id(380))).await.unwrap();
     log.purge(log_id(200)).await.unwrap();
     log.stop().await;
-    let mut log = LogStore::open(OWNER, ports(place.path(), on_sled(place.path()))).await.unwrap();
+
+    let mut log = LogStore::open(OWNER, ports(directory.path(), on_sled(directory.path()))).await.unwrap();
     assert_eq!(indexes(&mut log).await, (201..=390).collect::<Vec<_>>());
     assert_eq!(log.read_vote().await.unwrap(), Some(vote));
     assert_eq!(log.read_committed().await.unwrap(), Some(log_id(380)));
@@ -110,9 +116,11 @@ async fn a_stopped_store_opens_with_everything_in_it() {
 
 #[tokio::test]
 async fn appends_that_wait_together_share_one_sync() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     let before = disk.syncs();
+
     disk.syncs_allowed.forget_permits(usize::MAX);
     let mut waiting = Vec::new();
     for index in 1..=50 {
@@ -120,8 +128,10 @@ async fn appends_that_wait_together_share_one_sync() {
         log.append([entry(index)], IOFlushed::signal(sender)).await.unwrap();
         waiting.push(receiver);
     }
+
     assert_eq!(indexes(&mut log).await.len(), 50, "entries can be read before they are durable");
     assert!(futures::poll!(&mut waiting[0]).is_pending(), "nothing is acknowledged before its sync");
+
     disk.syncs_allowed.add_permits(1000);
     for receiver in waiting {
         receiver.await.unwrap().unwrap();
@@ -130,48 +140,58 @@ async fn appends_that_wait_together_share_one_sync() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_survives_a_crash_and_nothing_else_has_to() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+async fn acknowledged_entries_survive_a_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     log.blocking_append((0..=10).map(entry)).await.unwrap();
+
     disk.syncs_allowed.forget_permits(usize::MAX);
     let (sender, _receiver) = <TypeConfig as openraft::type_config::TypeConfigExt>::oneshot();
     log.append([entry(11)], IOFlushed::signal(sender)).await.unwrap();
+
     disk.crash();
     disk.syncs_allowed.add_permits(1000);
     drop(log);
     disk.crash();
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     assert!(indexes(&mut log).await.starts_with(&(0..=10).collect::<Vec<_>>()));
 }
 
 #[tokio::test]
 async fn a_failed_sync_is_fatal_and_never_tried_again() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let (told, mut reasons) = tokio::sync::mpsc::channel(4);
-    let fatal: FatalHook = Arc::new(move |reason| told.try_send(reason.to_owned()).unwrap());
-    let mut log = LogStore::open(OWNER, LogPorts { fatal, ..ports(place.path(), on_memory(&disk)) }).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let (reason_sender, mut reasons) = tokio::sync::mpsc::channel(4);
+    let fatal: FatalHook = Arc::new(move |reason| reason_sender.try_send(reason.to_owned()).unwrap());
+    let mut log = LogStore::open(OWNER, LogPorts { fatal, ..ports(directory.path(), on_memory(&disk)) }).await.unwrap();
     let before = disk.syncs();
+
     disk.fail();
     assert!(log.blocking_append([entry(1)]).await.is_err());
     assert!(reasons.recv().await.unwrap().contains("no space"));
+
     assert!(log.save_vote(&Vote::new(1, 1)).await.is_err());
     assert!(reasons.recv().await.is_none());
     assert_eq!(disk.syncs(), before);
 }
 
 #[tokio::test]
-async fn a_store_whose_end_is_lost_refuses_to_start_and_says_what_to_do() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+async fn store_with_a_lost_tail_fails_to_open_with_rejoin_instructions() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     log.blocking_append((0..=10).map(entry)).await.unwrap();
     log.stop().await;
+
     disk.cut(10);
-    let error = on_disk(place.path(), &disk, OWNER).await.err().unwrap();
+    let error = on_disk(directory.path(), &disk, OWNER).await.err().unwrap();
     assert!(
         matches!(error, LogError::HighWater(HighWaterError::LogTruncated { expected: 10, found: 9, .. })),
         "{error}"
     );
+
     let text = error.to_string();
     for advice in ["members remove 1", "token join", "empty the data directory", "server --join"] {
         assert!(text.contains(advice), "{text}");
@@ -179,27 +199,32 @@ async fn a_store_whose_end_is_lost_refuses_to_start_and_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_truncated_store_starts() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+async fn store_reopens_after_a_truncation_and_a_crash() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     log.blocking_append((0..=10).map(entry)).await.unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
+
     log.truncate_after(Some(log_id(4))).await.unwrap();
     disk.crash();
     drop(log);
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     assert_eq!(indexes(&mut log).await, [0, 1, 2, 3, 4]);
 }
 
 #[tokio::test]
 async fn a_vote_is_durable_when_it_is_saved_and_carries_the_last_index() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     log.blocking_append((0..=3).map(entry)).await.unwrap();
     let vote = Vote { leader_id: LeaderId { term: 9, node_id: 3 }, committed: true };
     log.save_vote(&vote).await.unwrap();
+
     disk.cut(3);
-    let error = on_disk(place.path(), &disk, OWNER).await.err().unwrap();
+    let error = on_disk(directory.path(), &disk, OWNER).await.err().unwrap();
     assert!(
         matches!(error, LogError::HighWater(HighWaterError::LogTruncated { expected: 3, found: 2, .. })),
         "{error}"
@@ -208,32 +233,40 @@ async fn a_vote_is_durable_when_it_is_saved_and_carries_the_last_index() {
 
 #[tokio::test(start_paused = true)]
 async fn the_high_water_file_is_at_most_a_second_old() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
+
     log.blocking_append([entry(0)]).await.unwrap();
     tokio::time::advance(Duration::from_secs(1)).await;
     log.blocking_append([entry(1)]).await.unwrap();
     log.save_vote(&Vote::new(1, 1)).await.unwrap();
+
     disk.cut(1);
-    assert!(on_disk(place.path(), &disk, OWNER).await.is_err());
+    assert!(on_disk(directory.path(), &disk, OWNER).await.is_err());
 }
 
 #[tokio::test]
-async fn another_store_another_server_or_a_missing_half_is_refused() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    let mut log = on_disk(place.path(), &disk, OWNER).await.unwrap();
+async fn open_rejects_a_wrong_store_id_a_wrong_node_id_and_missing_files() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    let mut log = on_disk(directory.path(), &disk, OWNER).await.unwrap();
     log.blocking_append([entry(0)]).await.unwrap();
     log.stop().await;
-    let refused = async |place: &Path, disk: &MemoryDisk, owner: LogOwner| match on_disk(place, disk, owner).await {
-        Err(LogError::HighWater(error)) => error,
-        Err(other) => panic!("{other}"),
-        Ok(_) => panic!("it opened"),
-    };
+
+    let refused =
+        async |directory: &Path, disk: &MemoryDisk, owner: LogOwner| match on_disk(directory, disk, owner).await {
+            Err(LogError::HighWater(error)) => error,
+            Err(other) => panic!("{other}"),
+            Ok(_) => panic!("the store opened unexpectedly"),
+        };
+
     let other_store = LogOwner { store: StoreId([6; 16]), ..OWNER };
     let other_node = LogOwner { node: NodeId(2), ..OWNER };
-    assert!(matches!(refused(place.path(), &disk, other_store).await, HighWaterError::StoreMismatch { .. }));
-    assert!(matches!(refused(place.path(), &disk, other_node).await, HighWaterError::NodeMismatch { .. }));
-    assert!(matches!(refused(place.path(), &MemoryDisk::default(), OWNER).await, HighWaterError::LogLost { .. }));
+    assert!(matches!(refused(directory.path(), &disk, other_store).await, HighWaterError::StoreMismatch { .. }));
+    assert!(matches!(refused(directory.path(), &disk, other_node).await, HighWaterError::NodeMismatch { .. }));
+    assert!(matches!(refused(directory.path(), &MemoryDisk::default(), OWNER).await, HighWaterError::LogLost { .. }));
+
     let empty = tempfile::tempdir().unwrap();
     assert!(matches!(refused(empty.path(), &disk, OWNER).await, HighWaterError::FileLost { .. }));
     let known = LogOwner { may_create: false, ..OWNER };
@@ -241,39 +274,43 @@ async fn another_store_another_server_or_a_missing_half_is_refused() {
 }
 
 #[tokio::test]
-async fn a_damaged_high_water_file_is_a_named_error() {
-    let (place, disk) = (tempfile::tempdir().unwrap(), MemoryDisk::default());
-    on_disk(place.path(), &disk, OWNER).await.unwrap().stop().await;
-    let path = place.path().join("high-water");
+async fn corrupt_high_water_file_is_reported_as_damaged() {
+    let directory = tempfile::tempdir().unwrap();
+    let disk = MemoryDisk::default();
+    on_disk(directory.path(), &disk, OWNER).await.unwrap().stop().await;
+    let path = directory.path().join("high-water");
     let good = std::fs::read(&path).unwrap();
-    for at in 0..good.len() {
+
+    for offset in 0..good.len() {
         let mut bad = good.clone();
-        bad[at] ^= 4;
+        bad[offset] ^= 4;
         std::fs::write(&path, &bad).unwrap();
-        let error = on_disk(place.path(), &disk, OWNER).await.err().unwrap();
+        let error = on_disk(directory.path(), &disk, OWNER).await.err().unwrap();
         assert!(matches!(error, LogError::HighWater(HighWaterError::Damaged { .. })), "{error}");
     }
 }
 
 #[tokio::test]
-async fn a_damaged_or_cut_database_file_is_never_silent() {
-    let place = tempfile::tempdir().unwrap();
-    let mut log = LogStore::open(OWNER, ports(place.path(), on_sled(place.path()))).await.unwrap();
+async fn corrupt_or_truncated_database_never_loses_entries_silently() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut log = LogStore::open(OWNER, ports(directory.path(), on_sled(directory.path()))).await.unwrap();
     log.blocking_append((0..=200).map(entry)).await.unwrap();
     log.stop().await;
-    let path = place.path().join("log").join("db");
+
+    let path = directory.path().join("log").join("db");
     let good = std::fs::read(&path).unwrap();
     let used = good.iter().rposition(|byte| *byte != 0).unwrap();
+
     for step in 1..12 {
-        let at = used * step / 12;
+        let offset = used * step / 12;
         let mut flipped = good.clone();
-        flipped[at..at + 64].fill(0x5a);
-        for bad in [&good[..at], &flipped] {
+        flipped[offset..offset + 64].fill(0x5a);
+        for bad in [&good[..offset], &flipped] {
             std::fs::write(&path, bad).unwrap();
-            let opened = LogStore::open(OWNER, ports(place.path(), on_sled(place.path()))).await;
+            let opened = LogStore::open(OWNER, ports(directory.path(), on_sled(directory.path()))).await;
             if let Ok(mut log) = opened {
-                // What was damaged may have been garbage of the database; then everything must be there.
-                assert_eq!(indexes(&mut log).await, (0..=200).collect::<Vec<_>>(), "damage at {at}");
+                // The damage may have hit unused space. In that case, every entry must be present.
+                assert_eq!(indexes(&mut log).await, (0..=200).collect::<Vec<_>>(), "damage at {offset}");
                 log.stop().await;
             }
         }

@@ -1,4 +1,4 @@
-//! Batches and what becomes of them.
+//! Batching, expiry and retries of proposals.
 
 use carrack_authority::{
     command::{Entry, Proposal},
@@ -17,7 +17,7 @@ use crate::network::ForwardResult;
 
 type Outcomes = Vec<oneshot::Receiver<Result<ProposalResult, ProposeError>>>;
 
-fn safe() -> Command {
+fn safe_to_repeat() -> Command {
     let addresses = Addresses { raft: "a:1".to_owned(), grpc: "a:2".to_owned(), wan: None };
     Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel(1) }
 }
@@ -33,6 +33,7 @@ fn pending(
     let (reply, outcome) = oneshot::channel();
     let deadline = Instant::now() + Duration::from_secs(5);
     let proposer = NodeId(2);
+
     (
         PendingProposal {
             command,
@@ -48,15 +49,15 @@ fn pending(
     )
 }
 
-fn flight(commands: Vec<Command>) -> (InFlightBatch, Outcomes, mpsc::Receiver<BatchCompletion>) {
-    let (ended, ends) = mpsc::channel(1);
+fn in_flight_batch(commands: Vec<Command>) -> (InFlightBatch, Outcomes, mpsc::Receiver<BatchCompletion>) {
+    let (sender, completions) = mpsc::channel(1);
     let (pending, outcomes) = commands.into_iter().map(|command| pending(command, 1)).unzip();
-    (InFlightBatch::new(BatchRoute::Forward, pending, ended), outcomes, ends)
+    (InFlightBatch::new(BatchRoute::Forward, pending, sender), outcomes, completions)
 }
 
-fn again(ends: &mut mpsc::Receiver<BatchCompletion>) -> Vec<(Command, bool)> {
-    let ended = ends.try_recv().unwrap();
-    ended.again.into_iter().map(|pending| (pending.command, pending.is_maybe_proposed)).collect()
+fn retried(completions: &mut mpsc::Receiver<BatchCompletion>) -> Vec<(Command, bool)> {
+    let completion = completions.try_recv().unwrap();
+    completion.again.into_iter().map(|pending| (pending.command, pending.is_maybe_proposed)).collect()
 }
 
 #[tokio::test]
@@ -64,21 +65,24 @@ async fn a_batch_is_bounded_in_number_and_bytes_and_never_empty() {
     let mut waiting = ProposalQueue::default();
     let sizes = [ENTRY_BYTES_MAX + 1, ENTRY_BYTES_MAX, 1].into_iter().chain([0; ENTRY_PROPOSALS_MAX + 1]);
     waiting.extend(sizes.map(|bytes| pending(unsafe_to_repeat(), bytes).0));
+
     let batches: Vec<usize> =
         std::iter::from_fn(|| Some(waiting.take_batch().len()).filter(|count| *count > 0)).collect();
     assert_eq!(batches, [1, 1, ENTRY_PROPOSALS_MAX, 2]);
 }
 
 #[tokio::test]
-async fn a_command_whose_deadline_passes_is_told_whether_it_may_have_happened() {
+async fn expired_proposal_reports_whether_it_may_have_been_proposed() {
     let mut waiting = ProposalQueue::default();
-    let (never, never_outcome) = pending(safe(), 1);
-    let (mut maybe, maybe_outcome) = pending(safe(), 1);
+    let (never, never_outcome) = pending(safe_to_repeat(), 1);
+    let (mut maybe, maybe_outcome) = pending(safe_to_repeat(), 1);
     maybe.is_maybe_proposed = true;
     let deadline = maybe.deadline;
     waiting.extend([never, maybe].into_iter());
+
     waiting.expire(deadline - Duration::from_secs(1));
     assert_eq!(waiting.len(), 2);
+
     waiting.expire(deadline);
     assert_eq!(never_outcome.await.unwrap(), Err(ProposeError::NoLeader));
     assert_eq!(maybe_outcome.await.unwrap(), Err(ProposeError::OutcomeUnknown));
@@ -86,44 +90,50 @@ async fn a_command_whose_deadline_passes_is_told_whether_it_may_have_happened() 
 }
 
 #[tokio::test]
-async fn after_a_lost_leader_only_what_may_be_repeated_is() {
-    let (lost, mut outcomes, mut ends) = flight(vec![safe(), unsafe_to_repeat()]);
+async fn only_repeatable_commands_are_retried_after_losing_the_leader() {
+    let (lost, mut outcomes, mut completions) = in_flight_batch(vec![safe_to_repeat(), unsafe_to_repeat()]);
+
     drop(lost);
-    assert_eq!(again(&mut ends), [(safe(), true)]);
+    assert_eq!(retried(&mut completions), [(safe_to_repeat(), true)]);
     assert_eq!(outcomes.pop().unwrap().await.unwrap(), Err(ProposeError::OutcomeUnknown));
 }
 
 #[tokio::test]
-async fn what_was_turned_away_is_proposed_again_whatever_it_is() {
-    let (turned_away, _outcomes, mut ends) = flight(vec![safe(), unsafe_to_repeat()]);
-    turned_away.retry_all();
-    assert_eq!(again(&mut ends), [(safe(), false), (unsafe_to_repeat(), false)]);
+async fn batch_that_was_never_proposed_is_retried_in_full() {
+    let (batch, _outcomes, mut completions) = in_flight_batch(vec![safe_to_repeat(), unsafe_to_repeat()]);
+
+    batch.retry_all();
+    assert_eq!(retried(&mut completions), [(safe_to_repeat(), false), (unsafe_to_repeat(), false)]);
 }
 
 #[tokio::test]
-async fn each_command_gets_its_own_answer_and_a_missing_one_is_unknown() {
+async fn each_forwarded_command_gets_its_own_result_and_a_missing_result_is_unknown() {
     let commands = vec![unsafe_to_repeat(), unsafe_to_repeat(), unsafe_to_repeat(), unsafe_to_repeat()];
-    let (answered, outcomes, mut ends) = flight(commands);
-    answered.complete_forwarded(vec![
+    let (batch, outcomes, mut completions) = in_flight_batch(commands);
+
+    batch.complete_forwarded(vec![
         ForwardResult::Applied(7, Outcome::Done),
         ForwardResult::NotProposed,
         ForwardResult::Unknown,
     ]);
-    assert_eq!(again(&mut ends), [(unsafe_to_repeat(), false)]);
+
+    assert_eq!(retried(&mut completions), [(unsafe_to_repeat(), false)]);
     let results = futures::future::join_all(outcomes).await;
     assert_eq!(results[0], Ok(Ok(ProposalResult { index: 7, outcome: Outcome::Done })));
-    assert!(results[1].is_err(), "it was not answered, the test dropped it");
+    assert!(results[1].is_err(), "the test dropped the retried proposal without a reply");
     assert_eq!(results[2], Ok(Err(ProposeError::OutcomeUnknown)));
     assert_eq!(results[3], Ok(Err(ProposeError::OutcomeUnknown)));
 }
 
 #[tokio::test]
-async fn a_borrowed_entry_is_written_as_an_owned_one() {
-    let all = [pending(safe(), 1).0, pending(unsafe_to_repeat(), 1).0];
+async fn entry_encoded_from_borrowed_proposals_decodes_as_an_owned_entry() {
+    let all = [pending(safe_to_repeat(), 1).0, pending(unsafe_to_repeat(), 1).0];
     let bytes = encode_entry(Timestamp(5), &all, FeatureLevel(1)).unwrap();
     let read: Entry = stored::decode(stored::Kind::Commands, &bytes).unwrap();
+
     let proposal = |command| Proposal { proposer: NodeId(2), command };
-    let expected = Entry { stamp: Timestamp(5), proposals: vec![proposal(safe()), proposal(unsafe_to_repeat())] };
+    let expected =
+        Entry { stamp: Timestamp(5), proposals: vec![proposal(safe_to_repeat()), proposal(unsafe_to_repeat())] };
     assert_eq!(read, expected);
 }
 
@@ -131,14 +141,17 @@ async fn a_borrowed_entry_is_written_as_an_owned_one() {
 async fn a_full_queue_and_a_large_command_are_refused_at_once() {
     let (proposer, mut queue) = Proposer::new();
     let deadline = Instant::now() + Duration::from_secs(5);
+
     let waiting: Vec<_> = (0..=QUEUE_MAX)
         .map(|_| Box::pin(proposer.propose(unsafe_to_repeat(), None, NodeId(1), false, deadline)))
         .collect();
     let first = futures::future::select_all(waiting).await;
     assert_eq!((first.0, first.1), (Err(ProposeError::Overloaded), QUEUE_MAX));
+
     queue.close();
     let stopped = proposer.propose(unsafe_to_repeat(), None, NodeId(1), false, deadline).await;
     assert_eq!(stopped, Err(ProposeError::Stopped));
+
     let mut addresses = Addresses { raft: String::new(), grpc: String::new(), wan: None };
     addresses.raft = "a".repeat(COMMAND_BYTES_MAX);
     let large = Command::AnnounceServer { node: NodeId(1), addresses, supports: FeatureLevel(1) };

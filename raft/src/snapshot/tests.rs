@@ -1,4 +1,4 @@
-//! Snapshot files: whole or an error, and received ones that take effect when they are kept.
+//! Snapshot files load completely or fail, and a received snapshot takes effect only when it is committed.
 
 mod largest_records;
 
@@ -28,22 +28,22 @@ pub(super) fn records(state: &State) -> Vec<carrack_authority::state::StateRecor
     state.to_records().collect()
 }
 
-pub(super) async fn open(place: &Path) -> Result<(Snapshots, Option<(SnapshotMeta, State)>), SnapshotError> {
-    Snapshots::open(Arc::new(Directory::open(place).unwrap()), Arc::new(NamedThreads)).await
+pub(super) async fn open(directory: &Path) -> Result<(Snapshots, Option<(SnapshotMeta, State)>), SnapshotError> {
+    Snapshots::open(Arc::new(Directory::open(directory).unwrap()), Arc::new(NamedThreads)).await
 }
 
-async fn built(place: &Path, index: u64) -> Snapshots {
-    built_of(place, meta(index), state(index)).await
+async fn build_at(directory: &Path, index: u64) -> Snapshots {
+    build_snapshot(directory, meta(index), state(index)).await
 }
 
-pub(super) async fn built_of(place: &Path, meta: SnapshotMeta, state: State) -> Snapshots {
-    let (snapshots, _) = open(place).await.unwrap();
+pub(super) async fn build_snapshot(directory: &Path, meta: SnapshotMeta, state: State) -> Snapshots {
+    let (snapshots, _) = open(directory).await.unwrap();
     snapshots.builder(meta, state).build_snapshot().await.unwrap();
     snapshots
 }
 
-pub(super) fn file_of(place: &Path, index: u64) -> std::path::PathBuf {
-    place.join(snapshot_file_name(&meta(index)))
+pub(super) fn snapshot_path(directory: &Path, index: u64) -> std::path::PathBuf {
+    directory.join(snapshot_file_name(&meta(index)))
 }
 
 pub(super) async fn send(
@@ -52,62 +52,70 @@ pub(super) async fn send(
     announced: SnapshotMeta,
 ) -> Result<ReceivedSnapshot, SnapshotError> {
     let Some(Snapshot { snapshot: SnapshotData::Stored(stored), .. }) = from.current() else { panic!("no file") };
-    let mut pieces = from.stream_chunks(stored).unwrap();
+    let mut chunks = from.stream_chunks(stored).unwrap();
     let (sender, received) = to.receive(announced).unwrap();
-    while let Some(piece) = pieces.recv().await {
-        sender.send(piece.unwrap()).await.unwrap();
+
+    while let Some(chunk) = chunks.recv().await {
+        sender.send(chunk.unwrap()).await.unwrap();
     }
     drop(sender);
+
     received.await.unwrap()
 }
 
 #[tokio::test]
-async fn a_snapshot_is_found_again_whole() {
-    let place = tempfile::tempdir().unwrap();
-    built(place.path(), 7).await;
-    let (snapshots, loaded) = open(place.path()).await.unwrap();
+async fn snapshot_is_loaded_intact_after_reopening() {
+    let directory = tempfile::tempdir().unwrap();
+    build_at(directory.path(), 7).await;
+
+    let (snapshots, loaded) = open(directory.path()).await.unwrap();
     let (found, loaded) = loaded.unwrap();
     assert_eq!((found, records(&loaded)), (meta(7), records(&state(7))));
     assert_eq!(snapshots.current().unwrap().meta, meta(7));
 }
 
 #[tokio::test]
-async fn only_the_last_two_stay() {
-    let place = tempfile::tempdir().unwrap();
+async fn only_the_two_newest_snapshots_are_retained() {
+    let directory = tempfile::tempdir().unwrap();
     for index in [5, 90, 1000] {
-        built(place.path(), index).await;
+        build_at(directory.path(), index).await;
     }
-    let left: Vec<bool> = [5, 90, 1000].map(|index| file_of(place.path(), index).exists()).into();
-    assert_eq!(left, [false, true, true]);
+
+    let exists: Vec<bool> = [5, 90, 1000].map(|index| snapshot_path(directory.path(), index).exists()).into();
+    assert_eq!(exists, [false, true, true]);
 }
 
 #[tokio::test]
-async fn every_cut_and_every_flipped_byte_is_a_named_error() {
-    let place = tempfile::tempdir().unwrap();
-    built(place.path(), 7).await;
-    let path = file_of(place.path(), 7);
+async fn truncation_or_corruption_at_any_offset_fails_to_load() {
+    let directory = tempfile::tempdir().unwrap();
+    build_at(directory.path(), 7).await;
+    let path = snapshot_path(directory.path(), 7);
     let good = std::fs::read(&path).unwrap();
-    let files = Directory::open(place.path()).unwrap();
-    for at in 0..good.len() {
-        std::fs::write(&path, &good[..at]).unwrap();
-        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "cut at {at}");
+    let files = Directory::open(directory.path()).unwrap();
+
+    for offset in 0..good.len() {
+        std::fs::write(&path, &good[..offset]).unwrap();
+        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "cut at {offset}");
+
         let mut flipped = good.clone();
-        flipped[at] ^= 0x10;
+        flipped[offset] ^= 0x10;
         std::fs::write(&path, &flipped).unwrap();
-        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "flipped at {at}");
+        assert!(load(&files, &snapshot_file_name(&meta(7))).is_err(), "flipped at {offset}");
     }
-    assert!(matches!(open(place.path()).await, Err(SnapshotError::File { .. })));
+
+    assert!(matches!(open(directory.path()).await, Err(SnapshotError::File { .. })));
 }
 
 #[tokio::test]
-async fn an_envelope_left_out_or_doubled_is_an_error() {
-    let place = tempfile::tempdir().unwrap();
-    built(place.path(), 7).await;
-    let path = file_of(place.path(), 7);
+async fn missing_or_duplicated_envelope_fails_to_load() {
+    let directory = tempfile::tempdir().unwrap();
+    build_at(directory.path(), 7).await;
+    let path = snapshot_path(directory.path(), 7);
     let good = std::fs::read(&path).unwrap();
     let head = carrack_proto::stored::length(&good).unwrap();
     let records = carrack_proto::stored::length(&good[head..]).unwrap();
-    let files = Directory::open(place.path()).unwrap();
+    let files = Directory::open(directory.path()).unwrap();
+
     let without = [&good[..head], &good[head + records..]].concat();
     let doubled = [&good[..head + records], &good[head..]].concat();
     let trailing = [&good[..], &good[head..head + records]].concat();
@@ -115,6 +123,7 @@ async fn an_envelope_left_out_or_doubled_is_an_error() {
         std::fs::write(&path, bad).unwrap();
         load(&files, &snapshot_file_name(&meta(7))).unwrap_err()
     });
+
     assert!(
         matches!(errors, [SnapshotError::TrailerMismatch { .. }, SnapshotError::Records(_), SnapshotError::Trailing]),
         "{errors:?}"
@@ -122,22 +131,30 @@ async fn an_envelope_left_out_or_doubled_is_an_error() {
 }
 
 #[tokio::test]
-async fn a_received_snapshot_takes_effect_when_it_is_kept() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let sender = built(from.path(), 9).await;
+async fn received_snapshot_takes_effect_only_when_committed() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let sender = build_at(from.path(), 9).await;
     let (receiver, _) = open(to.path()).await.unwrap();
+
     let received = send(&sender, &receiver, meta(9)).await.unwrap();
-    assert!(!file_of(to.path(), 9).exists() && receiver.current().is_none());
-    let (_, kept) = receiver.commit_received(received).await.unwrap();
-    assert_eq!(records(&kept), records(&state(9)));
-    assert_eq!(std::fs::read(file_of(to.path(), 9)).unwrap(), std::fs::read(file_of(from.path(), 9)).unwrap());
+    assert!(!snapshot_path(to.path(), 9).exists() && receiver.current().is_none());
+
+    let (_, installed) = receiver.commit_received(received).await.unwrap();
+    assert_eq!(records(&installed), records(&state(9)));
+    assert_eq!(
+        std::fs::read(snapshot_path(to.path(), 9)).unwrap(),
+        std::fs::read(snapshot_path(from.path(), 9)).unwrap()
+    );
 }
 
 #[tokio::test]
-async fn another_snapshot_than_the_announced_one_leaves_nothing() {
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let sender = built(from.path(), 9).await;
+async fn snapshot_that_differs_from_its_announced_metadata_is_discarded() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let sender = build_at(from.path(), 9).await;
     let (receiver, _) = open(to.path()).await.unwrap();
+
     assert!(matches!(send(&sender, &receiver, meta(10)).await, Err(SnapshotError::MetadataMismatch)));
     assert_eq!(std::fs::read_dir(to.path()).unwrap().count(), 0);
 }

@@ -1,5 +1,5 @@
-//! The data directory of a released server opens whole: every record of its snapshot and every entry of its log leads
-//! to the state that the released server had.
+//! Opens data directories that released versions wrote. Loading the snapshot and replaying the log must reproduce the
+//! state that the released server had.
 
 use std::{path::Path, process::Command, sync::Arc};
 
@@ -17,7 +17,7 @@ use crate::{
 
 /// A server of commit 980312d with a few records of each kind, stopped cleanly: its snapshot ends at entry 99.
 const FORMAT_1: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-1.tar.gz");
-/// The only server of another datacenter, which followed it. It has no snapshot yet.
+/// The only server of that datacenter's secondary. It has no snapshot yet.
 const SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-1-secondary.tar.gz");
 
 /// A server of commit 1419eaf, stopped cleanly. Its snapshot ends at entry 99 and holds the namespace `team-a`; the log
@@ -30,30 +30,33 @@ const FORMAT_2: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/for
 const FORMAT_3: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-3.tar.gz");
 
 /// A primary of commit 65ee528a, stopped cleanly. Its snapshot covers entries up to 99, and has a revoked root. The
-/// snapshot and the later log each hold an ACME account with orders, a CRL subscriber, a common name, a login, a deleted
-/// token and revoked leaves. The log ends with the removal of the secondary.
+/// snapshot and the later log each hold an ACME account with orders, a CRL subscriber, a common name, a login, a
+/// deleted token and revoked leaves. The log ends with the removal of the secondary.
 const FORMAT_4: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-4.tar.gz");
 /// That secondary, stopped before its removal. It has revoked two of its own leaves, and has no snapshot.
 const FORMAT_4_SECONDARY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/stored/format-4-secondary.tar.gz");
 
 fn unpacked(archive: &str) -> tempfile::TempDir {
-    let place = tempfile::tempdir().unwrap();
-    let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(place.path()).status().unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    let status = Command::new("tar").args(["-xzf", archive, "-C"]).arg(directory.path()).status().unwrap();
     assert!(status.success());
-    place
+    directory
 }
 
-/// The state after the last entry, and the index of that.
+/// Returns the state after the last log entry, and that entry's index.
 async fn replay(data: &Path) -> (State, u64) {
     let fatal: FatalHook = Arc::new(|reason| panic!("{reason}"));
-    let (files, workers) = (Arc::new(Directory::open(data.join("snapshots")).unwrap()), Arc::new(NamedThreads));
+    let files = Arc::new(Directory::open(data.join("snapshots")).unwrap());
+    let workers = Arc::new(NamedThreads);
     let (_, loaded) = Snapshots::open(files.clone(), workers.clone()).await.unwrap();
     let (meta, mut state) = loaded.unwrap_or_default();
+
     let path = data.join("log");
     let engine = Box::new(move || Ok(Box::new(SledEngine::open(&path)?) as _));
     let store = std::fs::read_to_string(data.join("store-id")).unwrap().trim().parse().unwrap();
     let owner = LogOwner { node: NodeId(1), store, may_create: false };
     let mut log = LogStore::open(owner, LogPorts { engine, files, workers, fatal }).await.unwrap();
+
     let from = meta.last_log_id.map_or(0, |last| last.index + 1);
     let mut last = from;
     for entry in log.try_get_log_entries(from..).await.unwrap() {
@@ -62,22 +65,25 @@ async fn replay(data: &Path) -> (State, u64) {
             state.apply(last, &stored::decode_entry(&commands.0).unwrap().0);
         }
     }
+
     (state, last)
 }
 
 #[tokio::test]
-async fn a_directory_of_format_1_opens_whole() {
-    let place = unpacked(FORMAT_1);
-    let (state, last) = replay(&place.path().join("data")).await;
+async fn format_1_directory_replays_to_the_released_state() {
+    let directory = unpacked(FORMAT_1);
+    let (state, last) = replay(&directory.path().join("data")).await;
+
     let digest = state_digest(&state).unwrap().to_string();
     assert_eq!((last, digest.as_str()), (154, "18373160c4a4c8808dec280ff59c91a7ca0849f2c8719f42ea9c9319ae1bc6fe"));
 }
 
 /// The expected values are what that server reported before it stopped.
 #[tokio::test]
-async fn a_directory_of_format_2_opens_whole() {
-    let place = unpacked(FORMAT_2);
-    let (state, _) = replay(&place.path().join("data")).await;
+async fn format_2_directory_replays_to_the_released_state() {
+    let directory = unpacked(FORMAT_2);
+    let (state, _) = replay(&directory.path().join("data")).await;
+
     assert_eq!(state.cluster().feature_level().0, 2);
     assert_eq!(
         state.issuance().log().head().to_string(),
@@ -88,6 +94,7 @@ async fn a_directory_of_format_2_opens_whole() {
         [1; 4]
     );
     assert_eq!(state.access().deleted_namespaces().collect::<Vec<_>>(), ["team-b"]);
+
     let bound: Vec<&str> = state.access().logins().rules().map(|rule| rule.name.as_str()).collect();
     assert_eq!(bound, ["team-a/web", "team-b/web"], "replaying level 2 must not apply the cleanup of level 3");
     assert_eq!((state.access().acl().policies().count(), state.issuance().jwt_keys().count()), (101, 1));
@@ -95,9 +102,10 @@ async fn a_directory_of_format_2_opens_whole() {
 
 /// The digest covers every record, so a change to the behavior of `apply` at level 3 fails this test.
 #[tokio::test]
-async fn a_directory_of_format_3_opens_whole() {
+async fn format_3_directory_replays_to_the_released_state() {
     let directory = unpacked(FORMAT_3);
     let (state, last) = replay(&directory.path().join("data")).await;
+
     assert_eq!((state.cluster().feature_level().0, last), (3, 143));
     assert_eq!(
         state.issuance().log().head().to_string(),
@@ -110,9 +118,10 @@ async fn a_directory_of_format_3_opens_whole() {
 }
 
 #[tokio::test]
-async fn a_directory_of_a_secondary_of_format_1_opens_whole() {
-    let place = unpacked(SECONDARY);
-    let (state, last) = replay(&place.path().join("dc2")).await;
+async fn format_1_secondary_directory_replays_to_the_released_state() {
+    let directory = unpacked(SECONDARY);
+    let (state, last) = replay(&directory.path().join("dc2")).await;
+
     let digest = state_digest(&state).unwrap().to_string();
     assert_eq!((last, digest.as_str()), (28, "e16a4c4b884d244911b2cb790fa81a3e6ab0a69fb5890e96bdf24d75ea25c1d2"));
 }
@@ -120,7 +129,7 @@ async fn a_directory_of_a_secondary_of_format_1_opens_whole() {
 /// The index and the head of the issuance log are those that the released server reported. The digest equals that of
 /// the backup that it wrote at the same index.
 #[tokio::test]
-async fn a_directory_of_format_4_opens_completely() {
+async fn format_4_directory_replays_to_the_released_state() {
     let directory = unpacked(FORMAT_4);
     let (state, last_index) = replay(&directory.path().join("data")).await;
 
@@ -138,7 +147,7 @@ async fn a_directory_of_format_4_opens_completely() {
 }
 
 #[tokio::test]
-async fn a_directory_of_a_secondary_of_format_4_opens_completely() {
+async fn format_4_secondary_directory_replays_to_the_released_state() {
     let directory = unpacked(FORMAT_4_SECONDARY);
     let (state, last_index) = replay(&directory.path().join("dc2")).await;
 

@@ -1,5 +1,4 @@
-//! The harness: each server has its own runtime, so that killing one leaves nothing of it running, and its own wall
-//! clock.
+//! The test harness. Each server has its own wall clock and its own runtime, so killing it stops all of its tasks.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,25 +56,25 @@ pub(crate) fn store(node: u64) -> StoreId {
     StoreId([u8::try_from(node).unwrap(); 16])
 }
 
-/// What all servers of a test know of each other.
+/// State that all servers of a test share.
 #[derive(Default)]
 pub(crate) struct World {
     pub(crate) addresses: Mutex<BTreeMap<u64, SocketAddr>>,
     /// Whether the peer directory returns an outdated address for every server.
     pub(crate) is_directory_stale: AtomicBool,
-    /// Stores other than the usual ones.
+    /// Overrides of the store IDs that the peer directory expects.
     pub(crate) stores: Mutex<BTreeMap<u64, StoreId>>,
     /// The links to these servers are slow.
     pub(crate) slow: Mutex<BTreeMap<u64, Rate>>,
-    /// These servers are called, and cannot call.
-    pub(crate) silent: Mutex<BTreeSet<u64>>,
+    /// These servers accept connections but cannot dial.
+    pub(crate) inbound_only: Mutex<BTreeSet<u64>>,
     /// Watches the disks.
     pub(crate) probe: Arc<Probe>,
 }
 
-struct View(Arc<World>);
+struct TestPeerDirectory(Arc<World>);
 
-impl PeerDirectory for View {
+impl PeerDirectory for TestPeerDirectory {
     fn check(&self, node: NodeId, found: StoreId, cluster: Uuid) -> Result<(), PeerRejection> {
         let expected = self.0.stores.lock().unwrap().get(&node.0).copied().unwrap_or(store(node.0));
         if cluster != CLUSTER {
@@ -93,14 +92,15 @@ impl PeerDirectory for View {
     }
 }
 
-/// Plain TCP; the first eight bytes say who calls, as a certificate would.
+/// Plain TCP. The first eight bytes identify the caller, in place of a client certificate.
 pub(crate) struct PlainDialer {
     pub(crate) me: u64,
 }
 
 impl Dialer for PlainDialer {
     fn dial(&self, _node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
-        let (me, address) = (self.me, address.to_owned());
+        let me = self.me;
+        let address = address.to_owned();
         Box::pin(async move {
             let mut stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
@@ -110,12 +110,12 @@ impl Dialer for PlainDialer {
     }
 }
 
-fn answers(address: &str) -> BoxFuture<'static, bool> {
+fn is_listening(address: &str) -> BoxFuture<'static, bool> {
     let address = address.to_owned();
     Box::pin(async move { TcpStream::connect(address).await.is_ok() })
 }
 
-/// Dials over the links of the world.
+/// Applies the link faults that `World` configures.
 struct LinkDialer {
     plain: PlainDialer,
     world: Arc<World>,
@@ -123,9 +123,10 @@ struct LinkDialer {
 
 impl Dialer for LinkDialer {
     fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
-        if self.world.silent.lock().unwrap().contains(&self.plain.me) {
+        if self.world.inbound_only.lock().unwrap().contains(&self.plain.me) {
             return Box::pin(async { Err(io::ErrorKind::HostUnreachable.into()) });
         }
+
         let rate = self.world.slow.lock().unwrap().get(&node.0).cloned();
         let dialled = self.plain.dial(node, address);
         match rate {
@@ -178,11 +179,12 @@ async fn serve(listener: TcpListener, replica: Replica) {
             }
         }
     };
+
     let server = tonic::transport::Server::builder().add_service(replica.service());
     server.serve_with_incoming(Box::pin(incoming)).await.unwrap();
 }
 
-/// A wall clock that a test can set wrong: real time runs, from where the test says.
+/// A wall clock that runs at real speed, with an offset that the test controls.
 #[derive(Clone)]
 pub(crate) struct SkewedClock {
     started: Instant,
@@ -194,23 +196,23 @@ impl SkewedClock {
         self.skew_ms.store(skew, Ordering::Relaxed);
     }
 
-    pub(crate) fn right(&self) -> Timestamp {
+    pub(crate) fn true_time(&self) -> Timestamp {
         Timestamp(START).plus(self.started.elapsed())
     }
 }
 
 impl WallClock for SkewedClock {
     fn now(&self) -> Timestamp {
-        Timestamp(self.right().0.saturating_add_signed(self.skew_ms.load(Ordering::Relaxed)))
+        Timestamp(self.true_time().0.saturating_add_signed(self.skew_ms.load(Ordering::Relaxed)))
     }
 }
 
-/// Numbers that no other start of a server has had.
-struct Numbers;
+/// Returns unique values, so that no two incarnations share an ID.
+struct CounterEntropy;
 
 static DRAWN: AtomicU64 = AtomicU64::new(1);
 
-impl Entropy for Numbers {
+impl Entropy for CounterEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         let number = DRAWN.fetch_add(1, Ordering::Relaxed).to_le_bytes();
         bytes.iter_mut().zip(number.into_iter().cycle()).for_each(|(byte, drawn)| *byte = drawn);
@@ -224,6 +226,7 @@ struct CountedThreads(Arc<(Mutex<usize>, Condvar)>);
 impl Workers for CountedThreads {
     fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
         *self.0.0.lock().unwrap() += 1;
+
         let threads = self.clone();
         NamedThreads.run(
             name,
@@ -242,7 +245,7 @@ impl CountedThreads {
     }
 }
 
-/// A runtime that ends with everything in it, wherever it is dropped.
+/// A runtime that stops all of its tasks when dropped, even from an async context.
 struct OwnRuntime(Option<Runtime>);
 
 impl OwnRuntime {
@@ -257,7 +260,7 @@ impl OwnRuntime {
 
 impl Drop for OwnRuntime {
     fn drop(&mut self) {
-        // Waited for, so that its listener is closed; on a thread of its own, since no task may wait for a runtime.
+        // Wait for the shutdown, which closes the listener. Use a thread, because a task must not drop a runtime.
         let runtime = self.0.take().unwrap();
         std::thread::spawn(move || drop(runtime)).join().unwrap();
     }
@@ -270,14 +273,14 @@ pub(crate) struct Server {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) place: tempfile::TempDir,
+    pub(crate) temp_dir: tempfile::TempDir,
     pub(crate) world: Arc<World>,
     pub(crate) clocks: BTreeMap<u64, SkewedClock>,
     pub(crate) servers: BTreeMap<u64, Server>,
     pub(crate) tuning: Tuning,
-    /// Whether the servers that start from now on are told that all of them were restored.
+    /// Whether servers start with the option that declares all of them restored.
     pub(crate) is_restored: bool,
-    /// Whether they are told that the others are lost.
+    /// Whether servers start as the only survivor.
     pub(crate) is_survivor: bool,
     /// A loopback address unique to this test. Servers keep dialing a peer that has exited, and another test could
     /// reuse its port.
@@ -303,8 +306,9 @@ impl Cluster {
         static CLUSTERS: AtomicU32 = AtomicU32::new(0);
         let started = Instant::now();
         let clock = |node| (node, SkewedClock { started, skew_ms: Arc::default() });
+
         Self {
-            place: tempfile::tempdir().unwrap(),
+            temp_dir: tempfile::tempdir().unwrap(),
             world: Arc::default(),
             clocks: (1..=5).map(clock).collect(),
             servers: BTreeMap::new(),
@@ -321,10 +325,12 @@ impl Cluster {
         cluster.start(1).await;
         let address = cluster.address(1);
         cluster.replica(1).initialize(&address).await.unwrap();
+
         for node in 2..=count {
             cluster.start(node).await;
             cluster.join(node).await;
         }
+
         let leader = cluster.leader().await;
         cluster.replica(leader).propose(bootstrap(), soon()).await.unwrap();
         cluster
@@ -336,15 +342,17 @@ impl Cluster {
         let leader = self.replica(leader);
         let id = leader.subscribe().borrow().membership.id;
         leader.add_learner(NodeId(node), &self.address(node), id, soon()).await.unwrap();
+
         let mut leadership = leader.subscribe();
         let added = leadership.wait_for(|now| now.membership.learners.contains(&NodeId(node))).await.unwrap();
         let id = added.membership.id;
         drop(added);
+
         leader.promote(NodeId(node), id, soon()).await.unwrap();
     }
 
     pub(crate) fn directory(&self, node: u64) -> PathBuf {
-        self.place.path().join(node.to_string())
+        self.temp_dir.path().join(node.to_string())
     }
 
     pub(crate) fn address(&self, node: u64) -> String {
@@ -362,7 +370,9 @@ impl Cluster {
     pub(crate) async fn try_start(&mut self, node: u64) -> Result<(), OpenError> {
         let runtime = OwnRuntime::new();
         let threads = CountedThreads::default();
-        let (options, ports) = (self.options(node), self.ports(node, threads.clone()));
+        let options = self.options(node);
+        let ports = self.ports(node, threads.clone());
+
         let opened = runtime.run(Replica::open(options, ports)).await;
         let replica = match opened {
             Ok(replica) => replica,
@@ -372,10 +382,12 @@ impl Cluster {
                 return Err(error);
             }
         };
+
         let listener = runtime.run(TcpListener::bind((self.host, 0))).await.unwrap();
         self.world.addresses.lock().unwrap().insert(node, listener.local_addr().unwrap());
         let serving = serve(listener, replica.clone());
         runtime.run(async { drop(tokio::spawn(serving)) }).await;
+
         self.servers.insert(node, Server { replica, runtime, threads });
         Ok(())
     }
@@ -384,7 +396,10 @@ impl Cluster {
         let may_create = !self.directory(node).exists();
         let tuning = self.tuning.clone();
         let supports = FeatureLevel::SUPPORTED;
-        let (node, store, is_restored) = (NodeId(node), store(node), self.is_restored);
+        let store = store(node);
+        let node = NodeId(node);
+        let is_restored = self.is_restored;
+
         ReplicaOptions { node, store, cluster: CLUSTER, may_create, is_restored, supports, tuning }
     }
 
@@ -392,38 +407,40 @@ impl Cluster {
         let directory = self.directory(node);
         let log = directory.join("log");
         let probe = self.world.probe.clone();
+
         ReplicaPorts {
             audit: None,
             files: Arc::new(Probed(Directory::open(directory).unwrap(), probe.clone())),
             engine: Box::new(move || Ok(Box::new(Probed(SledEngine::open(&log)?, probe)))),
             workers: Arc::new(Probed(threads, self.world.probe.clone())),
             dialer: Arc::new(LinkDialer { plain: PlainDialer { me: node }, world: self.world.clone() }),
-            directory: Arc::new(View(self.world.clone())),
+            directory: Arc::new(TestPeerDirectory(self.world.clone())),
             wall_clock: Arc::new(self.clocks[&node].clone()),
-            entropy: Arc::new(Numbers),
+            entropy: Arc::new(CounterEntropy),
             fatal: Arc::new(|reason| panic!("{reason}")),
             observer: None,
-            survivor: self.is_survivor.then(|| Arc::new(answers) as ListenerProbe),
+            survivor: self.is_survivor.then(|| Arc::new(is_listening) as ListenerProbe),
         }
     }
 
-    /// Ends a server without telling it.
+    /// Stops a server abruptly, like a crash.
     pub(crate) fn kill(&mut self, node: u64) {
         let Server { replica, runtime, threads } = self.servers.remove(&node).unwrap();
         drop((runtime, replica));
         threads.wait();
     }
 
-    /// Ends a server cleanly.
+    /// Shuts down a server gracefully.
     pub(crate) async fn stop(&mut self, node: u64) {
         let Server { replica, runtime, threads } = self.servers.remove(&node).unwrap();
         let stopping = replica.clone();
         runtime.run(async move { stopping.shutdown().await }).await;
+
         drop((runtime, replica));
         threads.wait();
     }
 
-    /// The server that leads and admits commands, when there is one.
+    /// Waits for a leader that accepts proposals, and returns its ID.
     pub(crate) async fn leader(&self) -> u64 {
         let ready = self.servers.iter().map(|(node, server)| {
             let mut leadership = server.replica.subscribe();
@@ -432,6 +449,7 @@ impl Cluster {
                 *node
             })
         });
+
         let first = futures::future::select_all(ready);
         tokio::time::timeout(Duration::from_secs(30), first).await.expect("a leader within 30 s").0
     }
@@ -450,7 +468,7 @@ impl Cluster {
             match self.replica(node).propose(Command::SetHalt { halted }, deadline).await {
                 // A machine that stalls causes an election.
                 Err(ProposeError::OutcomeUnknown) if Instant::now() < deadline => {}
-                ended => return ended.unwrap(),
+                result => return result.unwrap(),
             }
         }
     }
@@ -487,6 +505,7 @@ fn bootstrap() -> Command {
         not_after: Timestamp(u64::MAX / 2),
         sealed_key: None,
     };
+
     Command::Bootstrap(Box::new(Bootstrap {
         cluster: CLUSTER,
         datacenter: Name::parse("datacenter", "dc1").unwrap(),

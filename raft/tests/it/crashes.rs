@@ -1,4 +1,4 @@
-//! Servers that end at any moment, and stores that lost something.
+//! Server crashes, and stores with lost or damaged data.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -15,30 +15,34 @@ use tokio::time::Instant;
 use crate::cluster::{Cluster, announce, quick, soon};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_others_go_on_when_the_leader_is_killed_and_it_comes_back() {
+async fn cluster_survives_a_killed_leader_which_catches_up_after_a_restart() {
     let mut cluster = Cluster::formed(3, quick()).await;
     for round in 0..3 {
         let leader = cluster.leader().await;
         cluster.kill(leader);
+
         let next = cluster.leader().await;
         let proposed = cluster.halt(next, round % 2 == 0).await;
+
         cluster.start(leader).await;
         cluster.all_apply(proposed.index).await;
-        let back = cluster.replica(leader).state();
-        assert_eq!(back.state.cluster().identity().unwrap().is_halted, round % 2 == 0);
+        let restarted = cluster.replica(leader).state();
+        assert_eq!(restarted.state.cluster().identity().unwrap().is_halted, round % 2 == 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acknowledged_is_there_after_all_servers_were_killed_at_once() {
+async fn acknowledged_write_survives_killing_all_servers() {
     let mut cluster = Cluster::formed(3, quick()).await;
     let proposed = cluster.halt(2, true).await;
+
     for node in 1..=3 {
         cluster.kill(node);
     }
     for node in 1..=3 {
         cluster.start(node).await;
     }
+
     cluster.all_apply(proposed.index).await;
     let leader = cluster.leader().await;
     let read = cluster.replica(leader).read_linearizable(soon()).await.unwrap();
@@ -47,11 +51,12 @@ async fn what_was_acknowledged_is_there_after_all_servers_were_killed_at_once() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_safe_command_gets_its_outcome_through_a_leader_s_death() {
+async fn repeatable_command_completes_despite_a_leader_crash() {
     let mut cluster = Cluster::formed(3, quick()).await;
     let leader = cluster.leader().await;
     let followers: Vec<u64> = (1..=3).filter(|node| *node != leader).collect();
     let deadline = Instant::now() + Duration::from_secs(20);
+
     let mut proposals = Vec::new();
     for number in 0..200 {
         let replica = cluster.replica(followers[number % 2]);
@@ -61,6 +66,7 @@ async fn a_safe_command_gets_its_outcome_through_a_leader_s_death() {
             cluster.kill(leader);
         }
     }
+
     for proposal in proposals {
         let proposed = proposal.await.unwrap().unwrap();
         assert!(!matches!(proposed.outcome, Outcome::Rejected(carrack_authority::outcome::Rejection::NotBootstrapped)));
@@ -68,10 +74,11 @@ async fn a_safe_command_gets_its_outcome_through_a_leader_s_death() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_caller_of_an_unsafe_command_hears_its_outcome_or_that_it_is_unknown() {
+async fn unrepeatable_command_succeeds_or_reports_an_unknown_outcome_after_a_leader_crash() {
     let mut cluster = Cluster::formed(3, quick()).await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|node| *node != leader).unwrap();
+
     let mut proposals = Vec::new();
     for number in 0..60 {
         let replica = cluster.replica(follower);
@@ -82,27 +89,31 @@ async fn every_caller_of_an_unsafe_command_hears_its_outcome_or_that_it_is_unkno
             cluster.kill(leader);
         }
     }
+
     for proposal in proposals {
         match proposal.await.unwrap() {
             Ok(proposed) => assert_eq!(proposed.outcome, Outcome::Done),
             Err(error) => assert_eq!(error, carrack_raft::ProposeError::OutcomeUnknown),
         }
     }
+
     let next = cluster.leader().await;
     cluster.halt(next, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_with_a_lost_end_is_refused_and_its_server_rejoins_under_a_new_id() {
+async fn server_with_a_lost_log_fails_to_start_and_rejoins_under_a_new_id() {
     let mut cluster = Cluster::formed(3, quick()).await;
     let leader = cluster.leader().await;
     let lost = (1..=3).find(|node| *node != leader).unwrap();
     cluster.halt(leader, true).await;
     cluster.stop(lost).await;
+
     std::fs::remove_dir_all(cluster.directory(lost).join("log")).unwrap();
     let error = cluster.try_start(lost).await.unwrap_err();
     assert!(matches!(error, OpenError::Log(LogError::HighWater(HighWaterError::LogLost { .. }))), "{error}");
     assert!(error.to_string().contains("carrack server --join"), "{error}");
+
     std::fs::remove_dir_all(cluster.directory(lost)).unwrap();
     std::fs::create_dir(cluster.directory(lost)).unwrap();
     let error = cluster.try_start(lost).await.unwrap_err();
@@ -112,6 +123,7 @@ async fn a_store_with_a_lost_end_is_refused_and_its_server_rejoins_under_a_new_i
     let id = replica.subscribe().borrow().membership.id;
     replica.remove(NodeId(lost), id, soon()).await.unwrap();
     assert_eq!(replica.remove(NodeId(lost), id, soon()).await, Err(MembershipError::Changed));
+
     cluster.start(4).await;
     cluster.join(4).await;
     let proposed = cluster.halt(4, false).await;
@@ -119,21 +131,24 @@ async fn a_store_with_a_lost_end_is_refused_and_its_server_rejoins_under_a_new_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_removed_leader_hands_over_and_a_guard_that_is_old_changes_nothing() {
+async fn removed_leader_steps_down_and_a_stale_membership_id_is_rejected() {
     let cluster = Cluster::formed(3, quick()).await;
     let leader = cluster.leader().await;
     let replica = cluster.replica(leader);
+
     let id = replica.subscribe().borrow().membership.id;
     replica.set_address(NodeId(2), "127.0.0.1:65000", id, soon()).await.unwrap();
     assert_eq!(replica.promote(NodeId(2), id, soon()).await, Err(MembershipError::Changed));
+
     let id = replica.subscribe().borrow().membership.id;
     replica.remove(NodeId(leader), id, soon()).await.unwrap();
+
     let other = cluster.replica(if leader == 1 { 2 } else { 1 });
     let mut leadership = other.subscribe();
-    let gone = leadership.wait_for(|now| {
+    let replaced = leadership.wait_for(|now| {
         now.leader.is_some_and(|node| node.0 != leader) && !now.membership.voters.contains(&NodeId(leader))
     });
-    tokio::time::timeout(Duration::from_secs(20), gone).await.unwrap().unwrap();
+    tokio::time::timeout(Duration::from_secs(20), replaced).await.unwrap().unwrap();
     other.propose(announce(other.node().0), soon()).await.unwrap();
 }
 
@@ -143,24 +158,27 @@ async fn leadership_can_be_handed_to_a_named_voter() {
     let leader = cluster.leader().await;
     let to = leader % 3 + 1;
     cluster.replica(leader).transfer_leadership(NodeId(to), soon()).await.unwrap();
+
     let mut leadership = cluster.replica(to).subscribe();
     let ready = leadership.wait_for(carrack_raft::Leadership::is_ready_leader);
     tokio::time::timeout(Duration::from_secs(20), ready).await.unwrap().unwrap();
 }
 
-/// A sound envelope in a schema that no build has yet.
-fn of_a_newer_build(kind: Kind) -> Vec<u8> {
+/// Returns a well-formed envelope with a future schema version.
+fn future_envelope(kind: Kind) -> Vec<u8> {
     let mut bytes = stored::encode(kind, Schema::FIRST, &0_u64).unwrap();
     bytes[2..4].copy_from_slice(&u16::MAX.to_le_bytes());
+
     let checksum = crc32c::crc32c_append(crc32c::crc32c(&bytes[..10]), &bytes[14..]);
     bytes[10..14].copy_from_slice(&checksum.to_le_bytes());
     bytes
 }
 
-/// What a server says that finds these bytes where it has stored something of this kind.
-async fn refusal_of(kind: Kind, bytes: Vec<u8>) -> String {
+/// Stores `bytes` as a record of this kind, and returns the error from starting the server.
+async fn startup_error(kind: Kind, bytes: Vec<u8>) -> String {
     let mut cluster = Cluster::formed(1, quick()).await;
     cluster.stop(1).await;
+
     let directory = cluster.directory(1);
     match kind {
         Kind::HighWater => std::fs::write(directory.join("high-water"), bytes).unwrap(),
@@ -175,30 +193,32 @@ async fn refusal_of(kind: Kind, bytes: Vec<u8>) -> String {
             engine.sync().await.unwrap();
         }
     }
+
     format_chain(&cluster.try_start(1).await.unwrap_err())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_with_a_damaged_store_is_told_to_rejoin() {
+async fn damaged_store_error_includes_rejoin_instructions() {
     for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Incarnations] {
-        let text = refusal_of(kind, b"no envelope".to_vec()).await;
+        let text = startup_error(kind, b"no envelope".to_vec()).await;
         assert_eq!(text.matches(&rejoin_instructions(NodeId(1))).count(), 1, "{text}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_whose_database_is_too_damaged_to_open_is_told_to_rejoin() {
+async fn unopenable_database_error_includes_rejoin_instructions() {
     let mut cluster = Cluster::formed(1, quick()).await;
     cluster.stop(1).await;
     std::fs::write(cluster.directory(1).join("log/conf"), "not what sled wrote").unwrap();
+
     let text = format_chain(&cluster.try_start(1).await.unwrap_err());
     assert!(text.contains("is damaged") && text.contains(&rejoin_instructions(NodeId(1))), "{text}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_told_to_give_up_what_a_newer_build_wrote() {
+async fn newer_schema_error_advises_an_upgrade_instead_of_a_rejoin() {
     for kind in [Kind::LogEntry, Kind::Committed, Kind::HighWater, Kind::Incarnations] {
-        let text = refusal_of(kind, of_a_newer_build(kind)).await;
+        let text = startup_error(kind, future_envelope(kind)).await;
         assert!(text.contains("start a newer carrack") && !text.contains(&rejoin_instructions(NodeId(1))), "{text}");
     }
 }
@@ -208,8 +228,10 @@ async fn nobody_is_told_to_give_up_what_a_newer_build_wrote() {
 async fn a_leader_replicates_to_the_membership_address_if_the_directory_is_stale() {
     let mut cluster = Cluster::formed(1, quick()).await;
     cluster.world.is_directory_stale.store(true, Ordering::SeqCst);
+
     cluster.start(2).await;
     cluster.join(2).await;
+
     let proposed = cluster.halt(1, true).await;
     cluster.all_apply(proposed.index).await;
 }

@@ -12,8 +12,10 @@ async fn replace_leader(cluster: &mut Cluster) {
     let leader = cluster.leader().await;
     let committed = cluster.halt(leader, true).await;
     cluster.all_apply(committed.index).await;
+
     cluster.kill(leader);
     let successor = cluster.replica(cluster.leader().await).state();
+
     assert!(successor.index > committed.index);
     assert!(successor.state.cluster().is_halted());
 }

@@ -1,4 +1,4 @@
-//! Who may speak on the Raft port.
+//! Peer authentication and input validation on the Raft port.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ async fn client(cluster: &Cluster, me: u64, to: u64) -> RaftClient<Channel> {
         let connecting = dialer.dial(NodeId(to), &address);
         async move { Ok::<_, std::io::Error>(TokioIo::new(connecting.await?)) }
     });
+
     RaftClient::new(Endpoint::from_static("http://server").connect_with_connector(connect).await.unwrap())
 }
 
@@ -32,21 +33,25 @@ fn request<T>(message: T, node: u64, store: StoreId, cluster: &str) -> Request<T
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_peer_that_is_not_who_it_says_is_refused() {
+async fn peer_with_a_wrong_node_store_or_cluster_id_is_rejected() {
     let cluster = Cluster::formed(1, quick()).await;
     let mut client = client(&cluster, 2, 1).await;
-    let ours = CLUSTER.to_string();
-    let mut ask = async |node, store, cluster: &str| {
+    let cluster_id = CLUSTER.to_string();
+    let mut read_index = async |node, store, cluster: &str| {
         client.read_index(request(ReadIndexRequest {}, node, store, cluster)).await.map(drop)
     };
-    ask(2, store(2), &ours).await.unwrap();
-    assert_eq!(ask(1, store(1), &ours).await.unwrap_err().code(), Code::PermissionDenied);
-    let error = ask(2, store(9), &ours).await.unwrap_err();
+
+    read_index(2, store(2), &cluster_id).await.unwrap();
+    assert_eq!(read_index(1, store(1), &cluster_id).await.unwrap_err().code(), Code::PermissionDenied);
+
+    let error = read_index(2, store(9), &cluster_id).await.unwrap_err();
     assert_eq!(error.code(), Code::PermissionDenied);
     assert!(error.message().contains("its recorded store ID is"), "{error}");
+
     let other = "00000000-0000-0000-0000-000000000001";
-    assert_eq!(ask(2, store(2), other).await.unwrap_err().code(), Code::PermissionDenied);
-    assert_eq!(ask(2, store(2), "nonsense").await.unwrap_err().code(), Code::Unauthenticated);
+    assert_eq!(read_index(2, store(2), other).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(read_index(2, store(2), "nonsense").await.unwrap_err().code(), Code::Unauthenticated);
+
     let bare = client.read_index(ReadIndexRequest {}).await.unwrap_err();
     assert_eq!(bare.code(), Code::Unauthenticated);
 }
@@ -55,37 +60,45 @@ async fn a_peer_that_is_not_who_it_says_is_refused() {
 async fn malformed_messages_are_refused_and_change_nothing() {
     let cluster = Cluster::formed(1, quick()).await;
     let mut client = client(&cluster, 2, 1).await;
-    let ours = CLUSTER.to_string();
+    let cluster_id = CLUSTER.to_string();
     let junk = || Message { envelope: vec![7; 100].into(), form: None };
-    let refused = client.append(request(junk(), 2, store(2), &ours)).await.unwrap_err();
+
+    let refused = client.append(request(junk(), 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    let refused = client.vote(request(junk(), 2, store(2), &ours)).await.unwrap_err();
+
+    let refused = client.vote(request(junk(), 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    let stream = request(futures::stream::iter([junk(), junk()]), 2, store(2), &ours);
+
+    let stream = request(futures::stream::iter([junk(), junk()]), 2, store(2), &cluster_id);
     let refused = client.install_snapshot(stream).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
-    let stream = request(futures::stream::iter([junk()]), 2, store(2), &ours);
-    let mut answers = client.stream_append(stream).await.unwrap().into_inner();
-    assert_eq!(answers.message().await.unwrap_err().code(), Code::InvalidArgument);
+
+    let stream = request(futures::stream::iter([junk()]), 2, store(2), &cluster_id);
+    let mut responses = client.stream_append(stream).await.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap_err().code(), Code::InvalidArgument);
+
     let forward =
         ForwardRequest { commands: vec![1, 2, 3].into(), origins: Default::default(), wait_ms: u32::MAX, reads: 0 };
-    let refused = client.forward(request(forward, 2, store(2), &ours)).await.unwrap_err();
+    let refused = client.forward(request(forward, 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::InvalidArgument);
+
     let huge = Message { envelope: vec![0; 9 << 20].into(), form: None };
-    let refused = client.append(request(huge, 2, store(2), &ours)).await.unwrap_err();
+    let refused = client.append(request(huge, 2, store(2), &cluster_id)).await.unwrap_err();
     assert_eq!(refused.code(), Code::OutOfRange);
+
     cluster.halt(1, true).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_is_not_the_recorded_one_takes_no_part() {
+async fn server_with_an_unexpected_store_id_cannot_propose() {
     let mut cluster = Cluster::formed(3, quick()).await;
     let leader = cluster.leader().await;
     let impostor = leader % 3 + 1;
     cluster.world.stores.lock().unwrap().insert(impostor, StoreId([99; 16]));
     let third = (1..=3).find(|node| *node != leader && *node != impostor).unwrap();
     cluster.kill(third);
-    // The impostor still takes what the leader sends, but its own calls are refused.
+
+    // The impostor still accepts the leader's entries, but its own requests are rejected.
     let refused = cluster
         .replica(impostor)
         .propose(

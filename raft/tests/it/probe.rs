@@ -1,5 +1,4 @@
-//! The real files and the real engine behind ports that tell a test what servers do, and hold the writing of snapshots
-//! at a gate.
+//! Wrappers around the real files and engine. They record storage activity, and can block snapshot writes at a gate.
 
 use std::{
     io::{self, Read, Write},
@@ -11,12 +10,12 @@ use carrack_ports::{Directory, Files, NewFile, Workers};
 use carrack_raft::engine::{Engine, EngineError, IndexedEntry, SledEngine, Slot};
 use futures::future::BoxFuture;
 
-/// What the servers of a test have done, all together.
+/// The combined activity of all servers in a test, and the injected faults.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ProbeState {
     /// How often the log was measured: at a start, and each time before a server decides whether a snapshot by size is
     /// due.
-    pub(crate) looks: u64,
+    pub(crate) size_checks: u64,
     /// The last entry of the newest snapshot that was begun.
     pub(crate) snapshot_begun: Option<u64>,
     /// The writes of snapshots that wait at the gate.
@@ -28,36 +27,36 @@ pub(crate) struct Seen {
 
 #[derive(Default)]
 pub(crate) struct Probe {
-    seen: Mutex<Seen>,
+    state: Mutex<ProbeState>,
     opened: Condvar,
 }
 
 impl Probe {
-    pub(crate) fn seen(&self) -> Seen {
-        *self.seen.lock().unwrap()
+    pub(crate) fn state(&self) -> ProbeState {
+        *self.state.lock().unwrap()
     }
 
     /// Closes or opens the gate.
     pub(crate) fn hold_snapshots(&self, is_held: bool) {
-        self.seen.lock().unwrap().is_held = is_held;
+        self.state.lock().unwrap().is_held = is_held;
         self.opened.notify_all();
     }
 
     /// While this is set, no server computes a digest of its state, so differing states are not detected.
     pub(crate) fn skip_digests(&self, skips_digests: bool) {
-        self.seen.lock().unwrap().skips_digests = skips_digests;
+        self.state.lock().unwrap().skips_digests = skips_digests;
     }
 
     /// Makes every later sync of a Raft log or vote take at least `delay`.
     pub(crate) fn delay_syncs(&self, delay: Duration) {
-        self.seen.lock().unwrap().sync_delay = delay;
+        self.state.lock().unwrap().sync_delay = delay;
     }
 
     /// Blocks the thread, as a slow disk does.
-    fn pass(&self) {
-        let mut seen = self.seen.lock().unwrap();
-        seen.waiting += 1;
-        self.opened.wait_while(seen, |seen| seen.is_held).unwrap().waiting -= 1;
+    fn wait_at_gate(&self) {
+        let mut state = self.state.lock().unwrap();
+        state.waiting += 1;
+        self.opened.wait_while(state, |state| state.is_held).unwrap().waiting -= 1;
     }
 }
 
@@ -66,7 +65,7 @@ pub(crate) struct Probed<T>(pub(crate) T, pub(crate) Arc<Probe>);
 
 impl<W: Workers> Workers for Probed<W> {
     fn run(&self, name: &str, work: BoxFuture<'static, ()>) -> io::Result<()> {
-        if name == "raft-digest" && self.1.seen().skips_digests {
+        if name == "raft-digest" && self.1.state().skips_digests {
             return Err(io::Error::other("the test skips digests"));
         }
         self.0.run(name, work)
@@ -86,10 +85,12 @@ impl Files for Probed<Directory> {
         let Some((index, _term)) = name.strip_prefix("snapshot-").and_then(|rest| rest.split_once('-')) else {
             return self.0.create(name);
         };
+
         {
-            let mut seen = self.1.seen.lock().unwrap();
-            seen.snapshot_begun = seen.snapshot_begun.max(Some(index.parse().unwrap()));
+            let mut state = self.1.state.lock().unwrap();
+            state.snapshot_begun = state.snapshot_begun.max(Some(index.parse().unwrap()));
         }
+
         Ok(Box::new(Probed(self.0.create(name)?, self.1.clone())))
     }
 
@@ -108,7 +109,7 @@ impl Files for Probed<Directory> {
 
 impl Write for Probed<Box<dyn NewFile>> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.1.pass();
+        self.1.wait_at_gate();
         self.0.write(bytes)
     }
 
@@ -149,12 +150,12 @@ impl Engine for Probed<SledEngine> {
     }
 
     fn sync(&mut self) -> BoxFuture<'_, Result<(), EngineError>> {
-        std::thread::sleep(self.1.seen().sync_delay);
+        std::thread::sleep(self.1.state().sync_delay);
         self.0.sync()
     }
 
     fn size_on_disk(&self) -> Result<u64, EngineError> {
-        self.1.seen.lock().unwrap().looks += 1;
+        self.1.state.lock().unwrap().size_checks += 1;
         self.0.size_on_disk()
     }
 

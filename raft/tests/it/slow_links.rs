@@ -1,5 +1,4 @@
-//! Servers behind slow links: a snapshot takes the time that it takes, and what was written meanwhile is there
-//! afterwards.
+//! Followers behind slow links. A slow snapshot transfer completes, and the follower then receives the later writes.
 
 use std::{
     collections::BTreeSet,
@@ -20,64 +19,77 @@ use crate::{
     snapshots::largest_policy,
 };
 
-/// Twice as long as HTTP/2 lets a link of this rate seem silent: it takes half a MiB at a time.
+/// Twice the longest time that a link of this rate appears idle. HTTP/2 accepts half a MiB at a time.
 const SILENCE: Duration = Duration::from_secs(4);
 /// The snapshot takes three times as long.
 const BYTES_PER_SECOND: u64 = 256 << 10;
-/// The link carries about 1,000 entries a second: nobody catches up with more, and an optimised build writes more.
+/// The link carries about 1,000 entries per second. An unthrottled release build writes too fast for it to catch up.
 const BETWEEN_WRITES: Duration = Duration::from_millis(2);
 
-/// A server whose log no longer reaches back to its beginning, and a second one behind a slow link.
+/// Returns a leader that has purged the start of its log, and a learner behind a slow link.
 async fn cluster_with_a_slow_link() -> (Cluster, Rate) {
     let tuning = Tuning { entries_per_snapshot: 40, entries_kept: 5, snapshot_silence: SILENCE, ..quick() };
     let mut cluster = Cluster::formed(1, tuning).await;
     for number in 0..20 {
         cluster.replica(1).propose(largest_policy(number), soon()).await.unwrap();
     }
+
     let mut halted = false;
     while cluster.replica(1).status().purged.is_none_or(|purged| purged < 40) {
         halted = !halted;
         cluster.halt(1, halted).await;
     }
+
     let rate = Rate::new(BYTES_PER_SECOND);
     cluster.world.slow.lock().unwrap().insert(2, rate.clone());
     cluster.start(2).await;
-    let (leader, id) = (cluster.replica(1), cluster.replica(1).subscribe().borrow().membership.id);
+
+    let leader = cluster.replica(1);
+    let id = cluster.replica(1).subscribe().borrow().membership.id;
     leader.add_learner(NodeId(2), &cluster.address(2), id, soon()).await.unwrap();
     (cluster, rate)
 }
 
-/// The snapshot that goes to server 2, when it is so far.
-async fn transfer(leader: &Replica, is_so_far: impl Fn(&Transfer) -> bool) -> Transfer {
-    let seen = async {
+/// Waits until the snapshot transfer to server 2 meets the condition.
+async fn transfer(leader: &Replica, condition: impl Fn(&Transfer) -> bool) -> Transfer {
+    let polling = async {
         loop {
-            if let Some(transfer) = leader.status().sending.get(&NodeId(2)).filter(|it| is_so_far(it)) {
+            if let Some(transfer) = leader.status().sending.get(&NodeId(2)).filter(|transfer| condition(transfer)) {
                 return *transfer;
             }
             sleep(Duration::from_millis(5)).await;
         }
     };
-    timeout(Duration::from_secs(60), seen).await.expect("a snapshot goes to server 2")
+
+    timeout(Duration::from_secs(60), polling).await.expect("timed out waiting for the snapshot transfer to server 2")
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_behind_a_slow_link_catches_up_while_others_go_on_writing() {
+async fn follower_behind_a_slow_link_catches_up_under_write_load() {
     let (cluster, _) = cluster_with_a_slow_link().await;
-    let (leader, is_over) = (cluster.replica(1), Arc::new(AtomicBool::new(false)));
-    let (writer, until) = (leader.clone(), is_over.clone());
+    let leader = cluster.replica(1);
+    let is_over = Arc::new(AtomicBool::new(false));
+
+    let writer = leader.clone();
+    let should_stop = is_over.clone();
     let writing = tokio::spawn(async move {
         let mut halted = false;
-        while !until.load(Ordering::Relaxed) {
+        while !should_stop.load(Ordering::Relaxed) {
             halted = !halted;
             writer.propose(Command::SetHalt { halted }, soon()).await.unwrap();
             sleep(BETWEEN_WRITES).await;
         }
     });
+
     let mut sent = BTreeSet::new();
-    let far = transfer(&leader, |transfer| transfer.since > 2 * SILENCE).await;
-    assert!(far.bytes > 0 && far.bytes_in_all.is_some_and(|all| far.bytes < all), "{far:?}");
+    let in_progress = transfer(&leader, |transfer| transfer.since > 2 * SILENCE).await;
+    assert!(
+        in_progress.bytes > 0 && in_progress.bytes_in_all.is_some_and(|all| in_progress.bytes < all),
+        "{in_progress:?}"
+    );
     let arriving = cluster.replica(2).status().receiving[&NodeId(1)];
-    assert!(arriving.last == far.last && arriving.bytes > 0, "{arriving:?}");
+    assert!(arriving.last == in_progress.last && arriving.bytes > 0, "{arriving:?}");
+
     let behind = || leader.status().replication[&NodeId(2)].behind;
     let deadline = Instant::now() + Duration::from_secs(60);
     while behind() > 40 {
@@ -85,20 +97,24 @@ async fn a_follower_behind_a_slow_link_catches_up_while_others_go_on_writing() {
         assert!(Instant::now() < deadline, "{:?}", leader.status());
         sleep(Duration::from_millis(5)).await;
     }
+
     is_over.store(true, Ordering::Relaxed);
     writing.await.unwrap();
-    assert_eq!(sent.into_iter().collect::<Vec<_>>(), [far.last], "one snapshot was enough");
+    assert_eq!(sent.into_iter().collect::<Vec<_>>(), [in_progress.last], "one snapshot was enough");
+
     let last = cluster.halt(1, false).await;
     cluster.all_apply(last.index).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_that_stands_still_is_begun_again() {
+async fn stalled_snapshot_transfer_is_restarted() {
     let (cluster, rate) = cluster_with_a_slow_link().await;
     let leader = cluster.replica(1);
-    let began = transfer(&leader, |transfer| transfer.since > SILENCE / 2 && transfer.bytes > 0).await;
+    let first_attempt = transfer(&leader, |transfer| transfer.since > SILENCE / 2 && transfer.bytes > 0).await;
+
     rate.set(0);
-    transfer(&leader, |transfer| transfer.since < began.since).await;
+    transfer(&leader, |transfer| transfer.since < first_attempt.since).await;
+
     rate.set(u64::from(u32::MAX));
     let last = cluster.halt(1, true).await;
     cluster.all_apply(last.index).await;

@@ -1,4 +1,4 @@
-//! A connection that takes so many bytes in a second.
+//! A stream with a limited write rate.
 
 use std::{
     io,
@@ -17,12 +17,12 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-/// The bytes that are taken at a time.
-const PIECE: usize = 4096;
-/// How often a link that takes nothing is looked at again.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// The maximum size of one write.
+const CHUNK_BYTES: usize = 4096;
+/// How often a stalled link rechecks its rate.
+const STALL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Bytes per second; zero: the link stands still.
+/// Bytes per second. Zero stalls the link.
 #[derive(Clone)]
 pub(crate) struct Rate(Arc<AtomicU64>);
 
@@ -58,13 +58,16 @@ impl AsyncWrite for SlowStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
             ready!(self.pause.as_mut().poll(cx));
+
             let rate = self.rate.0.load(Ordering::Relaxed);
             if rate > 0 {
-                let taken = ready!(Pin::new(&mut self.stream).poll_write(cx, &bytes[..bytes.len().min(PIECE)]))?;
-                self.pause = Box::pin(sleep(Duration::from_secs(taken as u64) / u32::try_from(rate).unwrap()));
-                return Poll::Ready(Ok(taken));
+                let written =
+                    ready!(Pin::new(&mut self.stream).poll_write(cx, &bytes[..bytes.len().min(CHUNK_BYTES)]))?;
+                self.pause = Box::pin(sleep(Duration::from_secs(written as u64) / u32::try_from(rate).unwrap()));
+                return Poll::Ready(Ok(written));
             }
-            self.pause = Box::pin(sleep(LOOK_EVERY));
+
+            self.pause = Box::pin(sleep(STALL_POLL_INTERVAL));
         }
     }
 

@@ -1,4 +1,4 @@
-//! Snapshots, purges, and learners that begin with one.
+//! Snapshots, log purging, and learners that start from a snapshot.
 
 use std::{os::unix::fs::PermissionsExt, time::Duration};
 
@@ -21,19 +21,21 @@ use crate::{
     copies::until,
 };
 
-fn often() -> Tuning {
+fn frequent_snapshots() -> Tuning {
     Tuning { entries_per_snapshot: 40, entries_kept: 5, ..quick() }
 }
 
 async fn purged(cluster: &Cluster, node: u64) -> u64 {
     let replica = cluster.replica(node);
-    // The log is purged by the clock: how many writes pass until then depends on the disk.
-    let (mut turn, deadline) = (0, Instant::now() + Duration::from_secs(120));
+    // Purging runs on a timer, so the number of writes before it depends on the disk's speed.
+    let mut turn = 0;
+    let deadline = Instant::now() + Duration::from_secs(120);
     while replica.status().purged.is_none_or(|purged| purged < 40) {
         turn += 1;
         cluster.halt(node, turn % 2 == 0).await;
         assert!(Instant::now() < deadline, "{:?}", replica.status());
     }
+
     replica.status().purged.unwrap()
 }
 
@@ -46,29 +48,35 @@ fn snapshot_files(cluster: &Cluster, node: u64) -> Vec<std::path::PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_fresh_learner_gets_a_snapshot_when_the_log_does_not_reach_back() {
-    let mut cluster = Cluster::formed(1, often()).await;
+async fn new_learner_receives_a_snapshot_when_the_log_is_purged() {
+    let mut cluster = Cluster::formed(1, frequent_snapshots()).await;
     let purged = purged(&cluster, 1).await;
+
     cluster.start(2).await;
     cluster.join(2).await;
     let proposed = cluster.halt(2, true).await;
     cluster.all_apply(proposed.index).await;
+
     let status = cluster.replica(2).status();
     assert!(status.snapshot.is_some_and(|snapshot| snapshot >= purged), "{status:?}");
-    let (one, two) = (cluster.replica(1).state(), cluster.replica(2).state());
+    let one = cluster.replica(1).state();
+    let two = cluster.replica(2).state();
     assert!(one.state.to_records().eq(two.state.to_records()));
+
     let mode = std::fs::metadata(&snapshot_files(&cluster, 2)[0]).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_comes_back_from_its_snapshot_and_the_log_behind_it() {
-    let mut cluster = Cluster::formed(1, often()).await;
+async fn server_restarts_from_its_snapshot_and_the_later_log() {
+    let mut cluster = Cluster::formed(1, frequent_snapshots()).await;
     purged(&cluster, 1).await;
     let proposed = cluster.halt(1, true).await;
     let before: Vec<_> = cluster.replica(1).state().state.to_records().collect();
+
     cluster.kill(1);
     assert!(snapshot_files(&cluster, 1).len() <= 2);
+
     cluster.start(1).await;
     cluster.all_apply(proposed.index).await;
     assert!(cluster.replica(1).read_linearizable(soon()).await.unwrap().state.cluster().identity().unwrap().is_halted);
@@ -76,18 +84,21 @@ async fn a_server_comes_back_from_its_snapshot_and_the_log_behind_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_missing_or_damaged_snapshot_is_a_named_error_at_start() {
-    let mut cluster = Cluster::formed(1, often()).await;
+async fn missing_or_corrupt_snapshot_fails_startup_with_a_specific_error() {
+    let mut cluster = Cluster::formed(1, frequent_snapshots()).await;
     purged(&cluster, 1).await;
     cluster.stop(1).await;
+
     let newest = snapshot_files(&cluster, 1).pop().unwrap();
     let good = std::fs::read(&newest).unwrap();
     let mut bad = good.clone();
     bad[good.len() / 2] ^= 1;
     std::fs::write(&newest, bad).unwrap();
+
     let error = cluster.try_start(1).await.unwrap_err();
     assert!(matches!(&error, OpenError::DataLost { .. } if error.to_string().contains("is damaged")), "{error}");
     assert!(error.to_string().contains("Keep its data directory until"), "{error}");
+
     for file in snapshot_files(&cluster, 1) {
         std::fs::remove_file(file).unwrap();
     }
@@ -96,27 +107,30 @@ async fn a_missing_or_damaged_snapshot_is_a_named_error_at_start() {
         matches!(&error, OpenError::DataLost { .. } if error.to_string().contains("snapshot is missing")),
         "{error}"
     );
+
     std::fs::write(&newest, good).unwrap();
     cluster.start(1).await;
     cluster.leader().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_can_be_asked_for() {
+async fn snapshot_can_be_triggered_on_demand() {
     let cluster = Cluster::formed(1, quick()).await;
     let replica = cluster.replica(1);
+
     replica.snapshot_now().await.unwrap();
-    let made = async {
+    let snapshot_built = async {
         while replica.status().snapshot.is_none() {
             cluster.halt(1, true).await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), made).await.unwrap();
+    tokio::time::timeout(Duration::from_secs(20), snapshot_built).await.unwrap();
+
     let id = replica.subscribe().borrow().membership.id;
     assert!(replica.remove(NodeId(1), id, soon()).await.is_err(), "the only voter stays");
 }
 
-/// The largest policy, near enough: the text, and as many bytes of names in its rules.
+/// Returns a policy close to the maximum size: the longest source text, and as many bytes of names in its rules.
 pub(crate) fn largest_policy(number: u32) -> Command {
     let name = format!("{number:0>64}");
     let rules = (0..RULES_MAX).map(|rule| Rule {
@@ -134,6 +148,7 @@ pub(crate) fn largest_policy(number: u32) -> Command {
         created: Revision(0),
         modified: Revision(0),
     };
+
     Command::PutPolicy { expected: Revision(0), policy }
 }
 
@@ -144,33 +159,40 @@ async fn a_store_full_of_the_largest_policies_has_a_snapshot_after_its_next_star
         let proposed = cluster.replica(1).propose(largest_policy(number), soon()).await.unwrap();
         assert!(!matches!(proposed.outcome, Outcome::Rejected(_)), "{proposed:?}");
     }
+
     cluster.kill(1);
-    cluster.tuning = often();
+    cluster.tuning = frequent_snapshots();
     cluster.start(1).await;
     let purged = purged(&cluster, 1).await;
+
     cluster.start(2).await;
     cluster.join(2).await;
     let proposed = cluster.halt(2, true).await;
     cluster.all_apply(proposed.index).await;
+
     assert!(cluster.replica(2).status().snapshot.is_some_and(|snapshot| snapshot >= purged));
-    let (one, two) = (cluster.replica(1).state(), cluster.replica(2).state());
+    let one = cluster.replica(1).state();
+    let two = cluster.replica(2).state();
     assert!(one.state.to_records().eq(two.state.to_records()));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn snapshots_by_size_come_again_and_again_and_not_for_what_is_kept_behind_them() {
+async fn size_threshold_triggers_repeated_snapshots_but_ignores_retained_entries() {
     let tuning = Tuning { snapshot_at_bytes: 512 << 10, bytes_kept: 1 << 20, ..quick() };
     let cluster = Cluster::formed(1, tuning).await;
     let replica = cluster.replica(1);
+
     for _ in 0..3 {
         let mut written = Vec::new();
         for number in 0..10 {
             // A repeated policy is logged but rejected. New ones would grow the state, and with it the threshold.
             written.push(replica.propose(largest_policy(number), soon()).await.unwrap().index);
         }
+
         until("a snapshot by size", || replica.status().snapshot >= Some(written[5])).await;
         until("a short log", || replica.status().log_bytes_in_memory < 2 << 20).await;
     }
+
     let last = cluster.halt(1, true).await.index;
     let deadline = soon();
     while replica.status().snapshot < Some(last) {
@@ -178,34 +200,43 @@ async fn snapshots_by_size_come_again_and_again_and_not_for_what_is_kept_behind_
         replica.snapshot_now().await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    // More is kept than a snapshot is made at. The server's looks at the log are counted, however long they take.
+
+    // The retained log exceeds the snapshot threshold. Count the server's size checks instead of waiting a fixed time.
     let probe = &cluster.world.probe;
     let first = cluster.halt(1, false).await.index;
     for _ in 0..4 {
-        let looks = probe.seen().looks;
-        until("a look at the log", || probe.seen().looks > looks).await;
+        let size_checks = probe.state().size_checks;
+        until("a log size check", || probe.state().size_checks > size_checks).await;
         cluster.halt(1, false).await;
     }
+
     assert!(replica.status().log_bytes_in_memory > 512 << 10);
-    let begun = probe.seen().snapshot_begun.unwrap();
-    assert!((last..first).contains(&begun), "a snapshot up to {begun}, the small writes began at {first}");
+    let snapshot_index = probe.state().snapshot_begun.unwrap();
+    assert!(
+        (last..first).contains(&snapshot_index),
+        "a snapshot up to {snapshot_index}, the small writes began at {first}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_and_reads_go_on_while_a_snapshot_is_written() {
+async fn writes_and_reads_continue_while_a_snapshot_is_written() {
     let cluster = Cluster::formed(1, quick()).await;
-    let (replica, probe) = (cluster.replica(1), &cluster.world.probe);
+    let replica = cluster.replica(1);
+    let probe = &cluster.world.probe;
+
     probe.hold_snapshots(true);
     replica.snapshot_now().await.unwrap();
-    until("a snapshot at the gate", || probe.seen().waiting == 1).await;
-    let begun = probe.seen().snapshot_begun.unwrap();
+    until("a snapshot at the gate", || probe.state().waiting == 1).await;
+    let snapshot_index = probe.state().snapshot_begun.unwrap();
+
     for halted in [true, false, true] {
         let written = cluster.halt(1, halted).await.index;
         let read = replica.read_linearizable(soon()).await.unwrap();
-        assert!(written > begun && read.index >= written);
+        assert!(written > snapshot_index && read.index >= written);
         assert_eq!(read.state.cluster().identity().unwrap().is_halted, halted);
     }
-    assert_eq!((probe.seen().waiting, replica.status().snapshot), (1, None));
+    assert_eq!((probe.state().waiting, replica.status().snapshot), (1, None));
+
     probe.hold_snapshots(false);
-    until("the snapshot that was held", || replica.status().snapshot == Some(begun)).await;
+    until("the snapshot that was held", || replica.status().snapshot == Some(snapshot_index)).await;
 }

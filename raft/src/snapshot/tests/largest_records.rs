@@ -1,5 +1,5 @@
-//! Each table full of the largest records that its limits allow: what has been accepted can be written, sent and read
-//! again.
+//! Fills each table with the largest records that its limits allow, and checks that a snapshot of them can be written,
+//! sent and loaded.
 
 mod smaller;
 
@@ -39,14 +39,14 @@ use carrack_authority::{
 use carrack_proto::stored;
 use uuid::Uuid;
 
-use super::{built_of, file_of, meta, open, records, send};
+use super::{build_snapshot, meta, open, records, send, snapshot_path};
 use crate::{
     proposer::{COMMAND_BYTES_MAX, REPLICATED_COMMAND_BYTES_MAX},
     snapshot::*,
 };
 
-/// The records of each table: more than one envelope holds, where the table may have so many.
-const EACH: u32 = 150;
+/// Enough records to need several envelopes, for tables whose limit allows that many.
+const RECORDS_PER_TABLE: u32 = 150;
 
 fn longest_name(number: u32) -> Name {
     Name::parse("name", &format!("{number:0>NAME_BYTES_MAX$}")).unwrap()
@@ -72,13 +72,14 @@ fn certificate() -> Der {
     Der::from(vec![7; CERTIFICATE_BYTES_MAX])
 }
 
-/// What stands before these records.
+/// Returns the head and cluster records that must precede `table`.
 fn head(table: &[StateRecord]) -> [StateRecord; 2] {
     let last = table.iter().rev().find_map(|record| match record {
         StateRecord::Issuance(last) => Some((last.hash, last.sequence)),
         _ => None,
     });
     let (issuance_head, issuance_length) = last.unwrap_or((digest(0), 0));
+
     let head = StateHead {
         index: 9,
         now: Timestamp(9),
@@ -98,12 +99,13 @@ fn head(table: &[StateRecord]) -> [StateRecord; 2] {
         feature_level: carrack_authority::id::FeatureLevel::SUPPORTED,
         is_halted: false,
     };
+
     [StateRecord::Head(head), StateRecord::Cluster(Arc::new(cluster))]
 }
 
 fn root(ca: Ca, number: u32) -> StateRecord {
     let sealed = SealedKey { ciphertext: Der::from(vec![7; SEALED_KEY_BYTES_MAX]), slots: Vec::new(), recovery: None };
-    let made = NewRoot {
+    let material = NewRoot {
         id: key(number),
         provider: "builtin".to_owned(),
         certificate: certificate(),
@@ -113,18 +115,16 @@ fn root(ca: Ca, number: u32) -> StateRecord {
         not_after: Timestamp(1),
         sealed_key: Some(sealed),
     };
-    let (signed_by, not_before, not_after) = (key(0), Timestamp(0), Timestamp(1));
-    let bridge = Some(CrossCert { certificate: certificate(), signed_by, not_before, not_after });
-    let (phase, phase_since) = (RootPhase::Retired, Timestamp(0));
-    let root = Root {
-        material: made,
-        phase,
-        activation: 1,
-        cross_cert: bridge,
-        phase_since,
-        created: Revision(1),
-        modified: Revision(1),
-    };
+
+    let signed_by = key(0);
+    let not_before = Timestamp(0);
+    let not_after = Timestamp(1);
+    let cross_cert = Some(CrossCert { certificate: certificate(), signed_by, not_before, not_after });
+
+    let phase = RootPhase::Retired;
+    let phase_since = Timestamp(0);
+    let root =
+        Root { material, phase, activation: 1, cross_cert, phase_since, created: Revision(1), modified: Revision(1) };
     StateRecord::Root(ca, Arc::new(root))
 }
 
@@ -149,6 +149,7 @@ fn policy(number: u32) -> StateRecord {
         scope: Scope::Exact("s".repeat(RULES_BYTES_MAX / RULES_MAX)),
         access: Access::Read,
     };
+
     StateRecord::Policy(Arc::new(Policy {
         id: PolicyId(Uuid::from_u128(1000 + u128::from(number))),
         name: longest_name(number).to_string(),
@@ -165,6 +166,7 @@ fn policy(number: u32) -> StateRecord {
 fn token(number: u32, is_local: bool) -> Arc<Token> {
     let identity = ServiceIdentity { service: longest_name(number), datacenters: names(TOKEN_LINKS_MAX) };
     let identities = COMMAND_BYTES_MAX / stored::encoded_length(&identity).unwrap();
+
     Arc::new(Token {
         accessor: AccessorId(Uuid::from_u128(1000 + u128::from(number))),
         secret: digest(number),
@@ -184,13 +186,13 @@ fn token(number: u32, is_local: bool) -> Arc<Token> {
 
 /// As many identities as a command has room for.
 fn role(number: u32) -> StateRecord {
-    let like = token(number, false);
+    let largest_token = token(number, false);
     StateRecord::Role(Arc::new(Role {
         id: RoleId(Uuid::from_u128(2_000_000 + u128::from(number))),
         name: longest_name(number).to_string(),
         description: String::new(),
         policies: Vec::new(),
-        service_identities: like.service_identities.clone(),
+        service_identities: largest_token.service_identities.clone(),
         node_identities: Vec::new(),
         of_namespace: None,
         created: Revision(1),
@@ -206,6 +208,7 @@ fn intention(number: u32) -> StateRecord {
         methods: Vec::new(),
         jwt: None,
     };
+
     StateRecord::Intention(Arc::new(Intention {
         destination: Party::Any,
         source: Party::Service(longest_name(number)),
@@ -275,8 +278,8 @@ fn auth_method(number: u32) -> StateRecord {
     }))
 }
 
-/// What no record of a kind exceeds. Every kind is named, so that a new one does not compile: give it a test with its
-/// largest records, here or in `smaller`.
+/// Returns the size limit of a kind of record. The match is exhaustive, so a new kind fails to compile until it is
+/// listed. Add a test with its largest records, here or in `smaller`.
 fn bytes_max(record: &StateRecord) -> usize {
     match record {
         StateRecord::Root(..)
@@ -380,38 +383,45 @@ fn bytes_max(record: &StateRecord) -> usize {
     }
 }
 
-async fn comes_back_everywhere(table: Vec<StateRecord>) {
+async fn assert_survives_snapshot(table: Vec<StateRecord>) {
     let all: Vec<_> = head(&table).into_iter().chain(table).collect();
-    for (place, record) in all.iter().enumerate() {
+    for (position, record) in all.iter().enumerate() {
         let bytes = stored::encoded_length(record).unwrap();
-        assert!(bytes <= bytes_max(record), "record {place} has {bytes} bytes");
+        assert!(bytes <= bytes_max(record), "record {position} has {bytes} bytes");
     }
+
     let count = all.len();
     let state = State::from_records(all).unwrap();
-    let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let sender = built_of(from.path(), meta(9), state.clone()).await;
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+
+    let sender = build_snapshot(from.path(), meta(9), state.clone()).await;
     let (_, loaded) = open(from.path()).await.unwrap();
     assert!(loaded.unwrap().1.to_records().eq(state.to_records()), "after a restart");
+
     let (receiver, _) = open(to.path()).await.unwrap();
     let received = send(&sender, &receiver, meta(9)).await.unwrap();
     let (_, installed) = receiver.commit_received(received).await.unwrap();
     assert!(installed.to_records().eq(state.to_records()), "on another server");
     assert_eq!(records(&installed).len(), count);
-    assert!(file_of(to.path(), 9).exists());
+    assert!(snapshot_path(to.path(), 9).exists());
 }
 
 #[tokio::test]
-async fn the_largest_roots_and_issuers_come_back() {
+async fn largest_roots_and_issuers_survive_a_snapshot() {
     let roots = 1..u32::try_from(ROOTS_MAX).unwrap() + 1;
     let roots = roots.flat_map(|number| [root(Ca::Mesh, number), root(Ca::Server, number)]);
-    comes_back_everywhere(roots.chain((1..EACH).map(issuer)).collect()).await;
+    assert_survives_snapshot(roots.chain((1..RECORDS_PER_TABLE).map(issuer)).collect()).await;
 }
 
 #[tokio::test]
 async fn the_largest_cross_signature_and_removed_datacenter_are_restored() {
-    let (root, not_after, name) = (key(0), Timestamp(1), longest_name(0));
+    let root = key(0);
+    let not_after = Timestamp(1);
+    let name = longest_name(0);
     let issuer = |id| IssuerSummary { id: key(id), root, datacenter: name.clone(), node: NodeId(1), not_after };
     let issuers = Vec::from_iter((0..).take((DATACENTERS_MAX + 1) * REMOTE_ISSUERS_MAX).map(issuer));
+
     let signature = CrossSignature {
         root,
         signed_by: key(1),
@@ -420,47 +430,55 @@ async fn the_largest_cross_signature_and_removed_datacenter_are_restored() {
         is_revoked: true,
         issuers: issuers.clone(),
     };
-    let (roots, decision) = ([root].into(), RemovalDecision::Revoked("r".repeat(REASON_BYTES_MAX)));
+
+    let roots = [root].into();
+    let decision = RemovalDecision::Revoked("r".repeat(REASON_BYTES_MAX));
     let removed =
         RemovedDatacenter { name, cluster: None, created: Revision(1), issuers, roots, until: not_after, decision };
-    comes_back_everywhere(vec![StateRecord::CrossSignature(signature), StateRecord::RemovedDatacenter(removed.into())])
-        .await;
+
+    assert_survives_snapshot(vec![
+        StateRecord::CrossSignature(signature),
+        StateRecord::RemovedDatacenter(removed.into()),
+    ])
+    .await;
 }
 
 #[tokio::test]
-async fn the_largest_policies_come_back() {
-    comes_back_everywhere((0..EACH).map(policy).collect()).await;
-    comes_back_everywhere((0..EACH / 3).map(role).collect()).await;
+async fn largest_policies_and_roles_survive_a_snapshot() {
+    assert_survives_snapshot((0..RECORDS_PER_TABLE).map(policy).collect()).await;
+    assert_survives_snapshot((0..RECORDS_PER_TABLE / 3).map(role).collect()).await;
 }
 
 #[tokio::test]
-async fn the_largest_tokens_come_back() {
-    let tokens = (0..EACH / 3).map(|number| StateRecord::Token(token(number, true)));
-    let hidden = (0..EACH / 3).map(|number| StateRecord::HiddenToken(token(number, false)));
-    comes_back_everywhere(tokens.chain(hidden).collect()).await;
+async fn largest_tokens_survive_a_snapshot() {
+    let tokens = (0..RECORDS_PER_TABLE / 3).map(|number| StateRecord::Token(token(number, true)));
+    let hidden = (0..RECORDS_PER_TABLE / 3).map(|number| StateRecord::HiddenToken(token(number, false)));
+    assert_survives_snapshot(tokens.chain(hidden).collect()).await;
 }
 
 #[tokio::test]
-async fn the_largest_auth_methods_come_back() {
-    comes_back_everywhere((0..EACH / 3).map(auth_method).collect()).await;
+async fn largest_auth_methods_survive_a_snapshot() {
+    assert_survives_snapshot((0..RECORDS_PER_TABLE / 3).map(auth_method).collect()).await;
 }
 
 #[tokio::test]
-async fn the_largest_intentions_come_back() {
-    comes_back_everywhere((0..EACH).map(intention).collect()).await;
+async fn largest_intentions_survive_a_snapshot() {
+    assert_survives_snapshot((0..RECORDS_PER_TABLE).map(intention).collect()).await;
 }
 
 #[tokio::test]
-async fn the_largest_datacenters_with_their_issuers_and_the_longest_revocations_come_back() {
+async fn largest_datacenters_remote_issuers_and_revocations_survive_a_snapshot() {
     let [datacenters, issuers] = [DATACENTERS_MAX, REMOTE_ISSUERS_MAX].map(|count| u32::try_from(count).unwrap());
     let records = (1..=datacenters).map(datacenter).chain((1..=issuers).map(remote_issuer));
-    comes_back_everywhere(records.chain((0..EACH).map(revocation)).collect()).await;
+    assert_survives_snapshot(records.chain((0..RECORDS_PER_TABLE).map(revocation)).collect()).await;
 }
 
 #[tokio::test]
 async fn the_largest_crls_survive_a_snapshot() {
     let record = |number| {
-        let (der, time, revision) = (vec![1; CRL_BYTES_MAX].into(), Timestamp(1), Revision(1));
+        let der = vec![1; CRL_BYTES_MAX].into();
+        let time = Timestamp(1);
+        let revision = Revision(1);
         StateRecord::Crl(CrlStateRecord::Crl(Arc::new(CrlRecord {
             crl: Crl { signer: key(number), root: key(0), number: 1, this_update: time, not_after: time, der },
             issuer: Some(vec![1; CERTIFICATE_BYTES_MAX].into()),
@@ -469,12 +487,13 @@ async fn the_largest_crls_survive_a_snapshot() {
             modified: revision,
         })))
     };
-    comes_back_everywhere((1..=8).map(record).collect()).await;
+
+    assert_survives_snapshot((1..=8).map(record).collect()).await;
 }
 
-/// Whoever follows a table writes each change that it is told as one command.
+/// A secondary proposes each update that it receives as one command.
 #[test]
-fn the_largest_records_of_the_primary_fit_in_the_commands_of_those_that_follow_it() {
+fn largest_records_fit_in_replication_commands() {
     let roots = 1..=u32::try_from(ROOTS_MAX).unwrap();
     let tokens = (0..5).map(|number| StateRecord::Token(token(number, false)));
     let modified = Table::ALL.into_iter().flat_map(federation::table_keys);
@@ -483,16 +502,18 @@ fn the_largest_records_of_the_primary_fit_in_the_commands_of_those_that_follow_i
         roots.map(|number| root(Ca::Mesh, number)).chain((0..5).map(policy)).chain((0..5).map(role)).chain(tokens);
     let records = records.chain((0..5).map(intention)).chain((1..9).map(datacenter)).chain(modified);
     let state = State::from_records(head(&[]).into_iter().chain(records)).unwrap();
+
     let mut largest = 0;
     for table in Table::ALL {
         let mut from = Cursor::default();
         while let Some(TableUpdate { change, to, is_all }) = federation::next_update(&state, table, &from) {
-            let followed = ReplicationUpdate { primary: Uuid::from_u128(1), table, from, to, change, is_all };
-            let bytes = stored::encoded_length(&Command::ReplicateFromPrimary(Box::new(followed))).unwrap();
+            let update = ReplicationUpdate { primary: Uuid::from_u128(1), table, from, to, change, is_all };
+            let bytes = stored::encoded_length(&Command::ReplicateFromPrimary(Box::new(update))).unwrap();
             assert!(bytes <= REPLICATED_COMMAND_BYTES_MAX, "{table}: {bytes}");
             largest = largest.max(bytes);
             from = to;
         }
     }
+
     assert!(largest > COMMAND_BYTES_MAX, "{largest}");
 }

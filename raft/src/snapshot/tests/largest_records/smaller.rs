@@ -1,5 +1,4 @@
-//! The tables whose records are far smaller than a command, and the records that stand alone, each at the limits of its
-//! validation.
+//! Singleton records and records far smaller than a command, each at the largest size that validation allows.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -48,7 +47,7 @@ use super::*;
 
 const AT: Timestamp = Timestamp(1);
 const FIRST: Revision = Revision(1);
-/// As in `carrack_authority::clock`, which keeps it to itself.
+/// Mirrors the private constant in `carrack_authority::clock`.
 const JUMPS_MAX: usize = 16;
 
 fn numbers(count: usize) -> impl Iterator<Item = u32> {
@@ -100,7 +99,9 @@ fn sealed() -> SealedKey {
 }
 
 fn server(number: u32) -> [StateRecord; 4] {
-    let (node, public_key, address) = (node(number), digest(number), text(number, ADDRESS_BYTES_MAX));
+    let node = node(number);
+    let public_key = digest(number);
+    let address = text(number, ADDRESS_BYTES_MAX);
     let signed =
         ServerCertificate { certificate: certificate(), public_key, root: key(0), not_before: AT, not_after: AT };
     let member = Member {
@@ -118,9 +119,12 @@ fn server(number: u32) -> [StateRecord; 4] {
         created: FIRST,
         modified: FIRST,
     };
-    let (csr, key_kind) = (der(REQUEST_BYTES_MAX), KeyKind::EcP256);
+
+    let csr = der(REQUEST_BYTES_MAX);
+    let key_kind = KeyKind::EcP256;
     let request = IssuerRequest { node, root: key(0), csr, key: key(number), key_kind, revision: FIRST };
     let lagging = LaggingAgents { count: u64::MAX, named: names(LAGGING_NAMED_MAX) };
+
     [
         StateRecord::Member(Arc::new(member)),
         StateRecord::IssuerRequest(Arc::new(request)),
@@ -136,8 +140,10 @@ fn server(number: u32) -> [StateRecord; 4] {
 }
 
 fn removed_member(number: u32) -> [StateRecord; 2] {
-    let (name, store) = (longest_name(number), StoreId(id(number).into_bytes()));
+    let name = longest_name(number);
+    let store = StoreId(id(number).into_bytes());
     let node = node(number);
+
     [
         StateRecord::RemovedMember(RemovedMember { node, name, store, removed_at: AT }),
         StateRecord::RemovedBy(node, FIRST),
@@ -156,21 +162,26 @@ fn compromised_server(number: u32) -> StateRecord {
 }
 
 fn join_token(number: u32) -> [StateRecord; 2] {
-    let (secret, consumed) = (digest(number), Some((digest(number), node(1))));
+    let secret = digest(number);
+    let consumed = Some((digest(number), node(1)));
     let token = JoinToken { secret, node_name: longest_name(number), expires_at: AT, consumed, created: FIRST };
     [StateRecord::JoinToken(token), StateRecord::JoinTokenBy(secret, AccessorId(id(number)))]
 }
 
 fn agent(number: u32) -> [StateRecord; 3] {
-    let (node, public_key) = (longest_name(number), digest(number));
+    let node = longest_name(number);
+    let public_key = digest(number);
     let agent = Agent { node: node.clone(), public_key, joined_at: AT, created: FIRST, modified: FIRST };
     let token = AgentToken { secret: digest(number), node, expires_at: AT, consumed: Some(public_key), created: FIRST };
     let reader = StateRecord::Reader(readers::Reader::Agent(public_key), FeatureLevel::SUPPORTED);
+
     [StateRecord::Agent(Arc::new(agent)), StateRecord::AgentToken(token), reader]
 }
 
 fn federation_token(number: u32) -> StateRecord {
-    let (secret, datacenter, consumed) = (digest(number), longest_name(number), Some(id(number)));
+    let secret = digest(number);
+    let datacenter = longest_name(number);
+    let consumed = Some(id(number));
     StateRecord::FederationToken(FederationToken { secret, datacenter, expires_at: AT, consumed, created: FIRST })
 }
 
@@ -183,15 +194,13 @@ fn known_datacenter(number: u32) -> [StateRecord; 3] {
         unexpired: u64::MAX,
         last_not_after: AT,
     });
-    let standing = RotationProgress { roots: roots.collect(), ..RotationProgress::default() };
-    let servers = KnownServers { present: numbers(MEMBERS_MAX).map(node).collect(), next: node(EACH) };
+    let progress = RotationProgress { roots: roots.collect(), ..RotationProgress::default() };
+    let servers = KnownServers { present: numbers(MEMBERS_MAX).map(node).collect(), next: node(RECORDS_PER_TABLE) };
+
     [
         datacenter(number),
         StateRecord::ServersOf(longest_name(number), servers),
-        StateRecord::RotationProgress(
-            longest_name(number),
-            Arc::new(ReportedProgress { progress: standing, received_at: AT }),
-        ),
+        StateRecord::RotationProgress(longest_name(number), Arc::new(ReportedProgress { progress, received_at: AT })),
     ]
 }
 
@@ -208,7 +217,7 @@ fn binding_rule(number: u32) -> StateRecord {
     }))
 }
 
-/// More sources than there can be: here their names alone have the bytes of all intentions that are written at once.
+/// Exceeds the largest possible record: the source names alone reach the size limit of a service's intentions.
 fn source_order(number: u32) -> StateRecord {
     let sources = numbers(SERVICE_INTENTIONS_BYTES_MAX / service(0).as_str().len());
     StateRecord::SourceOrder(Party::Service(service(number)), sources.map(service).map(Party::Service).collect())
@@ -218,17 +227,19 @@ fn service_names(number: u32) -> StateRecord {
     StateRecord::ServiceNames(Arc::new(ServiceNames {
         service: service(number),
         names: dns_names(number, NAMES_MAX),
-        released: dns_names(EACH + number, RELEASED_MAX).into_iter().map(|name| (name, AT)).collect(),
+        released: dns_names(RECORDS_PER_TABLE + number, RELEASED_MAX).into_iter().map(|name| (name, AT)).collect(),
         created: FIRST,
         modified: FIRST,
     }))
 }
 
 fn flow(number: u32) -> StateRecord {
-    let (source, destination, decider) = (spiffe_id(number), service(number), text(number, DECIDER_BYTES_MAX));
-    let seen =
+    let source = spiffe_id(number);
+    let destination = service(number);
+    let decider = text(number, DECIDER_BYTES_MAX);
+    let observation =
         TrafficObservation { source, destination, allowed: u64::MAX, denied: u64::MAX, is_allowed: true, decider };
-    StateRecord::Flow(Arc::new(Flow { observation: seen, first_at: AT, last_at: AT }))
+    StateRecord::Flow(Arc::new(Flow { observation, first_at: AT, last_at: AT }))
 }
 
 fn jwt_key(number: u32) -> StateRecord {
@@ -256,7 +267,7 @@ fn federated_bundle(number: u32) -> StateRecord {
     }))
 }
 
-fn outside_provider(number: u32) -> StateRecord {
+fn external_provider(number: u32) -> StateRecord {
     StateRecord::ExternalProvider(Arc::new(ExternalProvider {
         id: text(number, PROVIDER_BYTES_MAX),
         kind: text(number, PROVIDER_BYTES_MAX),
@@ -282,12 +293,14 @@ fn requested_root() -> StateRecord {
 }
 
 fn revoked_issuer(number: u32) -> StateRecord {
-    let (issuer, reason) = (key(number), text(number, REASON_BYTES_MAX));
+    let issuer = key(number);
+    let reason = text(number, REASON_BYTES_MAX);
     StateRecord::RevokedIssuer(Arc::new(RevokedIssuer { issuer, root: key(0), until: AT, reason, revoked_at: AT }))
 }
 
 fn tainted_root(number: u32) -> [StateRecord; 2] {
-    let (root, reason) = (key(number), text(number, REASON_BYTES_MAX));
+    let root = key(number);
+    let reason = text(number, REASON_BYTES_MAX);
     [
         StateRecord::TaintedRoot(TaintedRoot { root, reason, tainted_at: AT, is_compromised: true }),
         StateRecord::Fence(Fence { root, activation: 1, last_not_after: AT }),
@@ -309,6 +322,7 @@ fn rotations() -> [StateRecord; 3] {
         activated_at: Some(AT),
         modified: FIRST,
     };
+
     let last = Arc::new(LastRotation { rotation: rotation.clone(), end: RotationEnd::RolledBack, ended_at: AT });
     [StateRecord::Rotation(Arc::new(rotation)), StateRecord::LastRotation(last.clone()), StateRecord::RolledBack(last)]
 }
@@ -329,17 +343,18 @@ fn issuance(number: u32) -> Issuance {
 }
 
 #[tokio::test]
-async fn the_largest_servers_and_agents_come_back() {
+async fn largest_servers_and_agents_survive_a_snapshot() {
     let mut table: Vec<_> = numbers(MEMBERS_MAX).flat_map(server).collect();
-    table.extend((EACH..2 * EACH).flat_map(removed_member));
+    table.extend((RECORDS_PER_TABLE..2 * RECORDS_PER_TABLE).flat_map(removed_member));
     table.extend(numbers(COMPROMISED_MAX).map(compromised_server));
     table.extend(numbers(JOIN_TOKENS_MAX).flat_map(join_token));
-    table.extend((0..EACH).flat_map(agent));
-    comes_back_everywhere(table).await;
+    table.extend((0..RECORDS_PER_TABLE).flat_map(agent));
+
+    assert_survives_snapshot(table).await;
 }
 
 #[tokio::test]
-async fn the_most_that_is_known_of_other_datacenters_comes_back() {
+async fn largest_federation_records_survive_a_snapshot() {
     let mut table = vec![
         StateRecord::Primary(longest_name(1)),
         StateRecord::PrimaryHalted(true),
@@ -348,34 +363,37 @@ async fn the_most_that_is_known_of_other_datacenters_comes_back() {
         root(Ca::Mesh, 1),
         StateRecord::PendingActivation(PendingActivation { activation: 2, root: key(1) }),
     ];
-    table.extend((0..EACH).map(|number| StateRecord::Changed(Table::Tokens, Revision(2), id(number))));
+    table.extend((0..RECORDS_PER_TABLE).map(|number| StateRecord::Changed(Table::Tokens, Revision(2), id(number))));
     table.extend(numbers(DATACENTERS_MAX).flat_map(known_datacenter));
     table.extend(numbers(FEDERATION_TOKENS_MAX).map(federation_token));
-    comes_back_everywhere(table).await;
+
+    assert_survives_snapshot(table).await;
 }
 
 #[tokio::test]
-async fn the_largest_binding_rules_come_back() {
-    comes_back_everywhere((0..EACH).map(binding_rule).collect()).await;
+async fn largest_binding_rules_survive_a_snapshot() {
+    assert_survives_snapshot((0..RECORDS_PER_TABLE).map(binding_rule).collect()).await;
 }
 
 #[tokio::test]
-async fn the_largest_names_orders_of_sources_and_flows_of_services_come_back() {
-    let table = (0..EACH / 10).map(service_names).chain((0..3).map(source_order));
-    comes_back_everywhere(table.chain((0..EACH).map(flow)).collect()).await;
+async fn largest_service_names_source_orders_and_flows_survive_a_snapshot() {
+    let table = (0..RECORDS_PER_TABLE / 10).map(service_names).chain((0..3).map(source_order));
+    assert_survives_snapshot(table.chain((0..RECORDS_PER_TABLE).map(flow)).collect()).await;
 }
 
 #[tokio::test]
-async fn the_largest_jwt_keys_and_federated_bundles_come_back() {
+async fn largest_jwt_keys_and_federated_bundles_survive_a_snapshot() {
     let mut table = vec![StateRecord::BundleVersion(BundleVersion { content: digest(0), sequence: u64::MAX })];
-    table.extend((0..EACH / 3).map(jwt_key));
+    table.extend((0..RECORDS_PER_TABLE / 3).map(jwt_key));
     table.extend(numbers(ALL_BUNDLES_BYTES_MAX / BUNDLE_BYTES_MAX).map(federated_bundle));
-    comes_back_everywhere(table).await;
+
+    assert_survives_snapshot(table).await;
 }
 
 #[tokio::test]
-async fn the_largest_providers_settings_and_rotations_come_back() {
-    let (keys, period) = (text(0, WRITTEN_BYTES_MAX), Duration::from_secs(86_400));
+async fn largest_providers_settings_and_rotations_survive_a_snapshot() {
+    let keys = text(0, WRITTEN_BYTES_MAX);
+    let period = Duration::from_secs(86_400);
     let written = WrittenCaConfig { keys, config: CaConfig::default(), rotation_period: Some(period) };
     let jumps = vec![TimeJump { from: AT, to: Timestamp(2) }; JUMPS_MAX];
     let mut table = vec![
@@ -385,28 +403,35 @@ async fn the_largest_providers_settings_and_rotations_come_back() {
         StateRecord::Clock(Arc::new(ClusterClock { ahead: period, set_back_by: period, jumps })),
         requested_root(),
     ];
+
     let datacenters = numbers(DATACENTERS_MAX).map(|number| BundleHost::Datacenter(longest_name(number), id(number)));
     let hosts = numbers(MEMBERS_MAX).map(|number| BundleHost::Server(node(number))).chain(datacenters);
     let refresh_hints = hosts.map(|host| (host, period)).collect();
     let polling = PartnerPolling { refresh_hints, restarted: Some((FIRST, AT)), skipped: Some(FIRST) };
     table.push(StateRecord::PartnerPolling(Arc::new(polling)));
+
     table.extend(numbers(BANNED_ROOT_KEYS_MAX).map(|number| StateRecord::BannedRootKey(key(number))));
     table.extend(numbers(FORMER_SERVER_ROOTS_MAX).map(|number| StateRecord::FormerServerRoot(key(number))));
     table.extend(rotations());
-    table.extend(numbers(EXTERNAL_PROVIDERS_MAX).map(outside_provider));
+    table.extend(numbers(EXTERNAL_PROVIDERS_MAX).map(external_provider));
     table.extend(numbers(ROOTS_MAX).flat_map(tainted_root));
     table.extend(numbers(REVOKED_ISSUERS_MAX).map(revoked_issuer));
-    comes_back_everywhere(table).await;
+
+    assert_survives_snapshot(table).await;
 }
 
 #[tokio::test]
-async fn the_largest_issuances_come_back_with_their_names() {
-    let (mut table, mut hash) = (Vec::new(), EMPTY_HEAD);
-    for number in 1..=EACH / 3 {
-        let (sequence, issuance, names) = (u64::from(number), issuance(number), dns_names(number, NAMES_MAX));
+async fn largest_issuances_and_their_names_survive_a_snapshot() {
+    let mut table = Vec::new();
+    let mut hash = EMPTY_HEAD;
+    for number in 1..=RECORDS_PER_TABLE / 3 {
+        let sequence = u64::from(number);
+        let issuance = issuance(number);
+        let names = dns_names(number, NAMES_MAX);
         hash = link(&hash, sequence, 1, AT, &issuance, &leaf_names(&names));
         let record = IssuanceRecord { issuance, sequence, recorded_at: AT, index: 1, hash, superseded_by: None };
         table.extend([StateRecord::NamesOfIssuance(sequence, names), StateRecord::Issuance(record)]);
     }
-    comes_back_everywhere(table).await;
+
+    assert_survives_snapshot(table).await;
 }
