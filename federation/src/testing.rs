@@ -1,4 +1,4 @@
-//! Values that tests of both sides begin with.
+//! Fixtures shared by the tests of the primary and the secondary.
 
 use std::time::Duration;
 
@@ -14,22 +14,22 @@ use carrack_authority::{
 };
 use uuid::Uuid;
 
-/// When every test begins: 2026-01-01T00:00:00Z.
+/// The start time of every test: 2026-01-01T00:00:00Z.
 pub(crate) const START: Timestamp = Timestamp(1_767_225_600_000);
 
 pub(crate) fn name(text: &str) -> Name {
-    Name::parse("name", text).expect("a name")
+    Name::parse("name", text).expect("invalid name")
 }
 
 pub(crate) fn der(text: &str) -> Der {
     Der::from(text.as_bytes())
 }
 
-pub(crate) fn new_root(of: &str, id: KeyId) -> NewRoot {
+pub(crate) fn new_root(label: &str, id: KeyId) -> NewRoot {
     NewRoot {
         id,
         provider: "builtin".into(),
-        certificate: der(of),
+        certificate: der(label),
         chain: Vec::new(),
         key_kind: KeyKind::EcP256,
         not_before: START,
@@ -38,7 +38,7 @@ pub(crate) fn new_root(of: &str, id: KeyId) -> NewRoot {
     }
 }
 
-/// The beginning of a datacenter of one server `x`.
+/// Returns the bootstrap data of a datacenter with one server, `x`.
 pub(crate) fn bootstrap(datacenter: &str, cluster: u128) -> Bootstrap {
     let member = Member {
         node: NodeId(1),
@@ -55,10 +55,11 @@ pub(crate) fn bootstrap(datacenter: &str, cluster: u128) -> Bootstrap {
         created: Revision(0),
         modified: Revision(0),
     };
+
     Bootstrap {
         cluster: Uuid::from_u128(cluster),
         datacenter: name(datacenter),
-        trust_domain: "example.org".parse().expect("a trust domain"),
+        trust_domain: "example.org".parse().expect("invalid trust domain"),
         feature_level: FeatureLevel(1),
         recovery: None,
         member,

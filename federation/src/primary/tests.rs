@@ -1,5 +1,4 @@
-//! Tests of the primary's side of a stream, over a log in memory: what is said, in which order, and how often when
-//! there is nothing to say.
+//! Tests of the primary's replication streams over an in-memory log: their messages, order and heartbeats.
 
 mod issuers;
 
@@ -34,7 +33,7 @@ struct MemoryLog {
 }
 
 impl MemoryLog {
-    fn begun() -> Arc<Self> {
+    fn bootstrapped() -> Arc<Self> {
         let log = Self { state: Mutex::default(), changed: Notify::new(), is_cut_off: Mutex::new(false) };
         log.apply(Command::Bootstrap(Box::new(bootstrap("dc1", 7))));
         log.apply(Command::BootstrapAcl { token: token(1, false), reset: None });
@@ -50,6 +49,7 @@ impl MemoryLog {
         let entry = Entry { stamp: START, proposals: vec![Proposal { proposer: NodeId(1), command }] };
         let index = state.index() + 1;
         let mut applied = state.apply(index, &entry);
+
         self.changed.notify_waiters();
         applied.outcomes.remove(0)
     }
@@ -124,7 +124,7 @@ impl Log for MemoryLog {
         BTreeSet::new()
     }
 
-    /// How many tokens there are.
+    /// Uses the number of tokens as a fake digest.
     fn digest(
         &self,
         state: State,
@@ -144,35 +144,45 @@ fn tokens(log: &Arc<MemoryLog>, from: Cursor) -> BoxStream<'static, Result<Repli
     stream_table(log.clone(), Table::Tokens, from, FeatureLevel::SUPPORTED).boxed()
 }
 
-async fn heard(stream: &mut BoxStream<'static, Result<ReplicationMessage, PrimaryError>>) -> ReplicationMessage {
+async fn next_message(stream: &mut BoxStream<'static, Result<ReplicationMessage, PrimaryError>>) -> ReplicationMessage {
     let next = timeout(STREAM_HEARTBEAT_INTERVAL + Duration::from_secs(1), stream.next()).await;
-    next.expect("something is said in time").unwrap().unwrap()
+    next.expect("no message within the heartbeat interval").unwrap().unwrap()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_hears_the_whole_then_each_change_at_once() {
-    let log = MemoryLog::begun();
+async fn stream_sends_the_full_table_then_each_change_immediately() {
+    let log = MemoryLog::bootstrapped();
     let mut stream = tokens(&log, Cursor::default());
-    let whole = heard(&mut stream).await;
-    assert!(whole.is_all && matches!(&whole.change, Change::Tokens { page: Some(_), put, .. } if put.len() == 1));
+
+    let full_table = next_message(&mut stream).await;
+    assert!(
+        full_table.is_all && matches!(&full_table.change, Change::Tokens { page: Some(_), put, .. } if put.len() == 1)
+    );
+
     log.apply(put(2, false));
-    let began = Instant::now();
-    let change = heard(&mut stream).await;
+    let started_at = Instant::now();
+    let change = next_message(&mut stream).await;
     assert!(matches!(&change.change, Change::Tokens { page: None, put, .. } if put.len() == 1), "{change:?}");
-    assert!(began.elapsed() < Duration::from_millis(1), "it is said when it happens");
-    let mut again = tokens(&log, change.to);
-    let alive = heard(&mut again).await;
-    assert_eq!((alive.change, alive.to, alive.is_all), (Change::Nothing, change.to, true), "nothing twice");
-    assert!(began.elapsed() < Duration::from_millis(1), "who comes back is told at once that he has all");
+    assert!(started_at.elapsed() < Duration::from_millis(1), "a change must be sent immediately");
+
+    let mut resumed = tokens(&log, change.to);
+    let heartbeat = next_message(&mut resumed).await;
+    assert_eq!(
+        (heartbeat.change, heartbeat.to, heartbeat.is_all),
+        (Change::Nothing, change.to, true),
+        "a change must not be resent"
+    );
+    assert!(started_at.elapsed() < Duration::from_millis(1), "a resumed stream must confirm its position immediately");
 }
 
-/// Local tokens are in the same table of the state, and do not concern a follower.
+/// Local tokens share a table with global ones, but are not replicated.
 #[tokio::test(start_paused = true)]
-async fn what_does_not_concern_a_follower_does_not_silence_his_stream() {
-    let log = MemoryLog::begun();
+async fn local_token_writes_do_not_suppress_heartbeats() {
+    let log = MemoryLog::bootstrapped();
     let mut stream = tokens(&log, Cursor::default());
-    heard(&mut stream).await;
-    heard(&mut stream).await;
+    next_message(&mut stream).await;
+    next_message(&mut stream).await;
+
     let writer = tokio::spawn({
         let log = log.clone();
         async move {
@@ -182,20 +192,23 @@ async fn what_does_not_concern_a_follower_does_not_silence_his_stream() {
             }
         }
     });
+
     for _ in 0..8 {
-        assert_eq!(heard(&mut stream).await.change, Change::Nothing);
+        assert_eq!(next_message(&mut stream).await.change, Change::Nothing);
     }
     assert!(!writer.is_finished());
 }
 
-/// It is sent as a whole: to all, each time that one of them says something of itself.
+/// Every announcement by a datacenter causes the whole list to be sent to all of them.
 #[tokio::test(start_paused = true)]
-async fn the_list_of_datacenters_is_told_at_once_and_then_rests() {
-    let log = MemoryLog::begun();
+async fn datacenter_list_is_sent_immediately_then_rate_limited() {
+    let log = MemoryLog::bootstrapped();
     let mut stream = stream_table(log.clone(), Table::Datacenters, Cursor::default(), FeatureLevel::SUPPORTED).boxed();
-    let began = Instant::now();
-    heard(&mut stream).await;
-    assert!(began.elapsed() < Duration::from_millis(1), "the first word is due at once");
+
+    let started_at = Instant::now();
+    next_message(&mut stream).await;
+    assert!(started_at.elapsed() < Duration::from_millis(1), "the first message must be sent immediately");
+
     let writer = tokio::spawn({
         let log = log.clone();
         async move {
@@ -207,78 +220,91 @@ async fn the_list_of_datacenters_is_told_at_once_and_then_rests() {
             }
         }
     });
-    let mut told = 0;
+
+    let mut update_count = 0;
     loop {
-        let ReplicationMessage { change: Change::DatacentersAndServers(all), .. } = heard(&mut stream).await else {
+        let ReplicationMessage { change: Change::DatacentersAndServers(all), .. } = next_message(&mut stream).await
+        else {
             continue;
         };
-        told += 1;
+        update_count += 1;
         if all[0].datacenter.wan_addresses == ["x:99"] {
             break;
         }
     }
-    assert!((5..=7).contains(&told), "told {told} times in 10 s");
+
+    assert!((5..=7).contains(&update_count), "{update_count} updates in 10 s");
     writer.await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_that_cannot_tell_what_is_committed_says_so() {
-    let log = MemoryLog::begun();
+async fn stream_fails_when_the_server_loses_quorum() {
+    let log = MemoryLog::bootstrapped();
     let mut stream = tokens(&log, Cursor::default());
-    heard(&mut stream).await;
+    next_message(&mut stream).await;
+
     *log.is_cut_off.lock().unwrap() = true;
-    let ended = stream.next().await.unwrap();
-    assert_eq!(ended, Err(PrimaryError::Unavailable("no majority".into())));
+    let last_item = stream.next().await.unwrap();
+    assert_eq!(last_item, Err(PrimaryError::Unavailable("no majority".into())));
     assert!(stream.next().await.is_none());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_that_has_heard_of_another_history_begins_anew() {
-    let log = MemoryLog::begun();
+async fn cursor_ahead_of_the_primary_restarts_replication() {
+    let log = MemoryLog::bootstrapped();
     let ahead = Cursor { revision: Revision(100), ..Cursor::default() };
     let mut stream = tokens(&log, ahead);
-    let first = heard(&mut stream).await;
+
+    let first = next_message(&mut stream).await;
     assert_eq!((first.change, first.to, first.is_all), (Change::Nothing, Cursor::default(), false));
-    let Change::Tokens { page: Some(page), put, .. } = heard(&mut stream).await.change else { panic!("no page") };
+
+    let Change::Tokens { page: Some(page), put, .. } = next_message(&mut stream).await.change else {
+        panic!("no page")
+    };
     assert_eq!((page.after, page.upto, put.len()), (None, None, 1));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_follower_is_told_each_minute_what_it_must_have() {
-    let log = MemoryLog::begun();
+async fn idle_stream_sends_a_table_digest_every_minute() {
+    let log = MemoryLog::bootstrapped();
     let mut stream = tokens(&log, Cursor::default());
-    heard(&mut stream).await;
+    next_message(&mut stream).await;
+
     let mut digests = Vec::new();
     for _ in 0..20 {
-        digests.push(heard(&mut stream).await.digests.permanent);
+        digests.push(next_message(&mut stream).await.digests.permanent);
     }
+
     assert_eq!(digests[0], Some(Digest([1; 32])));
-    let told = digests.iter().flatten().count();
-    assert!((2..=3).contains(&told), "{digests:?}");
+    let digest_count = digests.iter().flatten().count();
+    assert!((2..=3).contains(&digest_count), "{digests:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_table_that_changes_every_second_is_compared_too() {
-    let log = MemoryLog::begun();
+async fn busy_stream_still_sends_table_digests() {
+    let log = MemoryLog::bootstrapped();
     let mut stream = tokens(&log, Cursor::default());
-    heard(&mut stream).await;
+    next_message(&mut stream).await;
+
     let mut compared = 0;
     for number in 2..150 {
         tokio::time::advance(Duration::from_secs(1)).await;
         log.apply(put(u128::from(number), false));
-        if let Some(digest) = heard(&mut stream).await.digests.permanent {
-            assert_eq!(digest, Digest([number - 1; 32]), "it is of what was told before it");
-            assert!(matches!(heard(&mut stream).await.change, Change::Tokens { .. }));
+        if let Some(digest) = next_message(&mut stream).await.digests.permanent {
+            assert_eq!(digest, Digest([number - 1; 32]), "the digest must cover the changes sent before it");
+            assert!(matches!(next_message(&mut stream).await.change, Change::Tokens { .. }));
             compared += 1;
         }
     }
+
     assert_eq!(compared, 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reading_that_began_in_another_history_begins_anew() {
-    let log = MemoryLog::begun();
+async fn paged_read_from_a_revision_ahead_of_the_primary_restarts() {
+    let log = MemoryLog::bootstrapped();
     let ahead = Cursor { revision: Revision(0), reading: Some(Revision(100)), after: Some(token(5, false).accessor.0) };
-    let first = heard(&mut tokens(&log, ahead)).await;
+
+    let first = next_message(&mut tokens(&log, ahead)).await;
     assert_eq!((first.change, first.to, first.is_all), (Change::Nothing, Cursor::default(), false));
 }
