@@ -14,6 +14,7 @@ pub(crate) async fn print_roots(address: &str, token: &str, out: &mut dyn Write)
     // For an https:// address, add the certificates in server-ca.pem to the store.
     let client = Client::new(address, RootCertStore::empty())?.with_token(Some(token.into()));
     let status = client.send(endpoints::READ_CA_STATUS.request()).await?;
+
     for root in &status.roots {
         let in_use: u64 = root.leaves.iter().map(|count| count.current).sum();
         writeln!(out, "{} is {}, with {in_use} certificates in use", root.id, root.phase)?;

@@ -17,8 +17,10 @@ fn pod(uid: &str) -> Workload {
 
 /// Returns the cgroup of a container for each QoS class, with the cgroupfs driver and with the systemd driver.
 fn layouts(uid: &str) -> [[String; 3]; 2] {
-    let (id, escaped) = (container(), uid.replace('-', "_"));
+    let id = container();
+    let escaped = uid.replace('-', "_");
     let classes = ["", "burstable", "besteffort"];
+
     let cgroupfs = classes.map(|class| format!("/kubepods/{class}/pod{uid}/{id}").replace("//", "/"));
     let systemd = classes.map(|class| match class {
         "" => format!("/kubepods.slice/kubepods-pod{escaped}.slice/cri-containerd-{id}.scope"),
@@ -90,6 +92,7 @@ fn refuses_a_pod_cgroup_outside_of_the_kubelets_tree() {
             assert!(is_refused(&at(&format!("{parent}{victim}"), ALL)), "{parent}{victim}");
         }
     }
+
     for parent in ["", "/..", "/burstable"] {
         assert!(is_refused(&at(&format!("{parent}/pod{UID}/{}", container()), ALL)), "{parent}");
     }
@@ -97,7 +100,8 @@ fn refuses_a_pod_cgroup_outside_of_the_kubelets_tree() {
 
 #[test]
 fn refuses_containers_that_cannot_be_identified() {
-    let (id, escaped) = (container(), UID.replace('-', "_"));
+    let id = container();
+    let escaped = UID.replace('-', "_");
     for path in [
         format!("/kubepods/burstable/pod{}/{id}", UID.replace('-', "")),
         format!("/kubepods/pod{UID}"),
@@ -110,6 +114,7 @@ fn refuses_containers_that_cannot_be_identified() {
     ] {
         assert!(is_refused(&at(&path, ALL)), "{path}");
     }
+
     for listing in ["", "0::relative\n", "invalid\n"] {
         assert!(is_refused(&identify(listing, "", ALL)), "{listing}");
     }
@@ -125,10 +130,13 @@ fn accepts_a_custom_cgroup_root_only_if_the_agent_runs_below_it() {
 #[test]
 fn refuses_conflicting_lines() {
     let [one, other] = [UID, OTHER_UID].map(|uid| layouts(uid)[0][0].clone());
-    let (web, api) = ("/system.slice/web.service", "/system.slice/api.service");
+    let web = "/system.slice/web.service";
+    let api = "/system.slice/api.service";
+
     for (cpu, systemd) in [(&*one, &*other), (&one, web), ("/user.slice", &one), (web, api), (web, "/user.slice")] {
         assert!(is_refused(&identify(&format!("4:cpu:{cpu}\n1:name=systemd:{systemd}\n"), "", ALL)), "{cpu} {systemd}");
     }
+
     let without_cpu_accounting = format!("4:cpu:/system.slice\n1:name=systemd:{web}\n0::{web}\n");
     assert_eq!(identify(&without_cpu_accounting, "", ALL), Workload::Unit("web.service".into()));
 }
@@ -144,6 +152,7 @@ fn identifies_only_services_of_the_system_instance() {
     ] {
         assert_eq!(at(path, UNITS), Workload::Unit(unit.into()));
     }
+
     for path in [
         "/user.slice/user-1000.slice/user@1000.service/app.slice/web.service",
         "/machine.slice/machine-a.scope/system.slice/web.service",
@@ -153,6 +162,7 @@ fn identifies_only_services_of_the_system_instance() {
     ] {
         assert_eq!(at(path, UNITS), Workload::Process, "{path}");
     }
+
     assert_eq!(at("/system.slice/web.service", &Inspection { pods: true, ..Inspection::default() }), Workload::Process);
 }
 

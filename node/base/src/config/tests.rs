@@ -1,4 +1,4 @@
-//! Layers, defaults, and every rule: each with the words that a person would read.
+//! Tests of configuration layers, defaults, validation rules and their error messages.
 
 use std::fs;
 
@@ -34,9 +34,10 @@ fn keys(problems: &[Problem]) -> Vec<&str> {
 }
 
 #[test]
-fn a_directory_and_an_address_are_enough() {
+fn minimal_configuration_gets_the_defaults() {
     let loaded = load(&layers(None, &[], &[("data_dir", "data"), ("advertise.address", "10.0.0.1")]), Purpose::Start);
-    let config = loaded.expect("nothing else is needed").config;
+    let config = loaded.expect("invalid configuration").config;
+
     assert_eq!(config.datacenter.as_str(), "dc1");
     assert_eq!(config.listen.raft.to_string(), "0.0.0.0:8300");
     assert_eq!(config.listen.http.map(|address| address.to_string()), Some("127.0.0.1:8500".into()));
@@ -113,38 +114,42 @@ fn a_suspicious_address_is_accepted_with_a_warning() {
 }
 
 #[test]
-fn a_flag_beats_a_variable_and_a_variable_beats_the_file() {
-    let directory = tempfile::tempdir().expect("a directory");
+fn flag_overrides_variable_and_variable_overrides_file() {
+    let directory = tempfile::tempdir().expect("failed to create a directory");
     let file = directory.path().join("carrack.toml");
     let text = "data_dir = \"from-file\"\ndatacenter = \"from-file\"\nnode_name = \"from-file\"\n\
                 [listen]\naddress = \"127.0.0.1\"\n[raft]\nsnapshot_threshold = 777\n\
                 [ca]\ncsr_max_per_second = 0.5\n";
-    fs::write(&file, text).expect("the file is written");
+    fs::write(&file, text).expect("failed to write the file");
+
     let environment = [("CARRACK_DATACENTER", "from-variable"), ("CARRACK_NODE_NAME", "from-variable")];
     let loaded = load(&layers(Some(file), &environment, &[("node_name", "from-flag")]), Purpose::Start);
-    let loaded = loaded.expect("it is valid");
+    let loaded = loaded.expect("invalid configuration");
+
     assert_eq!(loaded.config.data_dir, PathBuf::from("from-file"));
     assert_eq!(loaded.config.datacenter.as_str(), "from-variable");
     assert_eq!(loaded.config.node_name.as_str(), "from-flag");
     assert_eq!(loaded.config.raft.snapshot_threshold, 777);
-    assert_eq!(loaded.config.ca.csr_max_per_second, 1, "a low rate is not none");
+    assert_eq!(loaded.config.ca.csr_max_per_second, 1, "a fractional rate must not round to zero");
     assert_eq!(loaded.source("datacenter"), Source::Variable("CARRACK_DATACENTER".into()));
     assert_eq!(loaded.source("log.level"), Source::Default);
 }
 
 #[test]
-fn the_variable_for_log_lines_beats_every_layer_and_is_shown() {
+fn carrack_log_variable_overrides_every_layer_and_is_reported_as_the_source() {
     let with = |value: &str| {
         let flags = [("data_dir", "data"), ("node_name", "a"), ("listen.address", "127.0.0.1"), ("log.level", "error")];
         load(&layers(None, &[("CARRACK_LOG", value)], &flags), Purpose::Start)
     };
+
     for (value, level) in
         [("debug", "debug"), ("3", "info"), ("info,carrack=trace", "info,carrack=trace"), ("", "error")]
     {
-        let loaded = with(value).expect("it is valid");
+        let loaded = with(value).expect("invalid configuration");
         assert_eq!((&*loaded.config.log.level, loaded.warnings.len()), (level, 0), "{value}");
     }
-    let loaded = with("debgu").expect("a server starts with it");
+
+    let loaded = with("debgu").expect("a misspelled level must not prevent startup");
     assert_eq!(
         (&*loaded.config.log.level, loaded.source("log.level")),
         ("debgu=trace", Source::Variable("CARRACK_LOG".into()))
@@ -153,14 +158,16 @@ fn the_variable_for_log_lines_beats_every_layer_and_is_shown() {
 }
 
 #[test]
-fn all_problems_are_told_at_once() {
-    let directory = tempfile::tempdir().expect("a directory");
+fn all_problems_are_reported_together() {
+    let directory = tempfile::tempdir().expect("failed to create a directory");
     let file = directory.path().join("carrack.toml");
     let text = "datacentre = \"dc1\"\nwithout_recovery = 1.5\n[listen]\nhttp = \"0.0.0.0:8500\"\nraft = \"nonsense\"\n\
                 [lissten]\nraft = 1\n[ca]\nleaf_cert_ttl = \"10m\"\n[log]\nformat = \"xml\"\n";
-    fs::write(&file, text).expect("the file is written");
+    fs::write(&file, text).expect("failed to write the file");
+
     let environment = [("CARRACK_NODE_NAME", "a/b"), ("CARRACK_RAFT_SNAPSHOT_THRESHOLD", "many")];
     let found = problems(load(&layers(Some(file), &environment, &[("trust_domain", "Upper")]), Purpose::Start));
+
     let mut keys = keys(&found);
     keys.sort_unstable();
     let expected = [
@@ -180,7 +187,7 @@ fn all_problems_are_told_at_once() {
 }
 
 #[test]
-fn a_problem_says_key_value_source_reason_and_remedy() {
+fn problem_message_has_key_value_source_reason_and_remedy() {
     let found = problems(with_flags(&[("listen.http", "0.0.0.0:8500")]));
     assert_eq!(
         found.iter().map(ToString::to_string).collect::<Vec<_>>(),
@@ -190,62 +197,72 @@ fn a_problem_says_key_value_source_reason_and_remedy() {
 }
 
 #[test]
-fn a_joining_server_takes_from_its_token_what_nobody_has_set() {
+fn join_token_supplies_defaults_for_unset_settings() {
     let found = [("node_name", "b"), ("datacenter", "dc2"), ("advertise.address", "10.0.0.7")];
     let found: BTreeMap<_, _> = found.iter().map(|(name, value)| (*name, (*value).to_owned())).collect();
     let joining = |flags: &[(&'static str, &str)]| {
         let layers = Layers { found: found.clone(), ..layers(None, &[], &[&[("data_dir", "data")], flags].concat()) };
-        load(&layers, Purpose::Start).expect("it is valid")
+        load(&layers, Purpose::Start).expect("invalid configuration")
     };
+
     let Config { node_name, datacenter, advertise, .. } = joining(&[]).config;
     assert_eq!((node_name.as_str(), datacenter.as_str()), ("b", "dc2"));
     assert_eq!(
         (advertise.raft.to_string(), advertise.grpc.to_string()),
         ("10.0.0.7:8300".into(), "10.0.0.7:8503".into())
     );
-    let told = joining(&[("advertise.address", "b.example"), ("node_name", "c")]).config;
-    assert_eq!((told.node_name.as_str(), told.advertise.raft.to_string()), ("c", "b.example:8300".into()));
+
+    let overridden = joining(&[("advertise.address", "b.example"), ("node_name", "c")]).config;
+    assert_eq!((overridden.node_name.as_str(), overridden.advertise.raft.to_string()), ("c", "b.example:8300".into()));
+
     let own = joining(&[("listen.raft", "10.1.0.7:8300")]).config.advertise;
     assert_eq!((own.raft.to_string(), own.grpc.to_string()), ("10.1.0.7:8300".into(), "10.0.0.7:8503".into()));
 }
 
 #[test]
-fn a_file_of_an_old_editor_is_read_and_a_space_of_a_web_page_is_named() {
-    let directory = tempfile::tempdir().expect("a directory");
+fn cr_line_endings_and_utf16_are_accepted_and_a_no_break_space_is_reported() {
+    let directory = tempfile::tempdir().expect("failed to create a directory");
     let file = directory.path().join("carrack.toml");
     let read = |text: &str| {
-        fs::write(&file, text).expect("the file is written");
+        fs::write(&file, text).expect("failed to write the file");
         load(&layers(Some(file.clone()), &[], &[("listen.address", "127.0.0.1")]), Purpose::Start)
     };
-    let loaded = read("node_name = \"a\"\rdatacenter = \"dc7\"\r").expect("it is valid");
+
+    let loaded = read("node_name = \"a\"\rdatacenter = \"dc7\"\r").expect("invalid configuration");
     assert_eq!(loaded.config.datacenter.as_str(), "dc7");
-    let wide: Vec<u8> = "node_name = \"a\"\ndatacenter = \"dc8\"\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(&file, [&[0xff, 0xfe], &wide[..]].concat()).expect("the file is written");
+
+    let utf16: Vec<u8> =
+        "node_name = \"a\"\ndatacenter = \"dc8\"\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(&file, [&[0xff, 0xfe], &utf16[..]].concat()).expect("failed to write the file");
     let loaded = load(&layers(Some(file.clone()), &[], &[("listen.address", "127.0.0.1")]), Purpose::Start);
-    assert_eq!(loaded.expect("it is valid").config.datacenter.as_str(), "dc8");
-    let error = read("node_name =\u{a0}\"a\"\n").expect_err("TOML has no such space").to_string();
+    assert_eq!(loaded.expect("invalid configuration").config.datacenter.as_str(), "dc8");
+
+    let error = read("node_name =\u{a0}\"a\"\n").expect_err("a no-break space is invalid TOML").to_string();
     assert!(error.contains("line 1, column 12") && error.contains("a no-break space"), "{error}");
 }
 
 #[test]
-fn a_first_server_must_know_who_can_recover_the_root_key() {
+fn bootstrap_requires_either_a_recovery_recipient_or_without_recovery() {
     let flags = [("data_dir", "data"), ("listen.address", "127.0.0.1")];
     let bootstrap =
         |more: &[(&'static str, &str)]| load(&layers(None, &[], &[&flags[..], more].concat()), Purpose::Bootstrap);
+
     assert_eq!(keys(&problems(bootstrap(&[]))), ["recovery_recipient"]);
     assert_eq!(
         keys(&problems(bootstrap(&[("recovery_recipient", RECIPIENT), ("without_recovery", "true")]))),
         ["recovery_recipient"]
     );
     assert_eq!(keys(&problems(bootstrap(&[("recovery_recipient", "age1nonsense")]))), ["recovery_recipient"]);
-    let sealed = bootstrap(&[("recovery_recipient", RECIPIENT)]).expect("it is valid");
+
+    let sealed = bootstrap(&[("recovery_recipient", RECIPIENT)]).expect("invalid configuration");
     assert_eq!(sealed.config.recovery, Some(Recovery::Recipient(RECIPIENT.into())));
-    let without = bootstrap(&[("without_recovery", "true")]).expect("it is valid");
+
+    let without = bootstrap(&[("without_recovery", "true")]).expect("invalid configuration");
     assert_eq!(without.config.recovery, Some(Recovery::Without));
 }
 
 #[test]
-fn each_rule_refuses_what_breaks_it() {
+fn invalid_values_are_rejected() {
     for (key, value) in [
         ("datacenter", "dc 1"),
         ("listen.address", "localhost"),
@@ -297,43 +314,49 @@ fn two_listeners_never_share_a_port() {
 }
 
 #[test]
-fn a_server_without_a_wan_listener_tells_no_wan_address() {
-    let off = with_flags(&[("listen.wan", "off")]).expect("it is valid").config;
+fn server_without_a_wan_listener_advertises_no_wan_address() {
+    let off = with_flags(&[("listen.wan", "off")]).expect("invalid configuration").config;
     assert_eq!((off.listen.wan, off.advertise.wan), (None, None));
+
     let found = problems(with_flags(&[("listen.wan", "off"), ("advertise.wan", "192.0.2.1:8302")]));
     assert_eq!(
         found.iter().map(ToString::to_string).collect::<Vec<_>>(),
         ["advertise.wan = \"192.0.2.1:8302\" (--advertise-wan): listen.wan is off, so servers of other datacenters \
              cannot connect to this address; remove advertise.wan, or set listen.wan to an address and a port"]
     );
-    let behind_a_router = with_flags(&[("advertise.wan", "wan.example.org:443")]).expect("it is valid").config;
+
+    let behind_a_router =
+        with_flags(&[("advertise.wan", "wan.example.org:443")]).expect("invalid configuration").config;
     assert_eq!(behind_a_router.advertise.wan.map(|address| address.to_string()), Some("wan.example.org:443".into()));
 }
 
 #[test]
-fn tokens_of_all_datacenters_are_honoured_without_bound_unless_one_is_set() {
-    let most = |flags: &[(&'static str, &str)]| with_flags(flags).expect("it is valid").config.acl.token_staleness_max;
-    assert_eq!(most(&[]), None);
-    assert_eq!(most(&[("acl.token_staleness_max", "unlimited")]), None);
-    assert_eq!(most(&[("acl.token_staleness_max", "90m")]), Some(Duration::from_secs(5400)));
+fn token_staleness_is_unlimited_unless_configured() {
+    let max_staleness = |flags: &[(&'static str, &str)]| {
+        with_flags(flags).expect("invalid configuration").config.acl.token_staleness_max
+    };
+    assert_eq!(max_staleness(&[]), None);
+    assert_eq!(max_staleness(&[("acl.token_staleness_max", "unlimited")]), None);
+    assert_eq!(max_staleness(&[("acl.token_staleness_max", "90m")]), Some(Duration::from_secs(5400)));
 }
 
 #[test]
-fn a_secondary_issues_without_the_primary_without_bound_unless_one_is_set() {
-    let most = |flags: &[(&'static str, &str)]| with_flags(flags).expect("it is valid").config.halt_staleness_max;
-    assert_eq!(most(&[]), None);
-    assert_eq!(most(&[("ca.halt_staleness_max", "unlimited")]), None);
-    assert_eq!(most(&[("ca.halt_staleness_max", "24h")]), Some(Duration::from_secs(86_400)));
+fn halt_staleness_is_unlimited_unless_configured() {
+    let max_staleness =
+        |flags: &[(&'static str, &str)]| with_flags(flags).expect("invalid configuration").config.halt_staleness_max;
+    assert_eq!(max_staleness(&[]), None);
+    assert_eq!(max_staleness(&[("ca.halt_staleness_max", "unlimited")]), None);
+    assert_eq!(max_staleness(&[("ca.halt_staleness_max", "24h")]), Some(Duration::from_secs(86_400)));
 }
 
 #[test]
-fn an_address_that_means_every_address_is_never_told_to_other_datacenters() {
+fn wildcard_wan_listener_requires_an_advertise_address() {
     let flags = [("listen.raft", "127.0.0.1:8300"), ("listen.grpc", "127.0.0.1:8503"), ("listen.wan", "0.0.0.0:8302")];
     assert_eq!(keys(&problems(with_flags(&flags))), ["advertise.address"]);
 }
 
 #[test]
-fn what_is_shown_reads_back_as_the_same_configuration() {
+fn printed_toml_loads_as_the_same_configuration() {
     for wan in ["off", "127.0.0.1:9302"] {
         let off = ("listen.https", "off");
         let flags = [
@@ -343,55 +366,63 @@ fn what_is_shown_reads_back_as_the_same_configuration() {
             ("ca.leaf_cert_ttl", "1h30m"),
             ("default_intention_policy", "allow"),
         ];
-        let loaded = with_flags(&flags).expect("it is valid");
-        let directory = tempfile::tempdir().expect("a directory");
+        let loaded = with_flags(&flags).expect("invalid configuration");
+
+        let directory = tempfile::tempdir().expect("failed to create a directory");
         let file = directory.path().join("shown.toml");
-        fs::write(&file, loaded.to_toml()).expect("the file is written");
-        let again = load(&layers(Some(file), &[], &[]), Purpose::Start).expect("it is valid");
-        assert_eq!(again.config, loaded.config);
-        let table: toml::Table = loaded.to_toml().parse().expect("it is TOML");
+        fs::write(&file, loaded.to_toml()).expect("failed to write the file");
+        let reloaded = load(&layers(Some(file), &[], &[]), Purpose::Start).expect("invalid configuration");
+        assert_eq!(reloaded.config, loaded.config);
+
+        let table: toml::Table = loaded.to_toml().parse().expect("invalid TOML");
         assert_eq!(table, loaded.to_table());
     }
 }
 
 #[test]
-fn a_variable_that_means_nothing_is_a_warning() {
+fn unknown_environment_variable_causes_a_warning() {
     let environment = [("CARRACK_LISTEN_HTPS", "x"), ("CARRACK_TOKEN", "x"), ("CARRACKET", "x")];
     let flags = [("data_dir", "data"), ("listen.address", "127.0.0.1")];
-    let loaded = load(&layers(None, &environment, &flags), Purpose::Start).expect("it is valid");
+
+    let loaded = load(&layers(None, &environment, &flags), Purpose::Start).expect("invalid configuration");
     assert_eq!(loaded.warnings, ["ignoring the environment variable CARRACK_LISTEN_HTPS: there is no such setting"]);
 }
 
 #[test]
-fn a_file_that_is_missing_or_no_toml_is_named() {
-    let missing = load(&layers(Some("no/such.toml".into()), &[], &[]), Purpose::Start).expect_err("no file");
+fn missing_file_and_invalid_toml_cause_specific_errors() {
+    let missing =
+        load(&layers(Some("no/such.toml".into()), &[], &[]), Purpose::Start).expect_err("the file does not exist");
     assert_eq!(missing.to_string(), "cannot read the configuration file no/such.toml");
-    let directory = tempfile::tempdir().expect("a directory");
+
+    let directory = tempfile::tempdir().expect("failed to create a directory");
     let file = directory.path().join("carrack.toml");
-    fs::write(&file, "data_dir = \n").expect("the file is written");
-    let broken = load(&layers(Some(file), &[], &[]), Purpose::Start).expect_err("no TOML");
+    fs::write(&file, "data_dir = \n").expect("failed to write the file");
+    let broken = load(&layers(Some(file), &[], &[]), Purpose::Start).expect_err("the file is invalid TOML");
     assert!(matches!(broken, ConfigError::Syntax { .. }));
 }
 
 #[test]
-fn servers_are_named_with_or_without_a_port_by_a_list_or_by_one_text_and_shown_as_a_list() {
-    let directory = tempfile::tempdir().expect("a directory");
+fn server_address_accepts_a_list_or_a_string_with_optional_ports() {
+    let directory = tempfile::tempdir().expect("failed to create a directory");
     let file = directory.path().join("carrack.toml");
     let text = "data_dir = \"data\"\nnode_name = \"a\"\nserver_address = [\"10.0.0.2\", \"b.example:9503\"]\n\
                 [listen]\naddress = \"127.0.0.1\"\n";
-    fs::write(&file, text).expect("the file is written");
-    let shown =
+    fs::write(&file, text).expect("failed to write the file");
+    let addresses =
         |loaded: &LoadedConfig| loaded.config.server_addresses.iter().map(ToString::to_string).collect::<Vec<_>>();
-    let loaded = load(&layers(Some(file.clone()), &[], &[]), Purpose::Start).expect("it is valid");
-    assert_eq!(shown(&loaded), ["10.0.0.2:8503", "b.example:9503"]);
+
+    let loaded = load(&layers(Some(file.clone()), &[], &[]), Purpose::Start).expect("invalid configuration");
+    assert_eq!(addresses(&loaded), ["10.0.0.2:8503", "b.example:9503"]);
     assert!(
         loaded.to_toml().contains("server_address = [\"10.0.0.2:8503\", \"b.example:9503\"]"),
         "{}",
         loaded.to_toml()
     );
+
     let variable = [("CARRACK_SERVER_ADDRESS", "::1, [::2], [::3]:9503")];
-    let loaded = load(&layers(Some(file), &variable, &[]), Purpose::Start).expect("it is valid");
-    assert_eq!(shown(&loaded), ["[::1]:8503", "[::2]:8503", "[::3]:9503"]);
+    let loaded = load(&layers(Some(file), &variable, &[]), Purpose::Start).expect("invalid configuration");
+    assert_eq!(addresses(&loaded), ["[::1]:8503", "[::2]:8503", "[::3]:9503"]);
+
     for wrong in ["b:", "b:0", "a b", &vec!["b"; 33].join(",")] {
         assert_eq!(keys(&problems(with_flags(&[("server_address", wrong)]))), ["server_address"], "{wrong}");
     }
@@ -399,8 +430,10 @@ fn servers_are_named_with_or_without_a_port_by_a_list_or_by_one_text_and_shown_a
 
 #[test]
 fn a_deeply_nested_file_is_a_syntax_error() {
-    let (file, key) = (tempfile::NamedTempFile::new().unwrap(), "a.".repeat(77) + "a");
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let key = "a.".repeat(77) + "a";
     std::fs::write(&file, format!("{key} = {}1{}", format!("{{ {key} = ").repeat(78), " }".repeat(78))).unwrap();
+
     let result = load(&layers(Some(file.path().into()), &[], &[]), Purpose::Start);
     assert!(matches!(result, Err(ConfigError::Syntax { line: 1, .. })), "{result:?}");
 }
@@ -408,11 +441,13 @@ fn a_deeply_nested_file_is_a_syntax_error() {
 #[test]
 fn a_server_is_polled_by_its_bundle_listener_or_an_explicit_setting() {
     let hint = |flags: &[(&'static str, &str)]| {
-        with_flags(flags).expect("it is valid").config.polled_refresh_hint().map(|hint| hint.as_secs())
+        with_flags(flags).expect("invalid configuration").config.polled_refresh_hint().map(|hint| hint.as_secs())
     };
+
     assert_eq!(hint(&[("bundle.refresh_hint", "2s")]), None);
     assert_eq!(hint(&[("listen.bundle", "127.0.0.1:8443")]), Some(300));
     assert_eq!(hint(&[("bundle.polled", "true"), ("bundle.refresh_hint", "24h")]), Some(86_400));
+
     for invalid in ["0s", "1500ms", "24h1s", "300", ""] {
         assert_eq!(keys(&problems(with_flags(&[("bundle.refresh_hint", invalid)]))), ["bundle.refresh_hint"]);
     }

@@ -37,23 +37,26 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
-fn a_second_user_of_the_directory_is_told_who_has_it() {
+fn opening_a_locked_directory_reports_the_lock_holder() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("data");
     let first = open(&path).unwrap();
+
     let text = open(&path).unwrap_err().to_string();
     let holder = format!("in use by another process (process id {})", std::process::id());
     assert!(text.contains(&holder), "{text}");
+
     drop(first);
-    open(&path).expect("the lock went with its holder");
+    open(&path).expect("dropping the holder must release the lock");
 }
 
 #[test]
-fn a_directory_is_empty_then_half_made_then_a_servers() {
+fn directory_state_moves_from_empty_to_partial_to_initialized() {
     let root = tempfile::tempdir().unwrap();
     let directory = open(&root.path().join("data")).unwrap();
     assert_eq!(directory.contents().unwrap(), DirectoryState::Empty);
     assert!(directory.require_identity().unwrap_err().to_string().contains("--bootstrap"));
+
     fill(&directory);
     let found = vec!["keys".to_owned(), "log".to_owned()];
     assert_eq!(directory.contents().unwrap(), DirectoryState::PartiallyInitialized { found });
@@ -64,20 +67,23 @@ fn a_directory_is_empty_then_half_made_then_a_servers() {
     directory.write_identity(&identity()).unwrap();
     assert_eq!(directory.contents().unwrap(), DirectoryState::Initialised(Box::new(identity())));
     assert_eq!(directory.require_identity().unwrap(), identity());
-    directory.write_identity(&identity()).expect("repeating the step is success");
+
+    directory.write_identity(&identity()).expect("writing the same identity must be idempotent");
     let other = NodeIdentity { node: NodeId(4), ..identity() };
     assert!(matches!(directory.write_identity(&other), Err(DataDirectoryError::AlreadyInitialised { .. })));
 }
 
 #[test]
-fn a_server_whose_log_or_keys_are_gone_is_told_to_join_anew() {
+fn missing_log_or_keys_error_includes_rejoin_instructions() {
     for (part, other) in [("log", "keys"), ("keys", "log")] {
         let root = tempfile::tempdir().unwrap();
         let directory = open(&root.path().join("data")).unwrap();
         fill(&directory);
         directory.write_identity(&identity()).unwrap();
+
         fs::remove_dir_all(directory.root().join(part)).unwrap();
         assert!(directory.root().join(other).exists());
+
         let text = directory.contents().unwrap_err().to_string();
         assert!(text.contains(&format!("server b (node id 3), but its `{part}` subdirectory is missing")), "{text}");
         assert!(text.contains("new node id"), "{text}");
@@ -87,12 +93,13 @@ fn a_server_whose_log_or_keys_are_gone_is_told_to_join_anew() {
 }
 
 #[test]
-fn the_directory_and_its_identity_are_for_their_owner_alone() {
+fn directory_and_identity_file_must_have_owner_only_permissions() {
     let root = tempfile::tempdir().unwrap();
     let path = root.path().join("data");
     let directory = open(&path).unwrap();
     directory.write_identity(&identity()).unwrap();
     assert_eq!((mode(&path), mode(&path.join(IDENTITY)), mode(&path.join("lock"))), (0o700, 0o600, 0o600));
+
     drop(directory);
     fs::set_permissions(&path, fs::Permissions::from_mode(0o750)).unwrap();
     let text = open(&path).unwrap_err().to_string();
@@ -100,7 +107,7 @@ fn the_directory_and_its_identity_are_for_their_owner_alone() {
 }
 
 #[test]
-fn an_identity_that_was_edited_cut_or_is_of_another_format_is_refused() {
+fn edited_truncated_or_newer_identity_file_is_rejected() {
     let text = identity().to_text(false).unwrap();
     assert_eq!(NodeIdentity::from_text(&text).unwrap(), (identity(), false));
     assert_eq!(NodeIdentity::from_text(&identity().to_text(true).unwrap()).unwrap(), (identity(), true));
@@ -108,11 +115,14 @@ fn an_identity_that_was_edited_cut_or_is_of_another_format_is_refused() {
     let edited = text.replace("node_id = 3", "node_id = 4");
     assert_ne!(edited, text);
     assert!(matches!(NodeIdentity::from_text(&edited), Err(IdentityError::Checksum { .. })));
+
     let newer = text.replace("format = 1", "format = 3");
     assert!(matches!(NodeIdentity::from_text(&newer), Err(IdentityError::Format { found: 3 })));
+
     for length in 0..text.len() - 1 {
         assert!(NodeIdentity::from_text(&text[..length]).is_err(), "cut at {length}");
     }
+
     let unknown = format!("{text}more = 1\n");
     assert!(matches!(NodeIdentity::from_text(&unknown), Err(IdentityError::Syntax(_))));
 }
@@ -121,8 +131,10 @@ fn an_identity_that_was_edited_cut_or_is_of_another_format_is_refused() {
 fn a_damaged_identity_is_an_error_and_never_an_empty_directory() {
     let root = tempfile::tempdir().unwrap();
     let directory = open(root.path().join("data").as_path()).unwrap();
+
     fs::write(directory.root().join(IDENTITY), b"").unwrap();
     assert!(matches!(directory.contents(), Err(DataDirectoryError::Identity { .. })));
+
     fs::write(directory.root().join(IDENTITY), vec![0xff; 100_000]).unwrap();
     assert!(directory.contents().is_err());
 }

@@ -13,7 +13,7 @@ fn holds(text: &str) -> bool {
 }
 
 #[test]
-fn each_operator_of_consuls_grammar_is_known() {
+fn every_operator_of_the_consul_grammar_is_supported() {
     for text in [
         "Name == web",
         "Name == \"web\"",
@@ -42,18 +42,20 @@ fn each_operator_of_consuls_grammar_is_known() {
     ] {
         assert!(holds(text), "{text}");
     }
+
     for text in ["Name == api", "Absent == x", "x in Absent", "Name == web and Count == 4", "not Local == true"] {
         assert!(!holds(text), "{text}");
     }
 }
 
 #[test]
-fn of_a_list_on_the_way_one_element_is_enough() {
+fn selector_through_a_list_matches_if_any_element_matches() {
     let record = json!({ "Policies": [{ "Name": "a", "In": ["dc1"] }, { "Name": "b" }], "Meta": { "team": "shop" } });
     let holds = |text: &str| {
         let is_list = |name: &str| ["Policies", "Roles"].contains(&name);
         Expression::parse(text).unwrap().matches_row(&record, &is_list)
     };
+
     for text in [
         "Policies.Name == a",
         "Policies.Name == b",
@@ -66,13 +68,14 @@ fn of_a_list_on_the_way_one_element_is_enough() {
     ] {
         assert!(holds(text), "{text}");
     }
+
     for text in ["Policies.Name == c", "not Policies.Name == a", "Roles.Name == a", "Roles.Name != a"] {
         assert!(!holds(text), "{text}");
     }
 }
 
 #[test]
-fn what_is_no_expression_is_refused_with_its_place() {
+fn syntax_error_reports_its_position() {
     for (text, error) in [
         ("", "expected a field name, found the end of the expression at character 1"),
         (
@@ -89,6 +92,7 @@ fn what_is_no_expression_is_refused_with_its_place() {
     ] {
         assert_eq!(Expression::parse(text).unwrap_err().to_string(), error, "{text}");
     }
+
     let deep = format!("{}a == b{}", "(".repeat(100), ")".repeat(100));
     assert!(Expression::parse(&deep).unwrap_err().to_string().contains("more than 32 levels"));
 }
@@ -118,7 +122,7 @@ fn double_quotes_decode_the_escapes_of_go_and_a_pattern_keeps_other_backslashes(
 }
 
 #[test]
-fn patterns_mean_what_they_mean_in_go() {
+fn regular_expressions_have_go_semantics() {
     for (pattern, accepted, rejected) in [
         (r"^\w{1,63}$", "web_1", "caf\u{e9}"),
         (r"^[\w.-]{1,253}$", "a-b.c", "a/b"),
@@ -148,6 +152,7 @@ fn a_malformed_expression_is_rejected_but_keeps_its_meaning_if_it_is_stored() {
         (r#"v matches "^\x28$""#, "x28", "("),
     ] {
         assert!(Expression::parse(text).is_err(), "{text}");
+
         let stored = Expression::parse_stored(text).unwrap();
         assert!(matches(&stored, accepted) && !matches(&stored, rejected) && !stored.has_changed_meaning(), "{text}");
     }
@@ -161,6 +166,7 @@ fn only_an_escape_that_is_read_differently_changes_the_meaning() {
             .into_iter()
             .all(is_changed)
     );
+
     let same = [r"v matches `\d`", r#"v matches "\\d""#, r#"v matches "a\/b\-c""#, r#"v == "\"\\""#, "v == a"];
     assert!(!same.into_iter().any(is_changed));
 }
@@ -172,6 +178,7 @@ fn the_cost_of_all_patterns_together_is_bounded() {
         assert!(Expression::parse(test).is_ok(), "{test}");
         assert!(Expression::parse(&repeated(test, 40)).is_err(), "{test}");
     }
+
     assert!(Expression::parse_stored(&repeated("v matches `(?i)[a-z]`", 40)).is_ok());
     assert!(Expression::parse(&repeated("v matches `^web-[0-9]+$`", 150)).is_ok());
 }
@@ -187,6 +194,6 @@ fn an_absent_claim_is_the_empty_string_except_to_a_test_for_its_presence() {
 proptest::proptest! {
     #[test]
     fn any_text_is_read_without_a_panic(text in "[a-z\"`()=!. \\[\\]]{0,40}") {
-        let _ = Expression::parse(&text).map(|it| it.matches(&json!({ "a": 1 })));
+        let _ = Expression::parse(&text).map(|expression| expression.matches(&json!({ "a": 1 })));
     }
 }

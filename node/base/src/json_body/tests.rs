@@ -74,6 +74,7 @@ fn no_error_quotes_a_value() {
     for field in ["SecretID", "Bits", "Index", "Local", "Names", "Meta", "Children", "Partition"] {
         bodies.extend(values.iter().map(|value| format!(r#"{{"{field}":{value}}}"#)));
     }
+
     let errors = Vec::from_iter(bodies.iter().filter_map(|body| example(body).err()));
     assert_eq!(errors.len(), bodies.len() - 2, "only a string for SecretID and a list for Names are valid");
     assert!(errors.iter().all(|error| !error.to_string().contains(secret)), "{errors:?}");
@@ -84,6 +85,7 @@ fn an_unsupported_field_must_be_empty() {
     for value in ["null", "[]", "{}", "false", r#""""#, r#""default""#] {
         assert!(example(&format!(r#"{{"Partition":{value}}}"#)).is_ok(), "{value}");
     }
+
     assert!(matches!(example(r#"{"Partition":"a"}"#), Err(BodyError::Unsupported(_))));
 }
 

@@ -47,9 +47,12 @@ fn fetch(set: &Value) -> Bundle {
 /// Asserts that the entry is left out of the stored form, and that the entries around it are kept.
 #[track_caller]
 fn assert_ignored(entry: Value, reason: &str) {
-    let (root, key) = (root_entry(&root()), key_entry());
+    let root = root_entry(&root());
+    let key = key_entry();
+
     let bundle = fetch(&json!({ "keys": [root, entry, key] }));
     assert_eq!(bundle.to_json(), json!({ "keys": [root, key] }));
+
     let [ignored] = bundle.ignored.as_slice() else { panic!("{:?}", bundle.ignored) };
     assert!(ignored.starts_with("keys[1]") && ignored.contains(reason), "{ignored}");
 }
@@ -58,11 +61,13 @@ fn assert_ignored(entry: Value, reason: &str) {
 fn published_entries_have_the_required_members() {
     let roots = [root(), root()];
     let set = write(&roots, [&public_key()], 7, HINT);
+
     assert_eq!((&set["spiffe_sequence"], &set["spiffe_refresh_hint"]), (&json!(7), &json!(300)));
     for (entry, root) in set["keys"].as_array().unwrap().iter().zip(&roots) {
         assert_eq!((&entry["kty"], &entry["use"], entry.get("kid")), (&json!("EC"), &json!("x509-svid"), None));
         assert_eq!(entry["x5c"], json!([STANDARD.encode(root.as_bytes())]));
     }
+
     let key = &set["keys"][2];
     assert!(key["kty"] == "EC" && key["use"] == "jwt-svid" && key["kid"].is_string(), "{key}");
     assert_eq!(fetch(&set).to_json(), set);
@@ -72,6 +77,7 @@ fn published_entries_have_the_required_members() {
 fn only_keys_is_required() {
     let bundle = fetch(&json!({ "keys": [key_entry()], "vendor": { "a": 1 } }));
     assert_eq!((bundle.keys.len(), bundle.sequence, bundle.refresh_hint), (1, None, None));
+
     for text in ["{}", r#"{"keys":null}"#, r#"{"keys":{}}"#, "[]"] {
         assert!(read_fetched(text).unwrap_err().contains("no `keys` array"), "{text}");
     }
@@ -88,6 +94,7 @@ fn the_sequence_number_has_64_bits() {
 fn a_number_in_another_form_is_read_or_reported() {
     let bundle = fetch(&json!({ "keys": [], "spiffe_sequence": "7", "spiffe_refresh_hint": 300.0 }));
     assert_eq!((bundle.sequence, bundle.refresh_hint), (Some(7), Some(HINT)));
+
     let bundle = fetch(&json!({ "keys": [], "spiffe_sequence": -1, "spiffe_refresh_hint": "5m" }));
     assert_eq!((bundle.sequence, bundle.refresh_hint, bundle.ignored.len()), (None, None, 2));
 }
@@ -109,6 +116,7 @@ fn an_unknown_or_missing_key_type_is_ignored() {
         assert_ignored(with(entry.clone(), "kty", json!("ec")), "key type `ec`");
         assert_ignored(with(entry, "kty", Value::Null), "no `kty`");
     }
+
     assert_ignored(json!({ "kty": "oct", "use": "jwt-svid", "kid": "a", "k": "AAAA" }), "key type `oct`");
 }
 
@@ -135,8 +143,10 @@ fn a_root_entry_without_a_ca_certificate_is_ignored() {
 
 #[test]
 fn only_the_first_certificate_of_an_entry_is_used() {
-    let (first, second) = (root(), root());
+    let first = root();
+    let second = root();
     let x5c = json!([STANDARD.encode(first.as_bytes()), STANDARD.encode(second.as_bytes()), "?"]);
+
     let bundle = fetch(&json!({ "keys": [with(root_entry(&first), "x5c", x5c)] }));
     assert_eq!(bundle.to_json(), json!({ "keys": [root_entry(&first)] }));
 }
@@ -152,9 +162,11 @@ fn a_jwt_key_that_clients_could_not_use_is_ignored() {
 
 #[test]
 fn bundles_stored_by_released_versions_are_filtered_when_read() {
-    let (root, key) = (root(), key_entry());
+    let root = root();
+    let key = key_entry();
     let hand_written = json!({ "use": "x509-svid", "x5c": [STANDARD.encode(root.as_bytes())] });
     let text = json!({ "keys": [hand_written, { "kty": "new", "use": "jwt-svid", "kid": "a" }, key] }).to_string();
+
     let bundle = read(&text).unwrap();
     assert_eq!((bundle.roots, bundle.keys), (vec![root], vec![key]));
 }
@@ -163,15 +175,17 @@ fn bundles_stored_by_released_versions_are_filtered_when_read() {
 fn the_size_limit_applies_to_the_stored_form() {
     let padded = json!({ "keys": [{ "kty": "new", "pub": "A".repeat(BUNDLE_BYTES_MAX) }, key_entry()] });
     assert!(fetch(&padded).to_stored().is_ok());
+
     let large = json!({ "keys": [with(key_entry(), "kid", json!("a".repeat(BUNDLE_BYTES_MAX)))] });
     assert!(fetch(&large).to_stored().unwrap_err().contains("limit"));
     assert!(read_fetched(&" ".repeat(SOURCE_BYTES_MAX + 1)).unwrap_err().contains("limit"));
 }
 
 #[test]
-fn supplied_bundles_are_read_as_people_save_them() {
+fn supplied_bundle_may_have_comments_a_bom_and_any_line_ending() {
     let roots = [root(), root()];
     let [first, second] = [&roots[0], &roots[1]].map(|root| pem::encode(pem::CERTIFICATE, root));
+
     for text in [
         format!("{first}{second}"),
         format!("subject=CN=first\n{first}\n# the next root\n{second}{first}"),
@@ -187,8 +201,10 @@ fn supplied_bundles_are_read_as_people_save_them() {
 
 #[test]
 fn a_supplied_private_key_or_leaf_is_an_error() {
-    let (root, leaf) = (root(), certificate(IsCa::ExplicitNoCa));
+    let root = root();
+    let leaf = certificate(IsCa::ExplicitNoCa);
     let error = |text: String| read_supplied(&text).unwrap_err();
+
     let with_key = pem::encode_certificates([&root]) + &KeyPair::generate().unwrap().serialize_pem();
     assert!(error(with_key).contains("contains a private key"));
     assert!(error(json!({ "keys": [with(key_entry(), "d", json!("AAAA"))] }).to_string()).contains("private"));

@@ -19,7 +19,9 @@ use crate::jwt::token::UnverifiedToken;
 /// Signs with an independent JOSE implementation. It lacks ES512, which aws-lc-rs signs directly.
 fn sign(key: &KeyPair, header: &Value) -> String {
     let input = [header.to_string(), "{}".into()].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-    let (algorithm, pem) = (header["alg"].as_str().unwrap(), key.serialize_pem());
+    let algorithm = header["alg"].as_str().unwrap();
+    let pem = key.serialize_pem();
+
     let encoding = match algorithm {
         "ES512" => {
             let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P521_SHA512_FIXED_SIGNING, &key.serialize_der()).unwrap();
@@ -30,6 +32,7 @@ fn sign(key: &KeyPair, header: &Value) -> String {
         "EdDSA" => EncodingKey::from_ed_pem(pem.as_bytes()),
         _ => EncodingKey::from_rsa_pem(pem.as_bytes()),
     };
+
     let signature = jsonwebtoken::crypto::sign(input.as_bytes(), &encoding.unwrap(), algorithm.parse().unwrap());
     format!("{input}.{}", signature.unwrap())
 }
@@ -40,6 +43,7 @@ fn jwk(key: &KeyPair, extra: Value) -> Value {
         let (x, y) = point[1..].split_at(point.len() / 2);
         json!({ "kty": "EC", "crv": curve, "x": encode(x), "y": encode(y) })
     };
+
     let mut jwk = match ExternalKey::from_spki(&key.subject_public_key_info()).unwrap() {
         ExternalKey::Rsa { modulus, exponent } => {
             json!({ "kty": "RSA", "n": encode(&modulus), "e": encode(&exponent) })
@@ -50,6 +54,7 @@ fn jwk(key: &KeyPair, extra: Value) -> Value {
         ExternalKey::Ed25519(point) => json!({ "kty": "OKP", "crv": "Ed25519", "x": encode(&point) }),
         ExternalKey::Other(name) => panic!("unexpected key type {name}"),
     };
+
     let Value::Object(extra) = extra else { panic!("expected an object") };
     jwk.as_object_mut().unwrap().extend(extra);
     jwk
@@ -88,9 +93,11 @@ fn every_algorithm_verifies_with_every_key_format() {
             format!("\u{feff}{}", jwks(&[jwk(&key, json!({}))])),
             jwks(&[json!({ "kid": "k", "x5c": [STANDARD.encode(certificate.der())] })]),
         ];
+
         for algorithm in algorithms {
             let header = json!({ "alg": algorithm, "kid": "k" });
-            let (token, forged) = (sign(&key, &header), sign(&other, &header));
+            let token = sign(&key, &header);
+            let forged = sign(&other, &header);
             for keys in &formats {
                 assert_eq!(verify(keys, &token), Ok(()), "{algorithm} {keys}");
                 assert_eq!(verify(keys, &forged), Err(SignatureError::Invalid), "{algorithm} {keys}");
@@ -104,6 +111,7 @@ fn jwk_members_decide_whether_a_key_verifies() {
     let key = KeyPair::generate_for(&rcgen::PKCS_RSA_SHA256).unwrap();
     let token = sign(&key, &json!({ "alg": "RS256", "kid": "k" }));
     let modulus = URL_SAFE_NO_PAD.decode(jwk(&key, json!({}))["n"].as_str().unwrap()).unwrap();
+
     for extra in [
         json!({ "kid": "k", "use": "sig", "x5t": "a", "x5c": ["unused"], "issuer": "https://login.example/{tenantid}" }),
         json!({ "use": "jwt-svid", "alg": "RS256", "key_ops": ["sign", "verify"], "x5t#S256": "a", "exp": 5 }),
@@ -113,6 +121,7 @@ fn jwk_members_decide_whether_a_key_verifies() {
         assert_eq!(verify(&jwks(&[jwk(&key, extra.clone())]), &token), Ok(()), "{extra}");
     }
     assert_eq!(verify(&pem::encode("RSA PUBLIC KEY", &key.der_bytes().into()), &token), Ok(()));
+
     for (extra, reason) in [
         (json!({ "use": "enc" }), "`use` does not permit"),
         (json!({ "key_ops": ["encrypt"] }), "`key_ops` does not permit"),
@@ -134,8 +143,10 @@ fn every_key_with_the_same_id_is_tried_up_to_the_limit() {
     let mut keys = vec![jwk(&other, json!({ "kid": "old" })); KEYS_MAX - 3];
     keys.push(jwk(&key, json!({ "kid": "k", "use": "enc" })));
     keys.extend([&other, &key].map(|key| jwk(key, json!({ "kid": "k" }))));
+
     assert_eq!(verify(&jwks(&keys), &sign(&key, &json!({ "alg": "ES256", "kid": "k" }))), Ok(()));
     assert_eq!(parse(&jwks(&keys)).unwrap().warning(), None);
+
     keys.push(keys[0].clone());
     assert_eq!(parse(&jwks(&keys)).unwrap_err(), KeySetError::TooManyKeys);
 }
@@ -145,9 +156,11 @@ fn deeply_nested_keys_are_rejected() {
     let nested = (0..11_000).fold(vec![5, 0], |inner, _| der::write(0x30, &[&inner]));
     let blocks =
         ["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE"].map(|label| pem::encode(label, &nested.clone().into()));
+
     for text in blocks.into_iter().chain([jwks(&[json!({ "x5c": [STANDARD.encode(&nested)] })])]) {
         assert!(matches!(parse(&text).unwrap().require_usable(), Err(KeySetError::NoUsableKey(KeyError::Der(_)))));
     }
+
     let json = format!("{{\"keys\":{}", "[".repeat(100_000));
     assert!(parse(&json).unwrap_err().to_string().contains("recursion limit"));
 }
