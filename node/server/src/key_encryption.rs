@@ -108,11 +108,13 @@ impl KeyStoreOpener {
             if is_marked == Some(true) {
                 return Err(KeyEncryptionError::FileMissing);
             }
+
             let Some(current) = &self.keys.current else { return Ok((files.clone(), None)) };
             let data_key = current.new_data_key(&*self.entropy).await?;
             let phase = if is_marked.is_some() { Phase::Deferred } else { Phase::Migrating };
             return self.finish(self.store(data, files, data_key, phase), current.backend);
         };
+
         let (stored_key, setting) = self.keys.unwrap(&file.data_key).await?;
         let slots = stored_key.decrypt(&file)?;
         let is_complete = !store::has_plaintext_copies(&**files, &slots)? && is_marked == Some(true);
@@ -121,6 +123,7 @@ impl KeyStoreOpener {
             log::warn!("this server's private keys are now stored in plaintext, because {WRAPPING_KEY} is {OFF}");
             return Ok((files.clone(), None));
         };
+
         // Wrapping a new data key reveals whether the backend has a newer version of the wrapping key.
         let new_key = match current.new_data_key(&*self.entropy).await {
             Ok(key) if setting == WRAPPING_KEY && key.wrapped.wrapping_key == file.data_key.wrapping_key => None,
@@ -131,13 +134,17 @@ impl KeyStoreOpener {
             }
             Err(error) => return Err(error),
         };
-        let (is_replaced, phase) = (new_key.is_some(), if is_complete { Phase::Encrypted } else { Phase::Migrating });
+
+        let is_replaced = new_key.is_some();
+        let phase = if is_complete { Phase::Encrypted } else { Phase::Migrating };
         let store = self.store(data, files, new_key.unwrap_or(stored_key), phase);
         if is_replaced {
             store.save(&slots)?;
-            let (from, to) = (&file.data_key.wrapping_key, &store.data_key.wrapped.wrapping_key);
+            let from = &file.data_key.wrapping_key;
+            let to = &store.data_key.wrapped.wrapping_key;
             log::info!(from, to, "changed the wrapping key of this server's private keys");
         }
+
         self.finish(store, current.backend)
     }
 
@@ -148,7 +155,9 @@ impl KeyStoreOpener {
         data_key: store::DataKey,
         phase: Phase,
     ) -> EncryptedKeyStore {
-        let (files, data, entropy) = (files.clone(), data.clone(), self.entropy.clone());
+        let files = files.clone();
+        let data = data.clone();
+        let entropy = self.entropy.clone();
         EncryptedKeyStore { files, data, entropy, data_key, phase: Mutex::new(phase) }
     }
 
@@ -156,6 +165,7 @@ impl KeyStoreOpener {
         if !store.is_deferred() {
             store.encrypt()?;
         }
+
         let store = Arc::new(store);
         let encryption =
             KeyEncryption { store: store.clone(), keys: self.keys.clone(), backend, problem: Mutex::default() };
@@ -166,11 +176,13 @@ impl KeyStoreOpener {
 /// Checks, without contacting Vault or an HSM, whether a server with these settings could open the keys in `data_dir`.
 /// It does not lock or change the directory.
 pub async fn check_settings(settings: &KeyEncryptionSettings, data_dir: &Path) -> Result<(), KeyEncryptionError> {
-    let (entropy, workers): (Arc<dyn Entropy>, Arc<dyn Workers>) = (Arc::new(SystemEntropy), Arc::new(NamedThreads));
+    let entropy: Arc<dyn Entropy> = Arc::new(SystemEntropy);
+    let workers: Arc<dyn Workers> = Arc::new(NamedThreads);
     let keys = WrappingKeys::new(settings, &entropy, &workers)?;
     if let Some(file) = keys.current.as_ref().filter(|current| current.backend == WrappingBackend::File) {
         file.new_data_key(&*entropy).await?;
     }
+
     let path = encrypted_keys_path(data_dir);
     let wrapped = match read_bytes(&path, KeySlot::Encrypted.bytes_max()) {
         Ok(bytes) => store::parse_file(&bytes)?.data_key,
@@ -178,6 +190,7 @@ pub async fn check_settings(settings: &KeyEncryptionSettings, data_dir: &Path) -
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied) => return Ok(()),
         Err(source) => return Err(KeyStoreError::Io { what: "read", path, source }.into()),
     };
+
     let mut backends = [&keys.current, &keys.previous].into_iter().flatten().map(|wrapper| wrapper.backend);
     if backends.any(|backend| backend != WrappingBackend::File && backend.as_str() == wrapped.backend) {
         return Ok(());
@@ -258,10 +271,12 @@ impl Task for KeyEncryption {
             if problem.is_some() && problem != former {
                 log::warn!(problem, "this server could not decrypt its private keys after a restart");
             }
+
             // The wrapping key may have been lost since the server started.
             if problem.is_none() && !self.store.is_encrypted() {
                 self.encrypt_if_supported(&observed.state)?;
             }
+
             let is_file = self.backend == WrappingBackend::File;
             Ok(Step::Idle(if is_file { FILE_CHECK_INTERVAL } else { REMOTE_CHECK_INTERVAL }))
         }

@@ -1,5 +1,14 @@
 //! The components of a server: issuance, the services behind the API, the leader's tasks, and communication with other
 //! servers and datacenters. The `startup` crate assembles them.
+//!
+//! Read the modules in this order:
+//!
+//! 1. [`context`] holds the components that request handlers and tasks share.
+//! 2. [`issuance::service`] verifies a CSR, signs the leaf, and commits its record before it returns the certificate.
+//! 3. [`service`] implements the other API operations.
+//! 4. [`reconciler`] runs background tasks. A task observes the replicated state, takes one step, and observes again.
+//!    Most of them are in [`leader`].
+//! 5. [`enroll`] admits new servers, [`federation`] connects datacenters, and [`monitoring`] reports problems.
 
 pub mod acme;
 pub mod agent_feed;

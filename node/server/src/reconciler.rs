@@ -134,14 +134,15 @@ impl TaskErrors {
 }
 
 /// Runs a task until `stop` becomes `true`.
-pub async fn run(task: Arc<dyn Task>, replica: Replica, troubles: TaskErrors, mut stop: watch::Receiver<bool>) {
+pub async fn run(task: Arc<dyn Task>, replica: Replica, errors: TaskErrors, mut stop: watch::Receiver<bool>) {
     let mut stopped = stop.clone();
     let work = async {
         loop {
             wait_until_eligible(&*task, &replica).await;
-            run_while_eligible(&*task, &replica, &troubles).await;
+            run_while_eligible(&*task, &replica, &errors).await;
         }
     };
+
     tokio::select! {
         () = work => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
@@ -160,43 +161,44 @@ async fn wait_until_eligible(task: &dyn Task, replica: &Replica) {
 }
 
 /// Runs steps until this server loses leadership. Never returns for a task that runs on every server.
-async fn run_while_eligible(task: &dyn Task, replica: &Replica, troubles: &TaskErrors) {
+async fn run_while_eligible(task: &dyn Task, replica: &Replica, errors: &TaskErrors) {
     let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
     while task.scope() == TaskScope::Everywhere || is_ready_leader(replica) {
-        let seen = replica.state();
+        let before = replica.state();
         let result = match observe(task, replica).await {
             Ok(observed) => task.step(observed).await,
             Err(error) => Err(error),
         };
-        let pause = match result {
+        match result {
             Ok(step) => {
-                troubles.set(task.name(), task.persistent_errors());
+                errors.set(task.name(), task.persistent_errors());
                 backoff.reset();
-                match step {
-                    Step::Acted => continue,
-                    Step::Idle(pause) => pause,
+                if let Step::Idle(delay) = step {
+                    wait_for_change(task, replica, &before, delay).await;
                 }
             }
             Err(error) => {
                 let text = describe(&*error);
-                if troubles.error_for(task.name()).as_ref() != Some(&text) {
+                if errors.error_for(task.name()).as_ref() != Some(&text) {
                     log::warn!(task = task.name(), error = %text, "a background task failed and will be retried");
                 }
-                troubles.set(task.name(), Some(text));
-                let (failed_at, pause) = (Instant::now(), backoff.next_delay());
-                wait_for_change(task, replica, &seen, pause).await;
-                let is_about_another = |key| replica.state().state.modified(&key) != seen.state.modified(&key);
-                if task.error_watch_key().is_some_and(is_about_another) {
-                    troubles.set(task.name(), None);
+                errors.set(task.name(), Some(text));
+
+                let failed_at = Instant::now();
+                let delay = backoff.next_delay();
+                wait_for_change(task, replica, &before, delay).await;
+
+                let has_changed = |key| replica.state().state.modified(&key) != before.state.modified(&key);
+                if task.error_watch_key().is_some_and(has_changed) {
+                    errors.set(task.name(), None);
                 }
-                tokio::time::sleep_until(failed_at + pause.min(RETRY_AFTER_CHANGE_MIN)).await;
-                continue;
+                tokio::time::sleep_until(failed_at + delay.min(RETRY_AFTER_CHANGE_MIN)).await;
             }
-        };
-        wait_for_change(task, replica, &seen, pause).await;
+        }
     }
+
     if task.scope() == TaskScope::OnLeader {
-        troubles.set(task.name(), None);
+        errors.set(task.name(), None);
     }
 }
 
@@ -211,11 +213,11 @@ async fn observe(task: &dyn Task, replica: &Replica) -> Result<Arc<AppliedState>
     }
 }
 
-/// Waits until the state that the task watches differs from `seen`, or until `pause` has elapsed.
-pub(super) async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &AppliedState, pause: Duration) {
-    let deadline = Instant::now() + pause;
+/// Waits until the state that the task watches differs from `before`, or until `delay` has elapsed.
+pub(super) async fn wait_for_change(task: &dyn Task, replica: &Replica, before: &AppliedState, delay: Duration) {
+    let deadline = Instant::now() + delay;
     let changes = task.watches().iter().map(|key| {
-        let after = seen.state.modified(key);
+        let after = before.state.modified(key);
         async move {
             if replica.wait_for(*key, after, deadline).await.is_err() {
                 // The limit on watchers is reached, so fall back to polling at the deadline.
@@ -224,12 +226,14 @@ pub(super) async fn wait_for_change(task: &dyn Task, replica: &Replica, seen: &A
         }
         .boxed()
     });
+
     let mut waits: Vec<BoxFuture<'_, ()>> = changes.collect();
     waits.push(tokio::time::sleep_until(deadline).boxed());
     if task.scope() == TaskScope::OnLeader {
         let mut status = replica.subscribe();
         waits.push(async move { drop(status.wait_for(|status| !status.is_ready_leader()).await) }.boxed());
     }
+
     select_all(waits).await;
 }
 
@@ -248,10 +252,12 @@ mod tests {
     fn failed_items_are_named_up_to_a_bound() {
         let mut failures = ItemFailures::default();
         assert_eq!((failures.check("a", Ok(1)), failures.summary()), (Some(1), None));
+
         for (item, error) in [("b", "denied"), ("c", "missing"), ("d", "denied")] {
             assert_eq!(failures.check::<()>(item, Err(error.into())), None);
         }
         assert_eq!(failures.summary().unwrap(), "b, d: denied; c: missing");
+
         (0..FAILURES_NAMED_MAX).for_each(|item| failures.add(item, "slow"));
         assert!(failures.into_result(Step::Acted).unwrap_err().to_string().ends_with("60: slow; and 3 more"));
     }

@@ -1,4 +1,7 @@
-//! The secret that the servers of a datacenter share, the proofs that a server knows it, and the task that activates it.
+//! The secret that a datacenter's servers share, the proofs that a server knows it, and the task that activates it.
+//!
+//! A proof is an HMAC of the TLS connection's channel binding, so it is valid on that connection only. The caller sends
+//! one with its request, and [`authenticate`] returns another for the response.
 
 use std::{
     io,
@@ -59,10 +62,12 @@ impl JoinSecret {
     pub async fn read(path: &Path) -> Result<Self, JoinSecretError> {
         let text = read_text(path, FILE_BYTES_MAX).await;
         let text = text.map_err(|source| JoinSecretError::Unreadable { path: path.into(), source })?;
+
         let secret = text.trim();
         if secret.len() < SECRET_BYTES_MIN || secret.contains('\n') {
             return Err(JoinSecretError::Invalid(path.into()));
         }
+
         Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes())))
     }
 
@@ -109,13 +114,18 @@ pub async fn authenticate(
     let secret = JoinSecret::read(file).await;
     let secret =
         secret.map_err(|_| Status::permission_denied("the server cannot read its join secret; see its log"))?;
+
     let binding = peer.and_then(|peer| peer.binding).filter(|binding| secret.is_valid(REQUEST, *binding, &proof.mac));
     let binding = binding.ok_or_else(|| Status::permission_denied("the server has a different join secret"))?;
     peer.inspect(|peer| peer.slot.mark_authenticated());
+
     if proof.datacenter != datacenter.as_str() {
-        let wanted = Redacted::new(&proof.datacenter);
-        return Err(Status::permission_denied(format!("the server is in datacenter `{datacenter}`, not `{wanted}`")));
+        let requested = Redacted::new(&proof.datacenter);
+        return Err(Status::permission_denied(format!(
+            "the server is in datacenter `{datacenter}`, not `{requested}`"
+        )));
     }
+
     Ok(SecretHolder { fingerprint: secret.fingerprint(), response_mac: secret.mac(RESPONSE, binding) })
 }
 
@@ -174,6 +184,7 @@ impl Task for JoinSecretTask {
             if problem.is_some() && problem != former {
                 log::warn!(problem, "this server cannot admit servers with its join secret");
             }
+
             Ok(Step::Idle(REREAD_INTERVAL))
         }
         .boxed()
@@ -205,13 +216,17 @@ mod tests {
     async fn a_proof_is_valid_for_one_connection_and_one_direction() {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, SECRET).unwrap();
-        let (secret, dc1) = (read(SECRET).await.unwrap(), Name::parse("datacenter", "dc1").unwrap());
-        let (own, other) = (ChannelBinding([1; 32]), ChannelBinding([2; 32]));
+        let secret = read(SECRET).await.unwrap();
+        let dc1 = Name::parse("datacenter", "dc1").unwrap();
+        let own = ChannelBinding([1; 32]);
+        let other = ChannelBinding([2; 32]);
         let proof = secret.request_proof(own, &dc1);
+
         let verify = async |binding| {
             let peer = PeerIdentity { binding, ..PeerIdentity::unauthenticated(([127, 0, 0, 1], 1).into()) };
             authenticate(Some(file.path()), &dc1, Some(&peer), &proof).await
         };
+
         let response = verify(Some(own)).await.unwrap().response_mac;
         assert!(secret.is_valid_response(own, &response));
         assert!(verify(Some(other)).await.is_err() && verify(None).await.is_err());

@@ -81,13 +81,13 @@ impl FromStr for JoinTokenText {
 /// The maximum TTL of a join token. It limits how long a forgotten copy of the secret stays usable.
 pub const JOIN_TOKEN_TTL_MAX: Duration = Duration::from_secs(7 * 86_400);
 
-/// Creates a join token for the named server. Returns the token and its expiry time. `maker` is the accessor id of the
+/// Creates a join token for the named server. Returns the token and its expiry time. `creator` identifies the
 /// caller's ACL token.
 pub async fn create_join_token(
     context: &ServerContext,
     node_name: Name,
     ttl: Duration,
-    maker: Option<AccessorId>,
+    creator: Option<AccessorId>,
     request: Option<&RequestTrail>,
 ) -> Result<(JoinTokenText, Timestamp), CreateTokenError> {
     let applied = context.replica.state();
@@ -100,12 +100,15 @@ pub async fn create_join_token(
         datacenter: context.identity.datacenter.clone(),
         node_name: node_name.clone(),
     };
-    let (secret, created) = (text.digest(), Revision::default());
+
+    let secret = text.digest();
+    let created = Revision::default();
     let token = JoinToken { secret, node_name, expires_at, consumed: None, created };
-    let command = match maker.filter(|_| applied.state.cluster().supports(JOIN_TOKEN_CREATORS)) {
-        Some(maker) => Command::CreateJoinTokenBy { token, creator: maker },
+    let command = match creator.filter(|_| applied.state.cluster().supports(JOIN_TOKEN_CREATORS)) {
+        Some(creator) => Command::CreateJoinTokenBy { token, creator },
         None => Command::CreateJoinToken(token),
     };
+
     commit(context, command, request).await?;
     Ok((text, expires_at))
 }
@@ -127,14 +130,14 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_its_text_and_white_space_around_it() {
+    fn token_round_trips_with_surrounding_whitespace() {
         let text = token().expose_text();
         assert!(text.starts_with(KIND.prefix));
         assert_eq!(format!(" {}\n", *text).parse::<JoinTokenText>(), Ok(token()));
     }
 
     #[test]
-    fn a_cut_token_is_named_as_damaged_and_nothing_of_it_is_shown() {
+    fn truncated_token_is_reported_as_damaged_without_leaking_the_secret() {
         let text = token().expose_text();
         for cut in KIND.prefix.len()..text.len() {
             let error = text[..cut].parse::<JoinTokenText>().unwrap_err();
@@ -148,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn debug_output_holds_no_secret() {
+    fn debug_output_omits_the_secret() {
         assert_eq!(format!("{:?}", token()), "JoinTokenText(for b in dc1, ...)");
     }
 }

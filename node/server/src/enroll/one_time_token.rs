@@ -60,8 +60,10 @@ impl NewToken {
             return Err(CreateTokenError::BadTtl { kind: kind.kind, ttl, max });
         }
         let root = state.roots().server().active().ok_or(CreateTokenError::NoServerCa)?;
+
         let mut secret = Zeroizing::new([0; SECRET_BYTES]);
         context.entropy.fill(&mut *secret);
+
         Ok(Self {
             secret,
             pin: root.material.certificate.digest(),

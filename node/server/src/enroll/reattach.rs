@@ -82,6 +82,7 @@ impl Task for ReattachTask {
             if phase == Phase::Finished {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
+
             let state = match self.log.confirmed_state(RETRY_INTERVAL).await {
                 Ok(state) => state,
                 // Other tasks report a missing leader.
@@ -90,6 +91,7 @@ impl Task for ReattachTask {
                     return Ok(Step::Idle(RETRY_INTERVAL));
                 }
             };
+
             let reattachment = Reattachment { log: &*self.log, port: &self.contact, started_at: self.started_at };
             let next = reattachment.advance(phase, &state).await?;
             *lock(&self.phase) = next;

@@ -39,9 +39,9 @@ impl BundleFetchStatus {
 
     /// Returns the time until the next fetch of this bundle. Zero means that the fetch is due.
     pub(crate) fn due_in(&self, bundle: &FederatedBundle, is_leader: bool) -> Duration {
-        let all = self.lock();
+        let fetches = self.lock();
         let last =
-            all.get(&bundle.trust_domain).filter(|last| last.applies_to(bundle) && (last.was_leader || !is_leader));
+            fetches.get(&bundle.trust_domain).filter(|last| last.applies_to(bundle) && (last.was_leader || !is_leader));
         last.map_or(Duration::ZERO, |last| last.next.saturating_duration_since(Instant::now()))
     }
 
@@ -78,12 +78,16 @@ mod tests {
             created: Revision(1),
             modified: Revision(1),
         };
-        let troubles = BundleFetchStatus::default();
-        let (old, new) = (Arc::new(bundle("old")), bundle("new"));
-        let (next, error) = (Instant::now() + Duration::from_secs(3600), Some("unreachable".to_owned()));
-        troubles.record(LastFetch { bundle: old.clone(), was_leader: false, next, error: error.clone() });
-        assert!(!troubles.due_in(&old, false).is_zero());
-        assert!(troubles.due_in(&old, true).is_zero() && troubles.due_in(&new, false).is_zero());
-        assert_eq!((troubles.last_error(&old), troubles.last_error(&new)), (error, None));
+        let status = BundleFetchStatus::default();
+        let old = Arc::new(bundle("old"));
+        let new = bundle("new");
+        let next = Instant::now() + Duration::from_secs(3600);
+        let error = Some("unreachable".to_owned());
+
+        status.record(LastFetch { bundle: old.clone(), was_leader: false, next, error: error.clone() });
+
+        assert!(!status.due_in(&old, false).is_zero());
+        assert!(status.due_in(&old, true).is_zero() && status.due_in(&new, false).is_zero());
+        assert_eq!((status.last_error(&old), status.last_error(&new)), (error, None));
     }
 }

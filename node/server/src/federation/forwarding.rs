@@ -132,9 +132,9 @@ impl RolePort for WanForwarder {
 
     fn is_primary<'a>(&'a self, datacenter: &'a Datacenter) -> BoxFuture<'a, Option<bool>> {
         async move {
-            let reached = self.channels.connect_any(datacenter).await.ok()?;
-            let role = CallsClient::new(reached.channel.clone()).report_role(ReportRoleRequest {}).await;
-            role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&reached, &status)).ok()
+            let server = self.channels.connect_any(datacenter).await.ok()?;
+            let role = CallsClient::new(server.channel.clone()).report_role(ReportRoleRequest {}).await;
+            role.map(|role| role.into_inner().is_primary).map_err(|status| self.handle_failure(&server, &status)).ok()
         }
         .boxed()
     }
@@ -149,12 +149,13 @@ impl DatacenterForwarder for WanForwarder {
         duration: Duration,
     ) -> BoxFuture<'a, Result<(), WanForwardError>> {
         async move {
-            let found = self.find(datacenter)?;
-            let reached = self.channels.connect_any(&found).await.map_err(WanForwardError::Unreachable)?;
-            let mut calls = CallsClient::new(reached.channel.clone());
+            let target = self.find(datacenter)?;
+            let server = self.channels.connect_any(&target).await.map_err(WanForwardError::Unreachable)?;
+
+            let mut calls = CallsClient::new(server.channel.clone());
             let request = AwaitReplicationRequest { table: table_to_wire(table).into(), revision: revision.0 };
-            let waited = call_with_timeout(duration, request, |request| calls.await_replication(request)).await;
-            waited.map(drop).map_err(|status| WanForwardError::Unreachable(self.handle_failure(&reached, &status)))
+            let result = call_with_timeout(duration, request, |request| calls.await_replication(request)).await;
+            result.map(drop).map_err(|status| WanForwardError::Unreachable(self.handle_failure(&server, &status)))
         }
         .boxed()
     }
@@ -166,21 +167,23 @@ impl DatacenterForwarder for WanForwarder {
         duration: Duration,
     ) -> BoxFuture<'a, Result<ForwardedResponse, WanForwardError>> {
         async move {
-            let found = self.find(datacenter)?;
-            let (deadline, is_read) = (Instant::now() + duration, request.method == Method::GET);
-            let answered = self.send_once(&found, request.clone(), deadline).await;
+            let target = self.find(datacenter)?;
+            let deadline = Instant::now() + duration;
+            let is_read = request.method == Method::GET;
+
+            let result = self.send_once(&target, request.clone(), deadline).await;
             let is_time_left = deadline.saturating_duration_since(Instant::now()) >= RETRY_TIME_MIN;
-            match answered {
+            match result {
                 // The connected server became unreachable. A read is safe to retry on another server.
                 Err(first @ WanForwardError::OutcomeUnknown(WanError::Unreachable { .. }))
                     if is_read && is_time_left =>
                 {
-                    match self.send_once(&found, request, deadline).await {
+                    match self.send_once(&target, request, deadline).await {
                         Err(WanForwardError::Unreachable(_)) => Err(first),
-                        answered => answered,
+                        result => result,
                     }
                 }
-                answered => answered,
+                result => result,
             }
         }
         .boxed()
@@ -201,40 +204,44 @@ impl WanForwarder {
         request: ForwardedRequest,
         deadline: Instant,
     ) -> Result<ForwardedResponse, WanForwardError> {
-        let reached = timeout_at(deadline, self.channels.connect_any(datacenter)).await;
-        let reached = reached.unwrap_or_else(|_| {
-            let (datacenter, reason) =
-                (datacenter.name.clone(), "no server in the remote datacenter responded in time".into());
+        let server = timeout_at(deadline, self.channels.connect_any(datacenter)).await;
+        let server = server.unwrap_or_else(|_| {
+            let datacenter = datacenter.name.clone();
+            let reason = "no server in the remote datacenter responded in time".into();
             Err(WanError::Unreachable { datacenter, reason })
         });
-        let reached = reached.map_err(WanForwardError::Unreachable)?;
-        let calls = CallsClient::new(reached.channel.clone());
+        let server = server.map_err(WanForwardError::Unreachable)?;
+
+        let calls = CallsClient::new(server.channel.clone());
         let mut calls =
             calls.max_decoding_message_size(WAN_MESSAGE_BYTES_MAX).max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
-        let left = deadline.saturating_duration_since(Instant::now());
-        let answer =
-            call_with_timeout(left, to_wire(request), |request| async move { calls.call(request).await }).await;
-        let answer = answer.map_err(|status| match self.handle_failure(&reached, &status) {
+
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let response =
+            call_with_timeout(remaining, to_wire(request), |request| async move { calls.call(request).await }).await;
+        let response = response.map_err(|status| match self.handle_failure(&server, &status) {
             busy @ WanError::Busy { .. } => WanForwardError::Busy(busy),
             // The remote server refused the call before it executed the client's request.
             refused @ WanError::Refused { .. } => WanForwardError::Unreachable(refused),
             other => WanForwardError::OutcomeUnknown(other),
         })?;
+
         let unreadable = |error: MalformedMessage| {
-            let (datacenter, reason) = (datacenter.name.clone(), error.to_string());
+            let datacenter = datacenter.name.clone();
+            let reason = error.to_string();
             WanForwardError::OutcomeUnknown(WanError::Unreadable { datacenter, reason })
         };
-        response_from_wire(answer).map_err(unreadable)
+        response_from_wire(response).map_err(unreadable)
     }
 
     /// Converts a failed call into a [`WanError`]. A timeout does not cause a failover, because the server may only be
     /// slow. Keep-alive probes detect a server that is down.
-    fn handle_failure(&self, reached: &WanServerChannel, status: &Status) -> WanError {
+    fn handle_failure(&self, server: &WanServerChannel, status: &Status) -> WanError {
         match status.code() {
             Code::DeadlineExceeded => {
-                WanError::Unreachable { datacenter: reached.datacenter.clone(), reason: status.message().into() }
+                WanError::Unreachable { datacenter: server.datacenter.clone(), reason: status.message().into() }
             }
-            _ => self.channels.handle_failure(reached, status),
+            _ => self.channels.handle_failure(server, status),
         }
     }
 }
@@ -269,10 +276,12 @@ pub fn request_from_wire(message: CallRequest) -> Result<ForwardedRequest, Malfo
             ),
         ));
     }
+
     let caller = message.caller.map(|caller| match caller {
         Caller::TokenDigest(bytes) => bytes[..].try_into().map(Digest).map(AttestedCaller::TokenDigest),
         Caller::Server(_) => Ok(AttestedCaller::Server),
     });
+
     Ok(ForwardedRequest {
         caller: caller.transpose().map_err(|error| bad_message("token digest", error))?,
         method: message.method.parse().map_err(|error| bad_message("method", error))?,
@@ -318,6 +327,7 @@ fn headers_from_wire(headers: Vec<Header>) -> Result<Vec<(HeaderName, HeaderValu
             format!("there are {} headers, but the limit is {HEADERS_MAX}", headers.len()),
         ));
     }
+
     let header = |header: Header| {
         let name = header.name.parse().map_err(|error| bad_message("header", error))?;
         let mut value = HeaderValue::from_bytes(&header.value).map_err(|error| bad_message("header", error))?;
@@ -347,8 +357,9 @@ mod tests {
     }
 
     #[test]
-    fn requests_and_answers_come_as_they_were_sent_and_show_no_token() {
+    fn requests_and_responses_round_trip_and_debug_output_omits_the_token() {
         assert_eq!(request_from_wire(to_wire(request())), Ok(request()));
+
         let response = ForwardedResponse {
             status: StatusCode::FORBIDDEN,
             headers: vec![(HeaderName::from_static("x-consul-index"), HeaderValue::from_static("7"))],
@@ -356,19 +367,24 @@ mod tests {
             index: 9,
         };
         assert_eq!(response_from_wire(response_to_wire(response.clone())), Ok(response));
+
         assert!(!format!("{:?}", request()).contains("secret"));
     }
 
     #[test]
-    fn what_is_not_in_its_form_is_refused_by_name() {
-        let what = |message: CallRequest| request_from_wire(message).map_err(|error| error.what);
-        assert_eq!(what(CallRequest { method: "G T".into(), ..to_wire(request()) }), Err("method"));
+    fn malformed_message_is_rejected_with_the_field_name() {
+        let parse = |message: CallRequest| request_from_wire(message).map_err(|error| error.what);
+        assert_eq!(parse(CallRequest { method: "G T".into(), ..to_wire(request()) }), Err("method"));
+
         let many = vec![Header { name: "a".into(), value: Bytes::new() }; HEADERS_MAX + 1];
-        assert_eq!(what(CallRequest { headers: many, ..to_wire(request()) }), Err("headers"));
+        assert_eq!(parse(CallRequest { headers: many, ..to_wire(request()) }), Err("headers"));
+
         let split = vec![Header { name: "a".into(), value: Bytes::from_static(b"b\r\nc: d") }];
-        assert_eq!(what(CallRequest { headers: split, ..to_wire(request()) }), Err("header"));
+        assert_eq!(parse(CallRequest { headers: split, ..to_wire(request()) }), Err("header"));
+
         let long = "/".repeat(PATH_BYTES_MAX + 1);
-        assert_eq!(what(CallRequest { path_and_query: long, ..to_wire(request()) }), Err("path"));
+        assert_eq!(parse(CallRequest { path_and_query: long, ..to_wire(request()) }), Err("path"));
+
         let status = |status| response_from_wire(CallResponse { status, ..CallResponse::default() });
         assert!(status(99).is_err() && status(70_000).is_err() && status(200).is_ok());
     }

@@ -59,10 +59,11 @@ impl HandbackPort for HandbackClient {
             let part = stored::encode(Kind::Handback, Schema::for_level(level), part);
             let request =
                 HandbackRequest { part: part.map_err(|error| HandbackError::Failed(error.to_string()))?.into() };
+
             let mut client = ReportsClient::new(self.0.clone());
-            let sent =
+            let call =
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.hand_back(request).await });
-            sent.await.map(drop).map_err(|status| match status.code() {
+            call.await.map(drop).map_err(|status| match status.code() {
                 Code::InvalidArgument | Code::FailedPrecondition => HandbackError::Rejected(failure_reason(&status)),
                 Code::PermissionDenied => HandbackError::SenderRevoked(failure_reason(&status)),
                 _ => HandbackError::Failed(failure_reason(&status)),

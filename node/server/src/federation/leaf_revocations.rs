@@ -66,14 +66,16 @@ impl Task for ForwardRevocationsTask {
             let Some(primary) = primary.filter(|_| !revocations.is_empty()) else {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             };
-            let sent = async {
-                let reached = self.channels.connect_any(primary).await?;
-                let (mut client, request) = (reached.wan(), ForwardRevocationsRequest { revocations });
+
+            let forward = async {
+                let server = self.channels.connect_any(primary).await?;
+                let mut client = server.wan();
+                let request = ForwardRevocationsRequest { revocations };
                 let send = |request| async move { client.forward_revocations(request).await };
-                let sent = call_with_timeout(PROPOSE_TIMEOUT, request, send).await;
-                sent.map_err(|status| self.channels.handle_failure(&reached, &status))
+                let result = call_with_timeout(PROPOSE_TIMEOUT, request, send).await;
+                result.map_err(|status| self.channels.handle_failure(&server, &status))
             };
-            sent.await.map(|_| Step::Idle(RESEND_DELAY)).map_err(|error| {
+            forward.await.map(|_| Step::Idle(RESEND_DELAY)).map_err(|error| {
                 let count = counted(state.revocation().unforwarded_revocations().count() as u64, "certificate");
                 format!("other datacenters may still accept {count} that this datacenter has revoked: {error}").into()
             })
@@ -128,14 +130,20 @@ impl LeafSelector {
             LeafOwner::DrainedIssuer(id) => state.presented_leaves(*id, now).take(REVOKED_AT_ONCE_MAX).collect(),
         };
         records.retain(|record| record.issuance.not_after >= now && self.is_in_namespace(&record.issuance.identity));
+
         records.sort_by_cached_key(|record| {
             state.revocation().revoked_leaves().find_by_serial(&record.issuance.serial).is_some()
         });
         records.truncate(REVOKED_AT_ONCE_MAX);
         records.sort_by_key(|record| record.sequence);
+
         let leaves = records.into_iter().map(|record| &record.issuance);
         leaves
-            .map(|it| FoundLeaf { serial: it.serial, identity: it.identity.to_string(), not_after: it.not_after })
+            .map(|leaf| FoundLeaf {
+                serial: leaf.serial,
+                identity: leaf.identity.to_string(),
+                not_after: leaf.not_after,
+            })
             .collect()
     }
 
@@ -154,11 +162,11 @@ impl LeafSelector {
     }
 
     fn is_in_namespace(&self, identity: &Identity) -> bool {
-        self.namespace.as_ref().is_none_or(|wanted| match identity {
+        self.namespace.as_ref().is_none_or(|namespace| match identity {
             Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => {
-                service.namespace() == wanted.as_str()
+                service.namespace() == namespace.as_str()
             }
-            Identity::Spiffe(_) | Identity::LinkerdDns(_) => wanted.is_default(),
+            Identity::Spiffe(_) | Identity::LinkerdDns(_) => namespace.is_default(),
         })
     }
 
@@ -170,19 +178,22 @@ impl LeafSelector {
             LeafOwner::DrainedIssuer(id) => Subject::DrainedIssuer(id.0.to_vec().into()),
         };
         let namespace = self.namespace.as_ref().map(Name::to_string).unwrap_or_default();
-        let reached = channels.connect_any(other).await.map_err(|error| error.to_string())?;
-        let (mut client, request) = (reached.wan(), FindLeavesRequest { subject: Some(subject), namespace });
-        let found =
+
+        let server = channels.connect_any(other).await.map_err(|error| error.to_string())?;
+        let mut client = server.wan();
+        let request = FindLeavesRequest { subject: Some(subject), namespace };
+        let response =
             call_with_timeout(SEARCH_TIMEOUT, request, |request| async move { client.find_leaves(request).await });
-        let found = found.await.map_err(|status| match status.code() {
+        let response = response.await.map_err(|status| match status.code() {
             Code::Unimplemented => "its servers run an older release".to_owned(),
-            _ => channels.handle_failure(&reached, &status).to_string(),
+            _ => channels.handle_failure(&server, &status).to_string(),
         })?;
-        let leaf = |it: wan::FoundLeaf| {
-            let serial = serial_from_wire(&it.serial).map_err(|error| error.to_string())?;
-            Ok(FoundLeaf { serial, identity: it.identity, not_after: Timestamp(it.not_after_ms) })
+
+        let from_wire = |leaf: wan::FoundLeaf| {
+            let serial = serial_from_wire(&leaf.serial).map_err(|error| error.to_string())?;
+            Ok(FoundLeaf { serial, identity: leaf.identity, not_after: Timestamp(leaf.not_after_ms) })
         };
-        found.leaves.into_iter().take(REVOKED_AT_ONCE_MAX).map(leaf).collect()
+        response.leaves.into_iter().take(REVOKED_AT_ONCE_MAX).map(from_wire).collect()
     }
 }
 
@@ -193,8 +204,10 @@ fn selector_from_wire(request: FindLeavesRequest) -> Result<LeafSelector, Malfor
         Subject::Accessor(id) => LeafOwner::Token(AccessorId(uuid_from_wire("accessor ID", &id)?)),
         Subject::DrainedIssuer(id) => LeafOwner::DrainedIssuer(key_id_from_wire("issuer", &id)?),
     };
+
     let namespace = Some(request.namespace).filter(|name| !name.is_empty()).map(|name| Name::parse_namespace(&name));
     let namespace = namespace.transpose().map_err(|error| malformed("namespace", &error))?;
+
     Ok(LeafSelector { owner, namespace })
 }
 

@@ -38,8 +38,10 @@ impl Task for RefreshHintTask {
             let Some(update) = update.filter(|_| state.cluster().member(self.node).is_some()) else {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
+
             let proposed = self.replica.propose(update, Instant::now() + PROPOSE_TIMEOUT).await?;
             proposed.outcome.into_result()?;
+
             // Wait until the update is applied locally, or the next step would propose it again.
             self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
             Ok(Step::Acted)

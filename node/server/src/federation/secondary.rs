@@ -28,18 +28,22 @@ pub async fn replicate_from_primary(
             wait_for_attachment(&replica, |attachment| attachment.is_some()).await;
             wait_for_leadership(&replica, Leadership::is_ready_leader).await;
             let Some(current) = attachment(&replica.state().state) else { continue };
-            let shown = watch::Sender::new(SecondaryStatus::default());
-            let mut seen = shown.subscribe();
+
+            let sender = watch::Sender::new(SecondaryStatus::default());
+            let mut updates = sender.subscribe();
             tokio::select! {
-                () = run(log.clone(), primary.clone(), shown) => {}
-                () = publish(&status, &mut seen) => {}
+                () = run(log.clone(), primary.clone(), sender) => {}
+                () = publish(&status, &mut updates) => {}
                 () = wait_for_leadership(&replica, |leadership| !leadership.is_ready_leader()) => {}
                 () = wait_for_attachment(&replica, |attachment| attachment != Some(current)) => {}
             }
-            // This server lost leadership, or the datacenter was promoted or reattached, so its replication status is stale.
+
+            // This server lost leadership, or the datacenter was promoted or reattached, so its replication status is
+            // stale.
             status.send_replace(None);
         }
     };
+
     tokio::select! {
         () = work => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
@@ -51,32 +55,34 @@ fn attachment(state: &State) -> Option<Revision> {
     state.federation().datacenter(state.cluster().primary()?).map(|primary| primary.created)
 }
 
-async fn wait_for_attachment(replica: &Replica, is_wanted: impl Fn(Option<Revision>) -> bool) {
+async fn wait_for_attachment(replica: &Replica, condition: impl Fn(Option<Revision>) -> bool) {
     loop {
         let applied = replica.state();
-        if is_wanted(attachment(&applied.state)) {
+        if condition(attachment(&applied.state)) {
             return;
         }
-        let (seen, deadline) = (applied.state.modified(&WatchKey::Cluster), Instant::now() + RECHECK_INTERVAL);
+
+        let revision = applied.state.modified(&WatchKey::Cluster);
+        let deadline = Instant::now() + RECHECK_INTERVAL;
         drop(applied);
-        if let Err(error) = replica.wait_for(WatchKey::Cluster, seen, deadline).await {
+        if let Err(error) = replica.wait_for(WatchKey::Cluster, revision, deadline).await {
             log::debug!(%error, "cannot watch the state to detect a change of the primary; checking again later");
             sleep_until(deadline).await;
         }
     }
 }
 
-async fn wait_for_leadership(replica: &Replica, is_so: impl FnMut(&Leadership) -> bool) {
+async fn wait_for_leadership(replica: &Replica, condition: impl FnMut(&Leadership) -> bool) {
     // The sender is dropped only with the replica. In that case, wait for the stop signal to end this task.
-    if replica.subscribe().wait_for(is_so).await.is_err() {
+    if replica.subscribe().wait_for(condition).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-async fn publish(status: &watch::Sender<Option<SecondaryStatus>>, seen: &mut watch::Receiver<SecondaryStatus>) {
+async fn publish(status: &watch::Sender<Option<SecondaryStatus>>, updates: &mut watch::Receiver<SecondaryStatus>) {
     loop {
-        status.send_replace(Some(seen.borrow_and_update().clone()));
-        if seen.changed().await.is_err() {
+        status.send_replace(Some(updates.borrow_and_update().clone()));
+        if updates.changed().await.is_err() {
             return;
         }
     }

@@ -120,6 +120,7 @@ impl Log for ReplicaLog {
                 }
                 .boxed()
             });
+
             let mut waits: Vec<BoxFuture<'_, ()>> = changes.collect();
             waits.push(sleep_until(deadline).boxed());
             select_all(waits).await;
@@ -170,6 +171,7 @@ impl IssuerSigner for ProviderSigner {
             let IssuerToSign { csr, datacenter, server, now, ttl } = issuer;
             let serial = random_serial(&*self.entropy);
             let to_sign = provider::IssuerToSign { csr, datacenter, server, now, ttl, serial };
+
             let provider =
                 self.providers.for_root(&self.replica.state().state, root).map_err(|error| format_chain(&error))?;
             provider.sign_issuer(root, to_sign).await.map_err(|error| format_chain(&error))
@@ -181,8 +183,8 @@ impl IssuerSigner for ProviderSigner {
 /// The pool of WAN connections. It holds one connection per datacenter, to the first server that responds.
 pub struct WanChannels {
     dialer: WanDialer,
-    search: Arc<PeerDiscovery>,
-    ways: Mutex<BTreeMap<Name, DatacenterConnection>>,
+    discovery: Arc<PeerDiscovery>,
+    connections: Mutex<BTreeMap<Name, DatacenterConnection>>,
     failures: DialFailures,
 }
 
@@ -196,7 +198,7 @@ struct DatacenterConnection {
     /// The address that failed most recently. It is tried after all others.
     failed: Option<String>,
     /// Held while dialing, so that concurrent requests wait for that attempt instead of starting their own.
-    dialling: Arc<tokio::sync::Mutex<()>>,
+    dial_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// The failed attempts to connect to one datacenter.
@@ -217,6 +219,7 @@ impl FailedDials {
         } else {
             self.errors.join("; ")
         };
+
         if self.has_tls_failure {
             WanError::Tls { datacenter, reason }
         } else {
@@ -240,14 +243,14 @@ impl WanServerChannel {
 }
 
 impl WanChannels {
-    pub fn new(dialer: WanDialer, search: Arc<PeerDiscovery>) -> Self {
-        Self { dialer, search, ways: Mutex::default(), failures: DialFailures::default() }
+    pub fn new(dialer: WanDialer, discovery: Arc<PeerDiscovery>) -> Self {
+        Self { dialer, discovery, connections: Mutex::default(), failures: DialFailures::default() }
     }
 
     /// Returns a second pool, which rejects revoked servers. See [`WanDialer::refusing_revoked`].
     #[must_use]
     pub fn refusing_revoked(&self) -> Self {
-        let pool = Self::new(self.dialer.clone().refusing_revoked(), self.search.clone());
+        let pool = Self::new(self.dialer.clone().refusing_revoked(), self.discovery.clone());
         Self { failures: self.failures.for_other_pool(), ..pool }
     }
 
@@ -258,59 +261,65 @@ impl WanChannels {
     }
 
     async fn channel(&self, datacenter: &Datacenter) -> Result<(String, Channel), WanError> {
-        if let Some(known) = self.cached(datacenter) {
-            return known;
+        if let Some(cached) = self.cached(datacenter) {
+            return cached;
         }
+
         let name = &datacenter.name;
-        let dialling = self.lock().entry(name.clone()).or_default().dialling.clone();
-        let _turn = dialling.lock().await;
-        if let Some(known) = self.cached(datacenter) {
-            return known;
+        let dial_lock = self.lock().entry(name.clone()).or_default().dial_lock.clone();
+        let _dial_guard = dial_lock.lock().await;
+        if let Some(cached) = self.cached(datacenter) {
+            return cached;
         }
+
         let attempt = self.failures.start_attempt(name);
         let (first, last) = self.dial_order(datacenter);
-        let mut tried = FailedDials::default();
+        let mut failed_dials = FailedDials::default();
         for addresses in [first, last] {
-            if let Some(open) = self.open(datacenter, &addresses, &mut tried).await {
+            if let Some(open) = self.open(datacenter, &addresses, &mut failed_dials).await {
                 return Ok(open);
             }
         }
+
         // No recorded address works. Query the configured servers for the datacenter's current addresses.
-        let (found, mut failures) = self.search.wan_addresses_of(name).await;
-        tried.errors.append(&mut failures);
-        if let Some(open) = self.open(datacenter, &found, &mut tried).await {
+        let (discovered, mut failures) = self.discovery.wan_addresses_of(name).await;
+        failed_dials.errors.append(&mut failures);
+        if let Some(open) = self.open(datacenter, &discovered, &mut failed_dials).await {
             return Ok(open);
         }
+
         // A datacenter behind NAT reports internal addresses, so try the configured hosts with the reported ports.
-        let mut external = with_hosts_of(&self.search.configured, &found);
-        external.retain(|address| !found.contains(address) && !datacenter.wan_addresses.contains(address));
-        if let Some(open) = self.open(datacenter, &external, &mut tried).await {
+        let mut external = with_hosts_of(&self.discovery.configured, &discovered);
+        external.retain(|address| !discovered.contains(address) && !datacenter.wan_addresses.contains(address));
+        if let Some(open) = self.open(datacenter, &external, &mut failed_dials).await {
             return Ok(open);
         }
-        let error = tried.into_error(name.clone());
+
+        let error = failed_dials.into_error(name.clone());
         self.failures.record_failure(name, attempt, error.clone());
         Err(error)
     }
 
-    /// Connects to the first of `addresses` that responds, and caches the connection. Failures are added to `tried`.
+    /// Connects to the first of `addresses` that responds, and caches the connection. Adds errors to `failed_dials`.
     async fn open(
         &self,
         datacenter: &Datacenter,
         addresses: &[String],
-        tried: &mut FailedDials,
+        failed_dials: &mut FailedDials,
     ) -> Option<(String, Channel)> {
-        match timeout(CONNECT_TIMEOUT, self.race(&datacenter.name, addresses, tried)).await {
+        match timeout(CONNECT_TIMEOUT, self.race(&datacenter.name, addresses, failed_dials)).await {
             Ok(Some(open)) => {
                 self.failures.record_connection(&datacenter.name);
-                let mut ways = self.lock();
-                let way = ways.entry(datacenter.name.clone()).or_default();
-                (way.open, way.failed) = (Some(open.clone()), None);
-                way.recorded.clone_from(&datacenter.wan_addresses);
+                let mut connections = self.lock();
+                let connection = connections.entry(datacenter.name.clone()).or_default();
+                connection.open = Some(open.clone());
+                connection.failed = None;
+                connection.recorded.clone_from(&datacenter.wan_addresses);
                 Some(open)
             }
             Ok(None) => None,
             Err(_) => {
-                tried.errors.push(format!(
+                failed_dials.errors.push(format!(
                     "{}: no response within {} s",
                     addresses.join(", "),
                     CONNECT_TIMEOUT.as_secs()
@@ -322,33 +331,37 @@ impl WanChannels {
 
     /// Returns the cached connection, or the cached error if the datacenter was just found unreachable.
     fn cached(&self, datacenter: &Datacenter) -> Option<Result<(String, Channel), WanError>> {
-        let ways = self.lock();
-        let way = ways.get(&datacenter.name)?;
+        let connections = self.lock();
+        let connection = connections.get(&datacenter.name)?;
+
         // A connection to a discovered address stays in use until the datacenter's recorded addresses change.
-        let is_there =
-            |address: &String| datacenter.wan_addresses.contains(address) || datacenter.wan_addresses == way.recorded;
-        if let Some(open) = way.open.clone().filter(|(address, _)| is_there(address)) {
+        let is_current = |address: &String| {
+            datacenter.wan_addresses.contains(address) || datacenter.wan_addresses == connection.recorded
+        };
+        if let Some(open) = connection.open.clone().filter(|(address, _)| is_current(address)) {
             return Some(Ok(open));
         }
+
         self.failures.cached(&datacenter.name).map(Err)
     }
 
     /// Dials all `addresses` concurrently and returns the first connection that succeeds. Failures are added to
-    /// `tried`.
+    /// `failed_dials`.
     async fn race(
         &self,
         datacenter: &Name,
         addresses: &[String],
-        tried: &mut FailedDials,
+        failed_dials: &mut FailedDials,
     ) -> Option<(String, Channel)> {
         let dialing = addresses.iter().map(|address| async move { (address, self.connect(datacenter, address).await) });
         let mut dialing: FuturesUnordered<_> = dialing.collect();
+
         while let Some((address, connected)) = dialing.next().await {
             match connected {
                 Ok(channel) => return Some((address.clone(), channel)),
                 Err(error) => {
-                    tried.has_tls_failure |= TlsFailure::find(&error).is_some();
-                    tried.errors.push(format!("{address}: {}", format_chain(&error)));
+                    failed_dials.has_tls_failure |= TlsFailure::find(&error).is_some();
+                    failed_dials.errors.push(format!("{address}: {}", format_chain(&error)));
                 }
             }
         }
@@ -357,16 +370,21 @@ impl WanChannels {
 
     /// Splits the datacenter's addresses into those to try first and the one that failed most recently.
     fn dial_order(&self, datacenter: &Datacenter) -> (Vec<String>, Vec<String>) {
-        let failed = self.lock().get(&datacenter.name).and_then(|way| way.failed.clone());
+        let failed = self.lock().get(&datacenter.name).and_then(|connection| connection.failed.clone());
         datacenter.wan_addresses.iter().cloned().partition(|address| Some(address) != failed.as_ref())
     }
 
     async fn connect(&self, datacenter: &Name, address: &str) -> Result<Channel, tonic::transport::Error> {
-        let (dialer, name, address) = (self.dialer.clone(), datacenter.clone(), address.to_owned());
+        let dialer = self.dialer.clone();
+        let name = datacenter.clone();
+        let address = address.to_owned();
         let dial = move || {
-            let (dialer, name, address) = (dialer.clone(), name.clone(), address.clone());
+            let dialer = dialer.clone();
+            let name = name.clone();
+            let address = address.clone();
             async move { dialer.connect_confirmed(&name, &address).await }
         };
+
         let settings = |endpoint: Endpoint| {
             endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE).keep_alive_while_idle(true)
         };
@@ -375,7 +393,7 @@ impl WanChannels {
 
     /// Converts a failed request into a [`WanError`]. After a connection or server failure, the next request goes to
     /// another server.
-    pub fn handle_failure(&self, reached: &WanServerChannel, status: &Status) -> WanError {
+    pub fn handle_failure(&self, connection: &WanServerChannel, status: &Status) -> WanError {
         let refusals = [
             Code::PermissionDenied,
             Code::InvalidArgument,
@@ -386,14 +404,16 @@ impl WanChannels {
             Code::Unimplemented,
             Code::OutOfRange,
         ];
-        let datacenter = reached.datacenter.clone();
+
+        let datacenter = connection.datacenter.clone();
         if refusals.contains(&status.code()) {
             return WanError::Refused { datacenter, reason: status.message().into() };
         }
         if status.code() == Code::ResourceExhausted {
             return WanError::Busy { datacenter, reason: status.message().into() };
         }
-        self.fail_over(&datacenter, &reached.address);
+
+        self.fail_over(&datacenter, &connection.address);
         WanError::Unreachable { datacenter, reason: failure_reason(status) }
     }
 
@@ -401,7 +421,8 @@ impl WanChannels {
     pub(crate) async fn is_unknown_to(&self, datacenter: &Datacenter) -> bool {
         let results = self.probe(datacenter).await;
         let is_unknown = |error| matches!(TlsFailure::find(error), Some(TlsFailure::NotFederated));
-        results.iter().all(Result::is_err) && results.iter().any(|it| it.as_ref().is_err_and(|error| is_unknown(error)))
+        results.iter().all(Result::is_err)
+            && results.iter().any(|result| result.as_ref().is_err_and(|error| is_unknown(error)))
     }
 
     /// Connects to each server of `datacenter`, and returns the results of the attempts that did not time out.
@@ -413,16 +434,16 @@ impl WanChannels {
 
     /// Drops the connection to `datacenter` if it goes to `address`, so that the next request prefers another server.
     fn fail_over(&self, datacenter: &Name, address: &str) {
-        let mut ways = self.lock();
-        let way = ways.entry(datacenter.clone()).or_default();
-        if way.open.as_ref().is_some_and(|(open, _)| address == open) {
-            let failed = way.open.take().map(|(open, _)| open);
-            way.failed = failed;
+        let mut connections = self.lock();
+        let connection = connections.entry(datacenter.clone()).or_default();
+        if connection.open.as_ref().is_some_and(|(open, _)| address == open) {
+            let failed = connection.open.take().map(|(open, _)| open);
+            connection.failed = failed;
         }
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, BTreeMap<Name, DatacenterConnection>> {
-        self.ways.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -438,37 +459,45 @@ impl PrimaryPort for PrimaryWanClient {
         reads: FeatureLevel,
     ) -> BoxFuture<'a, Result<ReplicationStream, WanError>> {
         async move {
-            let reached = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_any(primary).await?;
             let from = Some(cursor_to_wire(&from));
             let request = FollowRequest { table: table_to_wire(table).into(), from, reads: reads.0 };
-            let opened = timeout(STREAM_OPEN_TIMEOUT, async { reached.wan().follow(request).await }).await;
+
+            let opened = timeout(STREAM_OPEN_TIMEOUT, async { connection.wan().follow(request).await }).await;
             let opened = opened.unwrap_or_else(|_| {
                 let reason = format!("the replication stream did not open within {} s", STREAM_OPEN_TIMEOUT.as_secs());
                 Err(Status::deadline_exceeded(reason))
             });
-            let opened = opened.map_err(|status| self.0.handle_failure(&reached, &status))?;
-            let (channels, server) = (self.0.clone(), reached.address.clone());
+            let opened = opened.map_err(|status| self.0.handle_failure(&connection, &status))?;
+
+            let channels = self.0.clone();
+            let server = connection.address.clone();
             let recorded = primary.wan_addresses.clone();
-            let heard = opened.into_inner().map(move |item| {
-                let response = item.map_err(|status| channels.handle_failure(&reached, &status))?;
+            let messages = opened.into_inner().map(move |item| {
+                let response = item.map_err(|status| channels.handle_failure(&connection, &status))?;
                 let unreadable = |error: &dyn std::error::Error| WanError::Unreadable {
-                    datacenter: reached.datacenter.clone(),
+                    datacenter: connection.datacenter.clone(),
                     reason: error.to_string(),
                 };
+
                 let digest = |bytes: &[u8]| bytes.try_into().ok().map(Digest);
-                let ending =
+                let expiring =
                     digest(&response.ending_digest).map(|digest| (Timestamp(response.ending_after_ms), digest));
-                let digests = TableDigests { permanent: digest(&response.digest), expiring: ending };
+                let digests = TableDigests { permanent: digest(&response.digest), expiring };
+
                 let (mut change, to, is_all, primary_revision) =
                     follow_response_from_wire(response).map_err(|error| unreadable(&error))?;
-                if let Change::DatacentersAndServers(all) | Change::DatacentersAndLimits(all, _) = &mut change
-                    && let Some(primary) = all.iter_mut().find(|known| known.datacenter.is_primary)
+                if let Change::DatacentersAndServers(datacenters) | Change::DatacentersAndLimits(datacenters, _) =
+                    &mut change
+                    && let Some(primary) = datacenters.iter_mut().find(|entry| entry.datacenter.is_primary)
                 {
-                    keep_external_addresses(&mut primary.datacenter.wan_addresses, &reached.address, &recorded);
+                    keep_external_addresses(&mut primary.datacenter.wan_addresses, &connection.address, &recorded);
                 }
+
                 Ok(ReplicationMessage { change, to, is_all, primary_revision, digests })
             });
-            Ok(ReplicationStream { server, messages: heard.boxed() })
+
+            Ok(ReplicationStream { server, messages: messages.boxed() })
         }
         .boxed()
     }
@@ -480,26 +509,27 @@ impl PrimaryPort for PrimaryWanClient {
     fn sign_issuer<'a>(
         &'a self,
         primary: &'a Datacenter,
-        asked: IssuerSigningRequest,
+        issuer: IssuerSigningRequest,
     ) -> BoxFuture<'a, Result<Der, WanError>> {
         async move {
-            let reached = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_any(primary).await?;
             let request = SignIssuerRequest {
-                node_id: asked.node.0,
-                node_name: asked.node_name.to_string(),
-                root: asked.root.0.to_vec().into(),
-                csr: der_to_wire(&asked.csr),
+                node_id: issuer.node.0,
+                node_name: issuer.node_name.to_string(),
+                root: issuer.root.0.to_vec().into(),
+                csr: der_to_wire(&issuer.csr),
             };
-            let mut client = reached.wan();
-            let signed =
+
+            let mut client = connection.wan();
+            let response =
                 call_with_timeout(
                     RESPONSE_TIMEOUT,
                     request,
                     |request| async move { client.sign_issuer(request).await },
                 )
                 .await;
-            let signed = signed.map_err(|status| self.0.handle_failure(&reached, &status))?;
-            Ok(der_from_wire(&signed.certificate))
+            let response = response.map_err(|status| self.0.handle_failure(&connection, &status))?;
+            Ok(der_from_wire(&response.certificate))
         }
         .boxed()
     }
@@ -510,7 +540,7 @@ impl PrimaryPort for PrimaryWanClient {
         announcement: Announcement,
     ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let reached = self.0.connect_any(primary).await?;
+            let connection = self.0.connect_any(primary).await?;
             let revoked = announcement.revoked_servers_without_ca_key;
             let request = AnnounceRequest {
                 server_roots: announcement.facts.server_roots.iter().map(der_to_wire).collect(),
@@ -523,11 +553,11 @@ impl PrimaryPort for PrimaryWanClient {
                 revoked_servers_without_ca_key: revoked.iter().map(|node| node.0).collect(),
             };
 
-            let mut client = reached.wan();
+            let mut client = connection.wan();
             let response =
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.announce(request).await })
                     .await;
-            response.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
+            response.map(drop).map_err(|status| self.0.handle_failure(&connection, &status))
         }
         .boxed()
     }
@@ -535,34 +565,36 @@ impl PrimaryPort for PrimaryWanClient {
     fn report_rotation_status<'a>(
         &'a self,
         primary: &'a Datacenter,
-        standing: RotationProgress,
+        progress: RotationProgress,
         proxies: ProxyReport,
     ) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let reached = self.0.connect_any(primary).await?;
-            let mut client = reached.wan();
+            let connection = self.0.connect_any(primary).await?;
+            let mut client = connection.wan();
             let request =
-                StandRequest { proxies: Some(proxy_report_to_wire(&proxies)), ..rotation_progress_to_wire(&standing) };
-            let told =
+                StandRequest { proxies: Some(proxy_report_to_wire(&proxies)), ..rotation_progress_to_wire(&progress) };
+
+            let response =
                 call_with_timeout(RESPONSE_TIMEOUT, request, |request| async move { client.stand(request).await })
                     .await;
-            told.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
+            response.map(drop).map_err(|status| self.0.handle_failure(&connection, &status))
         }
         .boxed()
     }
 
     fn publish_jwt_key<'a>(&'a self, primary: &'a Datacenter, key: PublicKey) -> BoxFuture<'a, Result<(), WanError>> {
         async move {
-            let reached = self.0.connect_any(primary).await?;
-            let mut client = reached.wan();
+            let connection = self.0.connect_any(primary).await?;
+            let mut client = connection.wan();
             let request = PublishJwtKeyRequest { public_key: der_to_wire(&key.spki) };
-            let told =
+
+            let response =
                 call_with_timeout(
                     RESPONSE_TIMEOUT,
                     request,
                     |request| async move { client.publish_jwt_key(request).await },
                 );
-            told.await.map(drop).map_err(|status| self.0.handle_failure(&reached, &status))
+            response.await.map(drop).map_err(|status| self.0.handle_failure(&connection, &status))
         }
         .boxed()
     }

@@ -23,10 +23,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_halt_lasts_from_its_first_look_until_one_finds_it_over() {
-        let (seen, at) = (HaltTimer::default(), Timestamp::from_seconds);
-        assert_eq!(seen.observe(false, at(1)), None);
-        assert_eq!([seen.observe(true, at(2)), seen.observe(true, at(9))], [Some(at(2)); 2]);
-        assert_eq!([seen.observe(false, at(10)), seen.observe(true, at(11))], [None, Some(at(11))]);
+    fn halt_is_timed_from_its_first_observation_and_resets_when_lifted() {
+        let timer = HaltTimer::default();
+        let at = Timestamp::from_seconds;
+
+        assert_eq!(timer.observe(false, at(1)), None);
+        assert_eq!([timer.observe(true, at(2)), timer.observe(true, at(9))], [Some(at(2)); 2]);
+        assert_eq!([timer.observe(false, at(10)), timer.observe(true, at(11))], [None, Some(at(11))]);
     }
 }

@@ -20,7 +20,7 @@ pub async fn report_held_leaves(context: &ServerContext, leaves: &LeafCache) {
 
     loop {
         let applied = context.replica.state();
-        let seen = applied.state.modified(&ROOTS);
+        let revision = applied.state.modified(&ROOTS);
         let roots = renewed_roots(context, &applied.state, leaves);
         drop(applied);
 
@@ -31,7 +31,7 @@ pub async fn report_held_leaves(context: &ServerContext, leaves: &LeafCache) {
             party_reports::receive(context, PartyReport { id, trust, expires_at: Timestamp::EPOCH, token: None });
         }
 
-        if context.replica.wait_for(ROOTS, seen, deadline).await.is_err() {
+        if context.replica.wait_for(ROOTS, revision, deadline).await.is_err() {
             // The limit on watchers has been reached, so fall back to polling.
             sleep_until(deadline).await;
         }

@@ -59,18 +59,19 @@ impl RequestedIssuers {
         &self,
         state: &State,
         now: Timestamp,
-        signs: impl Fn(&Issuer) -> bool,
+        is_usable: impl Fn(&Issuer) -> bool,
     ) -> BTreeMap<KeyId, Timestamp> {
-        let mut fresh = self.lock();
-        let is_asked_for = |id: &KeyId| state.issuance().issuer_requests().any(|request| request.key == *id);
-        fresh.retain(|id, _| state.issuance().issuer(id).is_some() || is_asked_for(id));
-        let rests = fresh.iter_mut().filter_map(|(id, came_at)| {
-            let issuer = state.issuance().issuer(id).filter(|issuer| signs(issuer))?;
-            let came_at = *came_at.get_or_insert(now);
-            let until = came_at.plus(issuer.not_after.since(came_at) / 2);
-            (issuer_renewal_time(issuer) <= came_at && now < until).then_some((issuer.root, until))
+        let mut requested = self.lock();
+        let is_pending = |id: &KeyId| state.issuance().issuer_requests().any(|request| request.key == *id);
+        requested.retain(|id, _| state.issuance().issuer(id).is_some() || is_pending(id));
+
+        let deferred = requested.iter_mut().filter_map(|(id, arrived_at)| {
+            let issuer = state.issuance().issuer(id).filter(|issuer| is_usable(issuer))?;
+            let arrived_at = *arrived_at.get_or_insert(now);
+            let until = arrived_at.plus(issuer.not_after.since(arrived_at) / 2);
+            (issuer_renewal_time(issuer) <= arrived_at && now < until).then_some((issuer.root, until))
         });
-        rests.collect()
+        deferred.collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<KeyId, Option<Timestamp>>> {
@@ -90,18 +91,20 @@ impl NotYetValidBackoff {
     /// Returns, for each root, the time until which no replacement for these not-yet-valid issuers is requested.
     fn deferred_until<'a>(
         &self,
-        early: impl Iterator<Item = &'a Issuer>,
+        not_yet_valid: impl Iterator<Item = &'a Issuer>,
         now: Timestamp,
     ) -> BTreeMap<KeyId, Timestamp> {
-        let mut waits = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (former, mut rests) = (std::mem::take(&mut *waits), BTreeMap::new());
-        for issuer in early {
-            let wait = KeyBackoff::after(former.get(&issuer.root).copied(), issuer.id, now);
-            waits.insert(issuer.root, wait);
-            let until = wait.since.plus(wait.patience).min(issuer_renewal_time(issuer));
-            rests.extend((now < until).then_some((issuer.root, until)));
+        let mut backoffs = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let former = std::mem::take(&mut *backoffs);
+        let mut deferred = BTreeMap::new();
+
+        for issuer in not_yet_valid {
+            let backoff = KeyBackoff::after(former.get(&issuer.root).copied(), issuer.id, now);
+            backoffs.insert(issuer.root, backoff);
+            let until = backoff.since.plus(backoff.delay).min(issuer_renewal_time(issuer));
+            deferred.extend((now < until).then_some((issuer.root, until)));
         }
-        rests
+        deferred
     }
 }
 
@@ -113,7 +116,7 @@ struct PendingRequestTimer(Mutex<Option<KeyBackoff>>);
 struct KeyBackoff {
     key: KeyId,
     since: Timestamp,
-    patience: Duration,
+    delay: Duration,
 }
 
 impl KeyBackoff {
@@ -126,9 +129,9 @@ impl KeyBackoff {
     /// continues. A new key starts a delay that is twice as long.
     fn after(former: Option<Self>, key: KeyId, now: Timestamp) -> Self {
         match former {
-            Some(wait) if wait.key == key => Self { since: wait.since.min(now), ..wait },
-            Some(wait) => Self { key, since: now, patience: (wait.patience * 2).min(Self::DELAY_MAX) },
-            None => Self { key, since: now, patience: Self::DELAY_MIN },
+            Some(backoff) if backoff.key == key => Self { since: backoff.since.min(now), ..backoff },
+            Some(backoff) => Self { key, since: now, delay: (backoff.delay * 2).min(Self::DELAY_MAX) },
+            None => Self { key, since: now, delay: Self::DELAY_MIN },
         }
     }
 }
@@ -137,17 +140,19 @@ impl PendingRequestTimer {
     /// Returns the key of the pending request if that request has timed out. In a secondary, the primary must have been
     /// reachable for long enough.
     fn timed_out_key(&self, state: &State, node: NodeId, now: Timestamp) -> Option<KeyId> {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let request = state.issuance().issuer_requests().find(|request| request.node == node);
         let Some(request) = request.filter(|_| !state.cluster().is_halted()) else {
-            *waiting = None;
+            *current = None;
             return None;
         };
-        let wait = KeyBackoff::after(*waiting, request.key, now);
-        *waiting = Some(wait);
+
+        let backoff = KeyBackoff::after(*current, request.key, now);
+        *current = Some(backoff);
+
         let was_reachable = state.cluster().primary().is_none()
-            || state.federation().replication_progress(Table::Ca).last_contact > wait.since.plus(wait.patience / 2);
-        (was_reachable && now >= wait.since.plus(wait.patience)).then_some(wait.key)
+            || state.federation().replication_progress(Table::Ca).last_contact > backoff.since.plus(backoff.delay / 2);
+        (was_reachable && now >= backoff.since.plus(backoff.delay)).then_some(backoff.key)
     }
 }
 
@@ -176,9 +181,9 @@ pub struct OwnIssuerTask {
     replica: Replica,
     keys: Arc<ServerKeys>,
     issuance_service: Arc<IssuanceService>,
-    fresh: RequestedIssuers,
-    early: NotYetValidBackoff,
-    waiting: PendingRequestTimer,
+    requested: RequestedIssuers,
+    not_yet_valid: NotYetValidBackoff,
+    request_timer: PendingRequestTimer,
 }
 
 impl Task for OwnIssuerTask {
@@ -206,9 +211,9 @@ impl OwnIssuerTask {
             replica,
             keys,
             issuance_service,
-            fresh: RequestedIssuers::default(),
-            early: NotYetValidBackoff::default(),
-            waiting: PendingRequestTimer::default(),
+            requested: RequestedIssuers::default(),
+            not_yet_valid: NotYetValidBackoff::default(),
+            request_timer: PendingRequestTimer::default(),
         }
     }
 
@@ -217,9 +222,10 @@ impl OwnIssuerTask {
             self.issuance_service.clear_issuer();
             return Ok(Step::Idle(RECHECK_INTERVAL));
         }
+
         self.promote_certified_keys(state)?;
-        let held = self.keys.held_issuers()?;
-        if let Err(error) = self.activate_newest_issuer(state, &held) {
+        let stored_keys = self.keys.held_issuers()?;
+        if let Err(error) = self.activate_newest_issuer(state, &stored_keys) {
             // The current issuer may be retired. The log would reject all of its leaves while this server reported no
             // problem, so deactivate it.
             let is_live = self
@@ -232,45 +238,56 @@ impl OwnIssuerTask {
             }
             return Err(error);
         }
+
         let now = self.replica.cluster_time();
-        let mut pause = RECHECK_INTERVAL;
-        let in_vain = self.waiting.timed_out_key(state, self.node, now);
-        let own = own_issuers(state, self.node, now, |id| held.contains(id) && Some(*id) != in_vain);
-        let rests = self.deferred_until(state, now, &held);
-        if let Some(root) = choose_root(state, &own, &rests, in_vain) {
-            self.request_issuer(root, in_vain).await?;
+        let timed_out = self.request_timer.timed_out_key(state, self.node, now);
+        let own = own_issuers(state, self.node, now, |id| stored_keys.contains(id) && Some(*id) != timed_out);
+        let deferred = self.deferred_until(state, now, &stored_keys);
+        if let Some(root) = choose_root(state, &own, &deferred, timed_out) {
+            self.request_issuer(root, timed_out).await?;
             return Ok(Step::Acted);
         }
-        for until in rests.values() {
-            pause = pause.min(until.since(now));
+        let mut idle_time = RECHECK_INTERVAL;
+        for until in deferred.values() {
+            idle_time = idle_time.min(until.since(now));
         }
-        for own in own {
-            if let OwnIssuerStatus::Valid { renew_at, .. } = own {
-                pause = pause.min(renew_at.since(now));
+        for status in own {
+            if let OwnIssuerStatus::Valid { renew_at, .. } = status {
+                idle_time = idle_time.min(renew_at.since(now));
             }
         }
+
         self.delete_retired_keys(state).await?;
-        Ok(Step::Idle(pause))
+        Ok(Step::Idle(idle_time))
     }
 
     /// Returns, for each root, the time until which this server does not request a new issuer.
-    fn deferred_until(&self, state: &State, now: Timestamp, held: &BTreeSet<KeyId>) -> BTreeMap<KeyId, Timestamp> {
-        let signs = |issuer: &Issuer| self.is_own(issuer) && held.contains(&issuer.id);
-        let mut rests = self.fresh.deferred_until(state, now, signs);
+    fn deferred_until(
+        &self,
+        state: &State,
+        now: Timestamp,
+        stored_keys: &BTreeSet<KeyId>,
+    ) -> BTreeMap<KeyId, Timestamp> {
+        let is_usable = |issuer: &Issuer| self.is_own(issuer) && stored_keys.contains(&issuer.id);
+        let mut deferred = self.requested.deferred_until(state, now, is_usable);
+
         if state.cluster().primary().is_some() {
-            let clocks = state.cluster().clock().to_wall_time(now);
-            let early =
-                state.issuance().issuers().filter(|it| signs(it) && it.not_before > clocks && self.fresh.has(&it.id));
-            rests.extend(self.early.deferred_until(early.map(|issuer| &**issuer), now));
+            let wall_time = state.cluster().clock().to_wall_time(now);
+            let not_yet_valid = state
+                .issuance()
+                .issuers()
+                .filter(|issuer| is_usable(issuer) && issuer.not_before > wall_time && self.requested.has(&issuer.id));
+            deferred.extend(self.not_yet_valid.deferred_until(not_yet_valid.map(|issuer| &**issuer), now));
         }
-        rests
+        deferred
     }
 
     /// Activates each pending issuer key in the key store whose certificate is in the replicated state, under any root.
     /// Otherwise the next pending key would overwrite it.
     fn promote_certified_keys(&self, state: &State) -> Result<(), StepError> {
-        let (held, active) = (self.keys.held_issuers()?, self.keys.issuers()?);
-        for id in held.into_iter().filter(|id| !active.contains(id)) {
+        let stored_keys = self.keys.held_issuers()?;
+        let active = self.keys.issuers()?;
+        for id in stored_keys.into_iter().filter(|id| !active.contains(id)) {
             if state.issuance().issuer(&id).is_some_and(|issuer| self.is_own(issuer)) {
                 self.keys.activate_issuer(id)?;
             }
@@ -280,17 +297,20 @@ impl OwnIssuerTask {
 
     /// Requests an issuer with a new key. Checks the need again with a linearizable read, because a restarted server
     /// may not have applied its earlier request or the response yet.
-    async fn request_issuer(&self, root: KeyId, in_vain: Option<KeyId>) -> Result<(), StepError> {
+    async fn request_issuer(&self, root: KeyId, timed_out: Option<KeyId>) -> Result<(), StepError> {
         let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
         let state = &read.state;
         self.promote_certified_keys(state)?;
-        let held = self.keys.held_issuers()?;
-        let has_key = |id: &KeyId| held.contains(id) && Some(*id) != in_vain;
+
+        let stored_keys = self.keys.held_issuers()?;
+        let has_key = |id: &KeyId| stored_keys.contains(id) && Some(*id) != timed_out;
         let now = self.replica.cluster_time();
-        let (own, rests) = (own_issuers(state, self.node, now, has_key), self.deferred_until(state, now, &held));
-        if choose_root(state, &own, &rests, in_vain) != Some(root) {
+        let own = own_issuers(state, self.node, now, has_key);
+        let deferred = self.deferred_until(state, now, &stored_keys);
+        if choose_root(state, &own, &deferred, timed_out) != Some(root) {
             return Ok(());
         }
+
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let key = self.keys.new_issuer_key(state.roots().issuer_key_kind(&root))?;
         let signer = self.keys.signer(&key)?;
@@ -304,9 +324,11 @@ impl OwnIssuerTask {
             key_kind: public_key.kind,
             revision: Revision::default(),
         };
+
         let proposed = self.replica.propose(Command::RequestIssuer(request), Instant::now() + PROPOSE_TIMEOUT).await?;
         proposed.outcome.into_result()?;
-        self.fresh.track(public_key.id);
+        self.requested.track(public_key.id);
+
         // Wait until the request is applied locally, or the next step would repeat it.
         self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
         Ok(())
@@ -314,15 +336,16 @@ impl OwnIssuerTask {
 
     /// Activates the newest live issuer under the active root for which this server has the key. An issuer whose key is
     /// lost is skipped, and gets replaced.
-    fn activate_newest_issuer(&self, state: &State, held: &BTreeSet<KeyId>) -> Result<(), StepError> {
-        let (active, now) = (state.roots().mesh().active(), self.replica.cluster_time());
+    fn activate_newest_issuer(&self, state: &State, stored_keys: &BTreeSet<KeyId>) -> Result<(), StepError> {
+        let active = state.roots().mesh().active();
+        let now = self.replica.cluster_time();
         let newest = active.and_then(|root| {
             let own =
                 state.issuance().issuers().filter(|issuer| self.is_own(issuer) && issuer.root == root.material.id);
             // An expired issuer stays in the state for a while after a long outage of the datacenter. A not-yet-valid
             // issuer was signed while the clocks were wrong.
             let is_valid = |issuer: &Issuer| issuer.not_before <= now && now <= issuer.not_after;
-            let own = own.filter(|issuer| held.contains(&issuer.id) && is_valid(issuer));
+            let own = own.filter(|issuer| stored_keys.contains(&issuer.id) && is_valid(issuer));
             let own = own.filter(|issuer| !state.revocation().crls().is_pending(&issuer.id));
             own.max_by_key(|issuer| issuer.created).map(|issuer| (root, issuer))
         });
@@ -330,20 +353,25 @@ impl OwnIssuerTask {
             self.issuance_service.clear_issuer();
             return Ok(());
         };
-        let above = ParentCertificates::among(state.roots().mesh(), root)?;
-        if self.issuance_service.is_active_issuer(&issuer.id, &above) {
+
+        let parents = ParentCertificates::among(state.roots().mesh(), root)?;
+        if self.issuance_service.is_active_issuer(&issuer.id, &parents) {
             return Ok(());
         }
+
         let key = self.keys.activate_issuer(issuer.id)?;
         let signer = self.keys.signer(&key)?;
+
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
-        let (trust_domain, datacenter) = (cluster.trust_domain.clone(), cluster.datacenter.clone());
+        let trust_domain = cluster.trust_domain.clone();
+        let datacenter = cluster.datacenter.clone();
         let root_facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
         let certificate = issuer.certificate.as_bytes();
         check_issuer(certificate, signer.public_key(), &root_facts, &trust_domain, self.replica.cluster_time())?;
+
         // Self-test the key, so that invalid signatures are detected here instead of by every client.
-        let test = build_csr(&*signer, &RequestedName::Issuer(&trust_domain))?;
-        if let Err(error) = VerifiedIssuerCsr::verify(test.as_bytes(), &CsrLimits::default()) {
+        let test_csr = build_csr(&*signer, &RequestedName::Issuer(&trust_domain))?;
+        if let Err(error) = VerifiedIssuerCsr::verify(test_csr.as_bytes(), &CsrLimits::default()) {
             self.keys.delete_issuer(issuer.id)?;
             let text = format!(
                 "the key of issuer {} produces invalid signatures and was deleted; requesting another issuer",
@@ -351,7 +379,8 @@ impl OwnIssuerTask {
             );
             return Err(StepError::from(format!("{text}: {error}")));
         }
-        self.issuance_service.set_issuer(ActiveIssuer::new(root, above, issuer, signer, trust_domain, datacenter)?);
+
+        self.issuance_service.set_issuer(ActiveIssuer::new(root, parents, issuer, signer, trust_domain, datacenter)?);
         log::info!(issuer = %issuer.id, root = %root.material.id, until = %issuer.not_after, "activated this server's issuer");
         Ok(())
     }
@@ -369,12 +398,14 @@ impl OwnIssuerTask {
                 && state.issuance().log().counts(id).unexpired > 0;
             signs_crls || state.issuance().issuer(id).is_some_and(|issuer| self.is_own(issuer))
         };
-        let held = self.keys.issuers()?;
-        if held.iter().all(|id| is_needed(state, id)) {
+
+        let stored_keys = self.keys.issuers()?;
+        if stored_keys.iter().all(|id| is_needed(state, id)) {
             return Ok(());
         }
+
         let read = self.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
-        for id in held {
+        for id in stored_keys {
             if !is_needed(&read.state, &id) {
                 self.keys.delete_issuer(id)?;
             }

@@ -62,13 +62,15 @@ impl Task for JwtKeyTask {
                 self.consecutive_failures.store(0, Ordering::Relaxed);
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
-            let (earlier, error) = (self.consecutive_failures.fetch_add(1, Ordering::Relaxed), format_chain(&*error));
-            if earlier == FAILURES_BEFORE_WARNING {
+
+            let earlier_failures = self.consecutive_failures.fetch_add(1, Ordering::Relaxed);
+            let error = format_chain(&*error);
+            if earlier_failures == FAILURES_BEFORE_WARNING {
                 log::warn!(%error, "cannot publish this server's next JWT key; retrying in the background");
             } else {
                 log::debug!(%error, "cannot publish this server's next JWT key");
             }
-            Ok(Step::Idle(Backoff::new(RETRY_MIN, RETRY_MAX).delay_after(earlier)))
+            Ok(Step::Idle(Backoff::new(RETRY_MIN, RETRY_MAX).delay_after(earlier_failures)))
         }
         .boxed()
     }

@@ -51,7 +51,8 @@ impl JwtKeys {
         keys: Arc<ServerKeys>,
         primary: Arc<dyn PrimaryPort>,
     ) -> Self {
-        let (publishing, signers) = (tokio::sync::Mutex::default(), Mutex::default());
+        let publishing = tokio::sync::Mutex::default();
+        let signers = Mutex::default();
         Self { datacenter, node, kind, replica, keys, primary, publishing, signers }
     }
 
@@ -66,13 +67,16 @@ impl JwtKeys {
         if let Some(signer) = self.current() {
             return Ok(signer);
         }
+
         // Concurrent requests wait for the same key instead of each publishing one.
-        let turn = timeout_at(deadline, self.publishing.lock()).await;
-        let _turn = turn.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
+        let guard = timeout_at(deadline, self.publishing.lock()).await;
+        let _guard =
+            guard.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
         if self.published_key(&self.replica.state().state).is_none() {
             let published = self.publish(deadline).await;
             published.map_err(|error| format!("cannot publish this server's JWT signing key: {error}"))?;
         }
+
         loop {
             if let Some(signer) = self.current() {
                 return Ok(signer);
@@ -101,8 +105,8 @@ impl JwtKeys {
         let now = self.replica.cluster_time();
 
         let own = applied.state.issuance().jwt_keys().filter(|key| self.is_own(key) && is_in_signing_period(key, now));
-        let held = own.filter(|key| self.load_signer(&key.public_key.id).is_some());
-        self.load_signer(&jwt_signing_key(held.map(Arc::as_ref), now)?.public_key.id)
+        let usable = own.filter(|key| self.load_signer(&key.public_key.id).is_some());
+        self.load_signer(&jwt_signing_key(usable.map(Arc::as_ref), now)?.public_key.id)
     }
 
     /// Returns the signer for `id`, if this server has the private key.
@@ -111,11 +115,13 @@ impl JwtKeys {
         if let Some(signer) = signers.get(id) {
             return Some(signer.clone());
         }
+
         let read = || Ok::<_, StepError>(self.keys.jwt_key(*id)?.map(|key| self.keys.signer(&key)).transpose()?);
         let signer = read().unwrap_or_else(|error| {
             log::error!(key = %id, error = %carrack_ports::error_chain::format_chain(&*error), "a JWT signing key cannot be read and will be replaced");
             None
         })?;
+
         signers.insert(*id, signer.clone());
         Some(signer)
     }
@@ -129,9 +135,10 @@ impl JwtKeys {
         if !is_due() {
             return Ok(());
         }
+
         // After a restart the local state may not contain a key that is already published.
         self.replica.read_linearizable(Instant::now() + PUBLISH_TIMEOUT).await?;
-        let _turn = self.publishing.lock().await;
+        let _guard = self.publishing.lock().await;
         if is_due() {
             self.publish(Instant::now() + PUBLISH_TIMEOUT).await?;
         }
@@ -145,11 +152,13 @@ impl JwtKeys {
         let signer = self.keys.signer(&key)?;
         let public_key = signer.public_key().clone();
         let id = public_key.id;
+
         let state = self.replica.state().state.clone();
         if state.revocation().tombstones().contains(&Withdrawn::JwtKey(id)) {
             self.keys.discard_pending_jwt_key()?;
             return Err("the next JWT key was revoked before this server used it; the server generates another".into());
         }
+
         let primary = state.cluster().primary().and_then(|name| state.federation().datacenter(name)).cloned();
         match primary {
             Some(primary) => {
@@ -164,6 +173,7 @@ impl JwtKeys {
                 proposed.outcome.into_result()?;
             }
         }
+
         loop {
             let state = self.replica.state().state.clone();
             if state.issuance().jwt_key(&id).is_some() {
@@ -171,6 +181,7 @@ impl JwtKeys {
                 log::info!(key = %id, "published this server's next JWT signing key");
                 return self.delete_unpublished(&state);
             }
+
             if !self.wait_for_change(&state, deadline).await {
                 return Err("the new JWT key did not appear in this server's replicated state in time".into());
             }
@@ -189,19 +200,19 @@ impl JwtKeys {
 
     /// Waits for the published keys to change. Returns `false` if the deadline passed or the wait failed.
     async fn wait_for_change(&self, state: &State, deadline: Instant) -> bool {
-        let waited = self.replica.wait_for(WatchKey::JwtKeys, state.modified(&WatchKey::JwtKeys), deadline).await;
-        waited.is_ok() && Instant::now() < deadline
+        let result = self.replica.wait_for(WatchKey::JwtKeys, state.modified(&WatchKey::JwtKeys), deadline).await;
+        result.is_ok() && Instant::now() < deadline
     }
 
     /// Returns a message that explains why the key cannot be used for signing yet.
     fn not_ready_reason(&self, state: &State) -> String {
-        let waiting =
+        let unconfirmed =
             self.published_key(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
-        match waiting.filter(|waiting| !waiting.is_empty()) {
-            Some(waiting) => format!(
+        match unconfirmed.filter(|unconfirmed| !unconfirmed.is_empty()) {
+            Some(unconfirmed) => format!(
                 "this server's JWT signing key waits up to 30 s until every datacenter has published it; still \
                  waiting for {}: see `carrack federation show`",
-                waiting.join(", ")
+                unconfirmed.join(", ")
             ),
             None => "this server's JWT signing key is not ready yet: try again".into(),
         }

@@ -39,9 +39,9 @@ pub struct ListenerLeaf {
     /// A label that distinguishes this leaf from the server's other leaves.
     slot: &'static str,
     /// The name of the renewal task in logs and in `carrack status`.
-    about: &'static str,
+    task_name: &'static str,
     identity: fn(&ServerContext) -> Result<Identity, StepError>,
-    kept: Mutex<Option<LeafRenewalSchedule>>,
+    schedule: Mutex<Option<LeafRenewalSchedule>>,
 }
 
 /// The issuer and the renewal time of the current leaf.
@@ -49,21 +49,21 @@ pub struct ListenerLeaf {
 struct LeafRenewalSchedule {
     issuer: KeyId,
     not_before: Timestamp,
-    at: Timestamp,
+    renews_at: Timestamp,
 }
 
 impl ListenerLeaf {
     pub fn new(
         slot: &'static str,
-        about: &'static str,
+        task_name: &'static str,
         identity: fn(&ServerContext) -> Result<Identity, StepError>,
     ) -> Self {
-        Self { tls_identity: Arc::default(), slot, about, identity, kept: Mutex::default() }
+        Self { tls_identity: Arc::default(), slot, task_name, identity, schedule: Mutex::default() }
     }
 
     /// Returns the root of the current leaf.
     pub(super) fn root(&self, state: &State) -> Option<KeyId> {
-        let schedule = (*self.kept.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let schedule = (*self.schedule.lock().unwrap_or_else(PoisonError::into_inner))?;
         Some(state.issuance().issuer(&schedule.issuer)?.root)
     }
 
@@ -85,7 +85,7 @@ pub struct ListenerLeafTask {
 
 impl Task for ListenerLeafTask {
     fn name(&self) -> &'static str {
-        self.leaf.about
+        self.leaf.task_name
     }
 
     fn scope(&self) -> TaskScope {
@@ -106,12 +106,13 @@ impl ListenerLeafTask {
         if self.context.issuance_service.issuer().is_none() {
             return Ok(Step::Idle(ISSUER_POLL_INTERVAL));
         }
-        let now = self.context.replica.cluster_time();
-        let kept = *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        let kept = kept.filter(|leaf| !state.cluster().clock().is_postdated(leaf.not_before, now));
 
-        match kept.filter(|kept| kept.at > now && is_issuer_trusted(state, &kept.issuer)) {
-            Some(kept) => Ok(Step::Idle(kept.at.since(now).min(RECHECK_INTERVAL))),
+        let now = self.context.replica.cluster_time();
+        let schedule = *self.leaf.schedule.lock().unwrap_or_else(PoisonError::into_inner);
+        let schedule = schedule.filter(|leaf| !state.cluster().clock().is_postdated(leaf.not_before, now));
+
+        match schedule.filter(|schedule| schedule.renews_at > now && is_issuer_trusted(state, &schedule.issuer)) {
+            Some(schedule) => Ok(Step::Idle(schedule.renews_at.since(now).min(RECHECK_INTERVAL))),
             None => self.renew().await,
         }
     }
@@ -122,18 +123,24 @@ impl ListenerLeafTask {
         let key = context.key_factory.generate(KeyKind::EcP256)?;
         let signer = context.key_factory.signer(&key)?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&identity))?.as_bytes().to_vec();
-        let (keeper, slot) = (HolderId::Server(context.identity.node), Some(self.leaf.slot.to_owned()));
-        let (granted, dns_names) = (IssuanceCredential::Server, DnsNameSelection::Requested);
-        let issued = context
-            .issuance_service
-            .issue(IssueRequest { subject: LeafSubject::Csr(csr), granted, holder: keeper, slot, ttl: None, dns_names })
-            .await?;
+
+        let request = IssueRequest {
+            subject: LeafSubject::Csr(csr),
+            granted: IssuanceCredential::Server,
+            holder: HolderId::Server(context.identity.node),
+            slot: Some(self.leaf.slot.to_owned()),
+            ttl: None,
+            dns_names: DnsNameSelection::Requested,
+        };
+        let issued = context.issuance_service.issue(request).await?;
+
         let chain_pem = chain_pem(&issued.certificate, &issued.chain);
         self.leaf.tls_identity.set_credential(&ServerCredential { key, chain_pem })?;
+
         let issuance = &issued.issuance;
-        let at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
-        let kept = LeafRenewalSchedule { issuer: issuance.issuer, not_before: issuance.not_before, at };
-        *self.leaf.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(kept);
+        let renews_at = renew_at(issuance.not_before, issuance.not_after, &issuance.public_key.0);
+        let schedule = LeafRenewalSchedule { issuer: issuance.issuer, not_before: issuance.not_before, renews_at };
+        *self.leaf.schedule.lock().unwrap_or_else(PoisonError::into_inner) = Some(schedule);
         log::info!(name = %identity, until = %issuance.not_after, "installed a new mesh certificate on a listener");
         Ok(Step::Acted)
     }

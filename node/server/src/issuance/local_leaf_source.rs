@@ -56,10 +56,12 @@ impl LeafSource for LocalLeafSource {
             let found = self.0.replica.state().state.access().acl().token(token, self.now()).cloned();
             let token = found.ok_or_else(IssueError::token_not_found)?;
             let issued = self.0.issuance_service.issue(self.request(token, service)).await?;
+
             let RecordedLeaf { issuance, certificate, key, chain, index, named_at, .. } = issued;
             let key = key.expect("the request was for a new key");
             let Issuance { serial, identity, not_before, not_after, issuer, .. } = issuance;
             let root = self.0.replica.state().state.issuance().issuer(&issuer).map_or(issuer, |issuer| issuer.root);
+
             Ok(CachedLeaf {
                 certificate,
                 chain,
@@ -90,6 +92,7 @@ impl LeafSource for LocalLeafSource {
         if leaf.service().is_some_and(|service| applied.state.access().is_namespace_deleted(service.namespace())) {
             return LeafTrust::Untrusted;
         }
+
         let is_revoked = applied.state.revocation().rejects_issuer(&leaf.issuer);
         let root = applied
             .state
@@ -105,12 +108,12 @@ impl LeafSource for LocalLeafSource {
 
     fn renew_within(&self, leaf: &CachedLeaf) -> Option<Duration> {
         let state = &self.0.replica.state().state;
-        let renamed = leaf.service().and_then(|service| state.issuance().named_services().for_service(service));
+        let names_record = leaf.service().and_then(|service| state.issuance().named_services().for_service(service));
         let is_revoked = state.revocation().revoked_leaves().find_by_serial(&leaf.serial).is_some();
         let is_postdated = state.cluster().clock().is_postdated(leaf.not_before, self.now());
 
         let window = early_renewal_window(state, &leaf.issuer, self.0.renewals_per_second);
-        leaf.renew_within(is_revoked || is_postdated, renamed.map(|record| record.modified), window)
+        leaf.renew_within(is_revoked || is_postdated, names_record.map(|record| record.modified), window)
     }
 
     fn now(&self) -> Timestamp {

@@ -25,14 +25,16 @@ impl CsrRateLimiter {
         if per_second == 0 {
             return Ok(());
         }
+
         let interval = Duration::from_secs(1) * servers / per_second;
         let mut next = self.next.lock().unwrap_or_else(PoisonError::into_inner);
-        let line = next.unwrap_or(now).max(now);
+        let arrival = next.unwrap_or(now).max(now);
         let burst = BURST.max(interval);
-        if line + interval > now + burst {
-            return Err(line + interval - (now + burst));
+        if arrival + interval > now + burst {
+            return Err(arrival + interval - (now + burst));
         }
-        *next = Some(line + interval);
+
+        *next = Some(arrival + interval);
         Ok(())
     }
 }
@@ -42,38 +44,41 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_server_admits_its_share_of_the_rate_and_a_second_of_burst() {
-        let admission = CsrRateLimiter::default();
-        let begin = Instant::now();
+    async fn server_admits_its_share_of_the_rate_plus_one_second_of_burst() {
+        let limiter = CsrRateLimiter::default();
+        let start = Instant::now();
+
         let mut admitted = 0;
         for millisecond in 0..10_000 {
-            let now = begin + Duration::from_millis(millisecond);
-            admitted += u32::from(admission.try_acquire(30, 3, now).is_ok());
+            let now = start + Duration::from_millis(millisecond);
+            admitted += u32::from(limiter.try_acquire(30, 3, now).is_ok());
         }
+
         assert!((100..=110).contains(&admitted), "{admitted}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_says_when_to_come_back_and_that_is_true() {
-        let admission = CsrRateLimiter::default();
+    async fn request_is_admitted_after_the_returned_retry_delay() {
+        let limiter = CsrRateLimiter::default();
         let now = Instant::now();
-        while admission.try_acquire(10, 1, now).is_ok() {}
-        let pause = admission.try_acquire(10, 1, now).unwrap_err();
-        assert!(admission.try_acquire(10, 1, now + pause / 2).is_err());
-        assert_eq!(admission.try_acquire(10, 1, now + pause), Ok(()));
+        while limiter.try_acquire(10, 1, now).is_ok() {}
+
+        let retry_after = limiter.try_acquire(10, 1, now).unwrap_err();
+        assert!(limiter.try_acquire(10, 1, now + retry_after / 2).is_err());
+        assert_eq!(limiter.try_acquire(10, 1, now + retry_after), Ok(()));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_rate_of_less_than_one_each_second_admits_one_at_once() {
-        let admission = CsrRateLimiter::default();
+    async fn rate_below_one_per_second_admits_the_first_request_immediately() {
+        let limiter = CsrRateLimiter::default();
         let now = Instant::now();
-        assert_eq!(admission.try_acquire(1, 5, now), Ok(()));
-        assert_eq!(admission.try_acquire(1, 5, now), Err(Duration::from_secs(5)));
+        assert_eq!(limiter.try_acquire(1, 5, now), Ok(()));
+        assert_eq!(limiter.try_acquire(1, 5, now), Err(Duration::from_secs(5)));
     }
 
     #[tokio::test(start_paused = true)]
-    async fn zero_admits_everything() {
-        let admission = CsrRateLimiter::default();
-        assert!((0..10_000).all(|_| admission.try_acquire(0, 3, Instant::now()).is_ok()));
+    async fn rate_of_zero_disables_the_limit() {
+        let limiter = CsrRateLimiter::default();
+        assert!((0..10_000).all(|_| limiter.try_acquire(0, 3, Instant::now()).is_ok()));
     }
 }

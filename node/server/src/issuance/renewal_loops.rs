@@ -1,4 +1,4 @@
-//! Detects and limits clients that renew a certificate in a loop. Both count the leaves of one holder and identity, so a
+//! Detects and limits clients that renew a leaf in a loop. Both count the leaves of one holder and identity, so a
 //! fleet that shares a token is not affected. They read the issuance log, so they cover all servers of the datacenter.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

@@ -136,14 +136,14 @@ pub struct RecordedLeaf {
 pub struct ActiveIssuer {
     id: KeyId,
     leaf_issuer: LeafIssuer,
-    above: ParentCertificates,
+    parents: ParentCertificates,
     constraints: DnsConstraints,
 }
 
 impl ActiveIssuer {
     pub fn new(
         root: &Root,
-        above: ParentCertificates,
+        parents: ParentCertificates,
         issuer: &Issuer,
         signer: Arc<dyn Signer>,
         trust_domain: TrustDomain,
@@ -152,12 +152,12 @@ impl ActiveIssuer {
         let root_facts = CertificateFacts::read(root.material.certificate.as_bytes())?;
         let certificate = issuer.certificate.clone();
         let leaf_issuer = LeafIssuer::new(certificate, &root_facts, signer, trust_domain, datacenter)?;
-        Ok(Self { id: issuer.id, leaf_issuer, above, constraints: DnsConstraints::for_root(&root.material)? })
+        Ok(Self { id: issuer.id, leaf_issuer, parents, constraints: DnsConstraints::for_root(&root.material)? })
     }
 
     /// Returns the certificates to send after a leaf that expires at `not_after`.
     fn chain(&self, not_after: Timestamp) -> Vec<Der> {
-        self.above.chain_for_leaf(self.leaf_issuer.certificate(), not_after)
+        self.parents.chain_for_leaf(self.leaf_issuer.certificate(), not_after)
     }
 }
 
@@ -168,7 +168,7 @@ pub struct IssuanceService {
     pub pool: SigningPool,
     entropy: Arc<dyn Entropy>,
     metrics: Arc<Metrics>,
-    admission: CsrRateLimiter,
+    rate_limiter: CsrRateLimiter,
     in_flight: AtomicUsize,
     active: ArcSwapOption<ActiveIssuer>,
     /// Notifies requests that wait for the next issuer.
@@ -189,14 +189,15 @@ impl IssuanceService {
         token_staleness_max: Option<Duration>,
         halt_staleness_max: Option<Duration>,
     ) -> Self {
-        let (admission, in_flight) = (CsrRateLimiter::default(), AtomicUsize::new(0));
+        let rate_limiter = CsrRateLimiter::default();
+        let in_flight = AtomicUsize::new(0);
         Self {
             node,
             replica,
             pool,
             entropy,
             metrics,
-            admission,
+            rate_limiter,
             in_flight,
             active: ArcSwapOption::empty(),
             changed: Notify::new(),
@@ -216,10 +217,10 @@ impl IssuanceService {
         self.active.load().as_ref().map(|active| active.id)
     }
 
-    /// Returns whether the service already signs with issuer `id`, and already sends the CA certificates in `above` as
-    /// the rest of the chain.
-    pub(crate) fn is_active_issuer(&self, id: &KeyId, above: &ParentCertificates) -> bool {
-        self.active.load().as_ref().is_some_and(|active| active.id == *id && active.above == *above)
+    /// Returns whether the service already signs with issuer `id`, and already sends the CA certificates in `parents`
+    /// as the rest of the chain.
+    pub(crate) fn is_active_issuer(&self, id: &KeyId, parents: &ParentCertificates) -> bool {
+        self.active.load().as_ref().is_some_and(|active| active.id == *id && active.parents == *parents)
     }
 
     /// Makes `issuer` the active issuer, and wakes the requests that wait for one.
@@ -244,16 +245,18 @@ impl IssuanceService {
         let applied = self.replica.state();
         let state = &applied.state;
         let now = self.replica.cluster_time();
+
         self.check_issuing_enabled(state, now)?;
         if let Some(reason) = clock_problems::issuance_blocker(state) {
             return Err(IssueError::Unavailable(reason));
         }
-        if let Some(lack) = self.replica.disk_shortage_error() {
+        if let Some(shortage) = self.replica.disk_shortage_error() {
             self.metrics.count_rejection(NO_ROOM);
-            return Err(IssueError::NoDiskSpace(lack));
+            return Err(IssueError::NoDiskSpace(shortage));
         }
+
         let active = self.active.load_full().ok_or_else(|| self.no_issuer_error(state))?;
-        let _place = self.admit(state)?;
+        let _permit = self.admit(state)?;
         check_slot(&request)?;
 
         match self.sign_and_record(&active, request.clone()).await {
@@ -273,7 +276,9 @@ impl IssuanceService {
         request: IssueRequest,
     ) -> Result<RecordedLeaf, IssueError> {
         let applied = self.replica.state();
-        let (state, now) = (&applied.state, self.replica.cluster_time());
+        let state = &applied.state;
+        let now = self.replica.cluster_time();
+
         // Check with the same `now` that the record's deadline is based on, so that no leaf is recorded later than the
         // last contact with the primary allows.
         self.check_issuing_enabled(state, now)?;
@@ -289,9 +294,11 @@ impl IssuanceService {
 
         let order = if let LeafSubject::AcmeOrder { order, .. } = request.subject { Some(order) } else { None };
         let SignedLeaf { issuance, names, certificate, key } = self.sign(active, applied.clone(), request, now).await?;
+
         let command = match order {
             Some(order) => {
-                let (issuance, certificate) = (issuance.clone(), certificate.clone());
+                let issuance = issuance.clone();
+                let certificate = certificate.clone();
                 Command::Acme(AcmeCommand::Finalize(Box::new(Finalization { order, issuance, names, certificate })))
             }
             None => match served_pod(state, &issuance) {
@@ -300,6 +307,7 @@ impl IssuanceService {
             },
         };
         let (sequence, index) = self.record(&issuance.identity, command).await?;
+
         let chain = active.chain(issuance.not_after);
         let named_at = Revision(state.index());
         Ok(RecordedLeaf { issuance, certificate, key, chain, sequence, index, named_at })
@@ -315,21 +323,19 @@ impl IssuanceService {
     /// Fails if this server does not participate in the cluster, if a recovery may have lost revocations, if issuing is
     /// halted, or if the primary may have halted issuing and is unreachable.
     fn check_issuing_enabled(&self, state: &State, now: Timestamp) -> Result<(), IssueError> {
-        let unavailable = self.replica.exclusion_reason().or_else(|| state.handback_hold());
-        unavailable.map_or(Ok(()), |reason| Err(IssueError::Unavailable(reason)))?;
-        let refusal = if state.cluster().is_halted() {
-            Some((Rejection::Halted.code(), IssueError::Halted))
-        } else {
-            halt_unknown_reason(state, now, self.halt_staleness_max)
-                .map(|reason| (HALT_UNKNOWN, IssueError::HaltUnknown(reason)))
-        };
-        match refusal {
-            Some((code, refusal)) => {
-                self.metrics.count_rejection(code);
-                Err(refusal)
-            }
-            None => Ok(()),
+        if let Some(reason) = self.replica.exclusion_reason().or_else(|| state.handback_hold()) {
+            return Err(IssueError::Unavailable(reason));
         }
+
+        if state.cluster().is_halted() {
+            self.metrics.count_rejection(Rejection::Halted.code());
+            return Err(IssueError::Halted);
+        }
+        if let Some(reason) = halt_unknown_reason(state, now, self.halt_staleness_max) {
+            self.metrics.count_rejection(HALT_UNKNOWN);
+            return Err(IssueError::HaltUnknown(reason));
+        }
+        Ok(())
     }
 
     /// Waits briefly for an issuer other than `former` to become active.
@@ -358,17 +364,18 @@ impl IssuanceService {
     fn admit(&self, state: &State) -> Result<IssuancePermit<'_>, IssueError> {
         let config = &state.roots().ca_config().config;
         let servers = u32::try_from(state.cluster().members().count()).unwrap_or(u32::MAX).max(1);
-        self.admission.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
+        self.rate_limiter.try_acquire(config.csr_max_per_second, servers, Instant::now()).map_err(|retry_after| {
             let reason = format!(
                 "this datacenter's signing rate limit (CSRMaxPerSecond) is {} per second",
                 config.csr_max_per_second
             );
             IssueError::RateLimited { reason, retry_after }
         })?;
+
         let configured = usize::try_from(config.csr_max_concurrent).unwrap_or(usize::MAX);
         let limit = if configured == 0 { IN_FLIGHT_MAX } else { configured.min(IN_FLIGHT_MAX) };
-        let place = IssuancePermit::try_acquire(&self.in_flight, limit);
-        place.ok_or_else(|| IssueError::RateLimited {
+        let permit = IssuancePermit::try_acquire(&self.in_flight, limit);
+        permit.ok_or_else(|| IssueError::RateLimited {
             reason: format!("this server is at its limit of {limit} concurrent signing requests"),
             retry_after: Duration::from_secs(1),
         })
@@ -382,25 +389,27 @@ impl IssuanceService {
         now: Timestamp,
     ) -> Result<SignedLeaf, IssueError> {
         let serial = random_serial(&*self.entropy);
-        let (active, node) = (active.clone(), self.node);
+        let active = active.clone();
+        let node = self.node;
         let limit = self.renewal_limit;
         let work = move || sign_leaf(&active, (&applied.state, node), request, serial, now, limit);
 
-        let began = Instant::now();
+        let started_at = Instant::now();
         let signed = self.pool.run(work).await.map_err(|error| match error {
             PoolError::Overloaded { .. } => {
                 IssueError::RateLimited { reason: error.to_string(), retry_after: Duration::from_secs(1) }
             }
             PoolError::Stopped => IssueError::Unavailable(error.to_string()),
         })?;
-        self.metrics.observe_sign(began.elapsed());
+        self.metrics.observe_sign(started_at.elapsed());
         signed
     }
 
     async fn record(&self, identity: &Identity, command: Command) -> Result<(u64, u64), IssueError> {
-        let began = Instant::now();
-        let proposed = self.replica.propose(command, began + ISSUE_TIMEOUT).await.map_err(map_propose_error)?;
-        self.metrics.observe_commit(began.elapsed());
+        let started_at = Instant::now();
+        let proposed = self.replica.propose(command, started_at + ISSUE_TIMEOUT).await.map_err(map_propose_error)?;
+        self.metrics.observe_commit(started_at.elapsed());
+
         match proposed.outcome {
             Outcome::Recorded { sequence } => Ok((sequence, proposed.index)),
             Outcome::Rejected(rejection) => {
@@ -431,14 +440,15 @@ fn check_slot(request: &IssueRequest) -> Result<(), IssueError> {
 /// Returns the error message for a secondary that must stop issuing because it cannot know whether the primary has
 /// halted issuing. Returns `None` if its last contact with the primary is recent enough.
 pub fn halt_unknown_reason(state: &State, now: Timestamp, staleness_max: Option<Duration>) -> Option<String> {
-    let (primary, most) = (state.cluster().primary()?, staleness_max?);
+    let primary = state.cluster().primary()?;
+    let limit = staleness_max?;
     state.is_halt_unknown(now, staleness_max).then(|| {
         format!(
             "this datacenter has had no contact with the primary `{primary}` for longer than ca.halt_staleness_max \
              ({}), and an operator may have halted issuing there; no certificates are issued until the primary is \
              reachable again; `carrack federation show` shows the reason; to issue without the primary, raise \
              ca.halt_staleness_max on the servers or set it to `{UNLIMITED}`",
-            duration::format(most)
+            duration::format(limit)
         )
     })
 }
@@ -449,18 +459,21 @@ pub fn missing_issuer_reason(state: &State, node: NodeId) -> String {
     {
         return "a new issuer, which waits until the CRL subscribers have loaded its CRL".into();
     }
-    let what = "no valid issuer under the active root";
-    let has_ended = state.roots().mesh().active().is_some_and(|root| root.material.not_after <= state.now());
-    match (has_ended, state.cluster().primary()) {
-        (true, None) => format!("{what}, which has expired: replace it with `carrack ca rotate`"),
+
+    let problem = "no valid issuer under the active root";
+    let is_root_expired = state.roots().mesh().active().is_some_and(|root| root.material.not_after <= state.now());
+    match (is_root_expired, state.cluster().primary()) {
+        (true, None) => format!("{problem}, which has expired: replace it with `carrack ca rotate`"),
         (true, Some(primary)) => {
-            format!("{what}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
+            format!("{problem}, which has expired: replace it with `carrack ca rotate` in the primary `{primary}`")
         }
-        (false, Some(primary)) => format!("{what}, and only the primary datacenter `{primary}` can sign a new issuer"),
+        (false, Some(primary)) => {
+            format!("{problem}, and only the primary datacenter `{primary}` can sign a new issuer")
+        }
         (false, None) if state.roots().mesh().active().is_some_and(|root| root.material.is_key_lost()) => {
-            format!("{what}, whose key is lost: `carrack ca status` shows the rotation that replaces it")
+            format!("{problem}, whose key is lost: `carrack ca status` shows the rotation that replaces it")
         }
-        (false, None) => what.into(),
+        (false, None) => problem.into(),
     }
 }
 
@@ -491,7 +504,7 @@ fn map_rejection(rejection: Rejection, state: &State, identity: &Identity) -> Is
 fn map_propose_error(error: ProposeError) -> IssueError {
     match error {
         ProposeError::OutcomeUnknown => IssueError::OutcomeUnknown,
-        ProposeError::InsufficientDiskSpace(lack) => IssueError::NoDiskSpace(lack),
+        ProposeError::InsufficientDiskSpace(shortage) => IssueError::NoDiskSpace(shortage),
         ProposeError::Overloaded => {
             IssueError::RateLimited { reason: error.to_string(), retry_after: Duration::from_secs(1) }
         }
@@ -511,11 +524,11 @@ fn outcome_label(result: &Result<RecordedLeaf, IssueError>) -> IssuanceOutcome {
 struct IssuancePermit<'a>(&'a AtomicUsize);
 
 impl<'a> IssuancePermit<'a> {
-    fn try_acquire(places: &'a AtomicUsize, limit: usize) -> Option<Self> {
-        let taken = places.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |taken| {
-            if taken < limit { Some(taken + 1) } else { None }
+    fn try_acquire(in_flight: &'a AtomicUsize, limit: usize) -> Option<Self> {
+        let count = in_flight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
+            if count < limit { Some(count + 1) } else { None }
         });
-        taken.is_ok().then_some(Self(places))
+        count.is_ok().then_some(Self(in_flight))
     }
 }
 

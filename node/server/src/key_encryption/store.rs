@@ -50,16 +50,19 @@ impl DataKey {
             bytes_max: KeySlot::Encrypted.bytes_max(),
         };
         let schema = Schema::for_level(KEY_ENCRYPTION);
+
         let named = Vec::from_iter(slots.iter().map(|(slot, bytes)| (slot.to_string(), bytes.as_slice())));
         // A reallocation would leave a copy of the keys in freed memory.
         let capacity = slots.values().map(|bytes| bytes.len() + SLOT_OVERHEAD_BYTES).sum::<usize>();
         let mut buffer = Zeroizing::new(Vec::with_capacity(capacity + SLOT_OVERHEAD_BYTES));
         stored::encode_with(&mut buffer, Kind::KeySlots, schema, &named).map_err(|_| too_large())?;
+
         let mut nonce = [0; 12];
         entropy.fill(&mut nonce);
         let sealed =
             self.cipher.seal_in_place_append_tag(Nonce::assume_unique_for_key(nonce), Aad::empty(), &mut *buffer);
         sealed.map_err(|_| too_large())?;
+
         let file = EncryptedKeys { data_key: self.wrapped.clone(), nonce, ciphertext: buffer.to_vec() };
         let bytes = stored::encode(Kind::EncryptedKeys, schema, &file).ok();
         bytes.filter(|bytes| bytes.len() <= KeySlot::Encrypted.bytes_max()).ok_or_else(too_large)
@@ -70,6 +73,7 @@ impl DataKey {
         let opened = self.cipher.open_in_place(Nonce::assume_unique_for_key(file.nonce), Aad::empty(), &mut buffer);
         let plaintext = opened.ok().filter(|_| file.data_key == self.wrapped);
         let plaintext = plaintext.ok_or_else(|| damaged("it fails authentication, so it was modified or replaced"))?;
+
         let named: Vec<(String, Vec<u8>)> = stored::decode(Kind::KeySlots, plaintext).map_err(damaged)?;
         named.into_iter().map(|(name, bytes)| Ok((name.parse().map_err(damaged)?, Zeroizing::new(bytes)))).collect()
     }
@@ -145,6 +149,7 @@ impl EncryptedKeyStore {
             // A new server writes its identity file after its first keys.
             return Ok(self.data.set_keys_encrypted(true)?);
         }
+
         *phase = Phase::Migrating;
         self.migrate(&mut phase)
     }
@@ -165,13 +170,16 @@ impl EncryptedKeyStore {
         if slots.is_empty() {
             return Ok(());
         }
+
         self.save(&slots)?;
         self.data.set_keys_encrypted(true)?;
+
         let plaintext = Vec::from_iter(self.files.list()?.into_iter().filter(|slot| *slot != KeySlot::Encrypted));
         plaintext.iter().try_for_each(|slot| self.files.delete(*slot))?;
         if !plaintext.is_empty() {
             log::info!(wrapping_key = self.data_key.wrapped.wrapping_key, "encrypted this server's private keys");
         }
+
         *phase = Phase::Encrypted;
         Ok(())
     }
@@ -196,6 +204,7 @@ impl EncryptedKeyStore {
             Phase::Migrating => self.migrate(&mut phase)?,
             Phase::Encrypted => {}
         }
+
         let mut slots = self.load(*phase)?;
         in_slots(&mut slots)?;
         if slots.is_empty() && *phase == Phase::Migrating { Ok(()) } else { self.save(&slots) }

@@ -28,12 +28,15 @@ impl Wrapper {
         let mut bytes = Zeroizing::new([0; DATA_KEY_BYTES]);
         entropy.fill(&mut *bytes);
         let wrapped = self.client.wrap(&*bytes).await.map_err(|source| self.unusable(source))?;
+
         // A policy that allows only encryption would otherwise go unnoticed until the plaintext keys are deleted.
         let unwrapped = self.client.unwrap(&wrapped.ciphertext).await.map_err(|source| self.unusable(source))?;
         if unwrapped.as_slice() != bytes.as_slice() {
             return Err(self.unusable(WrapError::Refused("it does not decrypt what it has encrypted".into())));
         }
-        let (backend, wrapping_key) = (self.backend.as_str().into(), wrapped.wrapping_key);
+
+        let backend = self.backend.as_str().into();
+        let wrapping_key = wrapped.wrapping_key;
         Ok(DataKey::new(&*bytes, WrappedDataKey { backend, wrapping_key, ciphertext: wrapped.ciphertext })?)
     }
 
@@ -63,6 +66,7 @@ impl WrappingKeys {
             let client = client.map_err(|source| KeyEncryptionError::Unusable { setting, source })?;
             Ok(Some(Wrapper { setting, backend: key.backend, client }))
         };
+
         Ok(Self {
             current: wrapper(WRAPPING_KEY, &settings.wrapping_key)?,
             previous: wrapper(PREVIOUS_WRAPPING_KEY, &settings.previous_wrapping_key)?,
@@ -71,7 +75,8 @@ impl WrappingKeys {
 
     /// Unwraps a data key with the first wrapping key that fits. Also returns the name of that key's setting.
     pub(super) async fn unwrap(&self, wrapped: &WrappedDataKey) -> Result<(DataKey, &'static str), KeyEncryptionError> {
-        let (mut reasons, mut may_succeed_later) = (Vec::new(), false);
+        let mut reasons = Vec::new();
+        let mut may_succeed_later = false;
         let wrappers = [&self.current, &self.previous].into_iter().flatten();
         for wrapper in Vec::from_iter(wrappers.filter(|wrapper| wrapper.backend.as_str() == wrapped.backend)) {
             match wrapper.client.unwrap(&wrapped.ciphertext).await {
@@ -82,6 +87,7 @@ impl WrappingKeys {
                 }
             }
         }
+
         if reasons.is_empty() {
             reasons.push(format!("no wrapping key of the type `{}` is configured", wrapped.backend));
         }

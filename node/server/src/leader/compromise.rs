@@ -53,6 +53,7 @@ impl Task for CompromiseTask {
         async move {
             let state = &observed.state;
             let mut failures = ItemFailures::default();
+
             for server in state.revocation().compromised_servers() {
                 let result = self.advance(state, respond(state, server), Some(server), &server.reason).await;
                 let item = format!("server {} of {}", server.node, server.datacenter);
@@ -60,6 +61,7 @@ impl Task for CompromiseTask {
                     return Ok(Step::Acted);
                 }
             }
+
             for removed in state.removed_datacenters() {
                 let RemovalDecision::Revoked(reason) = &removed.decision else { continue };
                 let result = self.advance(state, respond_to_datacenter(state, &removed), None, reason).await;
@@ -67,6 +69,7 @@ impl Task for CompromiseTask {
                     return Ok(Step::Acted);
                 }
             }
+
             let result = self.advance(state, respond_to_revoked_root(state), None, "another primary revoked it").await;
             let step = failures.check("a root that another primary has revoked", result);
             failures.into_result(step.unwrap_or(Step::Idle(CHECK_INTERVAL)))
@@ -110,6 +113,7 @@ impl CompromiseTask {
             }
             (CompromiseStep::Close, None) | (CompromiseStep::Wait(_), _) => return Ok(Step::Idle(CHECK_INTERVAL)),
         };
+
         propose(&self.replica, command).await?;
         Ok(Step::Acted)
     }
@@ -119,7 +123,9 @@ impl CompromiseTask {
 /// the new one.
 pub fn compromise_rotation(state: &State) -> Result<Command, StepError> {
     let active = state.roots().mesh().active().ok_or("there is no active root")?;
-    let (provider, key_kind) = (active.material.next_provider(), state.roots().ca_config().config.key_kind);
+    let provider = active.material.next_provider();
+    let key_kind = state.roots().ca_config().config.key_kind;
+
     Ok(Command::StartRotation(Box::new(RotationRequest {
         cause: RotationCause::Compromise,
         expected_active: active.material.id,

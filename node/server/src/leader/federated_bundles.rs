@@ -71,26 +71,30 @@ impl Task for FederatedBundlesTask {
     fn step(&self, mut observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             // Fetches run concurrently, so that a slow endpoint does not delay the others.
-            let (mut fetches, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+            let mut fetches = FuturesUnordered::new();
+            let mut running = BTreeSet::new();
+
             loop {
                 let state = &observed.state;
                 self.fetch_status.forget_deleted(state);
                 let (has_leader, is_leader) = self.leadership();
-                let mut pause = RECHECK_INTERVAL;
+
+                let mut idle_time = RECHECK_INTERVAL;
                 for bundle in state.federation().federated_bundles().filter(|_| state.cluster().primary().is_none()) {
                     let Some(endpoint) = &bundle.endpoint else { continue };
-                    pause = pause.min(CHECK_INTERVAL);
+                    idle_time = idle_time.min(CHECK_INTERVAL);
                     let due_in = self.fetch_status.due_in(bundle, is_leader);
                     if !due_in.is_zero() {
-                        pause = pause.min(due_in);
+                        idle_time = idle_time.min(due_in);
                     } else if has_leader && running.insert(bundle.trust_domain.clone()) {
                         fetches.push(self.refresh(observed.clone(), bundle.clone(), endpoint.clone(), is_leader));
                     }
                 }
+
                 if fetches.is_empty() {
-                    return Ok(Step::Idle(pause));
+                    return Ok(Step::Idle(idle_time));
                 }
-                if let Ok(Some(trust_domain)) = timeout(pause.min(CHECK_INTERVAL), fetches.next()).await {
+                if let Ok(Some(trust_domain)) = timeout(idle_time.min(CHECK_INTERVAL), fetches.next()).await {
                     running.remove(&trust_domain);
                 }
                 observed = self.replica.state();
@@ -122,6 +126,7 @@ impl FederatedBundlesTask {
         let trust_domain = bundle.trust_domain.clone();
         // The document is empty until the first fetch succeeds.
         let stored = document::read(&bundle.document).unwrap_or_default();
+
         let result = async {
             let fetched = self.fetch(&observed.state, &endpoint).await?;
             check_sequence(&trust_domain, stored.sequence, fetched.sequence)?;
@@ -130,6 +135,7 @@ impl FederatedBundlesTask {
             let current = if is_stored { self.store(&bundle, text, &fetched).await? } else { bundle.clone() };
             Ok::<_, String>((current, poll_interval(fetched.refresh_hint)))
         };
+
         let (current, interval, error) = match result.await {
             Ok((current, interval)) => (current, interval, None),
             Err(error) => {
@@ -139,6 +145,7 @@ impl FederatedBundlesTask {
                 (bundle.clone(), poll_interval(stored.refresh_hint).min(RETRY_INTERVAL_MAX), Some(error))
             }
         };
+
         self.fetch_status.record(LastFetch {
             bundle: current,
             was_leader: is_leader,
@@ -161,10 +168,12 @@ impl FederatedBundlesTask {
                 https_spiffe_client(roots, id, &self.clock, bundle_redirects(), FETCH_TIMEOUT)?
             }
         };
+
         let response = client.get(&endpoint.url).send().await.map_err(explain_request_error)?;
         if !response.status().is_success() {
             return Err(format!("the endpoint responded with HTTP status {}; check the URL", response.status()));
         }
+
         let unusable =
             |reason: String| format!("the endpoint's response is not a usable bundle: {reason}; check the URL");
         let body = read_body(response, SOURCE_BYTES_MAX).await.map_err(unusable)?;
@@ -183,7 +192,10 @@ impl FederatedBundlesTask {
         propose(&self.replica, command)
             .await
             .map_err(|error| format!("the fetched bundle cannot be stored: {error}"))?;
-        let (trust_domain, roots, jwt_keys) = (&former.trust_domain, fetched.roots.len(), fetched.keys.len());
+
+        let trust_domain = &former.trust_domain;
+        let roots = fetched.roots.len();
+        let jwt_keys = fetched.keys.len();
         log::info!(%trust_domain, roots, jwt_keys, "stored a new bundle for a federated trust domain");
         if let Some(first) = fetched.ignored.first() {
             log::warn!(%trust_domain, count = fetched.ignored.len(), first, "ignoring some entries of a federated bundle");
@@ -198,6 +210,7 @@ fn endpoint_roots(state: &State, domain: &TrustDomain) -> Result<Vec<Der>, Strin
     if state.cluster().identity().is_some_and(|cluster| cluster.trust_domain == *domain) {
         return Ok(state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect());
     }
+
     let bundle = state.federation().federated_bundle(domain).and_then(|bundle| document::read(&bundle.document).ok());
     bundle.map(|bundle| bundle.roots).filter(|roots| !roots.is_empty()).ok_or_else(|| {
         format!(

@@ -132,9 +132,12 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
         LostServers::Own(Some(certificate)) => (context.identity.cluster, certificate.first_node),
         LostServers::Primary(_, cluster) => (*cluster, NodeId(u64::MAX)),
     };
-    let (dialer, address) = (context.search.dialer.clone(), address.to_owned());
+
+    let dialer = context.search.dialer.clone();
+    let address = address.to_owned();
     let dial = move || {
-        let (dialer, address) = (dialer.clone(), address.clone());
+        let dialer = dialer.clone();
+        let address = address.clone();
         async move {
             match dialer.dial_unverified(&address).await? {
                 (stream, ServerId { cluster: found, node, .. }) if found == cluster && node < first_node => Ok(stream),
@@ -143,14 +146,15 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
         }
     };
     let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
-    let sent = match lost {
+
+    let result = match lost {
         LostServers::Own(certificate) => {
             let signature = certificate.iter().flat_map(|certificate| certificate.signature.clone()).collect();
             ClusterClient::new(channel).fence(FenceRequest { first_node_id: first_node.0, signature }).await.map(drop)
         }
         LostServers::Primary(..) => claim_promotion(context, lost, channel).await,
     };
-    sent.map_err(|status| failure_reason(&status))
+    result.map_err(|status| failure_reason(&status))
 }
 
 /// Reports this datacenter's promotion to the old primary, and records a refusal for `carrack status`.
@@ -180,15 +184,18 @@ pub async fn handle_fence_request(context: &ServerContext, request: FenceRequest
             "the generation certificate is not signed by this server's succession key, or is not newer than this server",
         ));
     }
+
     if context.replica.exclusion_reason().is_some() {
         return Ok(());
     }
+
     let reason = format!(
         "this server is fenced: its datacenter was recovered from a backup on other servers, starting with server \
          {first_node}. Its data may include changes that the backup lacks, and can be read with `--stale`. Afterwards, \
          stop this server and delete its data directory (docs/runbooks/retire-lost-servers.md)"
     );
     context.replica.exclude(reason).await;
+
     let peers = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let lost = LostServers::Own(Some(certificate));
     fence_all(context, &lost, peers.map(|member| &member.addresses.grpc).collect()).await;

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use carrack_authority::{
     Command, State, WatchKey,
+    error_text::variant_words,
     id::NodeId,
     plan::members::{MemberAction, RaftMembership, plan},
     root::Ca,
@@ -49,26 +50,13 @@ impl Task for MembersTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let status = self.replica.status();
-            match plan(&observed.state, &membership(&status)) {
-                None => Ok(Step::Idle(LAG_POLL_INTERVAL)),
-                Some(action) => {
-                    if !matches!(action, MemberAction::Hold { .. }) {
-                        let node = match &action {
-                            MemberAction::FinishJoint => None,
-                            MemberAction::AddLearner { node, .. }
-                            | MemberAction::Promote { node }
-                            | MemberAction::SetAddress { node, .. }
-                            | MemberAction::TransferLeadership { to: node }
-                            | MemberAction::RemoveFromRaft { node }
-                            | MemberAction::Hold { node, .. }
-                            | MemberAction::RemoveServer { node, .. } => Some(node.0),
-                        };
-                        log::info!(action = %carrack_authority::error_text::variant_words(&action), node, "changing the Raft membership");
-                    }
-                    self.act(action, &observed.state, &status).await?;
-                    Ok(Step::Acted)
-                }
-            }
+            let Some(action) = plan(&observed.state, &membership(&status)) else {
+                return Ok(Step::Idle(LAG_POLL_INTERVAL));
+            };
+
+            log_action(&action);
+            self.act(action, &observed.state, &status).await?;
+            Ok(Step::Acted)
         }
         .boxed()
     }
@@ -76,35 +64,36 @@ impl Task for MembersTask {
 
 impl MembersTask {
     async fn act(&self, action: MemberAction, state: &State, status: &Status) -> Result<(), StepError> {
-        let seen = status.leadership.membership.id;
+        let membership_id = status.leadership.membership.id;
         let deadline = Instant::now() + CHANGE_TIMEOUT;
+
         match action {
-            MemberAction::FinishJoint => self.replica.finish_joint(seen, deadline).await?,
+            MemberAction::FinishJoint => self.replica.finish_joint(membership_id, deadline).await?,
             MemberAction::AddLearner { node, address } => {
-                self.replica.add_learner(node, &address, seen, deadline).await?
+                self.replica.add_learner(node, &address, membership_id, deadline).await?
             }
-            MemberAction::Promote { node } => self.replica.promote(node, seen, deadline).await?,
+            MemberAction::Promote { node } => self.replica.promote(node, membership_id, deadline).await?,
             MemberAction::SetAddress { node, address } => {
-                self.replica.set_address(node, &address, seen, deadline).await?
+                self.replica.set_address(node, &address, membership_id, deadline).await?
             }
             MemberAction::TransferLeadership { to } => self.replica.transfer_leadership(to, deadline).await?,
             MemberAction::RemoveFromRaft { node } => {
                 // Probe the voters now. If one has just gone down, the change could never commit and the cluster would
                 // lose its leader.
-                let answering = self.replica.reachable_voters().await;
+                let reachable = self.replica.reachable_voters().await;
                 let voters = &status.leadership.membership.voters;
                 if let Some(reason) =
-                    RemainingVoters::without(node, state, voters, |voter| answering.contains(voter)).removal_blocker()
+                    RemainingVoters::without(node, state, voters, |voter| reachable.contains(voter)).removal_blocker()
                 {
                     return Err(removal_blocked(state, node, &reason));
                 }
-                self.replica.remove(node, seen, deadline).await?;
+                self.replica.remove(node, membership_id, deadline).await?;
             }
             MemberAction::Hold { node, .. } => {
                 let voters = &status.leadership.membership.voters;
-                let staying = RemainingVoters::without(node, state, voters, |voter| is_reachable(status, *voter));
+                let remaining = RemainingVoters::without(node, state, voters, |voter| is_reachable(status, *voter));
                 // The plan may be outdated. If the voters respond by now, the next step removes the server.
-                let reason = staying
+                let reason = remaining
                     .removal_blocker()
                     .unwrap_or_else(|| "a majority of the remaining voters was unreachable a moment ago".into());
                 return Err(removal_blocked(state, node, &reason));
@@ -117,6 +106,20 @@ impl MembersTask {
     }
 }
 
+fn log_action(action: &MemberAction) {
+    let node = match action {
+        MemberAction::Hold { .. } => return,
+        MemberAction::FinishJoint => None,
+        MemberAction::AddLearner { node, .. }
+        | MemberAction::Promote { node }
+        | MemberAction::SetAddress { node, .. }
+        | MemberAction::TransferLeadership { to: node }
+        | MemberAction::RemoveFromRaft { node }
+        | MemberAction::RemoveServer { node, .. } => Some(node.0),
+    };
+    log::info!(action = %variant_words(action), node, "changing the Raft membership");
+}
+
 fn removal_blocked(state: &State, node: NodeId, reason: &str) -> StepError {
     format!("{} is not removed yet, keep it running: {reason}", name(state, node)).into()
 }
@@ -124,19 +127,19 @@ fn removal_blocked(state: &State, node: NodeId, reason: &str) -> StepError {
 /// Returns whether a voter counts as reachable when planning membership changes. It must be this leader, or have a
 /// known replication lag.
 fn is_reachable(status: &Status, voter: NodeId) -> bool {
-    let known = || known_lag(status.replication.get(&voter)?);
-    voter == status.leadership.node || known().is_some()
+    voter == status.leadership.node || status.replication.get(&voter).and_then(known_lag).is_some()
 }
 
 /// Returns how many log entries a server is behind. Returns `None` if it has not responded recently or has not
 /// replicated any entry.
 fn known_lag(replication: &Replication) -> Option<u64> {
-    let is_there = replication.since_last_ack.is_some_and(|ago| ago <= LIVENESS_TIMEOUT);
-    (is_there && replication.matched.is_some()).then_some(replication.behind)
+    let is_responsive = replication.since_last_ack.is_some_and(|ago| ago <= LIVENESS_TIMEOUT);
+    (is_responsive && replication.matched.is_some()).then_some(replication.behind)
 }
 
 fn membership(status: &Status) -> RaftMembership {
-    let (leadership, view) = (&status.leadership, &status.leadership.membership);
+    let leadership = &status.leadership;
+    let view = &status.leadership.membership;
     RaftMembership {
         leader: leadership.node,
         is_joint: view.is_joint,
@@ -156,13 +159,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_server_that_never_answered_or_answers_no_more_nothing_is_known() {
-        let known = |matched, answered: Option<u64>| {
-            known_lag(&Replication { matched, behind: 3, since_last_ack: answered.map(Duration::from_millis) })
+    fn lag_is_unknown_without_a_recent_response_or_a_replicated_entry() {
+        let lag = |matched, last_ack_ms: Option<u64>| {
+            known_lag(&Replication { matched, behind: 3, since_last_ack: last_ack_ms.map(Duration::from_millis) })
         };
-        assert_eq!(known(Some(7), Some(100)), Some(3));
-        assert_eq!(known(None, Some(100)), None, "an empty log of thirteen entries is not one that has caught up");
-        assert_eq!(known(Some(7), None), None);
-        assert_eq!(known(Some(7), Some(60_000)), None);
+
+        assert_eq!(lag(Some(7), Some(100)), Some(3));
+        assert_eq!(lag(None, Some(100)), None, "a server with an empty log must not count as caught up");
+        assert_eq!(lag(Some(7), None), None);
+        assert_eq!(lag(Some(7), Some(60_000)), None);
     }
 }

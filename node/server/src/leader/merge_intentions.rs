@@ -53,12 +53,14 @@ impl MergeIntentionsTask {
         for (expected, intention) in put {
             propose(&self.replica, Command::PutIntention { expected, intention: Box::new(intention) }).await?;
         }
+
         let mut merged = Vec::new();
         for (expected, destination) in others {
             merged.push(destination.clone());
             let expected = Some(expected);
             propose(&self.replica, Command::DeleteServiceIntentions { expected, destination }).await?;
         }
+
         let list = |parties: &[Party]| parties.iter().map(Party::as_str).collect::<Vec<_>>().join(", ");
         log::warn!(
             destination = %name,

@@ -46,11 +46,12 @@ impl Task for NamespacesTask {
             }
 
             let now = observed.state.now();
-            let (commands, look_again) = plan(&observed.state, now);
+            let (commands, next_check) = plan(&observed.state, now);
             if commands.is_empty() {
-                let pause = look_again.map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
-                return Ok(Step::Idle(pause));
+                                let delay = next_check.map(|time| time.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
+                                return Ok(Step::Idle(delay.unwrap_or(RECHECK_INTERVAL)));
             }
+
             let mut failures = ItemFailures::default();
             for (namespace, command) in commands {
                 let frees_name = matches!(command, Command::DeleteRole { .. });

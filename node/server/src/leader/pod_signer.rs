@@ -39,7 +39,9 @@ struct PodSigner {
 
 /// Runs the signers whenever this server is the leader, until it stops.
 pub async fn run(context: Arc<ServerContext>) {
-    let (mut stopped, mut leadership) = (context.stopped.clone(), context.replica.subscribe());
+    let mut stopped = context.stopped.clone();
+    let mut leadership = context.replica.subscribe();
+
     let lead = async {
         while leadership.wait_for(Leadership::is_ready_leader).await.is_ok() {
             tokio::select! {
@@ -49,6 +51,7 @@ pub async fn run(context: Arc<ServerContext>) {
             }
         }
     };
+
     tokio::select! {
         biased;
         _ = stopped.wait_for(|stopped| *stopped) => {}
@@ -71,6 +74,7 @@ async fn supervise(context: &Arc<ServerContext>) {
                 (key, task)
             })
             .collect();
+
         wait_for_change(context, applied, WatchKey::Policies).await;
     }
 }
@@ -93,6 +97,7 @@ async fn serve(context: Arc<ServerContext>, method: Arc<AuthMethod>) {
         }
     };
     let Some(signer) = settings.signer.clone() else { return bundle::unregister(&context, &method).await };
+
     let client = SignerClient { kubernetes: context.kubernetes.clone(), method: method.name.clone(), settings, signer };
     let signer = PodSigner { context, method, client };
     tokio::join!(signer.publish_bundles(), signer.serve_requests());

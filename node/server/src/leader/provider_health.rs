@@ -54,25 +54,29 @@ impl Task for ProviderHealthTask {
             let state = &observed.state;
             let active = state.roots().mesh().active();
             let active = active.filter(|active| state.roots().external_provider(&active.material.provider).is_some());
-            let others = standby_providers(state);
+            let standby = standby_providers(state);
+
             if active.is_none() {
                 lock(&self.providers.credentials).clear();
             }
-            if active.is_none() && others.is_empty() {
+            if active.is_none() && standby.is_empty() {
                 return Ok(Step::Idle(IDLE_INTERVAL));
             }
-            let (seen, ()) = join(
+
+            let (health, ()) = join(
                 self.check_active_provider(state, active.map(|active| &**active)),
-                self.keep_sessions_alive(state, &others),
+                self.keep_sessions_alive(state, &standby),
             )
             .await;
-            let (Some(active), seen) = (active, seen?) else { return Ok(Step::Idle(CHECK_INTERVAL)) };
-            *lock(&self.providers.credentials) = seen.credentials;
-            let step = match seen.newer_root.filter(|root| should_rotate_to(state, active, root)) {
+            let health = health?;
+            let Some(active) = active else { return Ok(Step::Idle(CHECK_INTERVAL)) };
+            *lock(&self.providers.credentials) = health.credentials;
+
+            let step = match health.newer_root.filter(|root| should_rotate_to(state, active, root)) {
                 None => Ok(Step::Idle(CHECK_INTERVAL)),
                 Some(root) => self.rotate_to_new_root(state, active, root).await,
             };
-            match (step, seen.warning) {
+            match (step, health.warning) {
                 (Ok(Step::Idle(_)), Some(warning)) => Err(warning.into()),
                 (Err(error), Some(warning)) => Err(format!("{warning}; also, {}", format_chain(&*error)).into()),
                 (step, _) => step,
@@ -85,8 +89,9 @@ impl Task for ProviderHealthTask {
 impl ProviderHealthTask {
     async fn check_active_provider(&self, state: &State, active: Option<&Root>) -> Result<ProviderCheck, StepError> {
         let Some(active) = active else { return Ok(ProviderCheck::default()) };
-        let seen = self.providers.for_root(state, active)?.check_health(Some(active)).await;
-        Ok(seen.map_err(|error| {
+
+        let health = self.providers.for_root(state, active)?.check_health(Some(active)).await;
+        Ok(health.map_err(|error| {
             let until = issues_until(state, active);
             format!(
                 "the CA provider's health check failed; leaves are issued without it until {until}: {}",
@@ -97,13 +102,13 @@ impl ProviderHealthTask {
 
     /// Keeps sessions alive with providers whose roots may become active. Otherwise their tokens would expire before
     /// they are needed. Failures are only logged.
-    async fn keep_sessions_alive(&self, state: &State, others: &BTreeSet<&str>) {
-        let keep = others.iter().map(|id| async move {
-            let kept = match self.providers.by_name(state, id) {
+    async fn keep_sessions_alive(&self, state: &State, standby: &BTreeSet<&str>) {
+        let checks = standby.iter().map(|id| async move {
+            let result = match self.providers.by_name(state, id) {
                 Ok(provider) => provider.check_health(None).await.map(drop),
                 Err(error) => Err(error),
             };
-            if let Err(error) = kept {
+            if let Err(error) = result {
                 log::debug!(
                     provider = id,
                     error = format_chain(&error),
@@ -111,7 +116,7 @@ impl ProviderHealthTask {
                 );
             }
         });
-        join_all(keep).await;
+        join_all(checks).await;
     }
 
     async fn rotate_to_new_root(&self, state: &State, active: &Root, root: KeyId) -> Result<Step, StepError> {
@@ -119,6 +124,7 @@ impl ProviderHealthTask {
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let mut next = RootRequest::new(state, cluster, self.replica.cluster_time(), format!("next-{}", state.index()));
         next.history.adoption = Adoption::Required;
+
         // A rotation that cannot finish would block all others, and would start again after each rollback.
         provider
             .check_next_root(&next)
@@ -132,7 +138,9 @@ impl ProviderHealthTask {
             )
             .into());
         }
-        let (provider, key_kind) = (active.material.provider.clone(), state.roots().ca_config().config.key_kind);
+
+        let provider = active.material.provider.clone();
+        let key_kind = state.roots().ca_config().config.key_kind;
         let request = RotationRequest {
             cause: RotationCause::FollowsProvider,
             expected_active: active.material.id,
@@ -158,10 +166,11 @@ fn standby_providers(state: &State) -> BTreeSet<&str> {
         .rotation()
         .and_then(|rotation| rotation.root_to_generate.as_ref())
         .map(|(provider, _)| provider.as_str());
-    let is_other = |id: &&str| {
+
+    let is_standby = |id: &&str| {
         active != Some(*id) && (next == Some(*id) || bundle.iter().any(|root| root.material.provider == **id))
     };
-    state.roots().external_providers().map(|record| record.id.as_str()).filter(is_other).collect()
+    state.roots().external_providers().map(|record| record.id.as_str()).filter(is_standby).collect()
 }
 
 /// Returns the time until which every server of this datacenter can issue leaves without the CA provider.
@@ -175,8 +184,14 @@ fn issues_until(state: &State, active: &Root) -> Timestamp {
 /// and roots that an operator has rolled back, are skipped.
 fn should_rotate_to(state: &State, active: &Root, root: &KeyId) -> bool {
     let is_known = state.roots().mesh().find(root).is_some();
-    let was_taken_back = state.roots().last_rolled_back().is_some_and(|taken| taken.rotation.root == Some(*root));
-    let is_free =
+    let was_rolled_back =
+        state.roots().last_rolled_back().is_some_and(|rollback| rollback.rotation.root == Some(*root));
+    let may_rotate =
         state.roots().check_may_rotate(state.cluster()).is_ok() && !state.cluster().clock().is_unreliable(state.now());
-    state.cluster().supports(EXTERNAL_ROOTS) && is_free && !is_known && !was_taken_back && *root != active.material.id
+
+    state.cluster().supports(EXTERNAL_ROOTS)
+        && may_rotate
+        && !is_known
+        && !was_rolled_back
+        && *root != active.material.id
 }

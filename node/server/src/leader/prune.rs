@@ -35,13 +35,14 @@ impl PruneTask {
     /// trust bundle.
     async fn release_root(&self, state: &State, id: &KeyId) {
         let Some(root) = state.roots().mesh().find(id).filter(|root| !root.material.is_key_lost()) else { return };
-        let left = match self.providers.for_root(state, root) {
+
+        let result = match self.providers.for_root(state, root) {
             Ok(provider) => provider.release_root(root).await,
             Err(error) => Err(error),
         };
-        if let Err(error) = left {
-            let (root, error) = (id, format_chain(&error));
-            log::warn!(%root, error, "the CA provider could not clean up a root that is being removed from the trust \
+        if let Err(error) = result {
+            let error = format_chain(&error);
+            log::warn!(root = %id, error, "the CA provider could not clean up a root that is being removed from the trust \
                 bundle; delete the root in the provider manually");
         }
     }
@@ -63,8 +64,9 @@ impl Task for PruneTask {
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
             let now = observed.state.now();
-            let (prunes, look_again) = prune(&observed.state, now);
+            let (prunes, next_check) = prune(&observed.state, now);
             let mut failures = ItemFailures::default();
+
             for PrunableRoot { root, expected } in &prunes {
                 self.release_root(&observed.state, root).await;
                 let result = propose(&self.replica, Command::PruneRoot { root: *root, expected: *expected }).await;
@@ -72,6 +74,7 @@ impl Task for PruneTask {
                     log::info!(%root, "removed the retired root from the trust bundle, because nothing depends on it any longer");
                 }
             }
+
             for (root, revoked) in untainted_cross_signers(&observed.state) {
                 if prunes.iter().any(|pruned| pruned.root == root) {
                     continue;
@@ -82,21 +85,24 @@ impl Task for PruneTask {
                     log::warn!(%root, %revoked, "tainted a root that has cross-signed a revoked root");
                 }
             }
+
             let (drained, is_draining) = drained_compromised_roots(&observed.state, self.replica.cluster_time());
             for root in &drained {
-                let (root, reason) = (*root, RotationCause::Compromise.as_str().to_owned());
+                let root = *root;
+                let reason = RotationCause::Compromise.as_str().to_owned();
                 let result = propose(&self.replica, Command::RevokeRoot { root, reason, is_forced: false }).await;
                 if failures.check(format_args!("root {root}"), result).is_some() {
                     log::warn!(%root, "removed a compromised root, or one that leads to a revoked root, from the trust bundle, \
                         because no leaf in use depends on it any longer");
                 }
             }
+
             if is_draining {
                 // Poll, because no watch fires when a leaf is reissued.
                 return failures.into_result(Step::Idle(CHECK_INTERVAL_MIN));
             }
-            let pause = look_again.map_or(RECHECK_INTERVAL, |at| at.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
-            failures.into_result(if prunes.is_empty() && drained.is_empty() { Step::Idle(pause) } else { Step::Acted })
+            let idle_time = next_check.map_or(RECHECK_INTERVAL, |time| time.since(now).clamp(CHECK_INTERVAL_MIN, RECHECK_INTERVAL));
+            failures.into_result(if prunes.is_empty() && drained.is_empty() { Step::Idle(idle_time) } else { Step::Acted })
         }
         .boxed()
     }

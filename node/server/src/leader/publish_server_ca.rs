@@ -33,23 +33,25 @@ pub const NAME: &str = "publish the server CA in Kubernetes";
 /// The server CA roots that were last published to one Kubernetes namespace, and when they were published.
 struct PublishedRoots {
     roots: String,
-    at: Instant,
+    published_at: Instant,
 }
 
 /// The leader task that keeps the server CA ConfigMaps up to date.
 pub struct PublishServerCaTask {
     kubernetes: Arc<Kubernetes>,
-    sent: Mutex<BTreeMap<(Name, String), PublishedRoots>>,
+    published: Mutex<BTreeMap<(Name, String), PublishedRoots>>,
 }
 
 impl PublishServerCaTask {
     pub fn new(kubernetes: Arc<Kubernetes>) -> Self {
-        Self { kubernetes, sent: Mutex::default() }
+        Self { kubernetes, published: Mutex::default() }
     }
 
-    fn is_due(&self, place: &(Name, String), roots: &str) -> bool {
-        let sent = self.sent.lock().unwrap_or_else(PoisonError::into_inner);
-        sent.get(place).is_none_or(|sent| sent.roots != roots || sent.at.elapsed() >= REPUBLISH_INTERVAL)
+    fn is_due(&self, target: &(Name, String), roots: &str) -> bool {
+        let published = self.published.lock().unwrap_or_else(PoisonError::into_inner);
+        published
+            .get(target)
+            .is_none_or(|published| published.roots != roots || published.published_at.elapsed() >= REPUBLISH_INTERVAL)
     }
 
     /// Publishes the roots to each of the auth method's namespaces that is due. Returns the items that failed, each
@@ -60,22 +62,25 @@ impl PublishServerCaTask {
             Ok(settings) => settings,
             Err(error) => return vec![(format!("auth method `{name}`"), error)],
         };
-        let places = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));
-        let due = places.filter(|place| self.is_due(place, roots));
-        let requests: Vec<_> = due.map(|place| self.publish(place, &settings, roots).boxed()).collect();
+
+        let targets = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));
+        let due = targets.filter(|target| self.is_due(target, roots));
+        let requests: Vec<_> = due.map(|target| self.publish(target, &settings, roots).boxed()).collect();
+
         let failures: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX).collect().await;
         let mut failures: Vec<_> = failures.into_iter().flatten().collect();
         failures.sort();
         failures
     }
 
-    async fn publish(&self, place: (Name, String), settings: &Settings, roots: &str) -> Option<(String, String)> {
-        let (method, namespace) = &place;
+    async fn publish(&self, target: (Name, String), settings: &Settings, roots: &str) -> Option<(String, String)> {
+        let (method, namespace) = &target;
         if let Err(error) = self.kubernetes.publish_server_ca(method, settings, namespace, roots).await {
             return Some((format!("namespace {namespace}"), format!("auth method `{method}`: {error}")));
         }
-        let sent = PublishedRoots { roots: roots.into(), at: Instant::now() };
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner).insert(place, sent);
+
+        let published = PublishedRoots { roots: roots.into(), published_at: Instant::now() };
+        self.published.lock().unwrap_or_else(PoisonError::into_inner).insert(target, published);
         None
     }
 }
@@ -97,16 +102,19 @@ impl Task for PublishServerCaTask {
         async move {
             let state = &observed.state;
             let roots = pem::encode_certificates(&state.roots().server_trust_anchors());
-            self.sent
+
+            self.published
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
-                .retain(|_, sent| sent.at.elapsed() < REPUBLISH_INTERVAL);
+                .retain(|_, published| published.published_at.elapsed() < REPUBLISH_INTERVAL);
+
             let methods = state.access().logins().methods().filter(|method| method.kind == KUBERNETES);
             let requests: Vec<_> = methods.map(|method| self.publish_all(method, &roots)).collect();
             let mut failures = ItemFailures::default();
             for (item, error) in join_all(requests).await.into_iter().flatten() {
                 failures.add(item, error);
             }
+
             let Some(summary) = failures.summary() else { return Ok(Step::Idle(CHECK_INTERVAL)) };
             Err(format!("the server CA bundle published in Kubernetes may be out of date: {summary}").into())
         }

@@ -36,6 +36,7 @@ impl Task for ReviewerTokensTask {
         async move {
             let recipients = observed.state.cluster().reviewer_token_recipients();
             let methods = observed.state.access().logins().methods().filter(|method| method.kind == KUBERNETES);
+
             let mut failures = ItemFailures::default();
             for method in methods {
                 let result = self.maintain(method, &recipients).await;
@@ -53,6 +54,7 @@ impl ReviewerTokensTask {
     async fn maintain(&self, method: &AuthMethod, recipients: &[String]) -> Result<Step, StepError> {
         let settings = Settings::from_stored(&method.config)?;
         settings.check_token_file(self.replica.cluster_time()).await?;
+
         let Some(method) = self.resealed(method, settings, recipients)? else {
             return Ok(Step::Idle(RECHECK_INTERVAL));
         };
@@ -70,13 +72,15 @@ impl ReviewerTokensTask {
         if settings.token.as_ref().is_none_or(|sealed| sealed.is_for(recipients)) {
             return Ok(None);
         }
-        let of = |why: String| format!("ServiceAccountJWT cannot be used: {why}");
+
+        let unusable = |reason: String| format!("ServiceAccountJWT cannot be used: {reason}");
         let token = self
             .kubernetes
             .unseal_reviewer_token(&method.name, &settings)
-            .map_err(|trouble| of(trouble.to_string()))?;
+            .map_err(|error| unusable(error.to_string()))?;
         let token = token.ok_or("the Kubernetes auth method's settings contain no token reviewer JWT")?;
-        let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(of)?;
+
+        let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(unusable)?;
         let config = serde_json::to_string(&Settings { token: Some(sealed), ..settings })?;
         Ok(Some(AuthMethod { config, ..method.clone() }))
     }

@@ -85,9 +85,9 @@ impl Task for RotateTask {
 
             if let Some(request) = due_rotation(state, now) {
                 self.check_can_cross_sign(state, &request)?;
-                let why = request.cause.as_str();
+                let cause = request.cause.as_str();
                 propose(&self.replica, Command::StartRotation(Box::new(request))).await?;
-                log::info!(why, "starting an automatic root rotation");
+                log::info!(why = cause, "starting an automatic root rotation");
                 return Ok(Step::Acted);
             }
 
@@ -106,15 +106,16 @@ impl RotateTask {
     /// without one, so only an operator may decide to skip it.
     fn check_can_cross_sign(&self, state: &State, request: &RotationRequest) -> Result<(), StepError> {
         let active = state.roots().mesh().active().ok_or("there is no active root")?;
-        if let Some(obstacle) = self.providers.schedule_blocker(state).filter(|_| request.is_cross_signed) {
-            return Err(format!("a rotation is due ({}), but {obstacle}", request.cause.as_str()).into());
+        if let Some(blocker) = self.providers.schedule_blocker(state).filter(|_| request.is_cross_signed) {
+            return Err(format!("a rotation is due ({}), but {blocker}", request.cause.as_str()).into());
         }
         if !request.is_cross_signed || self.providers.for_root(state, active)?.can_cross_sign() {
             return Ok(());
         }
-        let why = request.cause.as_str();
+
+        let cause = request.cause.as_str();
         Err(format!(
-            "a rotation is due ({why}), but the CA provider `{}` cannot cross-sign the next root; run `carrack ca \
+            "a rotation is due ({cause}), but the CA provider `{}` cannot cross-sign the next root; run `carrack ca \
              rotate --without-cross-signing` to rotate anyway, or change the schedule with `carrack ca schedule`",
             active.material.provider
         )
@@ -140,11 +141,11 @@ impl RotateTask {
                 }
                 Ok(())
             }
-            RotationStep::Abandon { rotation, valid_from: begins_at } => {
+            RotationStep::Abandon { rotation, valid_from } => {
                 propose(&self.replica, Command::RollBack { rotation }).await?;
                 log::warn!(
                     %rotation,
-                    %begins_at,
+                    begins_at = %valid_from,
                     "the rotation was abandoned, and the active root is unchanged: the new root was created while \
                      the clocks were ahead, and is not valid yet. A scheduled rotation or one after a compromise \
                      restarts automatically; otherwise repeat the `carrack ca rotate` or `carrack ca config` command \
@@ -175,6 +176,7 @@ impl RotateTask {
             )
         })?;
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
+
         let active = state.roots().mesh().active().map(|active| self.providers.for_root(state, active)).transpose();
         // If the previous provider is unavailable, cross-signing is impossible, but the root can still be created.
         let is_named_by_sha1 = active.ok().flatten().is_some_and(|active| active.needs_cross_sign_csr());
@@ -184,6 +186,7 @@ impl RotateTask {
             ..RootRequest::new(state, cluster, self.replica.cluster_time(), rotation)
         };
         let root = Box::new(provider.create_root(request).await?);
+
         let id = root.id;
         propose(&self.replica, Command::PublishRotationRoot { rotation, expected, root }).await?;
         log::info!(%rotation, root = %id, "published the new root in the trust bundle");
@@ -198,23 +201,27 @@ impl RotateTask {
         signed_by: KeyId,
     ) -> Result<(), StepError> {
         let roots = state.roots().mesh();
-        let gone = "a root was removed from the trust bundle after this step was planned";
-        let (former, new) = (roots.find(&signed_by).ok_or(gone)?, roots.find(&root).ok_or(gone)?);
+        let removed = "a root was removed from the trust bundle after this step was planned";
+        let former = roots.find(&signed_by).ok_or(removed)?;
+        let new = roots.find(&root).ok_or(removed)?;
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
         let provider = self.providers.for_root(state, former)?;
-        let request = match provider.needs_cross_sign_csr() {
-            true => self.providers.for_root(state, new)?.create_cross_sign_csr(new, &cluster.trust_domain).await?,
-            false => None,
+
+        let request = if provider.needs_cross_sign_csr() {
+            self.providers.for_root(state, new)?.create_cross_sign_csr(new, &cluster.trust_domain).await?
+        } else {
+            None
         };
-        let wanted = CrossCertToSign {
+        let to_sign = CrossCertToSign {
             request,
             next_root: new.material.certificate.clone(),
             trust_domain: cluster.trust_domain.clone(),
             now: self.replica.cluster_time(),
             serial: random_serial(&*self.entropy),
         };
-        let bridge = Box::new(provider.cross_sign(former, wanted).await?);
-        propose(&self.replica, Command::CrossSignRoot { root, expected, cross_cert: bridge }).await?;
+        let cross_cert = Box::new(provider.cross_sign(former, to_sign).await?);
+
+        propose(&self.replica, Command::CrossSignRoot { root, expected, cross_cert }).await?;
         log::info!(%root, %signed_by, "the active root has cross-signed the new root");
         Ok(())
     }

@@ -53,6 +53,7 @@ impl Task for SealTask {
             if reseals.is_empty() {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
+
             let mut failures = ItemFailures::default();
             for reseal in reseals {
                 let item = reseal.sealed.to_string();
@@ -68,31 +69,31 @@ impl SealTask {
     async fn reseal(&self, reseal: Reseal) -> Result<(), StepError> {
         let Some(former) = reseal.sealed.key() else { return Ok(()) };
         let seal_to = SealRecipients { slots: reseal.slots, recovery: reseal.recovery };
-        let anew = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
-        propose(&self.replica, reseal_command(reseal.sealed, anew)).await?;
+        let sealed = self.builtin.reseal(former, &seal_to).map_err(|error| error.to_string())?;
+        propose(&self.replica, reseal_command(reseal.sealed, sealed)).await?;
         Ok(())
     }
 }
 
-/// Returns the command that replaces the sealed secret in `record` with `anew`.
-pub(crate) fn reseal_command(record: SealedRecord, anew: SealedKey) -> Command {
+/// Returns the command that replaces the sealed secret in `record` with `sealed`.
+pub(crate) fn reseal_command(record: SealedRecord, sealed: SealedKey) -> Command {
     match record {
         SealedRecord::Root(ca, root) => {
-            Command::ResealRoot { ca, root: root.material.id, expected: root.modified, sealed: anew }
+            Command::ResealRoot { ca, root: root.material.id, expected: root.modified, sealed }
         }
         SealedRecord::TokenSecretKey(key) => {
-            let resealed = TokenSecretKey { sealed: anew, ..*key };
+            let resealed = TokenSecretKey { sealed, ..*key };
             Command::SetTokenSecretKey { expected: key.modified, key: Some(Box::new(resealed)) }
         }
-        SealedRecord::AcmeKey(key) => Command::Acme(AcmeCommand::ResealKey { expected: key.modified, sealed: anew }),
+        SealedRecord::AcmeKey(key) => Command::Acme(AcmeCommand::ResealKey { expected: key.modified, sealed }),
         SealedRecord::Provider(provider) => {
-            let (expected, provider) = (provider.modified, ExternalProvider::clone(&provider));
-            let provider = Box::new(ExternalProvider { settings: anew, ..provider });
+            let expected = provider.modified;
+            let provider = Box::new(ExternalProvider { settings: sealed, ..ExternalProvider::clone(&provider) });
             Command::PutExternalProvider { expected, provider }
         }
         SealedRecord::RequestedRoot(requested) => {
-            let (expected, requested) = (requested.modified, RequestedRoot::clone(&requested));
-            let requested = Box::new(RequestedRoot { sealed_key: Some(anew), ..requested });
+            let expected = requested.modified;
+            let requested = Box::new(RequestedRoot { sealed_key: Some(sealed), ..RequestedRoot::clone(&requested) });
             Command::PutRequestedRoot { expected, requested }
         }
     }

@@ -55,7 +55,9 @@ impl Task for ServerCaTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let (state, now) = (&observed.state, self.replica.cluster_time());
+            let state = &observed.state;
+            let now = self.replica.cluster_time();
+
             match server_ca(state, now, &self.presence.absent(&self.replica)) {
                 Some(ServerCaStep::Replace) => {
                     propose(&self.replica, replacement(&self.builtin, state, now)?).await?;
@@ -98,6 +100,7 @@ pub fn operator_replacement(builtin: &BuiltinProvider, state: &State, now: Times
     let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
     let former = state.roots().server().active().ok_or("the server CA has no root")?;
     let seal_to = SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() };
+
     let root = if expired_at(state, now).is_some() {
         builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?
     } else {

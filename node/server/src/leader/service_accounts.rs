@@ -1,5 +1,5 @@
 //! Deletes the tokens from Kubernetes logins when their service account is deleted. The leader continuously checks, in
-//! small batches, that the accounts still exist. It does the same for the pods that logged in through their node's agent.
+//! small batches, that the accounts still exist. It does the same for pods that logged in through their node's agent.
 //! When such a pod ends, the leader also releases its leaves, even if the pod no longer has a token.
 
 use std::{
@@ -76,10 +76,10 @@ struct AccountLogins {
 /// The progress of one pass over all service accounts.
 #[derive(Default)]
 struct Round {
-    begun: Option<Instant>,
-    left: VecDeque<AccountLogins>,
+    started_at: Option<Instant>,
+    remaining: VecDeque<AccountLogins>,
     /// The number of consecutive requests without a usable response, by method.
-    unanswered: BTreeMap<Name, usize>,
+    consecutive_failures: BTreeMap<Name, usize>,
     /// The first postponed account of each method. The next round starts there, so failing accounts cannot starve later
     /// ones.
     postponed: BTreeMap<Name, LoginSource>,
@@ -89,22 +89,27 @@ struct Round {
 
 impl Round {
     fn restart(&mut self, mut accounts: Vec<AccountLogins>) {
-        let present: BTreeSet<_> = accounts.iter().map(|seen| (seen.method.clone(), seen.source.clone())).collect();
+        let present: BTreeSet<_> =
+            accounts.iter().map(|logins| (logins.method.clone(), logins.source.clone())).collect();
         self.errors.retain(|key, _| present.contains(key));
+
         let postponed = std::mem::take(&mut self.postponed);
-        accounts.sort_by_key(|seen| postponed.get(&seen.method).is_some_and(|first| seen.source < *first));
-        self.unanswered.clear();
-        (self.begun, self.left) = (Some(Instant::now()), accounts.into());
+        accounts.sort_by_key(|logins| postponed.get(&logins.method).is_some_and(|first| logins.source < *first));
+
+        self.consecutive_failures.clear();
+        self.started_at = Some(Instant::now());
+        self.remaining = accounts.into();
     }
 
-    fn record_response(&mut self, method: &Name, is_answered: bool) {
-        let unanswered = self.unanswered.entry(method.clone()).or_default();
-        *unanswered = if is_answered { 0 } else { *unanswered + 1 };
-        if *unanswered >= CONSECUTIVE_FAILURES_MAX
-            && let Some(next) = self.left.iter().find(|seen| seen.method == *method)
+    fn record_response(&mut self, method: &Name, has_responded: bool) {
+        let consecutive_failures = self.consecutive_failures.entry(method.clone()).or_default();
+        *consecutive_failures = if has_responded { 0 } else { *consecutive_failures + 1 };
+
+        if *consecutive_failures >= CONSECUTIVE_FAILURES_MAX
+            && let Some(next) = self.remaining.iter().find(|logins| logins.method == *method)
         {
             self.postponed.insert(method.clone(), next.source.clone());
-            self.left.retain(|seen| seen.method != *method);
+            self.remaining.retain(|logins| logins.method != *method);
         }
     }
 }
@@ -124,24 +129,26 @@ impl ServiceAccountsTask {
     /// Returns the next batch of accounts to check, or the time to wait until the next round.
     fn next_batch(&self, state: &State) -> Result<Vec<AccountLogins>, Duration> {
         let mut round = self.round();
-        if round.left.is_empty() {
-            let rest = round.begun.map(|begun| ROUND_INTERVAL.saturating_sub(begun.elapsed()));
-            if let Some(rest) = rest.filter(|rest| !rest.is_zero()) {
-                return Err(rest);
+        if round.remaining.is_empty() {
+            let delay = round.started_at.map(|started_at| ROUND_INTERVAL.saturating_sub(started_at.elapsed()));
+            if let Some(delay) = delay.filter(|delay| !delay.is_zero()) {
+                return Err(delay);
             }
             round.restart(accounts_with_logins(state));
         }
-        let count = round.left.len().min(BATCH_SIZE);
-        Ok(round.left.drain(..count).collect())
+
+        let count = round.remaining.len().min(BATCH_SIZE);
+        Ok(round.remaining.drain(..count).collect())
     }
 
     fn round(&self) -> MutexGuard<'_, Round> {
         self.round.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn check_and_record(&self, state: &State, seen: AccountLogins) {
-        let result = self.check(state, &seen).await;
-        let key = (seen.method, seen.source);
+    async fn check_and_record(&self, state: &State, logins: AccountLogins) {
+        let result = self.check(state, &logins).await;
+
+        let key = (logins.method, logins.source);
         match result {
             Ok(()) => drop(self.round().errors.remove(&key)),
             Err(error) => {
@@ -153,40 +160,45 @@ impl ServiceAccountsTask {
         }
     }
 
-    async fn check(&self, state: &State, seen: &AccountLogins) -> Result<(), StepError> {
-        let Some(method) = state.access().logins().method(&seen.method) else { return Ok(()) };
+    async fn check(&self, state: &State, logins: &AccountLogins) -> Result<(), StepError> {
+        let Some(method) = state.access().logins().method(&logins.method) else { return Ok(()) };
         let settings = Settings::from_stored(&method.config)?;
-        let orphans = self.orphaned_credentials(seen, &settings).await;
+
+        let orphans = self.orphaned_credentials(logins, &settings).await;
         self.round().record_response(
-            &seen.method,
+            &logins.method,
             !matches!(orphans, Err(KubernetesError::Unavailable(_) | KubernetesError::Busy)),
         );
+
         match orphans {
             Err(KubernetesError::Busy) => Ok(()),
             Ok(orphans) if orphans.is_empty() => Ok(()),
-            Ok(orphans) => {
-                let (method, count) = (seen.method.as_str(), orphans.len());
-                log::info!(method, account = %seen.source, count, "a Kubernetes service account or pod was deleted; \
-                    deleting the ACL tokens that were issued to it at login");
-                for orphan in orphans {
-                    let deleted = propose(&self.replica, self.command_to_end(orphan)).await;
-                    deleted.map_err(|error| {
-                        format!(
-                            "the service account or pod was deleted, but deleting its tokens failed: {}",
-                            format_chain(&*error)
-                        )
-                    })?;
-                }
-                Ok(())
+            Ok(orphans) => self.delete_orphans(logins, orphans).await,
+            Err(KubernetesError::ReviewerToken(reason)) => {
+                Err(format!("the Kubernetes token reviewer JWT cannot be used: {reason}").into())
             }
-            Err(KubernetesError::ReviewerToken(why)) => {
-                Err(format!("the Kubernetes token reviewer JWT cannot be used: {why}").into())
-            }
-            Err(trouble) => Err(format!("the request to the Kubernetes API server failed: {trouble}").into()),
+            Err(error) => Err(format!("the request to the Kubernetes API server failed: {error}").into()),
         }
     }
 
-    fn command_to_end(&self, credential: Credential) -> Command {
+    async fn delete_orphans(&self, logins: &AccountLogins, orphans: Vec<Credential>) -> Result<(), StepError> {
+        let method = logins.method.as_str();
+        let count = orphans.len();
+        log::info!(method, account = %logins.source, count, "a Kubernetes service account or pod was deleted; \
+                deleting the ACL tokens that were issued to it at login");
+
+        for orphan in orphans {
+            propose(&self.replica, self.cleanup_command(orphan)).await.map_err(|error| {
+                format!(
+                    "the service account or pod was deleted, but deleting its tokens failed: {}",
+                    format_chain(&*error)
+                )
+            })?;
+        }
+        Ok(())
+    }
+
+    fn cleanup_command(&self, credential: Credential) -> Command {
         match credential {
             Credential::Token(accessor) => Command::DeleteToken { accessor },
             Credential::Leaves(pod) => {
@@ -201,19 +213,19 @@ impl ServiceAccountsTask {
     /// Returns the credentials whose service account or pod no longer exists.
     async fn orphaned_credentials(
         &self,
-        seen: &AccountLogins,
+        logins: &AccountLogins,
         settings: &Settings,
     ) -> Result<Vec<Credential>, KubernetesError> {
-        let method = &seen.method;
-        let mut credentials = Vec::from_iter(&seen.credentials);
+        let method = &logins.method;
+        let mut credentials = Vec::from_iter(&logins.credentials);
 
-        match &seen.source {
+        match &logins.source {
             LoginSource::Account(account) if self.kubernetes.account_exists(method, settings, account).await? => {
                 credentials.clear()
             }
             LoginSource::Account(_) => {}
             LoginSource::Node(node) => {
-                let pods = seen.credentials.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
+                let pods = logins.credentials.iter().filter_map(|(_, pod)| pod.as_ref()).collect();
                 let now = self.replica.cluster_time();
                 let stopped = self.kubernetes.stopped_pods(method, settings, (node, pods), now).await?;
                 credentials.retain(|(_, pod)| pod.as_ref().is_some_and(|pod| stopped.contains(pod)));
@@ -241,6 +253,7 @@ impl Task for ServiceAccountsTask {
         for ((method, source), error) in &self.round().errors {
             failures.add(format_args!("{source}"), format_args!("auth method `{method}`: {error}"));
         }
+
         let summary = failures.summary()?;
         Some(format!("cannot check whether service accounts that have logged in still exist: {summary}"))
     }
@@ -249,10 +262,10 @@ impl Task for ServiceAccountsTask {
         async move {
             match self.next_batch(&observed.state) {
                 Ok(accounts) => {
-                    join_all(accounts.into_iter().map(|seen| self.check_and_record(&observed.state, seen))).await;
+                    join_all(accounts.into_iter().map(|logins| self.check_and_record(&observed.state, logins))).await;
                     Ok(Step::Idle(BATCH_INTERVAL))
                 }
-                Err(rest) => Ok(Step::Idle(rest)),
+                Err(delay) => Ok(Step::Idle(delay)),
             }
         }
         .boxed()
@@ -261,7 +274,7 @@ impl Task for ServiceAccountsTask {
 
 /// Returns the service accounts and nodes that have tokens or leaves from logins.
 fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
-    let mut found: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
+    let mut by_source: BTreeMap<(Name, LoginSource), Vec<_>> = BTreeMap::new();
     for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
         for accessor in state.access().acl().login_tokens(&method.name) {
             let token = state
@@ -270,10 +283,12 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
                 .token(accessor, state.now())
                 .filter(|token| method.owns_token(state.cluster(), token));
             let Some(token) = token else { continue };
-            let account = Account::from_description(&token.description).map(|it| (LoginSource::Account(it), None));
+
+            let account =
+                Account::from_description(&token.description).map(|account| (LoginSource::Account(account), None));
             let pod = attested_pod(state, accessor).map(|(node, pod)| (LoginSource::Node(node), Some(pod)));
             for (source, pod) in account.into_iter().chain(pod) {
-                found.entry((method.name.clone(), source)).or_default().push((Credential::Token(accessor), pod));
+                by_source.entry((method.name.clone(), source)).or_default().push((Credential::Token(accessor), pod));
             }
         }
     }
@@ -282,10 +297,10 @@ fn accounts_with_logins(state: &State) -> Vec<AccountLogins> {
     for pod in served.into_iter().filter(|pod| is_kubernetes(state, &pod.method)) {
         let source = (pod.method.clone(), LoginSource::Node(pod.node.clone()));
         let key = PodKey { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.clone() };
-        found.entry(source).or_default().push((Credential::Leaves(pod.clone()), Some(key)));
+        by_source.entry(source).or_default().push((Credential::Leaves(pod.clone()), Some(key)));
     }
 
-    found.into_iter().map(|((method, source), credentials)| AccountLogins { method, source, credentials }).collect()
+    by_source.into_iter().map(|((method, source), credentials)| AccountLogins { method, source, credentials }).collect()
 }
 
 fn is_kubernetes(state: &State, method: &Name) -> bool {
@@ -313,22 +328,26 @@ mod tests {
 
     #[tokio::test]
     async fn an_unresponsive_cluster_is_postponed_and_none_of_its_accounts_starves() {
-        let (mut round, mut checked_while_down) = (Round::default(), BTreeSet::new());
+        let mut round = Round::default();
+        let mut checked_while_down = BTreeSet::new();
+
         for _ in 0..3 {
             round.restart(accounts());
-            let (mut up, mut down) = (0, 0);
-            while let Some(seen) = round.left.pop_front() {
-                let is_up = seen.method.as_str() == "up";
-                round.record_response(&seen.method, is_up);
+            let mut up = 0;
+            let mut down = 0;
+            while let Some(logins) = round.remaining.pop_front() {
+                let is_up = logins.method.as_str() == "up";
+                round.record_response(&logins.method, is_up);
                 if is_up {
                     up += 1;
                 } else {
                     down += 1;
-                    checked_while_down.insert(seen.source);
+                    checked_while_down.insert(logins.source);
                 }
             }
             assert_eq!((up, down), (3 * CONSECUTIVE_FAILURES_MAX, CONSECUTIVE_FAILURES_MAX));
         }
+
         assert_eq!(checked_while_down.len(), 3 * CONSECUTIVE_FAILURES_MAX);
     }
 }

@@ -55,10 +55,12 @@ impl Task for SignTask {
 impl SignTask {
     /// Signs every pending request. A request that fails does not block the others.
     async fn sign_all(&self, state: &State) -> Result<Step, StepError> {
-        let (certificates, issuers) = (server_certificates(state), issuers(state));
+        let certificates = server_certificates(state);
+        let issuers = issuers(state);
         if certificates.is_empty() && issuers.is_empty() {
             return Ok(Step::Idle(RECHECK_INTERVAL));
         }
+
         let mut failures = ItemFailures::default();
         for request in certificates {
             let item = format!("the server certificate of {}", request.member.name);
@@ -71,59 +73,65 @@ impl SignTask {
         failures.into_result(Step::Acted)
     }
 
-    async fn sign_server(&self, state: &State, wanted: SignServerCertificate) -> Result<(), StepError> {
+    async fn sign_server(&self, state: &State, pending: SignServerCertificate) -> Result<(), StepError> {
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
-        let csr = VerifiedServerCsr::verify_with_names(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
+        let csr = VerifiedServerCsr::verify_with_names(pending.request.csr.as_bytes(), &CsrLimits::default())?;
+
         let to_sign = ServerToSign {
             csr,
             cluster,
-            member: &wanted.member,
+            member: &pending.member,
             now: self.replica.cluster_time(),
             ttl: self.server_certificate_ttl,
             serial: random_serial(&*self.entropy),
         };
-        let signed = self.builtin.sign_server(&wanted.root, &to_sign)?;
+        let signed = self.builtin.sign_server(&pending.root, &to_sign)?;
+
         let certificate = ServerCertificate {
             certificate: signed.der,
-            public_key: wanted.request.public_key,
-            root: wanted.root.material.id,
+            public_key: pending.request.public_key,
+            root: pending.root.material.id,
             not_before: signed.facts.not_before,
             not_after: signed.facts.not_after,
         };
-        let (node, expected) = (wanted.member.node, wanted.request.revision);
+        let node = pending.member.node;
+        let expected = pending.request.revision;
         propose(&self.replica, Command::RecordServerCertificate { node, expected, certificate }).await?;
         Ok(())
     }
 
-    async fn sign_issuer(&self, state: &State, wanted: SignIssuer) -> Result<(), StepError> {
+    async fn sign_issuer(&self, state: &State, pending: SignIssuer) -> Result<(), StepError> {
         let cluster = state.cluster().identity().ok_or("the datacenter is not initialized yet")?;
-        let csr = VerifiedIssuerCsr::verify(wanted.request.csr.as_bytes(), &CsrLimits::default())?;
+        let csr = VerifiedIssuerCsr::verify(pending.request.csr.as_bytes(), &CsrLimits::default())?;
         if *csr.trust_domain() != cluster.trust_domain {
-            let (theirs, ours) = (csr.trust_domain(), &cluster.trust_domain);
+            let theirs = csr.trust_domain();
+            let ours = &cluster.trust_domain;
             return Err(format!(
                 "the issuer CSR is for the trust domain {theirs}, but this cluster's trust domain is {ours}"
             )
             .into());
         }
+
         let ttl = state.roots().ca_config().config.intermediate_ttl;
         let (now, ttl) = state.cluster().clock().ca_validity(self.replica.cluster_time(), ttl);
         let to_sign = IssuerToSign {
             csr,
             datacenter: cluster.datacenter.clone(),
-            server: wanted.member.name.clone(),
+            server: pending.member.name.clone(),
             now,
             ttl,
             serial: random_serial(&*self.entropy),
         };
-        let signed = self.providers.for_root(state, &wanted.root)?.sign_issuer(&wanted.root, to_sign).await?;
-        let answer = SignedIssuer {
-            node: wanted.request.node,
-            expected: wanted.request.revision,
+        let signed = self.providers.for_root(state, &pending.root)?.sign_issuer(&pending.root, to_sign).await?;
+
+        let issuer = SignedIssuer {
+            node: pending.request.node,
+            expected: pending.request.revision,
             certificate: signed.der,
             not_before: signed.facts.not_before,
             not_after: signed.facts.not_after,
         };
-        propose(&self.replica, Command::RecordIssuer(answer)).await?;
+        propose(&self.replica, Command::RecordIssuer(issuer)).await?;
         Ok(())
     }
 }

@@ -39,12 +39,14 @@ impl Task for SurvivorTask {
             if !self.data.is_recovery_requested()? {
                 return Ok(Step::Idle(IDLE_INTERVAL));
             }
+
             let mut others = observed.state.cluster().members().filter(|member| member.node != self.own_id && !member.is_leaving);
             let Some(other) = others.next() else {
                 // New servers may join from now on, and must not be mistaken for lost ones after a restart.
                 self.data.clear_recovery_request()?;
                 return Ok(Step::Acted);
             };
+
             log::warn!(name = %other.name, node = %other.node, "removing a lost server from the cluster during recovery");
             propose(&self.replica, Command::RequestRemoval { node: other.node }).await?;
             Ok(Step::Acted)

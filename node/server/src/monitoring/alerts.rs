@@ -48,14 +48,16 @@ fn primary(state: &State) -> Option<&Datacenter> {
 pub fn compromised_roots(context: &ServerContext, state: &State) -> Vec<RootAlert> {
     // A compromised root never becomes safe again, so even an outdated report is used.
     let report = primary(state).and_then(|primary| context.reports().latest(primary, context.replica.cluster_time()));
+
     let bundle = state.roots().mesh().bundle();
     let alerts = bundle.iter().filter_map(|root| {
         let id = root.material.id;
         let problem = match state.cluster().primary() {
             None => root_problem(state, root)?,
             Some(primary) => {
-                let reported = report.iter().flat_map(|it| &it.compromised_roots).find(|it| *it.id == id.0[..]);
-                let problem = reported.map(|it| it.problem.clone()).or_else(|| root_problem(state, root))?;
+                let reported =
+                    report.iter().flat_map(|report| &report.compromised_roots).find(|alert| *alert.id == id.0[..]);
+                let problem = reported.map(|alert| alert.problem.clone()).or_else(|| root_problem(state, root))?;
                 format!("{problem} (run the commands in the primary datacenter {primary})")
             }
         };
@@ -68,11 +70,14 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
     let id = root.material.id;
     let server =
         state.revocation().compromised_servers().find(|server| state.is_exposed(root, &server.datacenter, server.node));
-    let is_being_replaced =
-        state.roots().rotation().is_some_and(|it| it.cause == RotationCause::Compromise && it.former == id);
-    let (tainted, datacenter) =
-        (state.roots().tainted(&id), state.revocation().revoked_datacenter_under(state.cluster(), &id));
-    let what = match (server, tainted) {
+    let is_being_replaced = state
+        .roots()
+        .rotation()
+        .is_some_and(|rotation| rotation.cause == RotationCause::Compromise && rotation.former == id);
+    let tainted = state.roots().tainted(&id);
+    let datacenter = state.revocation().revoked_datacenter_under(state.cluster(), &id);
+
+    let subject = match (server, tainted) {
         (Some(server), _) => {
             let name = server.name.as_ref().map_or_else(|| server.node.to_string(), Name::to_string);
             format!("compromised root {id} (server {}/{name} could sign under it)", server.datacenter)
@@ -81,29 +86,30 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
             format!("compromised root {id} (the revoked datacenter {} can sign under it)", revoked.name)
         }
         _ if state.revocation().was_root_revoked(&id) => format!("root {id}, which another datacenter has revoked,"),
-        _ if is_being_replaced || tainted.is_some_and(|it| it.is_compromised) => format!("compromised root {id}"),
+        _ if is_being_replaced || tainted.is_some_and(|taint| taint.is_compromised) => format!("compromised root {id}"),
         _ if let Some(revoked) = state.roots().revoked_root_behind(state.cluster(), &id) => {
             return Some(cross_signer_problem(state, root, revoked));
         }
         (None, Some(_)) => format!("tainted root {id}"),
         (None, None) => return None,
     };
+
     let step = server.map(|server| respond(state, server));
     let step = step.or_else(|| datacenter.map(|revoked| respond_to_datacenter(state, revoked)));
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     Some(match (root.phase, state.roots().rotation()) {
         (RootPhase::Active, _) => format!(
-            "the {what} is still active, so new certificates are issued under it. {}; then remove the root with \
+            "the {subject} is still active, so new certificates are issued under it. {}; then remove the root with \
              {revoke}",
             replacement_step(state, server.map(|server| server.node), step)
         ),
         (RootPhase::Prepared, Some(rotation)) => format!(
-            "the {what} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with \
+            "the {subject} is in the trust bundle, and rotation {0} would activate it. Cancel that rotation with \
              `carrack ca rollback {0}`, or let it finish; in both cases the leader then rotates to a safe root",
             rotation.id
         ),
         _ => format!(
-            "the {what} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with \
+            "the {subject} is still in the trust bundle, so verifiers accept any certificate under it. Remove it with \
              {revoke}; certificates under it are then rejected until they are renewed (`carrack ca status` lists \
              them)"
         ),
@@ -114,6 +120,7 @@ fn root_problem(state: &State, root: &Root) -> Option<String> {
 fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
     let id = root.material.id;
     let revoke = format!("`carrack ca revoke --root {id} --force`");
+
     let next = match root.phase {
         RootPhase::Retired => format!(
             "The leader removes it once its certificates are renewed (`carrack ca status` lists them). To remove it \
@@ -133,6 +140,7 @@ fn cross_signer_problem(state: &State, root: &Root, revoked: KeyId) -> String {
                 .into()
         }
     };
+
     format!(
         "verifiers accept certificates under the revoked or compromised root {revoked} through a cross-signed \
          certificate, as long as the {} root {id} is in the trust bundle. {next}",
@@ -147,6 +155,7 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
         return "Run `carrack ca status` in this datacenter to see why the datacenter has not switched to the new root"
             .into();
     }
+
     match (server, step) {
         (Some(node), Some(CompromiseStep::Wait(CompromiseBlocker::RemovalElsewhere(datacenter)))) => {
             return format!(
@@ -176,6 +185,7 @@ fn replacement_step(state: &State, server: Option<NodeId>, step: Option<Compromi
         }
         _ => {}
     }
+
     match state.roots().rotation() {
         _ if state.cluster().is_halted() => {
             "Resume issuing with `carrack ca unhalt`, so that the root can be rotated".into()
@@ -225,12 +235,13 @@ pub(crate) fn observe_rotation(context: &ServerContext, state: &State) -> (Rotat
     let now = context.replica.cluster_time();
     let absent: BTreeSet<NodeId> =
         context.peer_health.unreachable_servers(now).into_iter().map(|(node, _)| node).collect();
-    let next = rotate(state, now, &Presence { absent_servers: absent, ..context.wait_presence() });
+    let plan = rotate(state, now, &Presence { absent_servers: absent, ..context.wait_presence() });
+
     let mut held_at = lock(&context.reports().rotation_held_at);
-    if is_waiting_intentionally(&next.waits) {
+    if is_waiting_intentionally(&plan.waits) {
         *held_at = now;
     }
-    (next, *held_at)
+    (plan, *held_at)
 }
 
 fn is_waiting_intentionally(waits: &[Wait]) -> bool {
@@ -247,6 +258,7 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
         let problem = context.reports().current(primary, now)?.stalled_rotation?;
         return Some(format!("in the primary datacenter {}, {problem}", primary.name));
     }
+
     let error = match context.replica.status().reachable_leader {
         Some(leader) if leader != context.identity.node => context.reports().rotation_error_of(leader),
         _ => context.task_errors.error_for(ROTATE),
@@ -254,20 +266,23 @@ pub fn stalled_rotation(context: &ServerContext, state: &State) -> Option<String
     let Some(rotation) = state.roots().rotation() else {
         return error.map(|error| format!("the root rotation is stalled and has not started: {error}"));
     };
-    let (next, held_at) = observe_rotation(context, state);
+
+    let (plan, held_at) = observe_rotation(context, state);
     let published_at = rotation.root.and_then(|id| state.roots().mesh().find(&id)).map(|root| root.phase_since);
     let progress_at = rotation.started_at.max(published_at.unwrap_or_default()).max(held_at);
+
     // A stolen issuer key stays usable while the rotation waits for a mesh.
     let has_revoked_issuer = state.revocation().revoked_issuers().all().any(|revoked| revoked.root == rotation.former);
-    for blocker in next.waits.iter().filter(|_| has_revoked_issuer) {
+    for blocker in plan.waits.iter().filter(|_| has_revoked_issuer) {
         if let Detail::Mesh(mesh) = &blocker.detail {
             let wait = meshes::describe_wait(mesh);
             return Some(format!("root rotation {} replaces the root of a revoked issuer, but {wait}", rotation.id));
         }
     }
+
     let is_compromise =
         rotation.cause == RotationCause::Compromise || state.revocation().compromised_servers().next().is_some();
-    let reason = stall_reason(rotation, &next.waits, error, is_compromise, (progress_at, now))?;
+    let reason = stall_reason(rotation, &plan.waits, error, is_compromise, (progress_at, now))?;
     Some(format!("root rotation {} is stalled: {reason}", rotation.id))
 }
 
@@ -284,6 +299,7 @@ fn stall_reason(
             "the rotation's next step fails: {error}. The leader keeps retrying. Fix the cause, or {rollback}"
         ));
     }
+
     // No operator has seen the steps of a rotation that the leader has started.
     let is_automatic =
         !matches!(rotation.cause, RotationCause::Operator | RotationCause::Configuration | RotationCause::RollBack);
@@ -292,6 +308,7 @@ fn stall_reason(
             return Some(meshes::describe_wait(linkerd));
         }
     }
+
     if waits.iter().any(|wait| wait.kind == WaitKind::Pause) {
         return is_compromise.then(|| {
             "the rotation is paused although a server is compromised. Continue it with `carrack ca resume`".into()

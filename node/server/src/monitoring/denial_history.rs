@@ -20,10 +20,12 @@ pub struct DenialHistory(Mutex<BTreeMap<Timestamp, u64>>);
 
 impl DenialHistory {
     pub fn add(&self, count: u64, now: Timestamp) {
-        let (mut minutes, minute) = (lock(&self.0), Timestamp::from_seconds(now.seconds() / 60 * 60));
+        let mut minutes = lock(&self.0);
+        let minute = Timestamp::from_seconds(now.seconds() / 60 * 60);
         if !minutes.contains_key(&minute) {
             minutes.retain(|start, _| minutes_ago(*start, now).is_some());
         }
+
         let total = minutes.entry(minute).or_default();
         *total = total.saturating_add(count);
     }
@@ -51,8 +53,11 @@ mod tests {
 
     #[test]
     fn only_the_last_hour_is_kept() {
-        let (history, at) = (DenialHistory::default(), |minute: u64| Timestamp::from_seconds(minute * 60 + 30));
+        let history = DenialHistory::default();
+        let at = |minute: u64| Timestamp::from_seconds(minute * 60 + 30);
+
         (0..200).flat_map(|minute| [minute; 2]).for_each(|minute| history.add(minute, at(minute)));
+
         assert_eq!(lock(&history.0).len(), MINUTES);
         let counts = history.last_hour(at(200));
         assert_eq!([counts[0], counts[58], counts[59]], [282, 398, 0]);

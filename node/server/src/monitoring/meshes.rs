@@ -64,6 +64,7 @@ pub fn describe_cut_off(mesh: &OutdatedMesh) -> String {
             proxies.until.floor_to_second()
         ),
     };
+
     format!(
         "{effect}. Once `carrack ca status` shows no rotation and no compromised root, {}",
         restart_steps(mesh.kind())
@@ -82,6 +83,7 @@ pub fn rotation_warnings(
     let anchors = Vec::from_iter(supplied.into_iter().chain(is_cross_signed.then_some(active)));
     let describe = if state.is_active_root_unusable() { describe_cut_off } else { describe_wait };
     let mut warnings = Vec::from_iter(state.meshes_without(&anchors, now).iter().map(describe));
+
     let key_kind = next.key_kind();
     for mesh in [MeshKind::Linkerd, MeshKind::Istio]
         .into_iter()
@@ -105,6 +107,7 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
     let current = state.cut_off_meshes(now, now);
     let mut problems =
         Vec::from_iter(current.iter().map(|mesh| format!("a mesh is cut off: {}", describe_cut_off(mesh))));
+
     let imminent = match state.roots().rotation().filter(|rotation| rotation.activated_at.is_none()) {
         Some(rotation) if state.overrides_meshes(rotation) => state.meshes_behind_rotation(rotation, now),
         None if state.is_active_root_unusable() => state.meshes_without(&[], now),
@@ -113,6 +116,7 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
     let is_unreported = |mesh: &&OutdatedMesh| current.iter().all(|other| other.kind() != mesh.kind());
     let imminent = imminent.iter().filter(is_unreported).map(describe_cut_off);
     problems.extend(imminent.map(|effect| format!("an emergency rotation does not wait for a mesh: {effect}")));
+
     let later = now.plus(state.roots().ca_config().config.leaf_ttl * EXPIRY_NOTICE_TTLS);
     if state.cut_off_meshes(now, later).iter().filter(is_unreported).any(|mesh| mesh.kind() == MeshKind::Linkerd) {
         problems.push(format!(
@@ -120,7 +124,9 @@ pub(super) fn cut_off_problems(state: &State, now: Timestamp) -> Vec<String> {
             restart_steps(MeshKind::Linkerd)
         ));
     }
-    let post_quantum = state.roots().mesh().active().map(|it| it.material.key_kind).filter(|it| it.is_post_quantum());
+
+    let post_quantum =
+        state.roots().mesh().active().map(|root| root.material.key_kind).filter(|kind| kind.is_post_quantum());
     for mesh in [MeshKind::Linkerd, MeshKind::Istio]
         .into_iter()
         .filter(|mesh| state.roots().has_mesh(state.issuance(), *mesh, now))
@@ -153,6 +159,7 @@ pub(super) fn revoked_root_problems(state: &State, now: Timestamp) -> Vec<String
             restart_steps(MeshKind::Linkerd)
         )
     });
+
     let istio = Some(state.istio_proxies_with_revoked_root(now)).filter(|proxies| proxies.count > 0).map(|proxies| {
         format!(
             "a revoked root is still trusted by {} until renewal, at the latest until {}: {}",
@@ -161,6 +168,7 @@ pub(super) fn revoked_root_problems(state: &State, now: Timestamp) -> Vec<String
             restart_steps(MeshKind::Istio)
         )
     });
+
     linkerd.into_iter().chain(istio).collect()
 }
 
@@ -173,11 +181,14 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
             let report = primary.and_then(|primary| context.reports().latest(primary, now)).unwrap_or_default();
             let locate = |problems: Vec<String>| {
                 Vec::from_iter(
-                    problems.iter().map(|it| format!("{it} (run the commands in the primary datacenter {name})")),
+                    problems
+                        .iter()
+                        .map(|problem| format!("{problem} (run the commands in the primary datacenter {name})")),
                 )
             };
             (locate(report.cut_off_meshes), locate(report.meshes_with_revoked_root))
         }
     };
+
     Code::MeshCutOff.each(cut_off).chain(Code::MeshTrustsRevokedRoot.each(revoked)).collect()
 }

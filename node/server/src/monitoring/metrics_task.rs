@@ -33,7 +33,8 @@ const AGENT_SCAN_INTERVAL: Duration = Duration::from_secs(60);
 pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Receiver<bool>) {
     let mut alarms = ExpiryAlarms::default();
     let mut capacity_warnings = CapacityWarnings::default();
-    let mut look_at_agents = Instant::now();
+    let mut next_agent_scan = Instant::now();
+
     loop {
         let status = context.replica.status();
         context.metrics.set_raft_status(&raft_reading(&status));
@@ -42,8 +43,10 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
             .metrics
             .set_cluster_time_ahead(clock_problems::cluster_time_skew(&context.replica.state().state, &status));
         context.metrics.set_federation_status(&federation_reading(&context));
+
         context.halt_seen.observe(context.replica.state().state.cluster().is_halted(), context.replica.cluster_time());
         alerts::observe_rotation(&context, &context.replica.state().state);
+
         let mut watched = watched_certificates(&context.replica.state().state);
         for (certificate, alarm) in alarms.observe(&watched, context.replica.cluster_time()) {
             log::warn!(kind = %certificate.kind, id = %certificate.id, until = %certificate.not_after, alarm = %carrack_authority::error_text::variant_words(&alarm), "a certificate expires soon");
@@ -51,7 +54,8 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
         watched.extend(supplied_certificates::stored(&context, &context.replica.state().state));
         watched.extend(supplied_certificates::local(&context));
         context.metrics.watch_certificates(watched);
-        if Instant::now() >= look_at_agents {
+
+        if Instant::now() >= next_agent_scan {
             let now = context.replica.cluster_time();
             context.overdue_agents.check(&context.replica.state().state, now);
             context.metrics.set_overdue_agents(context.overdue_agents.past_grace(now).len());
@@ -59,10 +63,11 @@ pub async fn refresh_metrics(context: Arc<ServerContext>, mut stopped: watch::Re
                 .metrics
                 .set_overdue_acme_certificates(acme::monitoring::overdue_counts(&context.replica.state().state, now));
             capacity_warnings.observe(&context.replica.state().state);
-            look_at_agents = Instant::now() + AGENT_SCAN_INTERVAL;
+            next_agent_scan = Instant::now() + AGENT_SCAN_INTERVAL;
         }
-        let pause = tokio::time::timeout(REFRESH_INTERVAL, stopped.wait_for(|stopped| *stopped));
-        if pause.await.is_ok() {
+
+        let stop = tokio::time::timeout(REFRESH_INTERVAL, stopped.wait_for(|stopped| *stopped));
+        if stop.await.is_ok() {
             return;
         }
     }
@@ -91,10 +96,12 @@ fn federation_reading(context: &ServerContext) -> FederationReading {
     if applied.state.cluster().primary().is_none() {
         return FederationReading::default();
     }
-    let (now, known) = (context.replica.cluster_time(), context.secondary.borrow());
+
+    let now = context.replica.cluster_time();
+    let secondary = context.secondary.borrow();
     let table = |table: Table| {
         let progress = applied.state.federation().replication_progress(table);
-        let stream = known.as_ref().and_then(|known| known.streams.get(&table));
+        let stream = secondary.as_ref().and_then(|secondary| secondary.streams.get(&table));
         TableReading {
             name: table.as_str(),
             revision: progress.cursor.revision.0,
@@ -102,9 +109,10 @@ fn federation_reading(context: &ServerContext) -> FederationReading {
             stream: stream.map(|stream| StreamReading { is_open: stream.is_open, lag: stream.lag }),
         }
     };
+
     FederationReading {
         tables: Table::ALL.map(table).into(),
-        unsigned_issuers: known.as_ref().map_or(0, |known| known.unsigned.len()),
+        unsigned_issuers: secondary.as_ref().map_or(0, |secondary| secondary.unsigned.len()),
     }
 }
 
@@ -124,6 +132,7 @@ pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
             not_after: root.material.not_after,
         }));
     }
+
     let signing = state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live);
     watched.extend(signing.map(|issuer| WatchedCertificate {
         kind: CertificateKind::Issuer,
@@ -132,11 +141,16 @@ pub fn watched_certificates(state: &State) -> Vec<WatchedCertificate> {
         not_before: issuer.not_before,
         not_after: issuer.not_after,
     }));
+
     watched.extend(state.cluster().members().filter_map(|member| {
         let certificate = member.certificate.as_ref()?;
-        let (not_before, not_after) = (certificate.not_before, certificate.not_after);
-        let (kind, id) = (CertificateKind::Server, member.name.to_string());
-        Some(WatchedCertificate { kind, server: Some(id.clone()), id, not_before, not_after })
+        Some(WatchedCertificate {
+            kind: CertificateKind::Server,
+            id: member.name.to_string(),
+            server: Some(member.name.to_string()),
+            not_before: certificate.not_before,
+            not_after: certificate.not_after,
+        })
     }));
     watched
 }

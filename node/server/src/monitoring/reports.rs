@@ -96,6 +96,7 @@ impl Reports {
         let own = lock(&self.datacenters).get(&datacenter.name).cloned();
         let peers = lock(&self.peers);
         let relayed = peers.values().flat_map(|(_, response)| &response.datacenters);
+
         let is_usable = |report: &&DatacenterReport| {
             let received_at = Timestamp(report.received_at_ms);
             // A report from before the join belongs to a removed datacenter with the same name. A report dated in the
@@ -163,7 +164,7 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         audit_retention_problem: context
             .audit
             .as_ref()
-            .and_then(|it| it.retention_problem(context.replica.cluster_time())),
+            .and_then(|audit| audit.retention_problem(context.replica.cluster_time())),
         pod_signer_problem: reports.pod_signers.first(),
         second_primary_problem: second_primary_problem(context),
         refused_promotion_problem: reports.refused_claims.problem(&context.replica.state().state),
@@ -177,8 +178,8 @@ pub fn server_report(context: &ServerContext) -> ReportResponse {
         agent_files_problem: context.agents.files_problem(),
         issuing_problem: issuing_problem(context),
         key_encryption: own_key_encryption(context),
-        wrapping_key_problem: context.key_encryption.as_ref().and_then(|it| it.restart_problem()),
-        plaintext_keys_problem: context.key_encryption.as_ref().and_then(|it| it.plaintext_problem()),
+        wrapping_key_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.restart_problem()),
+        plaintext_keys_problem: context.key_encryption.as_ref().and_then(|encryption| encryption.plaintext_problem()),
         exposed_wrapping_key_problem: own_key_exposure(context)
             .filter(|_| context.replica.state().state.cluster().supports(KEY_EXPOSURE_REPORTS)),
     }
@@ -220,6 +221,7 @@ pub fn wrapping_key_problems(context: &ServerContext, state: &State) -> Vec<Stri
 /// Returns the problems with plaintext keys in a datacenter that uses key encryption.
 pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<String> {
     let mut problems = server_problems(context, state, |report| report.plaintext_keys_problem.clone());
+
     let responding = state
         .cluster()
         .members()
@@ -236,9 +238,11 @@ pub fn plaintext_keys_problems(context: &ServerContext, state: &State) -> Vec<St
 }
 
 fn issuing_problem(context: &ServerContext) -> Option<String> {
-    let (state, leader) = (&context.replica.state().state, context.replica.subscribe().borrow().leader);
+    let state = &context.replica.state().state;
+    let leader = context.replica.subscribe().borrow().leader;
     let unreachable = context.peer_health.unreachable_servers(context.replica.cluster_time());
     let leader = leader.filter(|leader| unreachable.iter().any(|(node, _)| node == leader));
+
     let problem = match leader.and_then(|leader| state.cluster().member(leader)) {
         Some(leader) => Some(format!(
             "issuance fails, because the leader {} is unreachable at its advertised address {}; check the network, and \
@@ -251,6 +255,7 @@ fn issuing_problem(context: &ServerContext) -> Option<String> {
             missing_issuer_reason(state, context.identity.node)
         )),
     };
+
     let mut since = lock(&context.reports().not_issuing_since);
     *since = problem.as_ref().map(|_| since.unwrap_or_else(Instant::now));
     problem.filter(|_| since.is_some_and(|since| since.elapsed() >= NOT_ISSUING_GRACE))
@@ -353,6 +358,7 @@ pub fn datacenter_report(context: &ServerContext, state: &State) -> DatacenterRe
         is_halted: state.cluster().is_halted(),
         ..DatacenterReport::default()
     };
+
     if state.cluster().primary().is_none() {
         let roots = alerts::compromised_roots(context, state).into_iter();
         report.compromised_roots =
@@ -379,22 +385,29 @@ fn bounded(mut report: DatacenterReport) -> DatacenterReport {
     for server in &mut report.servers {
         server.values = settings::select(&server.values, Scope::Federation);
     }
+
     report.compromised_roots.truncate(ROOTS_MAX);
     for root in &mut report.compromised_roots {
         root.problem = shorten(&root.problem);
     }
+
     if let Some(readiness) = &mut report.post_quantum {
         readiness.outdated_agents = readiness.outdated_agents.as_deref().map(shorten);
-        readiness.consumers =
-            readiness.consumers.iter().take(post_quantum::CONSUMER_KINDS_MAX).map(|it| shorten(it)).collect();
+        readiness.consumers = readiness
+            .consumers
+            .iter()
+            .take(post_quantum::CONSUMER_KINDS_MAX)
+            .map(|consumer| shorten(consumer))
+            .collect();
     }
+
     for problems in [&mut report.parties_accepting_revoked, &mut report.parties_rejecting_valid] {
         *problems = problems.iter().take(waits::REPORTED_PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }
     report.stalled_rotation = report.stalled_rotation.as_deref().map(shorten);
     report.unfinished_switchover = report.unfinished_switchover.as_deref().map(shorten);
     for problems in [&mut report.cut_off_meshes, &mut report.meshes_with_revoked_root] {
-        *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|it| shorten(it)).collect();
+        *problems = problems.iter().take(meshes::PROBLEMS_MAX).map(|problem| shorten(problem)).collect();
     }
     report
 }

@@ -32,6 +32,7 @@ pub fn stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate>
     let tables = [WatchKey::Roots(Ca::Mesh), WatchKey::FederatedBundles].map(|key| state.modified(&key));
     let revisions =
         Vec::from_iter(tables.into_iter().chain(state.access().logins().methods().map(|method| method.modified)));
+
     let mut cached = lock(&context.reports().stored_certificates.0);
     if cached.0 != revisions {
         *cached = (revisions, parse_stored(context, state));
@@ -41,29 +42,37 @@ pub fn stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate>
 
 fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificate> {
     let sorted = |certificates: &[Der]| {
-        let mut all = Vec::from_iter(certificates.iter().filter_map(|it| validity(it.as_bytes())));
-        all.sort_by_key(|it| it.not_after);
-        all
+        let mut periods =
+            Vec::from_iter(certificates.iter().filter_map(|certificate| validity(certificate.as_bytes())));
+        periods.sort_by_key(|period| period.not_after);
+        periods
     };
     let mut watched = Vec::new();
+
     for root in state.roots().mesh().bundle().iter().filter(|root| root.phase != RootPhase::Retired) {
         let first = sorted(&root.material.chain).first().copied();
-        watched.extend(first.map(|it| WatchedCertificate::new(CertificateKind::RootChain, root.material.id, it)));
+        watched
+            .extend(first.map(|period| WatchedCertificate::new(CertificateKind::RootChain, root.material.id, period)));
     }
+
     for bundle in state.federation().federated_bundles() {
         let last = document::read(&bundle.document).ok().and_then(|bundle| sorted(&bundle.roots).pop());
-        watched.extend(last.map(|it| WatchedCertificate::new(CertificateKind::Partner, &bundle.trust_domain, it)));
+        watched
+            .extend(last.map(|period| WatchedCertificate::new(CertificateKind::Partner, &bundle.trust_domain, period)));
     }
+
     for method in state.access().logins().methods() {
         let settings: Map<String, Value> = serde_json::from_str(&method.config).unwrap_or_default();
         let anchors = settings.values().filter_map(|value| validities(value.as_str()?).pop());
-        let first = anchors.min_by_key(|it| it.not_after);
-        watched.extend(first.map(|it| WatchedCertificate::new(CertificateKind::AuthMethod, &method.name, it)));
+        let first = anchors.min_by_key(|period| period.not_after);
+        watched.extend(first.map(|period| WatchedCertificate::new(CertificateKind::AuthMethod, &method.name, period)));
+
         // `status` reports settings that are unreadable.
         let settings = Settings::from_stored(&method.config).ok().filter(|_| method.kind == KUBERNETES);
         let expiry = settings.and_then(|settings| context.kubernetes.reviewer_token_expiry(&method.name, &settings));
-        watched
-            .extend(expiry.map(|at| WatchedCertificate::for_token(CertificateKind::ReviewerToken, &method.name, at)));
+        watched.extend(
+            expiry.map(|expiry| WatchedCertificate::for_token(CertificateKind::ReviewerToken, &method.name, expiry)),
+        );
     }
     watched
 }
@@ -71,7 +80,8 @@ fn parse_stored(context: &ServerContext, state: &State) -> Vec<WatchedCertificat
 /// Returns the supplied certificates in this server's files. Only the leader monitors those of the CA provider.
 pub(super) fn local(context: &ServerContext) -> Vec<WatchedCertificate> {
     let https = context.https_certificate.as_ref().and_then(|https| https.identity.file_validity());
-    let https = https.map(|it| WatchedCertificate::new(CertificateKind::Https, &context.identity.name, it));
+    let https = https.map(|period| WatchedCertificate::new(CertificateKind::Https, &context.identity.name, period));
+
     let is_leader = context.replica.subscribe().borrow().is_ready_leader();
     let provider = is_leader.then(|| lock(&context.providers.credentials).clone());
     https.into_iter().chain(provider.into_iter().flatten()).collect()
@@ -80,7 +90,7 @@ pub(super) fn local(context: &ServerContext) -> Vec<WatchedCertificate> {
 /// Describes each certificate that an operator must replace now.
 pub fn problems(certificates: &[WatchedCertificate], now: Timestamp) -> Vec<String> {
     let describe = |WatchedCertificate { kind, id, not_after, .. }: &WatchedCertificate| {
-        let (what, remedy) = match kind {
+        let (subject, remedy) = match kind {
             CertificateKind::Https => {
                 ("the chain in https.cert_file".into(), "replace it, and check that the server's log shows a reload")
             }
@@ -95,7 +105,8 @@ pub fn problems(certificates: &[WatchedCertificate], now: Timestamp) -> Vec<Stri
             }
             _ => (format!("the certificate in the CA provider's {id}"), "replace that file on every server"),
         };
-        format!("{what} is valid only until {not_after}; {remedy}")
+        format!("{subject} is valid only until {not_after}; {remedy}")
     };
+
     certificates.iter().filter(|certificate| certificate.needs_replacement(now)).map(describe).collect()
 }

@@ -46,8 +46,10 @@ pub async fn create(
     description: Option<String>,
     includes_common_name: bool,
 ) -> Result<NewAcmeCredential, ServiceError> {
-    let (server, view) = (session.server(), session.committed_view().await?);
-    let (state, namespace) = (view.state(), parse_namespace(service.namespace())?);
+    let server = session.server();
+    let view = session.committed_view().await?;
+    let state = view.state();
+    let namespace = parse_namespace(service.namespace())?;
     state.cluster().require(if includes_common_name { ACME_EXTENSIONS } else { ACME })?;
 
     let draft = TokenDraft::new(TokenRequest {
@@ -60,6 +62,7 @@ pub async fn create(
         ..TokenRequest::default()
     })?;
     let token = draft.into_new(state, &namespace, random_uuid(server), &random_uuid(server), session.now())?;
+
     let mut credential = AcmeCredential { id: token.accessor, service, salt: [0; 32], is_exposed: false };
     server.entropy.fill(&mut credential.salt);
     let key = state.access().acme().key().is_none().then(|| generate_key(server, state)).transpose()?;
@@ -87,6 +90,7 @@ pub async fn create(
 fn generate_key(server: &ServerContext, state: &State) -> Result<SealedKey, ServiceError> {
     let mut key = Zeroizing::new([0; 32]);
     server.entropy.fill(&mut *key);
+
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
     let sealed = server.builtin.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
     sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))
@@ -110,7 +114,8 @@ fn warnings(state: &State, credential: &AcmeCredential, has_directory: bool) -> 
             .into()
     });
     let short_ttl = (ttl < DAILY_RENEWAL_TTL_MIN).then(|| {
-        let (ttl, interval) = (format_go_duration(ttl), format_go_duration(ttl / 6));
+        let interval = format_go_duration(ttl / 6);
+        let ttl = format_go_duration(ttl);
         format!("The lifetime is {ttl}, so daily renewal is too rare. Make the client check at least every {interval}.")
     });
     let no_directory =
@@ -119,6 +124,6 @@ fn warnings(state: &State, credential: &AcmeCredential, has_directory: bool) -> 
     [no_names, no_common_name, short_ttl, no_directory]
         .into_iter()
         .flatten()
-        .map(|it: String| Warning::new(WarningCode::AcmeSetup, it))
+        .map(|message: String| Warning::new(WarningCode::AcmeSetup, message))
         .collect()
 }

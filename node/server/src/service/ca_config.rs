@@ -95,38 +95,43 @@ pub fn read(server: &ServerContext, state: &State) -> CaConfigResponse {
 /// Plans or applies a change of the CA configuration. `cas` is the index that the stored configuration must have.
 pub async fn write_update(
     session: &dyn Session,
-    wanted: &CaConfigUpdate,
+    update: &CaConfigUpdate,
     cas: Option<u64>,
     mode: Mode,
 ) -> Result<ConfigOutcome, ServiceError> {
-    let (began, is_plan) = (Instant::now(), mode == Mode::Plan);
+    let started_at = Instant::now();
+    let is_plan = mode == Mode::Plan;
     let mut view = session.committed_view().await?;
-    check_index_is_of_primary(wanted, view.state())?;
+    check_index_is_of_primary(update, view.state())?;
     view.state().cluster().require_primary("the CA configuration")?;
-    wanted.config.validate().map_err(|error| ServiceError::Invalid(error.to_string()))?;
-    if let Some(commands) = restore_lost_key(session, view.state(), wanted).await? {
+    update.config.validate().map_err(|error| ServiceError::Invalid(error.to_string()))?;
+
+    if let Some(commands) = restore_lost_key(session, view.state(), update).await? {
         if is_plan {
             return Ok(ConfigOutcome::Planned(CaConfigPlan::default()));
         }
         lost_keys::commit(session, commands).await?;
         view = session.committed_view().await?;
     }
+
     let stored = view.state().roots().ca_config();
-    let chosen = match &wanted.outside {
+    let chosen = match &update.external {
         Some(settings) => {
-            let request = next_root(session, view.state(), wanted)?;
+            let request = next_root(session, view.state(), update)?;
             post_quantum::check_external_key(settings.kind(), request.key_kind)?;
             ProviderChoice::external(session, view.state(), request, settings).await?
         }
         None => ProviderChoice::builtin(view.state()),
     };
-    let supplied = wanted.supplied.as_ref().map(|supplied| import(session, view.state(), wanted, supplied));
+
+    let supplied = update.supplied.as_ref().map(|supplied| import(session, view.state(), update, supplied));
     let supplied = supplied.transpose()?;
     let key = match &supplied {
-        None => wanted.key(stored.config.key_kind)?,
-        Some(supplied) => wanted.key_for_supplied(stored.config.key_kind, supplied.key_kind())?,
+        None => update.key(stored.config.key_kind)?,
+        Some(supplied) => update.key_for_supplied(stored.config.key_kind, supplied.key_kind())?,
     };
-    let config = wanted.config_with(key.kind());
+    let config = update.config_with(key.kind());
+
     let root = match (supplied, key) {
         (Some(ImportedRoot::New(root)), _) => Some(RootSource::Supplied(root)),
         (None, key) if let Some(provider) = chosen.moves_to.clone() => {
@@ -135,11 +140,13 @@ pub async fn write_update(
         (None, KeyKindChange::Other(key_kind)) => Some(provider_generated_root(session, view.state(), key_kind)?),
         (Some(ImportedRoot::Active(_) | ImportedRoot::Prepared(_)) | None, _) => None,
     };
-    let mut rotation = root.map(|root| rotation_to(session, view.state(), root, wanted)).transpose()?.map(Box::new);
-    let mut warnings = wanted.warnings.clone();
+    let mut rotation = root.map(|root| rotation_to(session, view.state(), root, update)).transpose()?.map(Box::new);
+
+    let mut warnings = update.warnings.clone();
     if let Some(rotation) = &rotation {
         warnings.extend(review_next_root(session, view.state(), &rotation.source, rotation.is_cross_signed, mode)?);
     }
+
     // New settings for the active provider are not stored yet, and its old ones may no longer work.
     let is_external = chosen.record.is_none()
         && rotation.as_ref().is_some_and(|rotation| involves_external_provider(view.state(), rotation));
@@ -147,11 +154,12 @@ pub async fn write_update(
         // Check first, so that a rejected rotation does not leave an unused provider record behind.
         view.state().roots().check_may_rotate(view.state().cluster())?;
         rotation.is_cross_signed = rotation.is_cross_signed
-            && probe_cross_signing(session, view.state(), wanted.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
+            && probe_cross_signing(session, view.state(), update.without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)
                 .await?;
     }
-    let rotation_period = wanted.rotation_period.unwrap_or(view.state().roots().rotation_period());
-    let default_ttl_change = wanted.default_ttl_change(view.state(), rotation.is_some())?;
+
+    let rotation_period = update.rotation_period.unwrap_or(view.state().roots().rotation_period());
+    let default_ttl_change = update.default_ttl_change(view.state(), rotation.is_some())?;
     if is_plan {
         return Ok(ConfigOutcome::Planned(CaConfigPlan {
             rotates: rotation.is_some(),
@@ -160,6 +168,7 @@ pub async fn write_update(
             warnings: warnings.into(),
         }));
     }
+
     if let Some((expected, provider)) = chosen.record {
         log::warn!(
             id = provider.id,
@@ -169,14 +178,16 @@ pub async fn write_update(
         );
         session.propose(provider_command(session, view.state(), expected, provider)?).await?;
     }
-    let is_same = config == stored.config && rotation_period == view.state().roots().rotation_period();
-    if is_same && rotation.is_none() && default_ttl_change.is_none() {
-        store_written_config(session, stored.modified, wanted).await;
+
+    let is_unchanged = config == stored.config && rotation_period == view.state().roots().rotation_period();
+    if is_unchanged && rotation.is_none() && default_ttl_change.is_none() {
+        store_written_config(session, stored.modified, update).await;
         // This may repeat an earlier request whose client missed the response, so wait for the same rotation.
-        return finish(session, pending_config_rotation(view.state()), began, warnings).await;
+        return finish(session, pending_config_rotation(view.state()), started_at, warnings).await;
     }
-    let read = cas.or(wanted.modify_index);
-    let expected = read.map_or(stored.modified, Revision);
+
+    let client_index = cas.or(update.modify_index);
+    let expected = client_index.map_or(stored.modified, Revision);
     let rotates = rotation.is_some();
     log::warn!(rotates, accessor = view.accessor.map(log::display), "an operator is changing the CA configuration");
 
@@ -186,29 +197,31 @@ pub async fn write_update(
         }
         None => Command::SetCaConfig { expected, config, rotation_period, rotation },
     };
+
     let proposed = session.propose(command).await?;
-    store_written_config(session, Revision(proposed.index), wanted).await;
-    finish(session, rotates.then_some(Revision(proposed.index)), began, warnings).await
+    store_written_config(session, Revision(proposed.index), update).await;
+    finish(session, rotates.then_some(Revision(proposed.index)), started_at, warnings).await
 }
 
 /// Returns the commands that restore the active root's key, if it is lost and the new configuration supplies it.
 async fn restore_lost_key(
     session: &dyn Session,
     state: &State,
-    wanted: &CaConfigUpdate,
+    update: &CaConfigUpdate,
 ) -> Result<Option<Vec<Command>>, ServiceError> {
     let root = state
         .roots()
         .mesh()
         .active()
-        .filter(|it| it.material.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
-    let key = wanted.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
-    let Some((root, source)) = root.zip(key.or(wanted.outside.as_ref().map(KeySource::Provider))) else {
+        .filter(|root| root.material.is_key_lost() && state.cluster().supports(TAKEOVER_REPAIRS));
+    let key = update.supplied.as_ref().map(|(key, _)| KeySource::PrivateKey(key));
+    let Some((root, source)) = root.zip(key.or(update.external.as_ref().map(KeySource::Provider))) else {
         return Ok(None);
     };
+
     match lost_keys::commands(session, state, root, source).await {
         Ok(commands) => Ok(Some(commands)),
-        Err(ServiceError::Invalid(reason)) if !wanted.without_cross_signing && state.roots().rotation().is_none() => {
+        Err(ServiceError::Invalid(reason)) if !update.without_cross_signing && state.roots().rotation().is_none() => {
             Err(ServiceError::Invalid(format!(
                 "the key of the active root is lost, and these settings do not supply it. Correct them, or set \
                  {WITHOUT_CROSS_SIGNING_FIELD} to replace the root; {reason}"
@@ -221,26 +234,27 @@ async fn restore_lost_key(
 
 /// Stores the configuration as the client wrote it, for later reads. This is best effort, because the configuration is
 /// effective without it.
-pub async fn store_written_config(session: &dyn Session, expected: Revision, wanted: &CaConfigUpdate) {
+pub async fn store_written_config(session: &dyn Session, expected: Revision, update: &CaConfigUpdate) {
     let applied = session.server().replica.state();
     if !applied.state.cluster().supports(WRITTEN_CONFIG)
-        || applied.state.roots().written_ca_config() == Some(&wanted.keys)
+        || applied.state.roots().written_ca_config() == Some(&update.keys)
     {
         return;
     }
-    let keys = wanted.keys.clone();
+
+    let keys = update.keys.clone();
     if let Err(error) = session.propose(Command::DescribeCaConfig { expected, keys }).await {
         log::debug!(%error, "cannot store the original text of the CA configuration");
     }
 }
 
 /// Returns the parameters for generating the next root, for use if the new CA configuration causes a rotation.
-fn next_root(session: &dyn Session, state: &State, wanted: &CaConfigUpdate) -> Result<RootRequest, ServiceError> {
+fn next_root(session: &dyn Session, state: &State, update: &CaConfigUpdate) -> Result<RootRequest, ServiceError> {
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     Ok(RootRequest {
-        key_kind: wanted.key(state.roots().ca_config().config.key_kind)?.kind(),
-        ttl: wanted.config.root_ttl,
-        subordinate_ttls: (wanted.config.leaf_ttl, wanted.config.intermediate_ttl),
+        key_kind: update.key(state.roots().ca_config().config.key_kind)?.kind(),
+        ttl: update.config.root_ttl,
+        subordinate_ttls: (update.config.leaf_ttl, update.config.intermediate_ttl),
         ..RootRequest::new(state, cluster, session.now(), format!("next-{}", state.index()))
     })
 }
@@ -257,11 +271,12 @@ fn pending_config_rotation(state: &State) -> Option<Revision> {
 async fn finish(
     session: &dyn Session,
     rotation: Option<Revision>,
-    began: Instant,
+    started_at: Instant,
     warnings: Vec<Warning>,
 ) -> Result<ConfigOutcome, ServiceError> {
     if let Some(id) = rotation {
-        wait_for_activation(session, id, (Instant::now() + ACTIVATION_TIMEOUT).min(began + RESPONSE_TIMEOUT)).await?;
+        wait_for_activation(session, id, (Instant::now() + ACTIVATION_TIMEOUT).min(started_at + RESPONSE_TIMEOUT))
+            .await?;
     }
     Ok(ConfigOutcome::Applied { rotation, warnings })
 }
@@ -288,38 +303,39 @@ impl ImportedRoot {
 fn import(
     session: &dyn Session,
     state: &State,
-    wanted: &CaConfigUpdate,
+    update: &CaConfigUpdate,
     (private_key, root_cert): &(Zeroizing<String>, String),
 ) -> Result<ImportedRoot, ServiceError> {
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let supplied = SuppliedRoot {
         private_key: private_key.clone(),
         root_cert: root_cert.clone(),
-        leaf_ttl: wanted.config.leaf_ttl,
-        intermediate_ttl: wanted.config.intermediate_ttl,
-        force_without_cross_signing: wanted.without_cross_signing,
+        leaf_ttl: update.config.leaf_ttl,
+        intermediate_ttl: update.config.intermediate_ttl,
+        force_without_cross_signing: update.without_cross_signing,
     };
     let request =
-        RootRequest { ttl: wanted.config.root_ttl, ..RootRequest::new(state, cluster, session.now(), "supplied") };
+        RootRequest { ttl: update.config.root_ttl, ..RootRequest::new(state, cluster, session.now(), "supplied") };
+
     match session.server().builtin.import_root(&supplied, &request) {
         Ok(root) => {
             check_supplied_root(state, &root)?;
             Ok(ImportedRoot::New(Box::new(root)))
         }
-        Err(ProviderError::Supplied(refused)) => match same_root_in_bundle(&refused, root_cert, state) {
+        Err(ProviderError::Supplied(refusal)) => match same_root_in_bundle(&refusal, root_cert, state) {
             Some(root) if root.phase == RootPhase::Active => reimport_active_root(state, root),
             Some(root) if root.phase == RootPhase::Prepared => Ok(ImportedRoot::Prepared(root.material.key_kind)),
             Some(root) if root.material.is_key_lost() => Err(ServiceError::Conflict(format!(
-                "{refused}; the imported root is retired, and its key is lost. To reactivate it, run `carrack ca \
+                "{refusal}; the imported root is retired, and its key is lost. To reactivate it, run `carrack ca \
                  restore-key --root {} --private-key FILE`, and then `carrack ca rollback`",
                 root.material.id
             ))),
             Some(_) => Err(ServiceError::Conflict(format!(
-                "{refused}; the imported root is retired but still in the trust bundle: `carrack ca rollback` \
+                "{refusal}; the imported root is retired but still in the trust bundle: `carrack ca rollback` \
                  reactivates the previous root, and any older root can be imported again after it has been \
                  removed from the bundle"
             ))),
-            None => Err(ServiceError::Invalid(refused.to_string())),
+            None => Err(ServiceError::Invalid(refusal.to_string())),
         },
         Err(error) => Err(ServiceError::Unavailable(format_chain(&error))),
     }
@@ -336,8 +352,8 @@ pub fn check_supplied_root(state: &State, root: &NewRoot) -> Result<(), ServiceE
 
 /// Returns the root in the bundle if the supplied root was rejected only because it is that same root. Consul clients
 /// routinely write the same configuration file again.
-fn same_root_in_bundle<'a>(refused: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
-    let SuppliedRootError::Certificates(SuppliedError::ConflictsWithBundle { other, .. }) = refused else {
+fn same_root_in_bundle<'a>(refusal: &SuppliedRootError, root_cert: &str, state: &'a State) -> Option<&'a Root> {
+    let SuppliedRootError::Certificates(SuppliedError::ConflictsWithBundle { other, .. }) = refusal else {
         return None;
     };
     let root = state.roots().mesh().find(other)?;
@@ -374,21 +390,23 @@ fn rotation_to(
     session: &dyn Session,
     state: &State,
     root: RootSource,
-    wanted: &CaConfigUpdate,
+    update: &CaConfigUpdate,
 ) -> Result<RotationRequest, ServiceError> {
-    let (active, providers) = (active_root(state)?, &session.server().providers);
-    let may_be_without = wanted.without_cross_signing;
-    let times = (session.now(), wanted.config.leaf_ttl);
+    let active = active_root(state)?;
+    let providers = &session.server().providers;
+    let without_cross_signing = update.without_cross_signing;
+    let times = (session.now(), update.config.leaf_ttl);
     let is_cross_signed =
-        will_cross_sign(state, active, providers, times, may_be_without, WITHOUT_CROSS_SIGNING_FIELD)?
+        will_cross_sign(state, active, providers, times, without_cross_signing, WITHOUT_CROSS_SIGNING_FIELD)?
             && provider_accepts_next_root(
                 state,
                 active,
                 &root,
                 providers,
-                may_be_without,
+                without_cross_signing,
                 WITHOUT_CROSS_SIGNING_FIELD,
             )?;
+
     Ok(RotationRequest {
         cause: RotationCause::Configuration,
         expected_active: active.material.id,
@@ -403,6 +421,7 @@ fn rotation_to(
 async fn wait_for_activation(session: &dyn Session, id: Revision, deadline: Instant) -> Result<(), ServiceError> {
     let replica = &session.server().replica;
     let mut root = None;
+
     while Instant::now() < deadline {
         let applied = replica.state();
         match applied.state.roots().rotation().filter(|rotation| rotation.id == id) {
@@ -416,8 +435,9 @@ async fn wait_for_activation(session: &dyn Session, id: Revision, deadline: Inst
                 return if was_active { Ok(()) } else { Err(rolled_back_error(id)) };
             }
         }
-        let seen = applied.state.modified(&WatchKey::Rotation);
-        if let Err(error) = replica.wait_for(WatchKey::Rotation, seen, deadline).await {
+
+        let revision = applied.state.modified(&WatchKey::Rotation);
+        if let Err(error) = replica.wait_for(WatchKey::Rotation, revision, deadline).await {
             log::debug!(%error, "cannot watch the root rotation; responding without waiting for the new root to be \
                 activated");
             break;
@@ -435,8 +455,8 @@ fn rolled_back_error(id: Revision) -> ServiceError {
 
 /// Rejects a `ModifyIndex` in a secondary. A secondary returns indexes of its own log, but the write is compared with
 /// the primary's log, so any match would be a coincidence.
-fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(), ServiceError> {
-    let (Some(index), Some(primary)) = (wanted.modify_index, state.cluster().primary()) else { return Ok(()) };
+fn check_index_is_of_primary(update: &CaConfigUpdate, state: &State) -> Result<(), ServiceError> {
+    let (Some(index), Some(primary)) = (update.modify_index, state.cluster().primary()) else { return Ok(()) };
     Err(ServiceError::Invalid(format!(
         "ModifyIndex {index} cannot be compared: the CA configuration is written in the primary datacenter \
          `{primary}`, whose indexes differ from this datacenter's; read and write it with `?dc={primary}`, or omit \
@@ -446,7 +466,8 @@ fn check_index_is_of_primary(wanted: &CaConfigUpdate, state: &State) -> Result<(
 
 /// Builds the response body. `settings` are the configured provider's settings, if this server can decrypt them.
 fn config_response(state: &State, settings: Option<&Settings>) -> CaConfigResponse {
-    let (stored, config) = (state.roots().ca_config(), &state.roots().ca_config().config);
+    let stored = state.roots().ca_config();
+    let config = &stored.config;
     let general: [(&str, Value); 7] = [
         ("CSRMaxConcurrent", config.csr_max_concurrent.into()),
         ("CSRMaxPerSecond", config.csr_max_per_second.into()),
@@ -463,6 +484,7 @@ fn config_response(state: &State, settings: Option<&Settings>) -> CaConfigRespon
     let mut effective = settings.map(public_settings).unwrap_or_default();
     effective
         .extend(general.into_iter().chain(period).chain(default_ttl).map(|(name, value)| (name.to_owned(), value)));
+
     let written = state.roots().written_ca_config().and_then(|keys| serde_json::from_str(keys).ok());
     CaConfigResponse {
         provider: configured_provider(state).map_or_else(|| PROVIDER.to_owned(), |provider| provider.kind.clone()),

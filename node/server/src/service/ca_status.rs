@@ -55,16 +55,19 @@ struct RemainingLeaves {
 pub fn read(server: &ServerContext, state: &State) -> Result<CaStatus, ServiceError> {
     let now = server.now();
     let mut status = status(state, now, &server.wait_presence())?;
+
     // Only the leader knows why a rotation step is failing.
     if let (Some(rotation), Some(message)) = (&mut status.rotation, server.task_errors.error_for(ROTATE)) {
         rotation.waits.push(message.clone());
         rotation.wait_details.push(RotationWait { kind: WaitKind::StepFailed, message, ..RotationWait::default() });
     }
     status.schedule_held = status.schedule_held.or_else(|| server.providers.schedule_blocker(state).map(Into::into));
+
     let roots = alerts::compromised_roots(server, state).into_iter().map(|root| root.problem);
     let others = exposure::problems(state).into_iter().chain(meshes::problems(server, state));
     let others = others.chain(monitoring::waits::problems(server, state).into_iter().filter(is_party_problem));
     status.trust_problems = Some(roots.chain(others.map(|problem| problem.message)).collect());
+
     status.leader = remote_leader_name(server, state);
     status.halt_unknown = halt_unknown_reason(state, now, server.halt_staleness_max);
     Ok(status)
@@ -88,6 +91,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         .datacenters()
         .filter_map(|other| Some((other.name.clone(), state.roots().progress_of(&other.name)?.progress.clone())));
     let reports: Vec<(Name, RotationProgress)> = std::iter::once(own).chain(others).collect();
+
     Ok(CaStatus {
         datacenter: cluster.datacenter.to_string(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).to_string(),
@@ -98,7 +102,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
         following: pending_activation(state, now, presence),
         leader: None,
         last_rotation: state.roots().last_rotation().map(|last| finished_rotation_entry(last)),
-        last_rolled_back: state.roots().last_rolled_back().map(|taken| finished_rotation_entry(taken)),
+        last_rolled_back: state.roots().last_rolled_back().map(|rollback| finished_rotation_entry(rollback)),
         schedule_held: schedule_blocker(state).map(|blocker| descriptions::describe_schedule_block(blocker).into()),
         rotation_period: state.roots().rotation_period().map(format_go_duration),
         roots: state
@@ -115,7 +119,7 @@ fn status(state: &State, now: Timestamp, presence: &Presence) -> Result<CaStatus
             .map(|server| compromised_entry(state, server))
             .collect(),
         removed_datacenters: trusted_removed_datacenters(state)
-            .map(|it| exposure::removed_datacenter_entry(&it))
+            .map(|removed| exposure::removed_datacenter_entry(&removed))
             .collect(),
         trust_problems: None,
         compromise_warning: company_root_warning(state),
@@ -141,26 +145,31 @@ fn compromised_entry(state: &State, server: &CompromisedServer) -> CompromisedEn
 }
 
 fn server_root(state: &State, root: &Root) -> ServerRootEntry {
-    let shows = |member: &&Arc<Member>| member.certificate.as_ref().is_some_and(|shown| shown.root == root.material.id);
+    let uses_root = |member: &&Arc<Member>| {
+        member.certificate.as_ref().is_some_and(|certificate| certificate.root == root.material.id)
+    };
     ServerRootEntry {
         id: root.material.id.to_string(),
         phase: root.phase.as_str().into(),
         not_after: root.material.not_after.to_string(),
-        servers: state.cluster().members().filter(shows).map(|member| member.name.to_string()).collect(),
+        servers: state.cluster().members().filter(uses_root).map(|member| member.name.to_string()).collect(),
     }
 }
 
 fn current_rotation_entry(state: &State, rotation: &Rotation, now: Timestamp, presence: &Presence) -> RotationEntry {
-    let next = rotate(state, now, presence);
+    let plan = rotate(state, now, presence);
     let paused = rotation.is_paused || state.is_paused_for_linkerd(rotation, now);
-    let phase = descriptions::phase(state, rotation, paused, &next);
-    let wait_details = descriptions::rotation_waits(&next.waits, rotation, now);
+    let phase = descriptions::phase(state, rotation, paused, &plan);
+    let wait_details = descriptions::rotation_waits(&plan.waits, rotation, now);
     let cut_off_if_forced =
-        next.waits.iter().filter_map(|waits| descriptions::describe_forced_impact(waits, rotation)).collect();
-    let partner_wait_until = next.partner_wait_until().map(|until| until.to_string());
+        plan.waits.iter().filter_map(|wait| descriptions::describe_forced_impact(wait, rotation)).collect();
+    let partner_wait_until = plan.partner_wait_until().map(|until| until.to_string());
+
     let outdated = state.meshes_behind_rotation(rotation, now);
     let describe = if state.overrides_meshes(rotation) { meshes::describe_cut_off } else { meshes::describe_wait };
-    let istio = outdated.iter().find_map(|mesh| if let OutdatedMesh::Istio(it) = mesh { Some(it) } else { None });
+    let istio =
+        outdated.iter().find_map(|mesh| if let OutdatedMesh::Istio(proxies) = mesh { Some(proxies) } else { None });
+
     RotationEntry {
         paused,
         waits: wait_details.iter().map(|wait| wait.message.clone()).collect(),
@@ -199,7 +208,7 @@ fn entry(rotation: &Rotation, phase: String) -> RotationEntry {
         paused: rotation.is_paused,
         forced: rotation.is_forced,
         began_at: rotation.started_at.to_string(),
-        activated_at: rotation.activated_at.map(|at| at.to_string()),
+        activated_at: rotation.activated_at.map(|time| time.to_string()),
         rolls_back: rotation.cause == RotationCause::RollBack,
         irreversible: rotation.cause == RotationCause::Compromise
             || (matches!(rotation.cause, RotationCause::LostKey | RotationCause::SignedRevokedRoot)
@@ -217,12 +226,12 @@ fn root_entry(
 ) -> CaRoot {
     let id = root.material.id;
     let leaves = reports.iter().filter_map(|(name, report)| {
-        let left = report.for_root(&id)?;
-        let last = Some(left.last_not_after).filter(|last| *last > Timestamp::EPOCH);
+        let counts = report.for_root(&id)?;
+        let last = Some(counts.last_not_after).filter(|last| *last > Timestamp::EPOCH);
         Some(LeafCounts {
             datacenter: name.to_string(),
-            current: left.current,
-            unexpired: left.unexpired,
+            current: counts.current,
+            unexpired: counts.unexpired,
             last_not_after: last.map(|last| last.to_string()),
         })
     });
@@ -268,6 +277,7 @@ fn pod_certificates(state: &State, root: &Root) -> (u64, Option<Timestamp>) {
     if root.phase != RootPhase::Retired || !state.issuance().log().has_pod_certificates() {
         return (0, None);
     }
+
     let pods = state
         .issuance()
         .in_use_under(root.material.id)
@@ -330,9 +340,11 @@ fn datacenters(state: &State, reports: &[(Name, RotationProgress)], now: Timesta
         lagging_agents: report.lagging,
         reported_at: Some(state.roots().progress_of(name).map_or(now, |last| last.received_at).to_string()),
     });
+
     let has_no_report =
         |name: &Name| state.cluster().primary().is_none() && reports.iter().all(|(other, _)| other != name);
     let unreported = state.federation().datacenters().filter(|other| has_no_report(&other.name));
+
     reported
         .chain(
             unreported

@@ -9,7 +9,7 @@ use carrack_authority::{
     federation::Datacenter,
     id::{KeyId, NodeId},
     levels::COMPROMISE,
-    plan::compromise::{CompromiseBlocker, CompromiseStep as Next, respond},
+    plan::compromise::{CompromiseBlocker, CompromiseStep, respond},
     redacted::Redacted,
     rotation::{RETIRED_MAX, RotationCause, RotationEnd},
     spiffe::Name,
@@ -39,8 +39,10 @@ pub async fn revoke_server(
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the revocation status of a server's issuers")?;
-    let other =
-        datacenter.as_deref().filter(|it| state.cluster().identity().is_none_or(|own| own.datacenter.as_str() != *it));
+
+    let other = datacenter
+        .as_deref()
+        .filter(|requested| state.cluster().identity().is_none_or(|own| own.datacenter.as_str() != *requested));
     let named = match (other, name.as_deref()) {
         (Some(other), Some(name)) => find_remote_server(session, state, find_datacenter(state, other)?, name),
         (None, Some(name)) => find_local_server(state, name),
@@ -57,31 +59,38 @@ pub async fn revoke_server(
             "NodeID is missing: run `carrack members list` in the server's datacenter to see it".into(),
         ),
     })?;
+
     let server = RevocationTarget::find(state, datacenter.as_deref(), node)?;
-    let is_left = |id: &KeyId| state.revocation().revoked_issuers().find(id).is_none();
-    let (is_recorded, its_datacenter) = (state.cluster().supports(COMPROMISE), server.datacenter(state)?);
+    let is_unrevoked = |id: &KeyId| state.revocation().revoked_issuers().find(id).is_none();
+    let is_recorded = state.cluster().supports(COMPROMISE);
+    let target_datacenter = server.datacenter(state)?;
 
     let mut reported_index = state.index();
     if is_recorded {
-        let (datacenter, reason) = (its_datacenter.clone(), reason.clone());
+        let datacenter = target_datacenter.clone();
+        let reason = reason.clone();
         reported_index = session.propose(Command::ReportCompromise { datacenter, node, reason }).await?.index;
     }
 
-    let issuers = state.trusted_issuers().into_iter().filter(|it| it.datacenter == its_datacenter && it.node == node);
-    let issuers: Vec<KeyId> = issuers.map(|issuer| issuer.id).filter(is_left).collect();
+    let issuers = state
+        .trusted_issuers()
+        .into_iter()
+        .filter(|issuer| issuer.datacenter == target_datacenter && issuer.node == node);
+    let issuers: Vec<KeyId> = issuers.map(|issuer| issuer.id).filter(is_unrevoked).collect();
     log::warn!(datacenter = datacenter.as_deref(), %node, issuers = issuers.len(), accessor = view.accessor.map(log::display), "an operator is revoking a server");
     for issuer in &issuers {
-        let (issuer, reason, is_forced) = (*issuer, reason.clone(), true);
-        match session.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await {
+        match session.propose(Command::RevokeIssuer { issuer: *issuer, reason: reason.clone(), is_forced: true }).await
+        {
             // The leader has removed the issuer's root from the bundle in the meantime.
             Ok(_) | Err(ServiceError::Rejected(Rejection::NotFound { .. })) => {}
             Err(error) => return Err(error),
         }
     }
+
     let is_member = server.is_member(state);
-    let is_exposed = state.roots().mesh().active().is_some_and(|root| state.is_exposed(root, &its_datacenter, node));
-    let rotation = match is_exposed && !is_member {
-        true => match start_compromise_rotation(session, state).await {
+    let is_exposed = state.roots().mesh().active().is_some_and(|root| state.is_exposed(root, &target_datacenter, node));
+    let rotation = if is_exposed && !is_member {
+        match start_compromise_rotation(session, state).await {
             Ok(rotation) => Some(rotation),
             // The leader starts the rotation as soon as it can, or has already started it.
             Err(error) if is_recorded => {
@@ -89,16 +98,21 @@ pub async fn revoke_server(
                 rotation_started_since(state, session.committed_view().await?.state())
             }
             Err(error) => return Err(error),
-        },
-        false => None,
+        }
+    } else {
+        None
     };
-    let issuers = issuers.iter().map(KeyId::to_string).collect();
-    let now = session.latest_state_after(reported_index).await;
-    let recorded =
-        now.state.revocation().compromised_servers().find(|it| it.node == node && it.datacenter == its_datacenter);
-    let waits = recorded.and_then(|recorded| describe_compromise_wait(&now.state, recorded)).into_iter().collect();
 
-    let credentials_warning = provider_credentials::warning(&now.state, node).filter(|_| other.is_none());
+    let issuers = issuers.iter().map(KeyId::to_string).collect();
+    let after = session.latest_state_after(reported_index).await;
+    let recorded = after
+        .state
+        .revocation()
+        .compromised_servers()
+        .find(|server| server.node == node && server.datacenter == target_datacenter);
+    let waits = recorded.and_then(|recorded| describe_compromise_wait(&after.state, recorded)).into_iter().collect();
+
+    let credentials_warning = provider_credentials::warning(&after.state, node).filter(|_| other.is_none());
     let had_provider_credentials = credentials_warning.is_some();
     let warnings = [company_root_warning(state), emergency_warning(state, session.now())];
     let warnings = warnings.into_iter().flatten().filter(|_| is_exposed).chain(credentials_warning).collect();
@@ -132,8 +146,10 @@ fn find_remote_server(session: &dyn Session, state: &State, datacenter: &Datacen
         // The common name is `carrack issuer DATACENTER/SERVER KEY`. Node ids only increase, so the highest id is the
         // newest server.
         let part = format!(" {}/{name} ", datacenter.name);
-        let has_name =
-            |facts: CertificateFacts| facts.subject.as_bytes().windows(part.len()).any(|it| it == part.as_bytes());
+        let has_name = |facts: CertificateFacts| {
+            facts.subject.as_bytes().windows(part.len()).any(|window| window == part.as_bytes())
+        };
+
         let issuers = state.issuance().remote_issuers().filter(|issuer| issuer.datacenter == datacenter.name);
         let named = issuers.filter(|issuer| CertificateFacts::read(issuer.certificate.as_bytes()).is_ok_and(has_name));
         named.map(|issuer| issuer.node).max()
@@ -143,9 +159,10 @@ fn find_remote_server(session: &dyn Session, state: &State, datacenter: &Datacen
 fn find_datacenter<'a>(state: &'a State, name: &str) -> Result<&'a Datacenter, ServiceError> {
     state.federation().datacenters().find(|other| other.name.as_str() == name).map(|other| &**other).ok_or_else(|| {
         let is_removed = state.removed_datacenters().iter().any(|removed| removed.name.as_str() == name);
-        ServiceError::NotFound(match is_removed {
-            true => format!("datacenter `{name}` has been removed: run `carrack ca revoke --datacenter {name}`"),
-            false => format!("there is no datacenter `{}`: see `carrack federation list`", Redacted::new(name)),
+        ServiceError::NotFound(if is_removed {
+            format!("datacenter `{name}` has been removed: run `carrack ca revoke --datacenter {name}`")
+        } else {
+            format!("there is no datacenter `{}`: see `carrack federation list`", Redacted::new(name))
         })
     })
 }
@@ -156,17 +173,21 @@ async fn start_compromise_rotation(session: &dyn Session, state: &State) -> Resu
     if let Some(rotation) = state.roots().rotation().filter(|rotation| rotation.cause == RotationCause::Compromise) {
         return Ok(rotation.id.0);
     }
+
     let command = compromise_rotation(state).map_err(|error| ServiceError::Unavailable(format_chain(&*error)))?;
     Ok(session.propose(command).await?.index)
 }
 
 /// Returns the id of the rotation, started because of a compromise, that replaces the root that was active in the
 /// earlier state `before`. The rotation may already have finished.
-fn rotation_started_since(before: &State, now: &State) -> Option<u64> {
+fn rotation_started_since(before: &State, after: &State) -> Option<u64> {
     let former = before.roots().mesh().active()?.material.id;
-    let last = now.roots().last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
-    let mut rotations = now.roots().rotation().map(|rotation| &**rotation).into_iter().chain(last);
-    rotations.find(|it| it.cause == RotationCause::Compromise && it.former == former).map(|it| it.id.0)
+    let last =
+        after.roots().last_rotation().filter(|last| last.end == RotationEnd::Finished).map(|last| &last.rotation);
+    let mut rotations = after.roots().rotation().map(|rotation| &**rotation).into_iter().chain(last);
+    rotations
+        .find(|rotation| rotation.cause == RotationCause::Compromise && rotation.former == former)
+        .map(|rotation| rotation.id.0)
 }
 
 /// Describes what the handling of a compromised server is still waiting for. Returns `None` if all steps are complete.
@@ -175,13 +196,14 @@ pub fn describe_compromise_wait(state: &State, server: &CompromisedServer) -> Op
 }
 
 /// Describes the next step in the response to the compromised `server`, or to a revoked datacenter.
-pub(super) fn describe_step(step: Next, server: Option<NodeId>) -> Option<String> {
-    let waits = match step {
-        Next::Wait(waits) => waits,
-        Next::Close => return None,
+pub(super) fn describe_step(step: CompromiseStep, server: Option<NodeId>) -> Option<String> {
+    let blocker = match step {
+        CompromiseStep::Wait(blocker) => blocker,
+        CompromiseStep::Close => return None,
         _ => return Some("the leader is performing the next step of the response to the compromise".into()),
     };
-    Some(match waits {
+
+    Some(match blocker {
         CompromiseBlocker::Removal => {
             "the compromised server has not been removed from the cluster yet: run `carrack status` on the leader \
              to see why"
@@ -238,13 +260,15 @@ impl RevocationTarget {
                 "there is no server {node} in the specified datacenter: run `carrack members list` there to see the ids"
             ))
         };
+
         let Some(datacenter) = datacenter.filter(|name| own.as_ref().is_none_or(|own| own.as_str() != *name)) else {
             let is_known = state.cluster().member(node).is_some() || state.cluster().removed_member(node).is_some();
             return if is_known { Ok(Self::Own(node)) } else { Err(unknown()) };
         };
+
         let name = find_datacenter(state, datacenter)?.name.clone();
         let is_known = state.federation().has_reported_server(&name, node)
-            || state.federation().servers_of(&name).is_some_and(|it| it.is_removed(node));
+            || state.federation().servers_of(&name).is_some_and(|servers| servers.is_removed(node));
         if is_known { Ok(Self::Other(name, node)) } else { Err(unknown()) }
     }
 

@@ -60,13 +60,18 @@ pub async fn subscribe<F: Future<Output = Result<u64, ServiceError>>>(
         let lagging = || ServiceError::Unavailable("this server has not applied the CRL subscription yet".into());
         applied = server.replica.wait_index(index, Instant::now() + START_WAIT).await.ok_or_else(lagging)?;
     }
+
     let deadline = Instant::now() + START_WAIT;
     while let Some(gap) = start_gap(&applied.state) {
         if Instant::now() >= deadline {
             return Err(ServiceError::Conflict(gap.to_string()));
         }
-        let (key, seen) = (WatchKey::CrlSubscribers, Revision(applied.state.index()));
-        applied = server.replica.wait_for(key, seen, deadline).await.map_err(|_| ServiceError::Busy)?;
+        let revision = Revision(applied.state.index());
+        applied = server
+            .replica
+            .wait_for(WatchKey::CrlSubscribers, revision, deadline)
+            .await
+            .map_err(|_| ServiceError::Busy)?;
     }
     Ok(applied.state.revisions().crl_revision())
 }
@@ -79,6 +84,7 @@ pub fn subscribers(state: &State, after: Option<&str>) -> Vec<CrlSubscriberEntry
         .subscribers()
         .after(after.map(|id| SubscriberId(id.into())))
         .take(SUBSCRIBERS_PER_PAGE);
+
     let entry = |subscriber: &Subscriber| CrlSubscriberEntry {
         id: subscriber.id.to_string(),
         is_current: subscriber.acknowledged >= state.revisions().crl_revision(),
@@ -94,6 +100,7 @@ pub fn subscribers(state: &State, after: Option<&str>) -> Vec<CrlSubscriberEntry
 pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) -> CrlEnforcement {
     let mut result = CrlEnforcement { datacenter: server.identity.datacenter.to_string(), ..CrlEnforcement::default() };
     let mut needed = if serials.is_empty() { state.revisions().crl_revision() } else { Revision::default() };
+
     for serial in serials {
         let issuer = state.issuance().log().find(serial).map(|record| record.issuance.issuer);
         if issuer.is_some_and(|issuer| is_withdrawn(state, &issuer)) {
@@ -110,10 +117,12 @@ pub fn enforcement(server: &ServerContext, state: &State, serials: &[Serial]) ->
             needed = Revision(u64::MAX);
         }
     }
+
     let pending = SubscriberList::from_iter(state.revocation().crls().subscribers().behind(needed));
     result.subscribers = state.revocation().crls().subscribers().count() as u64;
     result.enforcing = result.subscribers - pending.count;
     result.pending = pending.named.iter().map(SubscriberId::to_string).collect();
+
     result.other_datacenters = Vec::from_iter(state.federation().datacenters().map(|other| CrlDatacenter {
         name: other.name.to_string(),
         has_subscribers:
@@ -175,21 +184,24 @@ fn untraced_revocations(state: &State, now: Timestamp) -> Option<String> {
     if state.revocation().revoked_issuers().all().any(|issuer| state.roots().mesh().find(&issuer.root).is_some()) {
         return None;
     }
+
     let oldest_root = state.roots().mesh().bundle().iter().map(|root| root.created).min()?;
     let reports = Vec::from_iter(
         state.federation().datacenters().filter_map(|other| state.revocation().crls().report_of(&other.name)),
     );
-    let mut untraced = state.revocation().revoked_leaves().all().filter(|it| {
-        let may_be_valid = oldest_root < it.created && now < it.until;
-        let is_overdue = now.since(it.revoked_at) >= LATE_AFTER;
+    let mut untraced = state.revocation().revoked_leaves().all().filter(|revocation| {
+        let may_be_valid = oldest_root < revocation.created && now < revocation.until;
+        let is_overdue = now.since(revocation.revoked_at) >= LATE_AFTER;
         may_be_valid
             && is_overdue
-            && state.issuance().log().find(&it.serial).is_none()
-            && state.revocation().crls().listed_since(&it.serial).is_none()
-            && !reports.iter().any(|report| report.withdrawn_serials.contains(&it.serial))
+            && state.issuance().log().find(&revocation.serial).is_none()
+            && state.revocation().crls().listed_since(&revocation.serial).is_none()
+            && !reports.iter().any(|report| report.withdrawn_serials.contains(&revocation.serial))
     });
+
     let first = untraced.next()?;
-    let (serial, until) = (&first.serial, first.until.floor_to_second());
+    let serial = &first.serial;
+    let until = first.until.floor_to_second();
     Some(format!(
         "the CRLs lack {}, such as {serial}, so the CRL subscribers do not enforce that. This datacenter has no \
          record of the issuance: check the status of the issuing datacenter. If a recovery has lost the record, \
@@ -217,6 +229,7 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     if !state.revocation().has_crl_subscribers(state.cluster()) {
         return problems;
     }
+
     if state.revocation().crls().is_started() {
         let text = gap(state).map(|gap| format!("the CRL subscribers may reject valid certificates: {gap}"));
         problems.extend(Code::CrlIncomplete.each(text));
@@ -224,6 +237,7 @@ pub(super) fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
         let text = start_gap(state).map(|gap| format!("new CRL subscribers get no CRLs yet: {gap}"));
         problems.extend(Code::CrlIncomplete.each(text));
     }
+
     let mut unlisted = unlisted_revocations(state);
     unlisted.retain(|_, serials| serials.values().any(|revoked_at| now.since(*revoked_at) >= SIGNING_GRACE));
     problems.extend(Code::CrlIncomplete.each(unlisted.iter().take(ISSUERS_NAMED_MAX).filter_map(

@@ -1,6 +1,6 @@
 //! Plans and applies an import from Consul.
 //!
-//! Consul's objects pass through the same parsers as API requests, and are then applied to a copy of the state. The plan
+//! Consul's objects pass through the same parsers as API requests, and are applied to a copy of the state. The plan
 //! therefore fails wherever the import would.
 
 mod acl;
@@ -57,6 +57,7 @@ pub async fn apply(session: &dyn Session, export: Bytes) -> Result<ImportReport,
             first.kind, first.name, first.reason
         )));
     }
+
     let run = random_uuid(session.server());
     let migration = Migration {
         run,
@@ -66,6 +67,7 @@ pub async fn apply(session: &dyn Session, export: Bytes) -> Result<ImportReport,
         finished_at: None,
     };
     session.propose(Command::Import(ImportStep::Begin(Arc::new(migration)))).await?;
+
     for changes in into_batches(changes)? {
         session.propose(Command::Import(ImportStep::Apply { run, changes })).await?;
     }
@@ -76,17 +78,22 @@ async fn prepare(session: &dyn Session, body: Bytes) -> Result<ImportPlan, Servi
     session.server().replica.state().state.check_may_import()?;
     let view = session.committed_view().await?;
     view.state().cluster().require(IMPORT)?;
-    let (context, state) = (session.server().clone(), view.state().clone());
+
+    let context = session.server().clone();
+    let state = view.state().clone();
     let plan = move || {
         // The parser's own message can quote a secret.
         let export: ConsulExport = serde_json::from_slice(&body).map_err(|error| {
-            let (line, column) = (error.line(), error.column());
+            let line = error.line();
+            let column = error.column();
             BodyError::Malformed(format!("the body is not a Consul export: error at line {line}, column {column}"))
         })?;
+
         let matches = export.check_target(&context.identity.datacenter, &context.identity.trust_domain);
         matches.map_err(|error| ServiceError::Conflict(error.to_string()))?;
         Ok::<_, ServiceError>((Planner::plan(&context, &state, &export)?, export))
     };
+
     // Like a restore, an import needs too much CPU time and memory to run concurrently or on a request thread.
     let ((mut report, changes), export) = session.server().backups.exclusively(move || Ok(plan())).await??;
     let root = RootPlan::new(session, view.state(), &export, &mut report).await;
@@ -94,7 +101,8 @@ async fn prepare(session: &dyn Session, body: Bytes) -> Result<ImportPlan, Servi
 }
 
 fn into_batches(changes: Vec<ImportChange>) -> Result<Vec<Vec<ImportChange>>, ServiceError> {
-    let (mut batches, mut bytes) = (Vec::<Vec<_>>::new(), 0);
+    let mut batches = Vec::<Vec<_>>::new();
+    let mut bytes = 0;
     for change in changes {
         let length = encoded_length(&change).map_err(|error| ServiceError::Internal(error.to_string()))?;
         bytes += length;

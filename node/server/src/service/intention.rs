@@ -48,11 +48,14 @@ impl IntentionDraft {
             permissions: permissions.map_err(|error| BodyError::Malformed(error.to_string()))?,
             ..SourceDraft::default()
         };
+
         let meta = match request.meta {
             Value::Null => BTreeMap::new(),
             meta => json_body::from_value("Meta", coerce_field("Meta", meta))?,
         };
-        let (destination, destination_namespace) = (request.destination_name, request.destination_namespace);
+
+        let destination = request.destination_name;
+        let destination_namespace = request.destination_namespace;
         Ok(Self { id, destination, destination_namespace, row, meta })
     }
 
@@ -69,6 +72,7 @@ pub fn parse_entry(value: Value) -> Result<EntryDraft, ServiceError> {
     struct Header {
         kind: Option<String>,
     }
+
     let Header { kind } = json_body::Object::new("", value.clone())?.take()?;
     if let Some(kind) = kind.as_deref().filter(|kind| *kind != SERVICE_INTENTIONS) {
         return Err(ServiceError::Unsupported(format!(
@@ -76,6 +80,7 @@ pub fn parse_entry(value: Value) -> Result<EntryDraft, ServiceError> {
             Redacted::new(kind)
         )));
     }
+
     let draft = json_body::from_value("", coerce(value))?;
     let missing = || BodyError::Malformed(format!("Kind is required: set it to `{SERVICE_INTENTIONS}`")).into();
     kind.and(Some(draft)).ok_or_else(missing)
@@ -91,9 +96,10 @@ impl IntentionDraft {
     /// Checks that the body does not change the source or destination of an existing intention. The body may repeat or
     /// omit them.
     pub fn check_same(&self, source: &Party, destination: &Party) -> Result<(), ServiceError> {
-        let (to, in_which) = (self.destination.as_deref(), self.destination_namespace.as_deref());
+        let name = self.destination.as_deref();
+        let namespace = self.destination_namespace.as_deref();
         check_same("SourceName", &self.row.name, &self.row.namespace, source)?;
-        check_same("DestinationName", to.unwrap_or_default(), in_which.unwrap_or_default(), destination)
+        check_same("DestinationName", name.unwrap_or_default(), namespace.unwrap_or_default(), destination)
     }
 
     /// Prefixes the destination's name with `namespace`, unless the submitted intention already names a namespace.
@@ -111,6 +117,7 @@ fn check_same(field: &str, text: &str, namespace: &str, known: &Party) -> Result
         Some((before, name)) => (before.rsplit('/').next().unwrap_or_default(), name),
         None => (namespace, text),
     };
+
     let is_same = |text: &str, known: &str| text.is_empty() || text == known;
     if is_same(name, known.name()) && is_same(&namespace.to_ascii_lowercase(), known.namespace()) {
         return Ok(());
@@ -138,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn no_error_repeats_a_value_and_each_names_its_field() {
+    fn errors_name_the_field_and_never_echo_its_value() {
         let secret = "2f1b0c5e-secret";
         let in_permission = format!(r#"{{"Permissions":[{{"HTTP":{{"Header":"{secret}"}}}}]}}"#);
         let in_meta = format!(r#"{{"Meta":"{secret}"}}"#);
@@ -146,9 +153,11 @@ mod tests {
             let error = refused(intention(body.as_bytes()));
             assert!(!error.contains(secret), "{error}");
         }
+
         let body = format!(r#"{{"Kind":"service-intentions","Name":"db","Sources":"{secret}"}}"#);
         let error = refused(entry(body.as_bytes()));
         assert!(!error.contains(secret) && error.contains("a list"), "{error}");
+
         let error = refused(entry(br#"{"Kind":"service-intentions","Name":"db","Sorces":[]}"#));
         assert!(error.contains("unknown field `Sorces`"), "{error}");
         let error = refused(intention(br#"{"Acton":"allow"}"#));
@@ -162,18 +171,20 @@ mod tests {
             {"Action":"allow","HTTP":{"PathPrefix":"/v1","Header":[{"Name":"x","IgnoreCase":true,"Exact":"y"}]}}]}]}"#;
         let typed = br#"{"kind":"service-intentions","name":"db","meta":{"a_B":"c"},"JWT":null,"sources":[{"name":"web","peer":null,"permissions":[
             {"action":"allow","http":{"pathPrefix":"/v1","header":[{"name":"x","ignore_case":true,"EXACT":"y"}]}}]}]}"#;
+
         assert_eq!(entry(typed).unwrap(), entry(written).unwrap());
         assert_eq!(entry(written).unwrap().meta.get("a_B").map(String::as_str), Some("c"));
     }
 
     #[test]
-    fn what_consul_reads_weakly_is_read() {
+    fn weakly_typed_values_are_accepted_as_in_consul() {
         let strict =
             br#"{"Kind":"service-intentions","Name":"db","Meta":{"a":"1"},"Sources":[{"Name":"web","Permissions":[
             {"Action":"allow","HTTP":{"Header":[{"Name":"x","Present":true}],"Methods":["GET"]}}]}]}"#;
         let weak = br#"{"Kind":"service-intentions","Name":"db","Meta":{"a":1},"Sources":{"Name":"web","LegacyID":"","Permissions":
             {"Action":"allow","HTTP":{"Header":{"Name":"x","Present":"true"},"Methods":"GET"}}}}"#;
         assert_eq!(entry(weak).unwrap(), entry(strict).unwrap());
+
         let wrong = br#"{"Kind":"service-intentions","Name":"db","Sources":[{"Name":"web","LegacyID":"5ec2e7"}]}"#;
         assert_eq!(refused(entry(wrong)), "the field `Sources.LegacyID` must be a formatted UUID string");
     }
@@ -185,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_kind_that_is_not_here_is_named() {
+    fn unsupported_or_missing_kind_is_rejected() {
         assert!(refused(entry(br#"{"Kind":"proxy-defaults"}"#)).contains("`proxy-defaults` are not supported"));
         assert!(refused(entry(b"{}")).contains("Kind is required"));
         assert!(refused(entry(b"[1")).contains("not JSON"));

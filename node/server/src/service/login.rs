@@ -79,6 +79,7 @@ fn token_description(meta: &Map<String, Value>) -> Result<String, ServiceError> 
     if meta.is_empty() {
         return Ok(LOGIN_DESCRIPTION.into());
     }
+
     let meta = Value::Object(meta.clone()).to_string();
     if meta.len() > META_BYTES_MAX {
         return Err(ServiceError::Invalid(format!("the login request's Meta has more than {META_BYTES_MAX} bytes")));
@@ -125,13 +126,15 @@ pub async fn log_in(
     request: &LoginRequest,
     scope: LoginScope<'_>,
 ) -> Result<LoginResult, ServiceError> {
-    let (name, bearer) =
-        (parse_method_name(request.auth_method.as_deref())?, bearer_token(request.bearer_token.as_ref())?);
+    let name = parse_method_name(request.auth_method.as_deref())?;
+    let bearer = bearer_token(request.bearer_token.as_ref())?;
     // Reject an oversized `Meta` before contacting the leader or the platform.
     description(request, None)?;
+
     let view = session.committed_view().await?;
     let method = find_method(view.state(), &name)?;
     let proof = authenticate(session, method, bearer).await?;
+
     // The call to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
     let view = if proof.account.is_some() { session.committed_view().await? } else { view };
     let method = find_method(view.state(), &name)?;
@@ -164,6 +167,7 @@ async fn create_token(
     let subject = proof.set_as_actor(session, name);
     let evaluated = evaluate_rules(session.server(), view.state(), method, &proof.fields);
     let (permissions, namespace) = bind_permissions(view.state(), method, &proof, &evaluated, scope.role)?;
+
     // Ignore `default`: Consul clients send the auth method's namespace here, which is always `default`.
     let requested = scope.namespace.filter(|requested| !requested.is_default());
     if let Some(requested) = requested.filter(|requested| **requested != namespace) {
@@ -172,6 +176,7 @@ async fn create_token(
              login to the namespace `{namespace}`; omit the namespace, or change the binding rules"
         )));
     }
+
     let now = session.now();
     let ttl = method.max_token_ttl.unwrap_or_else(|| view.state().roots().default_leaf_ttl());
     let secret = random_uuid(session.server());
@@ -187,23 +192,23 @@ async fn create_token(
         modified: Revision::default(),
         ..permissions
     };
+
     // A token with a maximum TTL is never extended, so its attributes are needed only to watch its pod.
     let is_needed = method.max_token_ttl.is_none() || proof.fields[node_pods::ATTESTED] == true;
     let is_recorded = view.state().cluster().supports(LOGIN_ATTRIBUTES) && is_needed;
     let attributes = Some(proof.fields.to_string()).filter(|text| is_recorded && text.len() <= ATTRIBUTES_BYTES_MAX);
-    let index = match view.state().cluster().supports(AUDIT) {
-        true if let Some(attributes) = attributes => {
-            let mut grants = extension::grants(&evaluated);
-            grants.retain(|grant| extension::has_grant(&token, grant));
-            let login = Login { attributes, grants, evaluated: Revision(view.state().index()) };
-            session
-                .propose(Command::RecordLogin(Box::new(NewLogin { token: token.clone(), subject, login })))
-                .await?
-                .index
-        }
-        true => session.propose(Command::PutLoginToken { token: token.clone(), subject }).await?.index,
-        false => session.propose(AclObject::Token(token.clone()).into_command(Revision::default())).await?.index,
+
+    let command = if !view.state().cluster().supports(AUDIT) {
+        AclObject::Token(token.clone()).into_command(Revision::default())
+    } else if let Some(attributes) = attributes {
+        let mut grants = extension::grants(&evaluated);
+        grants.retain(|grant| extension::has_grant(&token, grant));
+        let login = Login { attributes, grants, evaluated: Revision(view.state().index()) };
+        Command::RecordLogin(Box::new(NewLogin { token: token.clone(), subject, login }))
+    } else {
+        Command::PutLoginToken { token: token.clone(), subject }
     };
+    let index = session.propose(command).await?.index;
     Ok(LoginResult { token, secret, index, note: proof.note })
 }
 
@@ -216,17 +221,19 @@ fn bind_permissions(
     role: Option<&str>,
 ) -> Result<(Token, Name), ServiceError> {
     let name = &method.name;
-    if let Some(why) = evaluated.iter().find_map(RuleEvaluation::namespace_error) {
-        let text = format!("the auth method `{name}` cannot determine the namespace for the login: {why}");
+    if let Some(reason) = evaluated.iter().find_map(RuleEvaluation::namespace_error) {
+        let text = format!("the auth method `{name}` cannot determine the namespace for the login: {reason}");
         return Err(ServiceError::PermissionDenied(text));
     }
-    let mut granted = evaluated.iter().filter_map(|evaluated| evaluated.granted.clone()).collect::<Vec<_>>();
-    if let Some(role) = role.filter(|_| !granted.is_empty()) {
-        granted = filter_by_role(granted, role, state)?;
+
+    let mut grants = evaluated.iter().filter_map(|evaluated| evaluated.granted.clone()).collect::<Vec<_>>();
+    if let Some(role) = role.filter(|_| !grants.is_empty()) {
+        grants = filter_by_role(grants, role, state)?;
     }
-    let Some(first) = granted.first() else { return Err(no_grant_error(method, proof, evaluated)) };
+
+    let Some(first) = grants.first() else { return Err(no_grant_error(method, proof, evaluated)) };
     let namespace = parse_namespace(first.namespace())?;
-    if let Some(other) = granted.iter().find(|other| other.namespace() != namespace.as_str()) {
+    if let Some(other) = grants.iter().find(|other| other.namespace() != namespace.as_str()) {
         return Err(ServiceError::PermissionDenied(format!(
             "the binding rules of the auth method `{name}` grant {} and {}, which are in different namespaces, \
              but a token belongs to a single namespace; change the rules' Selectors so that no login matches \
@@ -235,9 +242,10 @@ fn bind_permissions(
             other.describe(state)
         )));
     }
+
     let mut token = Token::anonymous();
-    for granted in granted {
-        match granted {
+    for grant in grants {
+        match grant {
             BindingGrant::Service(identity) => add(&mut token.service_identities, identity),
             BindingGrant::Node(identity) => add(&mut token.node_identities, identity),
             BindingGrant::Role(role, _) => add(&mut token.roles, role),
@@ -262,6 +270,7 @@ pub async fn log_out(session: &dyn Session) -> Result<(), ServiceError> {
         let text = "cannot log out: this token was not created by a login; delete it with `carrack acl token delete`";
         return Err(ServiceError::PermissionDenied(text.into()));
     };
+
     let accessor = token.accessor;
     session.propose(Command::DeleteToken { accessor }).await?;
     Ok(())
@@ -274,15 +283,16 @@ fn quoted(text: &str) -> String {
 
 /// Returns the grants whose name matches the requested Vault role, or an error if there are none.
 fn filter_by_role(granted: Vec<BindingGrant>, role: &str, state: &State) -> Result<Vec<BindingGrant>, ServiceError> {
-    let (fitting, others): (Vec<BindingGrant>, Vec<BindingGrant>) =
+    let (matching, others): (Vec<BindingGrant>, Vec<BindingGrant>) =
         granted.into_iter().partition(|granted| granted.matches_role_name(role));
-    if !fitting.is_empty() {
-        return Ok(fitting);
+    if !matching.is_empty() {
+        return Ok(matching);
     }
-    let given: Vec<String> = others.iter().map(|granted| granted.describe(state)).collect();
+
+    let descriptions: Vec<String> = others.iter().map(|granted| granted.describe(state)).collect();
     Err(ServiceError::PermissionDenied(format!(
         "the login requests the role `{}`, but the binding rules grant only {}; set `role` to one of these names",
         Redacted::new(role),
-        given.join(", ")
+        descriptions.join(", ")
     )))
 }

@@ -108,8 +108,8 @@ fn select(state: &State, request: &PartyDismissalRequest, now: Timestamp) -> Res
 }
 
 fn find_party(state: &State, text: &str) -> Result<PartyId, ServiceError> {
-    let shown = Redacted::new(text);
-    let id = text.parse().map_err(|error| ServiceError::Invalid(format!("`{shown}` is not a party ID: {error}")))?;
+    let redacted = Redacted::new(text);
+    let id = text.parse().map_err(|error| ServiceError::Invalid(format!("`{redacted}` is not a party ID: {error}")))?;
 
     match &id {
         PartyId::Server(_) => Err(ServiceError::Invalid(
@@ -124,7 +124,7 @@ fn find_party(state: &State, text: &str) -> Result<PartyId, ServiceError> {
         PartyId::Program(subscriber) if state.revocation().crls().subscribers().find(subscriber).is_some() => Ok(id),
         _ if state.roots().parties().find(&id).is_some() => Ok(id),
         _ => Err(ServiceError::NotFound(format!(
-            "this datacenter has no party `{shown}`; `carrack ca status` in the party's datacenter shows its ID"
+            "this datacenter has no party `{redacted}`; `carrack ca status` in the party's datacenter shows its ID"
         ))),
     }
 }

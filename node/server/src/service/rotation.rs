@@ -55,17 +55,22 @@ pub async fn start(
     options: RotationOptions,
     allows_post_quantum: bool,
 ) -> Result<RotationStartResponse, ServiceError> {
-    let (wanted, mode) = (ValidatedOptions::new(options)?, Mode::Apply { allows_post_quantum });
+    let options = ValidatedOptions::new(options)?;
+    let mode = Mode::Apply { allows_post_quantum };
     let view = session.committed_view().await?;
-    let (partner_wait, skips_wait) = (wanted.partner_wait(session, view.state())?, wanted.skips_partner_wait);
-    let allows_self_signed = wanted.allows_self_signed;
-    let request = wanted.request(view.state(), &session.server().providers, session.now())?;
+
+    let partner_wait = options.partner_wait(session, view.state())?;
+    let skips_wait = options.skips_partner_wait;
+    let allows_self_signed = options.allows_self_signed;
+    let request = options.request(view.state(), &session.server().providers, session.now())?;
     let warnings = review_next_root(session, view.state(), &request.source, request.is_cross_signed, mode)?.into();
+
     if involves_external_provider(view.state(), &request) {
         ensure_no_rotation(view.state())?;
         view.state().roots().check_may_rotate(view.state().cluster())?;
         check_providers(session, view.state(), &request, allows_self_signed).await?;
     }
+
     log::warn!(accessor = view.accessor.map(log::display), "an operator is starting a rotation of the root");
     let proposed = session.propose(Command::StartRotation(Box::new(request))).await;
     let proposed = proposed.map_err(|error| match error {
@@ -75,6 +80,7 @@ pub async fn start(
         }
         error => error,
     })?;
+
     if skips_wait && view.state().cluster().supports(PARTNER_WAIT) {
         skip_partner_wait(session, Revision(proposed.index)).await?;
     }
@@ -160,9 +166,10 @@ fn require_skippable_wait(state: &State) -> Result<(), ServiceError> {
 
 fn ensure_no_rotation(state: &State) -> Result<(), ServiceError> {
     let Some(rotation) = state.roots().rotation() else { return Ok(()) };
-    let (id, began_at) = (rotation.id, rotation.started_at);
+    let id = rotation.id;
+    let started_at = rotation.started_at;
     Err(ServiceError::Conflict(format!(
-        "rotation {id}, started at {began_at}, is still in progress: see `carrack ca status`, or cancel it with \
+        "rotation {id}, started at {started_at}, is still in progress: see `carrack ca status`, or cancel it with \
          `carrack ca rollback {id}`"
     )))
 }
@@ -174,11 +181,13 @@ pub async fn plan(
     state: &State,
     options: RotationOptions,
 ) -> Result<RotationPlan, ServiceError> {
-    let wanted = ValidatedOptions::new(options)?;
+    let options = ValidatedOptions::new(options)?;
     ensure_no_rotation(state)?;
     state.roots().check_may_rotate(state.cluster())?;
-    let (partner_wait, allows_self_signed) = (wanted.partner_wait(session, state)?, wanted.allows_self_signed);
-    let request = wanted.request(state, &session.server().providers, session.now())?;
+
+    let partner_wait = options.partner_wait(session, state)?;
+    let allows_self_signed = options.allows_self_signed;
+    let request = options.request(state, &session.server().providers, session.now())?;
     let warnings = review_next_root(session, state, &request.source, request.is_cross_signed, Mode::Plan)?.into();
     let next_root = check_providers(session, state, &request, allows_self_signed).await?;
 
@@ -216,6 +225,7 @@ async fn check_providers(
     let name = format!("next-{}", state.index());
     let mut next = RootRequest { key_kind: *key_kind, ..RootRequest::new(state, cluster, session.now(), name) };
     next.history.allows_self_signed = allows_self_signed;
+
     let refused = |error: ProviderError| ServiceError::Invalid(format_chain(&error));
     let provider = session.server().providers.by_name(state, provider).map_err(refused)?;
     let description = provider.check_next_root(&next).await.map_err(refused)?;
@@ -281,16 +291,18 @@ impl ValidatedOptions {
             !self.is_cross_signed,
             WITHOUT_CROSS_SIGNING_OPTION,
         )? && self.is_cross_signed;
+
         let key_kind = self.key_kind.unwrap_or(state.roots().ca_config().config.key_kind);
         let provider = self.provider.unwrap_or_else(|| active.material.next_provider());
         providers.by_name(state, &provider).map_err(|error| ServiceError::Invalid(format!("Provider: {error}")))?;
-        let wanted = RootSource::Generated { provider, key_kind };
+        let source = RootSource::Generated { provider, key_kind };
         let is_cross_signed = is_cross_signed
-            && provider_accepts_next_root(state, active, &wanted, providers, false, WITHOUT_CROSS_SIGNING_OPTION)?;
+            && provider_accepts_next_root(state, active, &source, providers, false, WITHOUT_CROSS_SIGNING_OPTION)?;
+
         Ok(RotationRequest {
             cause: RotationCause::Operator,
             expected_active: active.material.id,
-            source: wanted,
+            source,
             is_cross_signed,
             pauses_before_activation: self.pauses_before_activation,
             ack_timeout: self.ack_timeout,
@@ -345,15 +357,18 @@ pub async fn roll_back(session: &dyn Session, request: RollbackRequest) -> Resul
         let text = "ID is missing: set it to the id of the rotation to roll back, which `carrack ca status` shows";
         ServiceError::Invalid(text.into())
     })?);
+
     let view = session.committed_view().await?;
-    let is_roll_back =
-        |it: &&Arc<Rotation>| it.id == rotation && it.cause == RotationCause::RollBack && it.activated_at.is_none();
+    let is_roll_back = |running: &&Arc<Rotation>| {
+        running.id == rotation && running.cause == RotationCause::RollBack && running.activated_at.is_none()
+    };
     if view.state().roots().rotation().filter(is_roll_back).is_some() {
         if !request.cancels_rollback {
             return Ok(());
         }
         view.state().cluster().require(ROTATIONS)?;
     }
+
     log::warn!(%rotation, accessor = view.accessor.map(log::display), "an operator is rolling back a rotation of the root");
     session.propose(Command::RollBack { rotation }).await?;
     Ok(())
@@ -361,8 +376,10 @@ pub async fn roll_back(session: &dyn Session, request: RollbackRequest) -> Resul
 
 /// Marks a retired root as untrustworthy, so that its leaves are renewed immediately.
 pub async fn taint(session: &dyn Session, request: RetiredRootRequest) -> Result<(), ServiceError> {
-    let (root, reason) = (root_id(request.root_id)?, request.reason);
+    let root = root_id(request.root_id)?;
+    let reason = request.reason;
     let view = session.committed_view().await?;
+
     log::warn!(%root, accessor = view.accessor.map(log::display), "an operator is tainting a root");
     session.propose(Command::TaintRoot { root, reason }).await?;
     Ok(())
@@ -370,8 +387,11 @@ pub async fn taint(session: &dyn Session, request: RetiredRootRequest) -> Result
 
 /// Removes a retired root from the trust bundle of every datacenter.
 pub async fn revoke(session: &dyn Session, request: RetiredRootRequest) -> Result<(), ServiceError> {
-    let (root, reason, is_forced) = (root_id(request.root_id)?, request.reason, request.force);
+    let root = root_id(request.root_id)?;
+    let reason = request.reason;
+    let is_forced = request.force;
     let view = session.committed_view().await?;
+
     log::warn!(%root, is_forced, accessor = view.accessor.map(log::display), "an operator is revoking a root");
     session.propose(Command::RevokeRoot { root, reason, is_forced }).await?;
     Ok(())
@@ -388,9 +408,10 @@ fn root_id(root: Option<String>) -> Result<KeyId, ServiceError> {
 pub async fn schedule(session: &dyn Session, request: ScheduleRequest) -> Result<(), ServiceError> {
     let period = request.rotation_period.non_zero();
     let view = session.committed_view().await?;
-    let shown = period.map_or_else(|| "none".into(), format_go_duration);
+
+    let formatted = period.map_or_else(|| "none".into(), format_go_duration);
     log::warn!(
-        period = shown,
+        period = formatted,
         accessor = view.accessor.map(log::display),
         "an operator is setting the root rotation period"
     );

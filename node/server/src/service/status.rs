@@ -33,10 +33,13 @@ use crate::{
 const LOGIN_TASKS: [&str; 3] = [service_accounts::NAME, publish_server_ca::NAME, reviewer_tokens::NAME];
 
 pub fn read(context: &ServerContext, state: &State) -> StatusResponse {
-    let (own, summary) = (&context.identity, ReplicaSummary::capture(&context.replica));
+    let own = &context.identity;
+    let summary = ReplicaSummary::capture(&context.replica);
     let leader = summary.leader.map(|node| LeaderEntry { node_id: node.0, node_name: server_name(state, node) });
     let issuances = state.issuance().log();
-    let (errors, problems) = (problems::task_errors(context, &summary), problems::list(context, state));
+    let errors = problems::task_errors(context, &summary);
+    let problems = problems::list(context, state);
+
     StatusResponse {
         datacenter: own.datacenter.to_string(),
         trust_domain: own.trust_domain.to_string(),
@@ -85,6 +88,7 @@ fn bundle(state: &State) -> BundleStatus {
                 .unwrap_or_default(),
         }
     };
+
     BundleStatus {
         revision: state.revisions().bundle_revision().0,
         servers: state.cluster().members().map(entry).collect(),

@@ -81,26 +81,33 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_is_cached_for_one_pool_and_datacenter_until_the_delay_has_passed() {
-        let (replication, primary) = (DialFailures::default(), name("dc1"));
+        let replication = DialFailures::default();
+        let primary = name("dc1");
         let forwarding = replication.for_other_pool();
+
         forwarding.record_failure(&primary, forwarding.start_attempt(&primary), rejection());
         replication.record_connection(&name("dc3"));
         assert_eq!([forwarding.cached(&primary), replication.cached(&primary)], [Some(rejection()), None]);
+
         tokio::time::advance(REDIAL_DELAY).await;
         assert_eq!(forwarding.cached(&primary), None);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_connection_in_another_pool_invalidates_attempts_that_started_earlier() {
-        let (replication, primary) = (DialFailures::default(), name("dc1"));
+        let replication = DialFailures::default();
+        let primary = name("dc1");
         let forwarding = replication.for_other_pool();
         let attempt = forwarding.start_attempt(&primary);
+
         forwarding.record_failure(&primary, attempt, rejection());
         replication.record_connection(&primary);
         assert_eq!(forwarding.cached(&primary), None);
+
         // The attempt may also fail after the connection was opened.
         forwarding.record_failure(&primary, attempt, rejection());
         assert_eq!(forwarding.cached(&primary), None);
+
         forwarding.record_failure(&primary, forwarding.start_attempt(&primary), rejection());
         assert_eq!(forwarding.cached(&primary), Some(rejection()));
     }

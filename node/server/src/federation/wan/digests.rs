@@ -44,10 +44,12 @@ impl TableHasher {
             Table::Intentions if is_cacheable => (reads, state.modified(&WatchKey::Intentions)),
             _ => return self.compute(state, table, reads, expiring_after).await,
         };
+
         let mut cache = self.cache.lock().await;
         if let Some((_, digest)) = cache.get(&table).filter(|(cached, _)| *cached == version) {
             return Some(*digest);
         }
+
         let digest = self.compute(state, table, reads, None).await?;
         cache.insert(table, (version, digest));
         Some(digest)
@@ -60,22 +62,23 @@ impl TableHasher {
         reads: FeatureLevel,
         expiring_after: Option<Timestamp>,
     ) -> Option<Digest> {
-        let (done, digest) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let work = async move {
             let digest = match expiring_after {
                 None => replicated_table_digest(&state, table, reads),
                 Some(after) => expiring_records_digest(&state, table, reads, after),
             };
-            if done.send(digest).is_err() {
+            if sender.send(digest).is_err() {
                 log::debug!(%table, "the replication stream closed before the table digest was computed");
             }
         };
+
         if let Err(error) = self.workers.run("followed-digest", work.boxed()) {
             log::warn!(%error, %table, "cannot compute the digest used to check that a replicated table matches \
                 between the datacenters");
             return None;
         }
-        digest.await.ok()?
+        receiver.await.ok()?
     }
 }
 
@@ -118,6 +121,7 @@ mod tests {
         let hasher = TableHasher::new(workers.clone());
         let tokens_at = |revision| state_with(StateRecord::Modified(WatchKey::Tokens, Revision(revision)));
         let secondary = state_with(StateRecord::Primary(name("dc0")));
+
         for (state, level, computations) in [
             (tokens_at(1), 3, 1),
             (tokens_at(1), 3, 1),

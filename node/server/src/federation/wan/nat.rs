@@ -18,11 +18,14 @@ pub(crate) fn merge<'a>(addresses: impl IntoIterator<Item = &'a String>) -> Vec<
 
 /// Combines each host of `hosts` with each port of `ports`. Both lists hold `host:port`.
 pub(crate) fn with_hosts_of(hosts: &[String], ports: &[String]) -> Vec<String> {
-    let parse = |all: &[String]| all.iter().filter_map(|it| it.parse().ok()).collect::<Vec<HostPort>>();
-    let (hosts, ports) = (parse(hosts), parse(ports));
-    let pairs =
-        ports.iter().flat_map(|it| hosts.iter().map(|host| HostPort { host: host.host.clone(), port: it.port }));
-    merge(&pairs.map(|address| address.to_string()).collect::<Vec<_>>())
+    let parse = |list: &[String]| list.iter().filter_map(|address| address.parse().ok()).collect::<Vec<HostPort>>();
+    let hosts = parse(hosts);
+
+    let mut combined = Vec::new();
+    for HostPort { port, .. } in parse(ports) {
+        combined.extend(hosts.iter().map(|address| HostPort { host: address.host.clone(), port }.to_string()));
+    }
+    merge(&combined)
 }
 
 /// Keeps the external (NAT) addresses of the primary datacenter when its address list is updated. If the primary was
@@ -31,9 +34,10 @@ pub(crate) fn with_hosts_of(hosts: &[String], ports: &[String]) -> Vec<String> {
 pub(super) fn keep_external_addresses(advertised: &mut Vec<String>, reached: &String, recorded: &[String]) {
     if !advertised.contains(reached) {
         // Reserve half of the list for the advertised addresses, which are needed if the primary moves.
-        let external = merge(std::iter::once(reached).chain(recorded.iter().filter(|it| !advertised.contains(it))));
-        let room = WAN_ADDRESSES_MAX.saturating_sub(advertised.len()).max(WAN_ADDRESSES_MAX / 2);
-        *advertised = merge(external.iter().take(room).chain(&*advertised));
+        let external =
+            merge(std::iter::once(reached).chain(recorded.iter().filter(|address| !advertised.contains(address))));
+        let external_max = WAN_ADDRESSES_MAX.saturating_sub(advertised.len()).max(WAN_ADDRESSES_MAX / 2);
+        *advertised = merge(external.iter().take(external_max).chain(&*advertised));
     }
 }
 
@@ -49,8 +53,10 @@ mod tests {
     fn external_addresses_are_kept_only_while_the_primary_is_reached_through_one() {
         let recorded = list(&["nat:1", "nat:2", "inside:1"]);
         let mut advertised = list(&["inside:1", "inside:2"]);
+
         keep_external_addresses(&mut advertised, &"inside:1".into(), &recorded);
         assert_eq!(advertised, ["inside:1", "inside:2"]);
+
         keep_external_addresses(&mut advertised, &"nat:2".into(), &recorded);
         assert_eq!(advertised, ["nat:2", "nat:1", "inside:1", "inside:2"]);
     }

@@ -47,17 +47,20 @@ pub struct Svid {
 
 impl IssuanceService {
     /// Signs a JWT-SVID for the service, if the token has permission to use that service's identity.
-    pub async fn sign_svid(&self, issuance_service: &JwtSvidIssuer, request: SvidRequest) -> Result<Svid, IssueError> {
+    pub async fn sign_svid(&self, svid_issuer: &JwtSvidIssuer, request: SvidRequest) -> Result<Svid, IssueError> {
         self.authorize_svid(&request)?;
-        let _place = self.admit(&self.replica.state().state)?;
-        let signer = issuance_service.keys.signer().await.map_err(IssueError::Unavailable)?;
+        let _permit = self.admit(&self.replica.state().state)?;
+        let signer = svid_issuer.keys.signer().await.map_err(IssueError::Unavailable)?;
+
         // Authorize again: publishing the first key takes seconds, and the token may have been deleted or issuing
         // halted in that time.
         let (subject, issued_at) = self.authorize_svid(&request)?;
         let expires_at = issued_at.plus(request.ttl.unwrap_or(DEFAULT_TTL).min(JWT_SVID_TTL_MAX));
-        let issuer = issuance_service.issuer.clone();
+
+        let issuer = svid_issuer.issuer.clone();
         let work = move || {
-            let (issuer, audiences) = (issuer.as_deref(), &*request.audiences);
+            let issuer = issuer.as_deref();
+            let audiences = &*request.audiences;
             let text = sign(&*signer, &Claims { subject: &subject, audiences, issuer, issued_at, expires_at });
             text.map(|text| Svid { subject, text, expires_at })
         };
@@ -68,18 +71,22 @@ impl IssuanceService {
             PoolError::Stopped => IssueError::Unavailable(error.to_string()),
         })?;
         let svid = signed.map_err(|error| IssueError::Unavailable(error.to_string()))?;
+
         self.metrics.count_jwt_svid();
         Ok(svid)
     }
 
     /// Authorizes the request. Returns the subject's SPIFFE ID and the current time according to the servers' clocks.
     fn authorize_svid(&self, request: &SvidRequest) -> Result<(SpiffeId, Timestamp), IssueError> {
-        let (applied, now) = (self.replica.state(), self.replica.cluster_time());
+        let applied = self.replica.state();
+        let now = self.replica.cluster_time();
         let state = &applied.state;
+
         self.check_issuing_enabled(state, now)?;
         if let Some(reason) = clock_problems::issuance_blocker(state) {
             return Err(IssueError::Unavailable(reason));
         }
+
         let cluster = state
             .cluster()
             .identity()
@@ -92,20 +99,23 @@ impl IssuanceService {
         if state.is_stale(token, now, self.token_staleness_max) {
             return Err(IssueError::denied(TOKEN_IS_STALE));
         }
+
         let subject =
             SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), request.service.clone());
         state
             .authorizer(token)
             .check_identity(&subject.path)
-            .map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))?;
+            .map_err(|denial| IssueError::denied(denial.message_for(token.accessor)))?;
+
         // The state machine applies the same namespace check to leaves.
-        let within = request.service.namespace();
-        if !state.access().has_namespace(within) {
-            return Err(match state.access().namespace(within) {
-                Some(_) => IssueError::denied(format!("namespace `{within}` has been deleted")),
-                None => IssueError::namespace_not_found(within),
+        let namespace = request.service.namespace();
+        if !state.access().has_namespace(namespace) {
+            return Err(match state.access().namespace(namespace) {
+                Some(_) => IssueError::denied(format!("namespace `{namespace}` has been deleted")),
+                None => IssueError::namespace_not_found(namespace),
             });
         }
+
         Ok((subject, state.cluster().clock().to_wall_time(now)))
     }
 }

@@ -19,6 +19,7 @@ use carrack_authority::{
     },
 };
 use carrack_base::keys::secret::{KeyFactory, SecretKey};
+use carrack_ports::error_chain::format_chain;
 use uuid::Uuid;
 
 use super::{ActiveIssuer, IssuanceCredential, IssueRequest, RenewalLimit, dns_names};
@@ -94,8 +95,6 @@ pub(super) fn sign_leaf(
     now: Timestamp,
     limit: RenewalLimit,
 ) -> Result<SignedLeaf, IssueError> {
-    let mistake =
-        |error: &dyn std::error::Error| IssueError::InvalidRequest(carrack_ports::error_chain::format_chain(error));
     let (csr, key) = request.subject.verify_or_generate()?;
     let grant = check_grant(state, node, &request.granted, csr.identity())?;
 
@@ -107,13 +106,12 @@ pub(super) fn sign_leaf(
     }
 
     let ttl = state.issuance().leaf_ttl_of(state.roots(), csr.identity()).min(request.ttl.unwrap_or(Duration::MAX));
-    let clocks = state.cluster().clock().to_wall_time(now);
+    let wall_time = state.cluster().clock().to_wall_time(now);
     let ttl = match request.subject {
         LeafSubject::PodKey { lifetime_max, .. } => {
-            let backdating = active.leaf_issuer.backdating(clocks, now, ttl);
-            ttl.min(
-                lifetime_max.saturating_sub(backdating.map_err(|error| IssueError::Unavailable(error.to_string()))?),
-            )
+            let backdating = active.leaf_issuer.backdating(wall_time, now, ttl);
+            let backdating = backdating.map_err(|error| IssueError::Unavailable(error.to_string()))?;
+            ttl.min(lifetime_max.saturating_sub(backdating))
         }
         LeafSubject::Csr(_)
         | LeafSubject::PlainCsr(..)
@@ -121,12 +119,15 @@ pub(super) fn sign_leaf(
         | LeafSubject::AcmeOrder { .. } => ttl,
     };
 
-    let profile = LeafProfile { csr: &csr, serial, now, clocks, ttl };
+    let profile = LeafProfile { csr: &csr, serial, now, clocks: wall_time, ttl };
     let names = dns_names::select(state, &active.constraints, &csr, &grant, &request.dns_names)?;
     let signed = active.leaf_issuer.sign_with(&profile, &names).map_err(|error| match error {
-        authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => mistake(&error),
-        error => IssueError::Unavailable(carrack_ports::error_chain::format_chain(&error)),
+        authority::IssueError::Foreign(_) | authority::IssueError::ForeignTrustDomain { .. } => {
+            IssueError::InvalidRequest(format_chain(&error))
+        }
+        error => IssueError::Unavailable(format_chain(&error)),
     })?;
+
     let lifetime = signed.facts.not_after.since(signed.facts.not_before);
     if matches!(request.subject, LeafSubject::PodKey { .. }) && lifetime < POD_LIFETIME_MIN {
         return Err(IssueError::Unavailable(
@@ -154,36 +155,35 @@ pub(super) fn sign_leaf(
 fn check_grant(
     state: &State,
     node: NodeId,
-    granted: &IssuanceCredential,
+    credential: &IssuanceCredential,
     identity: &Identity,
 ) -> Result<Grant, IssueError> {
-    let token = match granted {
+    let token = match credential {
         // The state machine checks the agent's name and key.
         IssuanceCredential::Agent(node) => return Ok(Grant::Agent(node.clone())),
         IssuanceCredential::ServiceAccount(account) => return Ok(Grant::ServiceAccount(account.clone())),
         IssuanceCredential::Server => return Ok(Grant::Server(node)),
-        IssuanceCredential::TokenReview(review, entitled) => {
-            return match identity == entitled {
-                true => Ok(Grant::Review(review.clone())),
-                false => Err(IssueError::PermissionDenied {
-                    text: format!("CSR name does not match requested identity: csr={identity}; req={entitled}"),
-                    reason: None,
-                }),
-            };
+        IssuanceCredential::TokenReview(_, entitled) if identity != entitled => {
+            return Err(IssueError::PermissionDenied {
+                text: format!("CSR name does not match requested identity: csr={identity}; req={entitled}"),
+                reason: None,
+            });
         }
+        IssuanceCredential::TokenReview(review, _) => return Ok(Grant::Review(review.clone())),
         IssuanceCredential::TokenFor(_, named) if identity != named => {
             return Err(IssueError::IdentityMismatch { requested: identity.clone(), named: named.clone() });
         }
         IssuanceCredential::Token(token) | IssuanceCredential::TokenFor(token, _) => token,
     };
+
     let authorizer = state.authorizer(token);
     let Identity::Spiffe(id) = identity else {
         return Err(IssueError::denied(
             "ACL token permissions for certificates apply only to SPIFFE IDs, not to DNS names",
         ));
     };
-    let may_be = authorizer.check_identity(&id.path).map(|()| Grant::Token(token.accessor));
-    may_be.map_err(|lacks| IssueError::denied(lacks.message_for(token.accessor)))
+    authorizer.check_identity(&id.path).map_err(|denial| IssueError::denied(denial.message_for(token.accessor)))?;
+    Ok(Grant::Token(token.accessor))
 }
 
 #[cfg(test)]
@@ -201,6 +201,7 @@ mod tests {
                 SpiffeId::service("example.org".parse().unwrap(), name("dc1"), name("web").within(&name(namespace)));
             LeafSubject::NewKey { factory: Arc::new(AwsLcKeyFactory), kind: KeyKind::EcP256, id }.verify_or_generate()
         };
+
         let (csr, key) = generate("shop").unwrap();
         assert_eq!(csr.identity().to_string(), "spiffe://example.org/ns/shop/dc/dc1/svc/web");
         assert_eq!(csr.public_key(), AwsLcKeyFactory.signer(&key.unwrap()).unwrap().public_key());

@@ -19,7 +19,9 @@ use crate::{
 
 impl PodSigner {
     pub(super) async fn publish_bundles(&self) {
-        let (reporter, mut backoff) = (ErrorReporter::new(&self.context, &self.method), RETRY);
+        let reporter = ErrorReporter::new(&self.context, &self.method);
+        let mut backoff = RETRY;
+
         loop {
             let observed = self.context.replica.state();
             if let Err(error) = self.publish_bundle().await {
@@ -40,10 +42,12 @@ impl PodSigner {
             // From now on, rotations wait for this bundle.
             record(&self.context, &self.method, Some(BTreeSet::new())).await?;
         }
+
         let roots = applied.state.roots().mesh().bundle();
         if roots.is_empty() || applied.state.handback_hold().is_some() {
             return Ok(());
         }
+
         self.client
             .publish_bundle(&pem::encode_certificates(roots.iter().map(|root| &root.material.certificate)))
             .await?;

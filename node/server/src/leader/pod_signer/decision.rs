@@ -45,6 +45,7 @@ impl PodSigner {
         let Some(request) = self.client.read_pending(key).await? else { return Ok(()) };
         let decision = self.decide(&request, undelivered).await?;
         self.client.answer(&request, &decision, self.context.replica.cluster_time()).await?;
+
         if let Decision::Denied(Denial { reason, message }) = decision {
             log::info!(method = self.method.name.as_str(), request = %key, reason, why = message, "denied a PodCertificateRequest");
         }
@@ -61,11 +62,12 @@ impl PodSigner {
             Err(denial) => return Ok(Decision::Denied(denial)),
         };
         let pod = match self.client.identify(request).await {
-            Err(KubernetesError::TokenRejected(why)) => {
-                return Ok(Decision::Denied(Denial::new("ServiceAccountNotFound", why)));
+            Err(KubernetesError::TokenRejected(reason)) => {
+                return Ok(Decision::Denied(Denial::new("ServiceAccountNotFound", reason)));
             }
             pod => pod?,
         };
+
         let state = &self.context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await?.state;
         if state.access().logins().method(&self.method.name) != Some(&self.method) {
             return Err("the auth method has changed".into());
@@ -74,6 +76,7 @@ impl PodSigner {
             Ok(id) => id,
             Err(denial) => return Ok(Decision::Denied(denial)),
         };
+
         let reusable = undelivered.take().filter(|UndeliveredCertificate { request_uid, deadline, leaf }| {
             request_uid == request.uid()
                 && Instant::now() < *deadline
@@ -91,6 +94,7 @@ impl PodSigner {
                 }
             }
         };
+
         let leaf = &undelivered.insert(certificate).leaf;
         let chain = pem::encode_certificates(iter::once(&leaf.certificate).chain(&leaf.chain));
         Ok(Decision::Issued { issuance: Box::new(leaf.issuance.clone()), chain })
@@ -110,6 +114,7 @@ impl PodSigner {
             ttl: None,
             dns_names: DnsNameSelection::All,
         };
+
         let deadline = Instant::now() + RATE_LIMIT_WAIT_MAX;
         loop {
             match self.context.issuance_service.issue(request.clone()).await {

@@ -25,7 +25,9 @@ impl PodSigner {
     }
 
     async fn watch(&self, queue: mpsc::Sender<RequestKey>) {
-        let (reporter, mut backoff) = (ErrorReporter::new(&self.context, &self.method), RETRY);
+        let reporter = ErrorReporter::new(&self.context, &self.method);
+        let mut backoff = RETRY;
+
         loop {
             let watch = self.client.watch(|event| match event {
                 WatchEvent::Pending(key) => {
@@ -47,7 +49,9 @@ impl PodSigner {
     async fn answer_all(&self, mut queue: mpsc::Receiver<RequestKey>) {
         let permits = Semaphore::new(CONCURRENT_MAX);
         // The value is whether the request was reported again. It may then be a new request with the same name.
-        let (mut active, mut answers) = (BTreeMap::new(), FuturesUnordered::new());
+        let mut active = BTreeMap::new();
+        let mut answers = FuturesUnordered::new();
+
         loop {
             let key = tokio::select! {
                 Some(key) = queue.recv(), if active.len() < ACTIVE_MAX => key,
@@ -59,6 +63,7 @@ impl PodSigner {
                 }
                 else => return,
             };
+
             if active.insert(key.clone(), active.contains_key(&key)).is_none() {
                 answers.push(self.answer_with_retries(key, &permits));
             }
@@ -66,15 +71,20 @@ impl PodSigner {
     }
 
     async fn answer_with_retries(&self, key: RequestKey, permits: &Semaphore) -> RequestKey {
-        let (mut backoff, mut undelivered, mut reporter) = (RETRY, None, None);
+        let mut backoff = RETRY;
+        let mut undelivered = None;
+        let mut reporter = None;
+
         loop {
             let permit = permits.acquire().await;
             while !self.can_issue() {
                 sleep(POLL_INTERVAL).await;
             }
+
             // The future is large, so only requests that hold a permit allocate it.
             let Err(error) = Box::pin(self.answer(&key, &mut undelivered)).await else { return key };
             drop(permit);
+
             // A single failure, such as a write conflict, is not worth reporting.
             if backoff != RETRY {
                 let reporter = reporter.get_or_insert_with(|| ErrorReporter::new(&self.context, &self.method));

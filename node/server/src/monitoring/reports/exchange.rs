@@ -46,12 +46,14 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
             sleep(INTERVAL).await;
         }
     };
+
     let mut stopped = context.stopped.clone();
     tokio::select! {
         () = polling => {}
         () = report_to_primary(&context, &channels) => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
+
     // Dropping the channels closes the connections to the other servers.
     lock(&context.reports().peers).clear();
 }
@@ -59,8 +61,10 @@ pub async fn run(context: Arc<ServerContext>, channels: Arc<WanChannels>) {
 /// Fetches the report of every other server of this datacenter. Each result is stored when it arrives, so the future
 /// may be cancelled.
 pub async fn poll_peers(context: &ServerContext) {
-    let (applied, peers) = (context.replica.state(), &context.reports().peers);
+    let applied = context.replica.state();
+    let peers = &context.reports().peers;
     lock(peers).retain(|node, _| applied.state.cluster().member(*node).is_some());
+
     let others = applied.state.cluster().members().filter(|member| member.node != context.identity.node);
     let polls = others.map(|member| async move {
         let polled = timeout(RESPONSE_TIMEOUT, poll(context, member)).await;
@@ -96,10 +100,13 @@ pub(crate) async fn channel_to(context: &ServerContext, member: &Member) -> Resu
 
 /// Connects to the gRPC port of another server of this datacenter.
 pub(crate) async fn connect_to(context: &ServerContext, member: &Member) -> Result<Channel, tonic::transport::Error> {
-    let (dialer, address) = (context.search.dialer.clone(), member.addresses.grpc.clone());
+    let dialer = context.search.dialer.clone();
+    let address = member.addresses.grpc.clone();
     let expected = (context.identity.cluster, member.node);
+
     let dial = move || {
-        let (dialer, address) = (dialer.clone(), address.clone());
+        let dialer = dialer.clone();
+        let address = address.clone();
         async move {
             let (stream, server) = dialer.dial(&address).await?;
             if (server.cluster, server.node) != expected {
@@ -120,11 +127,13 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
             wait_for_progress(context, state).await;
             continue;
         };
+
         let is_leader = context.replica.status().leadership.is_ready_leader();
         let is_exchanged = is_leader && exchange(context, channels, state, primary).await;
         let is_removed =
             !is_exchanged && has_lost_contact(context, state, primary) && channels.is_unknown_to(primary).await;
         *lock(&context.reports().removal) = is_removed.then(|| removal_problem(context, primary));
+
         sleep(INTERVAL_MIN).await;
         wait_for_progress(context, state).await;
     }
@@ -132,17 +141,18 @@ async fn report_to_primary(context: &ServerContext, channels: &WanChannels) {
 
 /// Returns whether this datacenter has joined the primary, but this server sees no sign that it is still connected.
 fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter) -> bool {
-    let (now, heard_at) =
-        (context.replica.cluster_time(), state.federation().replication_progress(Table::Datacenters).last_contact);
-    if heard_at == Timestamp::EPOCH {
+    let now = context.replica.cluster_time();
+    let last_contact = state.federation().replication_progress(Table::Datacenters).last_contact;
+    if last_contact == Timestamp::EPOCH {
         return false;
     }
+
     if let Some(status) = &*context.secondary.borrow() {
         return !status.streams.values().any(|stream| stream.is_open);
     }
     match context.reports().latest(primary, now) {
         Some(report) => now.since(Timestamp(report.received_at_ms)) > 3 * INTERVAL,
-        None => now.since(heard_at) > RECORDED_CONTACT_AGE_MAX,
+        None => now.since(last_contact) > RECORDED_CONTACT_AGE_MAX,
     }
 }
 
@@ -150,8 +160,8 @@ fn has_lost_contact(context: &ServerContext, state: &State, primary: &Datacenter
 /// succeeded.
 async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State, primary: &Datacenter) -> bool {
     let response = async {
-        let reached = channels.connect_any(primary).await.map_err(|error| error.to_string())?;
-        let mut client = ReportsClient::new(reached.channel);
+        let connection = channels.connect_any(primary).await.map_err(|error| error.to_string())?;
+        let mut client = ReportsClient::new(connection.channel);
         let report = datacenter_report(context, state);
         let response =
             call_with_timeout(RESPONSE_TIMEOUT, report, |request| async move { client.exchange(request).await }).await;
@@ -164,6 +174,7 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
         }
         response.map_err(|status| failure_reason(&status))
     };
+
     match response.await {
         Ok(report) => {
             let awaits_handback = report.awaits_handback;
@@ -186,7 +197,8 @@ async fn exchange(context: &ServerContext, channels: &WanChannels, state: &State
 }
 
 fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
-    let (own, primary) = (&context.identity.datacenter, &primary.name);
+    let own = &context.identity.datacenter;
+    let primary = &primary.name;
     format!(
         "this datacenter was removed from the federation: the primary `{primary}` no longer knows `{own}`, after \
          `carrack federation remove` or a restore from an older backup. It receives no revocations, tokens or \
@@ -201,6 +213,7 @@ fn removal_problem(context: &ServerContext, primary: &Datacenter) -> String {
 async fn wait_for_progress(context: &ServerContext, reported: &State) {
     let cursors = |state: &State| CONFIRMED_TABLES.map(|table| state.federation().replication_progress(table).cursor);
     let deadline = Instant::now() + INTERVAL;
+
     while Instant::now() < deadline {
         let applied = context.replica.state();
         if cursors(&applied.state) != cursors(reported)
@@ -208,8 +221,9 @@ async fn wait_for_progress(context: &ServerContext, reported: &State) {
         {
             return;
         }
-        let seen = applied.state.modified(&WatchKey::Replication);
-        if let Err(error) = context.replica.wait_for(WatchKey::Replication, seen, deadline).await {
+
+        let revision = applied.state.modified(&WatchKey::Replication);
+        if let Err(error) = context.replica.wait_for(WatchKey::Replication, revision, deadline).await {
             log::debug!(%error, "cannot watch replication progress; sending the next report after the full interval");
             sleep_until(deadline).await;
         }

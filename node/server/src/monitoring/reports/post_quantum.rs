@@ -20,7 +20,8 @@ const NAMED_MAX: usize = 10;
 
 /// Examines the agents, the settings, and the latest `records_max` certificates.
 pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> PostQuantumReadiness {
-    let (log, mut services) = (state.issuance().log(), BTreeMap::<&str, BTreeSet<&str>>::new());
+    let log = state.issuance().log();
+    let mut services = BTreeMap::<&str, BTreeSet<&str>>::new();
     for record in log.before(u64::MAX).take(records_max).filter(|record| log.is_in_use(record)) {
         if let Identity::Spiffe(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) = &*record.issuance.identity
         {
@@ -30,6 +31,7 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
             }
         }
     }
+
     let mut consumers =
         Vec::from_iter(services.into_iter().filter_map(|(kind, names)| Some(format!("{kind}: {}", list(names)?))));
     let meshes = context.kubernetes.meshes();
@@ -38,6 +40,7 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
     if log.unexpired() > records_max {
         consumers.push(format!("possibly others, because only the latest {records_max} certificates were examined"));
     }
+
     let outdated = state
         .cluster()
         .agents()
@@ -48,6 +51,7 @@ pub fn readiness(context: &ServerContext, state: &State, records_max: usize) -> 
 fn consumer_kind(state: &State, issuance: &Issuance) -> &'static str {
     let is_login =
         |accessor| state.access().acl().token(accessor, state.now()).is_some_and(|token| token.auth_method.is_some());
+
     match (&issuance.holder.id, &*issuance.grant) {
         (HolderId::Pod(_), _) => "pods that read certificate files from the kubelet",
         (HolderId::Login(_), _) => "file consumers without an agent, such as nginx or users of cert-manager",

@@ -150,13 +150,16 @@ pub fn mismatches(context: &ServerContext, state: &State) -> Vec<String> {
                 .map(|server| ServerSettings { node_name: format!("{}/{}", other.name, server.node_name), ..server }),
         );
     }
+
     let is_secondary = state.cluster().primary().is_some();
-    let effective = SHARED.iter().filter(|it| is_secondary || ![TOKEN_STALENESS, HALT_STALENESS].contains(&it.key));
+    let effective =
+        SHARED.iter().filter(|setting| is_secondary || ![TOKEN_STALENESS, HALT_STALENESS].contains(&setting.key));
     effective.filter_map(|setting| mismatch(setting, &servers)).collect()
 }
 
 fn mismatch(setting: &SharedSetting, servers: &[ServerSettings]) -> Option<String> {
     let SharedSetting { key, scope, effect, .. } = setting;
+
     let mut names_by_value: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for server in servers {
         if let Some(value) = server.values.get(*key) {
@@ -166,6 +169,7 @@ fn mismatch(setting: &SharedSetting, servers: &[ServerSettings]) -> Option<Strin
     if names_by_value.len() < 2 {
         return None;
     }
+
     let groups = names_by_value.iter().map(|(value, names)| match *value {
         "" => format!("not set on {}", names.join(", ")),
         value => format!("`{value}` on {}", names.join(", ")),
@@ -199,6 +203,7 @@ mod tests {
         let issuer = &SHARED[1];
         let mut servers = vec![server("a", Some("https://a")), server("old", None), server("b", Some("https://a"))];
         assert_eq!(mismatch(issuer, &servers), None);
+
         servers.push(server("c", Some("")));
         let problem = mismatch(issuer, &servers).unwrap();
         assert!(

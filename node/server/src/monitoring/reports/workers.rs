@@ -13,7 +13,8 @@ pub struct WorkerProblem(Mutex<Option<String>>);
 
 impl WorkerProblems {
     pub fn register(&self) -> Arc<WorkerProblem> {
-        let (mut workers, problem) = (lock(&self.0), Arc::default());
+        let mut workers = lock(&self.0);
+        let problem = Arc::default();
         workers.retain(|worker| worker.strong_count() > 0);
         workers.push(Arc::downgrade(&problem));
         problem

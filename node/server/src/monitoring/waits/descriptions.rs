@@ -15,11 +15,11 @@ use crate::monitoring::meshes;
 
 pub(crate) fn describe(wait: &Wait, now: Timestamp) -> String {
     match &wait.detail {
-        Detail::Datacenter { name, last_report: Some(at), missing: lacks, .. } => {
-            format!("datacenter {name} {lacks} (last report {} ago)", format_short_duration(now.since(*at)))
+        Detail::Datacenter { name, last_report: Some(reported_at), missing, .. } => {
+            format!("datacenter {name} {missing} (last report {} ago)", format_short_duration(now.since(*reported_at)))
         }
-        Detail::Datacenter { name, last_report: None, missing: lacks, .. } => format!(
-            "datacenter {name} {lacks} (it has never reported its status; it may need to be reattached after a \
+        Detail::Datacenter { name, last_report: None, missing, .. } => format!(
+            "datacenter {name} {missing} (it has never reported its status; it may need to be reattached after a \
              promotion, or its servers may run a release that does not support root rotation)"
         ),
         Detail::Servers(servers) => describe_servers(wait, &list(servers)),
@@ -196,8 +196,8 @@ fn format_deadline(wait: &Wait) -> String {
 }
 
 /// Describes why a retired root is still in the trust bundle.
-fn describe_dependency(depends: &RootDependency) -> String {
-    match depends {
+fn describe_dependency(dependency: &RootDependency) -> String {
+    match dependency {
         RootDependency::Leaves { datacenter, unexpired: 0, until } => {
             format!(
                 "no recorded certificate{} is still valid; the root is kept until {until}, to allow for clock skew and \
@@ -206,9 +206,12 @@ fn describe_dependency(depends: &RootDependency) -> String {
             )
         }
         RootDependency::Leaves { datacenter, unexpired, until } => {
-            let there = in_datacenter(datacenter.as_ref());
+            let location = in_datacenter(datacenter.as_ref());
             let verb = if *unexpired == 1 { "is" } else { "are" };
-            format!("{}{there} {verb} still valid; the root is kept until {until}", counted(*unexpired, "certificate"))
+            format!(
+                "{}{location} {verb} still valid; the root is kept until {until}",
+                counted(*unexpired, "certificate")
+            )
         }
         RootDependency::NoFence { datacenter, until } => format!(
             "datacenter {datacenter} has not confirmed that it stopped issuing under this root; wait until {until}, \

@@ -29,16 +29,18 @@ pub fn token_entry(token: &Token, state: &State) -> TokenEntry {
         identities: identity_fields(&token.service_identities, &token.node_identities),
         local: token.is_local,
         auth_method: token.auth_method.as_ref().map(Name::to_string),
-        expiration_time: token.expires_at.map(|end| end.to_string()),
+        expiration_time: token.expires_at.map(|expiry| expiry.to_string()),
         create_time: token.created_at.to_string(),
         tenancy: tenancy_fields(state.access().namespace_of(token).as_str(), &form),
         hash: String::new(),
         create_index: token.created.0,
         modify_index: token.modified.0,
     };
+
     let links =
         (&entry.description, &entry.policies, &entry.identities.service_identities, &entry.identities.node_identities);
     entry.hash = if entry.roles.is_empty() { content_hash(&links) } else { content_hash(&(links, &entry.roles)) };
+
     restore_templates(&mut entry.identities, &form.templates);
     entry
 }
@@ -52,8 +54,8 @@ pub fn with_secret(entry: TokenEntry, secret: &Uuid) -> TokenEntry {
 pub fn anonymous_token_entry(state: &State) -> TokenEntry {
     let first = Revision(1);
     let built_in = || Arc::new(Token { created: first, modified: first, ..Token::anonymous() });
-    let written = state.access().acl().token(AccessorId::ANONYMOUS, Timestamp::EPOCH).cloned();
-    token_entry(&written.unwrap_or_else(built_in), state)
+    let stored = state.access().acl().token(AccessorId::ANONYMOUS, Timestamp::EPOCH).cloned();
+    token_entry(&stored.unwrap_or_else(built_in), state)
 }
 
 /// Converts a policy to Consul's JSON format, including its rules.
@@ -81,16 +83,16 @@ pub fn policy_list_entry(policy: &Policy, state: &State) -> PolicyEntry {
 /// Returns the links to existing policies. A link to a deleted policy is omitted, because it grants nothing and a
 /// client could not write it back. A secondary shows all links, because it may not have replicated a new policy yet.
 pub fn policy_links(policies: &[PolicyId], state: &State) -> Vec<Link> {
-    let shown = policies.iter().filter(|id| state.cluster().primary().is_some() || policy_exists(**id, state));
-    shown.map(|id| link(*id, state)).collect()
+    let visible = policies.iter().filter(|id| state.cluster().primary().is_some() || policy_exists(**id, state));
+    visible.map(|id| link(*id, state)).collect()
 }
 
 /// Returns the links to existing roles, by the same rules as [`policy_links`].
 pub fn role_links(roles: &[RoleId], state: &State) -> Vec<Link> {
-    let shown = roles.iter().map(|id| (id, state.access().acl().role(*id)));
-    let shown = shown.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
-    let shown = shown.filter(|(_, role)| state.cluster().primary().is_some() || role.is_some());
-    shown
+    let visible = roles.iter().map(|id| (id, state.access().acl().role(*id)));
+    let visible = visible.filter(|(_, role)| role.is_none_or(|role| role.of_namespace.is_none()));
+    let visible = visible.filter(|(_, role)| state.cluster().primary().is_some() || role.is_some());
+    visible
         .map(|(id, role)| Link {
             id: id.to_string(),
             name: role.map(|role| split(&role.name).1.into()).unwrap_or_default(),
@@ -159,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_shown_as_consul_does_without_its_secret() {
+    fn token_entry_has_consul_format_and_omits_the_secret() {
         check(
             &token_entry(&token(), &State::default()),
             &expect![[r#"
@@ -191,14 +193,14 @@ mod tests {
     }
 
     #[test]
-    fn a_new_token_is_shown_with_its_secret() {
+    fn new_token_entry_includes_the_secret() {
         let entry = with_secret(token_entry(&token(), &State::default()), &Uuid::from_u128(0x5ec2e7));
-        let shown = serde_json::to_value(entry).unwrap();
-        assert_eq!(shown["SecretID"], "00000000-0000-0000-0000-0000005ec2e7");
+        let json = serde_json::to_value(entry).unwrap();
+        assert_eq!(json["SecretID"], "00000000-0000-0000-0000-0000005ec2e7");
     }
 
     #[test]
-    fn policies_are_shown_with_rules_and_listed_without() {
+    fn policy_entry_includes_rules_and_list_entry_omits_them() {
         check(
             &policy_entry(global_management(), &State::default()),
             &expect![[r#"

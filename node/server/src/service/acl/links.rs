@@ -54,7 +54,7 @@ impl ServiceIdentityDraft {
 
 /// Parses a list of links. `kind` is `"policy"` or `"role"`.
 pub fn links(links: Vec<Link>, kind: &str) -> Result<Vec<LinkRef>, ServiceError> {
-    links.into_iter().map(|it| link(it, kind)).collect()
+    links.into_iter().map(|entry| link(entry, kind)).collect()
 }
 
 fn link(link: Link, kind: &str) -> Result<LinkRef, ServiceError> {
@@ -75,31 +75,33 @@ fn resolve_links<I: Copy + PartialEq + ToString>(
     links: &[LinkRef],
     kind: &str,
     former: &[I],
-    of: impl Fn(Uuid) -> I,
+    to_id: impl Fn(Uuid) -> I,
     find: impl Fn(&str) -> Option<I>,
-    is_there: impl Fn(I) -> bool,
+    exists: impl Fn(I) -> bool,
 ) -> Result<Vec<I>, ServiceError> {
-    let mut found = Vec::with_capacity(links.len());
+    let mut ids = Vec::with_capacity(links.len());
     for link in links {
         let id = match link {
-            LinkRef::Id(id) => of(*id),
+            LinkRef::Id(id) => to_id(*id),
             LinkRef::Name(name) => {
                 let unknown = || format!("No such ACL {kind} with name \"{}\"", Redacted::new(name));
                 find(name).ok_or_else(|| ServiceError::Invalid(unknown()))?
             }
         };
-        if !is_there(id) {
+
+        if !exists(id) {
             if former.contains(&id) {
                 continue;
             }
             let text = format!("No such ACL {kind} with ID \"{}\"", Redacted::new(&id.to_string()));
             return Err(ServiceError::Invalid(text));
         }
-        if !found.contains(&id) {
-            found.push(id);
+
+        if !ids.contains(&id) {
+            ids.push(id);
         }
     }
-    Ok(found)
+    Ok(ids)
 }
 
 /// Resolves policy links. Names are looked up in `namespace`.
@@ -121,8 +123,8 @@ pub fn roles(
     former: &[RoleId],
 ) -> Result<Vec<RoleId>, ServiceError> {
     let find = |name: &str| role_named(name, state, namespace).map(|role| role.id);
-    let is_there = |id| state.access().acl().role(id).is_some_and(|role| role.of_namespace.is_none());
-    resolve_links(links, "role", former, RoleId, find, is_there)
+    let exists = |id| state.access().acl().role(id).is_some_and(|role| role.of_namespace.is_none());
+    resolve_links(links, "role", former, RoleId, find, exists)
 }
 
 /// Returns the policy with this name in `namespace`.
@@ -131,16 +133,20 @@ pub fn policy_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Optio
     if namespace.is_default() && name.replace("%2F", "/") == GLOBAL_READ_ONLY {
         return state.access().policy(state.cluster(), PolicyId::GLOBAL_READ_ONLY);
     }
-    let (acl, name) = (state.access().acl(), stored_name(namespace, name)?);
+
+    let acl = state.access().acl();
+    let name = stored_name(namespace, name)?;
     let built_in = (name == GLOBAL_MANAGEMENT).then(global_management);
     let exact = built_in.or_else(|| acl.policy_by_name(&name).map(|policy| &**policy));
+
     let all = std::iter::once(global_management()).chain(acl.policies().map(|policy| &**policy));
     exact.or_else(|| single_match(all.filter(|policy| policy.name.eq_ignore_ascii_case(&name))))
 }
 
 /// Returns the role with this name in `namespace`.
 pub fn role_named<'a>(name: &str, state: &'a State, namespace: &Name) -> Option<&'a Role> {
-    let (acl, name) = (state.access().acl(), stored_name(namespace, name)?);
+    let acl = state.access().acl();
+    let name = stored_name(namespace, name)?;
     let role = acl
         .role_by_name(&name)
         .or_else(|| single_match(acl.roles().filter(|role| role.name.eq_ignore_ascii_case(&name))));
@@ -176,8 +182,10 @@ fn check_similar<'a>(
     if former == Some(name) {
         return Ok(());
     }
+
     let is_similar = |other: &&str| *other != name && Some(*other) != former && other.eq_ignore_ascii_case(name);
     let Some(other) = names.find(is_similar) else { return Ok(()) };
+
     let other = Redacted::new(split(other).1);
     let text = format!("Invalid {kind}: A {kind} with Name \"{other}\" already exists; names are case-insensitive");
     Err(ServiceError::Invalid(text))
@@ -208,40 +216,44 @@ impl Identities {
 /// Parses `ServiceIdentities`, `NodeIdentities` and the equivalent `TemplatedPolicies`. `what` names the owning object
 /// in error messages.
 pub fn identities(fields: IdentityFields, what: &str) -> Result<Identities, ServiceError> {
-    let mut found = Identities::default();
+    let mut parsed = Identities::default();
+
     for ServiceIdentityEntry { service_name, datacenters } in fields.service_identities {
         let name = non_empty(service_name).ok_or_else(|| {
             ServiceError::Invalid(format!("Service identity is missing the service name field on this {what}"))
         })?;
-        found.services.push(ServiceIdentityDraft::read(&name, &datacenters)?);
+        parsed.services.push(ServiceIdentityDraft::read(&name, &datacenters)?);
     }
+
     for identity in fields.node_identities {
-        let (name, datacenter) = (non_empty(identity.node_name), non_empty(identity.datacenter));
-        let lacks =
+        let missing =
             |field: &str| ServiceError::Invalid(format!("Node identity is missing the {field} field on this {what}"));
-        let (name, datacenter) =
-            (name.ok_or_else(|| lacks("node name"))?, datacenter.ok_or_else(|| lacks("datacenter"))?);
-        found.nodes.push(NodeIdentity {
+        let name = non_empty(identity.node_name).ok_or_else(|| missing("node name"))?;
+        let datacenter = non_empty(identity.datacenter).ok_or_else(|| missing("datacenter"))?;
+        parsed.nodes.push(NodeIdentity {
             node: self::name("node", &name)?,
             datacenter: self::name("datacenter", &datacenter)?,
         });
     }
+
     for template in fields.templated_policies {
-        add_template(&mut found, template)?;
+        add_template(&mut parsed, template)?;
     }
-    Ok(found)
+    Ok(parsed)
 }
 
-fn add_template(found: &mut Identities, entry: TemplatedPolicyEntry) -> Result<(), ServiceError> {
-    let (template, name, datacenters) =
-        (non_empty(entry.template_name), non_empty(entry.template_variables.name), entry.datacenters);
-    let lacks = || ServiceError::Invalid("a templated policy lacks the variable Name in TemplateVariables".into());
+fn add_template(parsed: &mut Identities, entry: TemplatedPolicyEntry) -> Result<(), ServiceError> {
+    let template = non_empty(entry.template_name);
+    let name = non_empty(entry.template_variables.name);
+    let datacenters = entry.datacenters;
+    let missing = || ServiceError::Invalid("a templated policy lacks the variable Name in TemplateVariables".into());
+
     match template.as_deref() {
         Some(SERVICE_TEMPLATE) => {
-            let draft = ServiceIdentityDraft::read(&name.ok_or_else(lacks)?, &datacenters)?;
+            let draft = ServiceIdentityDraft::read(&name.ok_or_else(missing)?, &datacenters)?;
             let name = self::name("service", split(&draft.text).1)?;
-            found.templates.push(TemplatedPolicy { is_node: false, name, datacenters: draft.datacenters.clone() });
-            found.services.push(draft);
+            parsed.templates.push(TemplatedPolicy { is_node: false, name, datacenters: draft.datacenters.clone() });
+            parsed.services.push(draft);
         }
         Some(NODE_TEMPLATE) if datacenters.is_empty() => {
             let text = "the templated policy `builtin/node` requires Datacenters in carrack, because a node belongs to one \
@@ -249,12 +261,12 @@ fn add_template(found: &mut Identities, entry: TemplatedPolicyEntry) -> Result<(
             return Err(ServiceError::Invalid(text.into()));
         }
         Some(NODE_TEMPLATE) => {
-            let node = self::name("node", &name.ok_or_else(lacks)?)?;
+            let node = self::name("node", &name.ok_or_else(missing)?)?;
             let datacenters = parse_datacenters(&datacenters)?;
-            found
+            parsed
                 .nodes
                 .extend(datacenters.iter().cloned().map(|datacenter| NodeIdentity { node: node.clone(), datacenter }));
-            found.templates.push(TemplatedPolicy { is_node: true, name: node, datacenters });
+            parsed.templates.push(TemplatedPolicy { is_node: true, name: node, datacenters });
         }
         Some(other) => {
             let other = Redacted::new(other);
@@ -286,7 +298,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_several_names_that_are_alike_none_is_guessed() {
+    fn ambiguous_name_matches_nothing() {
         assert_eq!(
             (single_match(["a"].iter()), single_match(["a", "A"].iter()), single_match([""; 0].iter())),
             (Some(&"a"), None, None)

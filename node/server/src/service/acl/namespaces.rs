@@ -23,7 +23,8 @@ use crate::service::ServiceError;
 
 /// Returns the built-in `default` namespace.
 pub fn default_namespace_entry() -> NamespaceEntry {
-    let (name, description) = (DEFAULT_NAMESPACE.into(), "Builtin Default Namespace".into());
+    let name = DEFAULT_NAMESPACE.into();
+    let description = "Builtin Default Namespace".into();
     NamespaceEntry { name, description, create_index: 1, modify_index: 1, ..NamespaceEntry::default() }
 }
 
@@ -51,10 +52,13 @@ impl NamespaceDraft {
 
     /// Applies the client's changes to the namespace's stored record.
     pub fn into_role(self, state: &State, mut role: Role) -> Result<Role, ServiceError> {
-        let (record, default) = (role.of_namespace.get_or_insert_default(), Name::default_namespace());
+        let record = role.of_namespace.get_or_insert_default();
+        let default = Name::default_namespace();
+
         role.policies = policies(&self.policies, state, &default, &role.policies)?;
         record.roles = roles(&self.roles, state, &default, &record.roles)?;
-        (role.description, record.meta) = (self.description, self.meta);
+        role.description = self.description;
+        record.meta = self.meta;
         Ok(role)
     }
 }
@@ -65,6 +69,7 @@ pub fn namespace_entry(role: &Role, state: &State) -> NamespaceEntry {
         policy_defaults: policy_links(&role.policies, state),
         role_defaults: role_links(&of_namespace.roles, state),
     };
+
     NamespaceEntry {
         name: role.namespace().into(),
         description: role.description.clone(),

@@ -38,16 +38,24 @@ impl PolicyDraft {
         let id = request.id.map(|id| parse_id("policy's ID", &id).map(PolicyId)).transpose()?;
         let datacenters = parse_datacenters(&request.datacenters)?;
         check_name("Policy", &name)?;
-        let read = parse_namespaced_rules(&namespace, &source);
-        let read = read.map_err(|error| ServiceError::Invalid(format!("Invalid Policy: {error}")))?;
 
-        let ignores_partition = read.ignored.iter().any(|warning| warning.contains("partition"));
-        let warnings = [read.ignored, read.unmatchable].concat();
-        let rules = read.rules;
+        let parsed = parse_namespaced_rules(&namespace, &source);
+        let parsed = parsed.map_err(|error| ServiceError::Invalid(format!("Invalid Policy: {error}")))?;
 
-        let (created, modified) = (Revision::default(), Revision::default());
-        let (new, name) = (PolicyId(uuid::Uuid::nil()), join(&namespace, &name));
-        let policy = Policy { id: new, name, description, source, rules: rules.into(), datacenters, created, modified };
+        let ignores_partition = parsed.ignored.iter().any(|warning| warning.contains("partition"));
+        let warnings = [parsed.ignored, parsed.unmatchable].concat();
+        let rules = parsed.rules;
+
+        let policy = Policy {
+            id: PolicyId(uuid::Uuid::nil()),
+            name: join(&namespace, &name),
+            description,
+            source,
+            rules: rules.into(),
+            datacenters,
+            created: Revision::default(),
+            modified: Revision::default(),
+        };
         Ok(Self { id, namespace, policy, form, warnings, ignores_partition })
     }
 }
@@ -57,10 +65,12 @@ pub fn check_name(kind: &str, name: &str) -> Result<(), ServiceError> {
     if name.is_empty() {
         return Err(ServiceError::Invalid(format!("Invalid {kind}: no Name is set")));
     }
+
     let is_allowed = |character: char| character.is_ascii_alphanumeric() || matches!(character, '-' | '_');
     if name.len() <= 128 && name.chars().all(is_allowed) {
         return Ok(());
     }
+
     let text = format!(
         "Invalid {kind}: invalid {kind} name. Only alphanumeric characters, '-' and '_' are allowed, at most 128 \
          characters"

@@ -33,6 +33,7 @@ pub fn role_entry(role: &Role, state: &State) -> RoleEntry {
         create_index: role.created.0,
         modify_index: role.modified.0,
     };
+
     let texts = (&entry.name, &entry.description);
     entry.hash = content_hash(&(
         texts,
@@ -40,6 +41,7 @@ pub fn role_entry(role: &Role, state: &State) -> RoleEntry {
         &entry.identities.service_identities,
         &entry.identities.node_identities,
     ));
+
     restore_templates(&mut entry.identities, &form.templates);
     entry
 }
@@ -62,6 +64,7 @@ impl RoleDraft {
             identities(IdentityFields { service_identities, node_identities, templated_policies }, "role")?;
         let form = written_form::new(request.namespace.as_deref() == Some(DEFAULT_NAMESPACE), request.partition)?;
         check_name("Role", &request.name)?;
+
         Ok(Self {
             form: WrittenForm { templates: identities.templates.clone(), ..form },
             id: request.id.map(|id| parse_id("role's ID", &id).map(RoleId)).transpose()?,

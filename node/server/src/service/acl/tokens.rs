@@ -59,6 +59,7 @@ impl TokenDraft {
         let identities =
             identities(IdentityFields { service_identities, node_identities, templated_policies }, "token")?;
         let form = written_form::new(request.namespace.as_deref() == Some(DEFAULT_NAMESPACE), request.partition)?;
+
         Ok(Self {
             form: WrittenForm { templates: identities.templates.clone(), ..form },
             // Clients send the anonymous token's reserved ID when they update that token.
@@ -90,12 +91,14 @@ impl TokenDraft {
         if self.auth_method.is_some() {
             return Err(ServiceError::Invalid("AuthMethod field is disallowed outside of Login".into()));
         }
-        let expires_at = self.expiration.from(now);
-        if let Some(end) = expires_at.filter(|end| *end < now.plus(EXPIRATION_MIN)) {
-            let left = end.since(now).as_secs();
-            let text = format!("expiration time cannot be less than 1m0s in the future (was {left}s)");
+
+        let expires_at = self.expiration.resolve(now);
+        if let Some(expiry) = expires_at.filter(|expiry| *expiry < now.plus(EXPIRATION_MIN)) {
+            let remaining = expiry.since(now).as_secs();
+            let text = format!("expiration time cannot be less than 1m0s in the future (was {remaining}s)");
             return Err(ServiceError::Invalid(text));
         }
+
         let (service_identities, node_identities) = self.identities.in_namespace(namespace)?;
         Ok(Token {
             accessor: AccessorId(accessor),
@@ -117,29 +120,32 @@ impl TokenDraft {
     /// Applies the parsed request to the existing ACL token `former`. The description, the policy and role links and
     /// the identities are replaced. All other fields must be unchanged.
     pub fn into_updated(self, state: &State, former: &Token) -> Result<Token, ServiceError> {
-        let bad = |text: String| ServiceError::Invalid(text);
+        let invalid = |text: String| ServiceError::Invalid(text);
         if self.accessor.is_some_and(|accessor| accessor != former.accessor.0) {
-            return Err(bad("Token Accessor ID in URL and payload do not match".into()));
+            return Err(invalid("Token Accessor ID in URL and payload do not match".into()));
         }
         if self.secret.is_some_and(|secret| secret_digest(&secret) != former.secret) {
-            return Err(bad("Changing a token's SecretID is not permitted".into()));
+            return Err(invalid("Changing a token's SecretID is not permitted".into()));
         }
         if self.is_local.is_some_and(|is_local| is_local != former.is_local) {
-            return Err(bad(format!("cannot toggle local mode of {}", former.accessor)));
+            return Err(invalid(format!("cannot toggle local mode of {}", former.accessor)));
         }
         let auth_method = former.auth_method.as_ref().map(Name::as_str);
         if self.auth_method.is_some() && self.auth_method.as_deref() != auth_method {
-            return Err(bad(format!("Cannot change AuthMethod of {}", former.accessor)));
+            return Err(invalid(format!("Cannot change AuthMethod of {}", former.accessor)));
         }
+
         let namespace = state.access().namespace_of(former);
-        if self.namespace.is_some_and(|named| named != namespace) {
-            return Err(bad(format!("Cannot change the Namespace of {}, which is `{namespace}`", former.accessor)));
+        if self.namespace.is_some_and(|requested| requested != namespace) {
+            return Err(invalid(format!("Cannot change the Namespace of {}, which is `{namespace}`", former.accessor)));
         }
         let (service_identities, node_identities) = self.identities.in_namespace(&namespace)?;
-        let expires_at = self.expiration.from(former.created_at);
+
+        let expires_at = self.expiration.resolve(former.created_at);
         if expires_at.is_some() && expires_at.map(Timestamp::seconds) != former.expires_at.map(Timestamp::seconds) {
-            return Err(bad("Cannot change expiration time".into()));
+            return Err(invalid("Cannot change expiration time".into()));
         }
+
         Ok(Token {
             policies: policies(&self.policies, state, &namespace, &former.policies)?,
             description: self.description,
@@ -156,6 +162,7 @@ pub fn with_namespace(mut roles: Vec<RoleId>, state: &State, namespace: &Name) -
     if namespace.is_default() {
         return Ok(roles);
     }
+
     let unknown = || {
         ServiceError::Invalid(format!(
             "Namespace `{namespace}` does not exist: create it with `carrack namespace create`"
@@ -166,11 +173,11 @@ pub fn with_namespace(mut roles: Vec<RoleId>, state: &State, namespace: &Name) -
 }
 
 impl Expiration {
-    fn from(self, begin: Timestamp) -> Option<Timestamp> {
+    fn resolve(self, created_at: Timestamp) -> Option<Timestamp> {
         match self {
             Self::Never => None,
-            Self::After(span) => Some(begin.plus(span)),
-            Self::At(end) => Some(end),
+            Self::After(ttl) => Some(created_at.plus(ttl)),
+            Self::At(expiry) => Some(expiry),
         }
     }
 }
@@ -188,14 +195,14 @@ pub fn chosen_uuid(name: &str, text: Option<&str>, reserved: Option<Uuid>) -> Re
     }
 }
 
-fn expiration(span: Option<Duration>, time: Option<String>) -> Result<Expiration, ServiceError> {
-    let end = time.map(|text| parse_time(&text)).transpose()?;
-    match (span, end.filter(|end| *end != Timestamp::EPOCH)) {
+fn expiration(ttl: Option<Duration>, time: Option<String>) -> Result<Expiration, ServiceError> {
+    let expiry = time.map(|text| parse_time(&text)).transpose()?;
+    match (ttl, expiry.filter(|expiry| *expiry != Timestamp::EPOCH)) {
         (Some(_), Some(_)) => {
             Err(ServiceError::Invalid("Expiration TTL and Expiration Time cannot both be set".into()))
         }
-        (Some(span), None) => Ok(Expiration::After(span)),
-        (None, Some(end)) => Ok(Expiration::At(end)),
+        (Some(ttl), None) => Ok(Expiration::After(ttl)),
+        (None, Some(expiry)) => Ok(Expiration::At(expiry)),
         (None, None) => Ok(Expiration::Never),
     }
 }

@@ -51,12 +51,15 @@ pub fn tenancy_fields(namespace: &str, form: &WrittenForm) -> TenancyFields {
 }
 
 pub fn identity_fields(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> IdentityFields {
-    let service = |it: &ServiceIdentity| ServiceIdentityEntry {
-        service_name: it.service.local().into(),
-        datacenters: to_strings(&it.datacenters),
+    let service = |identity: &ServiceIdentity| ServiceIdentityEntry {
+        service_name: identity.service.local().into(),
+        datacenters: to_strings(&identity.datacenters),
     };
-    let node =
-        |it: &NodeIdentity| NodeIdentityEntry { node_name: it.node.to_string(), datacenter: it.datacenter.to_string() };
+    let node = |identity: &NodeIdentity| NodeIdentityEntry {
+        node_name: identity.node.to_string(),
+        datacenter: identity.datacenter.to_string(),
+    };
+
     IdentityFields {
         service_identities: services.iter().map(service).collect(),
         node_identities: nodes.iter().map(node).collect(),
@@ -67,7 +70,8 @@ pub fn identity_fields(services: &[ServiceIdentity], nodes: &[NodeIdentity]) -> 
 /// Replaces the last identities with the templates that they were derived from. Templates that no longer match, as
 /// after a restore, are ignored, so the response always shows the effective permissions.
 pub fn restore_templates(fields: &mut IdentityFields, templates: &[TemplatedPolicy]) {
-    let (mut services, mut nodes) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut nodes = Vec::new();
     for TemplatedPolicy { is_node, name, datacenters } in templates.iter().cloned() {
         if is_node {
             nodes.extend(datacenters.into_iter().map(|datacenter| NodeIdentity { node: name.clone(), datacenter }));
@@ -75,6 +79,7 @@ pub fn restore_templates(fields: &mut IdentityFields, templates: &[TemplatedPoli
             services.push(ServiceIdentity { service: name, datacenters });
         }
     }
+
     let derived = identity_fields(&services, &nodes);
     if fields.service_identities.ends_with(&derived.service_identities)
         && fields.node_identities.ends_with(&derived.node_identities)

@@ -45,12 +45,12 @@ pub struct ProviderChoice {
 /// Returns the external provider that holds the root that a rotation is moving to, or else the active root. Returns
 /// `None` for the built-in provider.
 pub(super) fn configured_provider(state: &State) -> Option<&ExternalProvider> {
-    let to_make = state
+    let next_provider = state
         .roots()
         .rotation()
         .and_then(|rotation| rotation.root_to_generate.as_ref())
         .map(|(provider, _)| provider.as_str());
-    let provider = to_make.or_else(|| configured_root(state).map(|root| root.material.provider.as_str()))?;
+    let provider = next_provider.or_else(|| configured_root(state).map(|root| root.material.provider.as_str()))?;
     state.roots().external_provider(provider).map(|provider| &**provider)
 }
 
@@ -79,28 +79,33 @@ impl ProviderChoice {
         request: RootRequest,
         settings: &Settings,
     ) -> Result<Self, ServiceError> {
-        let moved = Self::find_relocated(session, state, settings).await;
+        let relocated = Self::find_relocated(session, state, settings).await;
         let (recorded, settings) =
-            Self::record(session, moved.or_else(|| provider_at_location(state, settings)), &request, settings)?;
-        let stays = configured_provider(state).is_some_and(|it| it.id == recorded.id);
+            Self::record(session, relocated.or_else(|| provider_at_location(state, settings)), &request, settings)?;
+
+        let is_same_provider = configured_provider(state).is_some_and(|configured| configured.id == recorded.id);
         let changes_key = request.key_kind != state.roots().ca_config().config.key_kind;
-        if stays && recorded.new.is_none() && !changes_key {
+        if is_same_provider && recorded.new.is_none() && !changes_key {
             return Ok(Self::default());
         }
+
         let provider = session.server().providers.with_settings(settings.kind(), &settings);
         // Put the provider's error last, because it may end with a policy for the operator to copy.
         let refused =
             |error: ProviderError| ServiceError::Invalid(format!("nothing was changed: {}", format_chain(&error)));
-        let root = configured_root(state).filter(|_| stays);
+
+        let root = configured_root(state).filter(|_| is_same_provider);
         if let Some(root) = root {
             provider.check_health(Some(root)).await.map_err(refused)?;
         }
-        let next_root = match root.is_none() || changes_key || settings.selects_next_key() {
-            true => Some(provider.check_next_root(&request).await.map_err(refused)?),
-            false => None,
+        let next_root = if root.is_none() || changes_key || settings.selects_next_key() {
+            Some(provider.check_next_root(&request).await.map_err(refused)?)
+        } else {
+            None
         };
+
         let (moves_to, next_root) =
-            if stays { (None, next_root.filter(|_| changes_key)) } else { (Some(recorded.id), next_root) };
+            if is_same_provider { (None, next_root.filter(|_| changes_key)) } else { (Some(recorded.id), next_root) };
         Ok(Self { record: recorded.new, moves_to, next_root })
     }
 
@@ -119,9 +124,10 @@ impl ProviderChoice {
         if provider_at_location(state, settings).is_some() || settings.check().is_err() {
             return None;
         }
-        let there = session.server().providers.with_settings(settings.kind(), settings);
+
+        let provider = session.server().providers.with_settings(settings.kind(), settings);
         // Ignore errors here. The caller contacts the provider again, and reports the error then.
-        there.holds_key(active).await.is_ok_and(|holds| holds).then_some(&**record)
+        provider.holds_key(active).await.is_ok_and(|holds| holds).then_some(&**record)
     }
 
     /// Returns the provider record for `settings`, and the settings with omitted secrets restored. Reuses an existing
@@ -136,26 +142,28 @@ impl ProviderChoice {
     }
 
     /// Returns the CA provider record for `settings`, and the settings with omitted secrets restored. Unlike
-    /// [`Self::prepare_record`], it takes the record to replace as `found` instead of looking it up.
+    /// [`Self::prepare_record`], it takes the record to replace as `existing` instead of looking it up.
     fn record(
         session: &dyn Session,
-        found: Option<&ExternalProvider>,
+        existing: Option<&ExternalProvider>,
         request: &RootRequest,
         settings: &Settings,
     ) -> Result<(PreparedProviderRecord, Settings), ServiceError> {
-        let opener = session.server().providers.external();
+        let providers = session.server().providers.external();
         let unreadable = |error: ProviderError| ServiceError::Unavailable(format_chain(&error));
-        let former = found.map(|found| opener.settings(found)).transpose().map_err(unreadable)?;
+
+        let former = existing.map(|existing| providers.settings(existing)).transpose().map_err(unreadable)?;
         let settings = match &former {
             Some(former) => settings.clone().with_secrets_of(former),
             None => settings.clone(),
         };
-        settings.check().map_err(|why| ServiceError::Invalid(format!("{why}; nothing was changed")))?;
-        if let Some(found) = found.filter(|_| former.as_ref() == Some(&settings)) {
-            return Ok((PreparedProviderRecord { id: found.id.clone(), new: None }, settings));
+        settings.check().map_err(|reason| ServiceError::Invalid(format!("{reason}; nothing was changed")))?;
+
+        if let Some(existing) = existing.filter(|_| former.as_ref() == Some(&settings)) {
+            return Ok((PreparedProviderRecord { id: existing.id.clone(), new: None }, settings));
         }
-        let record = opener.record(&settings, found, &request.seal_to, session.now()).map_err(unreadable)?;
-        let expected = found.map_or_else(Revision::default, |found| found.modified);
+        let record = providers.record(&settings, existing, &request.seal_to, session.now()).map_err(unreadable)?;
+        let expected = existing.map_or_else(Revision::default, |existing| existing.modified);
         Ok((PreparedProviderRecord { id: record.id.clone(), new: Some((expected, Box::new(record))) }, settings))
     }
 }
@@ -186,7 +194,7 @@ pub fn provider_command(
 /// Returns the record of the provider at the same location as `settings`.
 fn provider_at_location<'a>(state: &'a State, settings: &Settings) -> Option<&'a ExternalProvider> {
     let mut records = state.roots().external_providers().map(|record| &**record);
-    records.find(|it| it.kind == settings.kind() && it.location == settings.location())
+    records.find(|record| record.kind == settings.kind() && record.location == settings.location())
 }
 
 /// The id of a provider record, and the write that stores the record.
@@ -303,6 +311,7 @@ fn read_vault(config: &mut Object) -> Result<Settings, ServiceError> {
         (None, None, Some(method)) => read_method(method)?,
         _ => return Err(ServiceError::Invalid("only one of Token, TokenFile and AuthMethod may be set".into())),
     };
+
     if fields.tls_skip_verify {
         let text = "TLSSkipVerify is not supported, because an attacker could impersonate Vault and steal the token; set \
              CAFile to Vault's CA certificate";
@@ -315,6 +324,7 @@ fn read_vault(config: &mut Object) -> Result<Settings, ServiceError> {
              and Vault signs only those issuers"
         );
     }
+
     let path = |path: String| path.trim_matches('/').to_owned();
     Ok(Settings::Vault(VaultSettings {
         address: fields.address.trim().trim_end_matches('/').to_owned(),
@@ -339,6 +349,7 @@ fn read_method(method: VaultAuthMethod) -> Result<Login, BodyError> {
         )),
     };
     let parameters = method.params.into_iter().map(text).collect::<Result<BTreeMap<_, _>, _>>()?;
+
     let kind = method.r#type.to_lowercase();
     let mount = method.mount_path.map_or_else(|| kind.clone(), |mount| mount.trim_matches('/').to_owned());
     Ok(Login::Method { kind, mount, parameters })
@@ -356,10 +367,12 @@ pub(super) fn public_settings(settings: &Settings) -> Map<String, Value> {
         Settings::Aws(aws) => return public_aws_settings(aws),
     };
     let VaultSettings { address, namespace, root_namespace, root_path, login, .. } = vault;
-    let mut shown = Map::new();
+
+    let mut fields = Map::new();
     let mut put = |key: &str, value: Option<&String>| {
-        value.filter(|value| !value.is_empty()).map(|value| shown.insert(key.into(), value.clone().into()));
+        value.filter(|value| !value.is_empty()).map(|value| fields.insert(key.into(), value.clone().into()));
     };
+
     put("Address", Some(address));
     put("RootPKIPath", Some(root_path));
     put("Namespace", Some(namespace));
@@ -369,6 +382,7 @@ pub(super) fn public_settings(settings: &Settings) -> Map<String, Value> {
     put("CertFile", vault.cert_file.as_ref());
     put("KeyFile", vault.key_file.as_ref());
     put("TLSServerName", vault.tls_server_name.as_ref());
+
     match login {
         Login::Unset | Login::Token(_) => {}
         Login::TokenFile(path) => put("TokenFile", Some(path)),
@@ -376,17 +390,17 @@ pub(super) fn public_settings(settings: &Settings) -> Map<String, Value> {
             let public = parameters.iter().filter(|(name, _)| PUBLIC_PARAMETERS.contains(&name.as_str()));
             let public: Map<String, Value> =
                 public.map(|(name, value)| (name.clone(), value.expose().into())).collect();
-            shown.insert("AuthMethod".into(), json!({ "Type": kind, "MountPath": mount, "Params": public }));
+            fields.insert("AuthMethod".into(), json!({ "Type": kind, "MountPath": mount, "Params": public }));
         }
     }
-    shown
+    fields
 }
 
 fn public_aws_settings(settings: &AwsSettings) -> Map<String, Value> {
     let AwsSettings { existing_arn, region, endpoint, deletes_on_exit } = settings;
-    let shown = [("ExistingARN", existing_arn), ("Region", region), ("Endpoint", endpoint)].into_iter();
-    let shown = shown.filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into())));
-    shown.chain([("DeleteOnExit".to_owned(), (*deletes_on_exit).into())]).collect()
+    let fields = [("ExistingARN", existing_arn), ("Region", region), ("Endpoint", endpoint)].into_iter();
+    let fields = fields.filter_map(|(name, value)| Some((name.to_owned(), value.clone()?.into())));
+    fields.chain([("DeleteOnExit".to_owned(), (*deletes_on_exit).into())]).collect()
 }
 
 fn public_hsm_settings(settings: &HsmSettings) -> Map<String, Value> {
@@ -396,24 +410,28 @@ fn public_hsm_settings(settings: &HsmSettings) -> Map<String, Value> {
         Pin::File(path) => Some(("PinFile", path)),
         Pin::Variable(name) => Some(("PinVariable", name)),
     };
-    let shown = [("Module", module), ("TokenLabel", token)].into_iter();
-    let shown = shown.chain(pin).chain(key.as_ref().map(|key| ("KeyLabel", key)));
-    shown.map(|(name, value)| (name.to_owned(), value.clone().into())).collect()
+
+    let fields = [("Module", module), ("TokenLabel", token)].into_iter();
+    let fields = fields.chain(pin).chain(key.as_ref().map(|key| ("KeyLabel", key)));
+    fields.map(|(name, value)| (name.to_owned(), value.clone().into())).collect()
 }
 
 /// Returns the configuration as it was written, in JSON, with the secret fields removed.
 pub(super) fn without_secrets(config: &Value) -> String {
     const DURATIONS: [&str; 5] =
         ["LeafCertTTL", "DefaultLeafTTL", "IntermediateCertTTL", "RootCertTTL", "RotationPeriod"];
+
     let mut keys = config.as_object().cloned().unwrap_or_default();
     keys.retain(|name, _| !["PrivateKey", "Token", "Pin"].iter().any(|secret| is_name(name, secret)));
+
     let methods =
         keys.iter_mut().filter(|(name, _)| is_name(name, "AuthMethod")).filter_map(|(_, value)| value.as_object_mut());
-    for parameters in methods.flat_map(|method| method.iter_mut().filter(|(name, _)| is_name(name, "Params"))) {
-        if let Some(parameters) = parameters.1.as_object_mut() {
+    for (_, parameters) in methods.flat_map(|method| method.iter_mut().filter(|(name, _)| is_name(name, "Params"))) {
+        if let Some(parameters) = parameters.as_object_mut() {
             parameters.retain(|name, _| PUBLIC_PARAMETERS.contains(&name.as_str()));
         }
     }
+
     // Consul's clients parse these values in Go, which has no unit for days.
     for (_, value) in keys.iter_mut().filter(|(name, _)| DURATIONS.iter().any(|key| is_name(name, key))) {
         let in_days = value.as_str().filter(|text| text.contains('d')).and_then(duration::parse_request);
@@ -421,6 +439,7 @@ pub(super) fn without_secrets(config: &Value) -> String {
             *value = duration::format(in_days).into();
         }
     }
+
     Value::Object(keys).to_string()
 }
 
@@ -432,14 +451,16 @@ mod tests {
         "params":{"role_id":"r","secret_id":"hidden"}},"root_pki_path":"connect-root/","intermediate_pki_path":"connect-intermediate"}"#;
 
     #[test]
-    fn consuls_keys_are_read_and_no_secret_is_shown() {
+    fn consul_vault_settings_are_parsed_and_rendered_without_secrets() {
         let written: Value = serde_json::from_str(WRITTEN).unwrap();
         let mut keys = Object::new("Config", written.clone()).unwrap();
+
         let settings = read_vault(&mut keys).unwrap();
+
         assert_eq!(keys.finish(), Ok(()));
         assert_eq!((settings.check(), settings.location().as_str()), (Ok(()), "http://localhost:8200 connect-root"));
-        let shown = Value::Object(public_settings(&settings)).to_string();
-        for text in [shown, without_secrets(&written)] {
+        let fields = Value::Object(public_settings(&settings)).to_string();
+        for text in [fields, without_secrets(&written)] {
             assert!(text.contains("role_id") && !text.contains("hidden"), "{text}");
         }
     }
@@ -468,14 +489,14 @@ mod tests {
     }
 
     #[test]
-    fn one_way_to_log_in_is_enough() {
+    fn invalid_vault_settings_are_rejected() {
         for (body, part) in [
             (json!({ "Token": "a", "TokenFile": "b" }), "only one of Token, TokenFile"),
             (json!({ "TLSSkipVerify": true }), "CAFile"),
             (json!({ "AuthMethod": { "Type": "jwt", "Params": { "role": [] } } }), "must be a string"),
         ] {
-            let refused = read_vault(&mut Object::new("Config", body).unwrap()).unwrap_err().to_string();
-            assert!(refused.contains(part), "{refused}");
+            let error = read_vault(&mut Object::new("Config", body).unwrap()).unwrap_err().to_string();
+            assert!(error.contains(part), "{error}");
         }
     }
 }

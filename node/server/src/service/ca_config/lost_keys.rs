@@ -106,9 +106,11 @@ pub async fn commands(
         }
         KeySource::Provider(settings) => settings,
     };
+
     let cluster = state.cluster().identity().ok_or_else(ServiceError::uninitialized)?;
     let request = RootRequest::new(state, cluster, session.now(), "restored");
     let (record, settings) = ProviderChoice::prepare_record(session, state, &request, settings)?;
+
     let provider = session.server().providers.with_settings(settings.kind(), &settings);
     provider.check_health(Some(root)).await.map_err(|error: ProviderError| {
         ServiceError::Invalid(format!(
@@ -117,6 +119,7 @@ pub async fn commands(
             format_chain(&error)
         ))
     })?;
+
     let put =
         record.new.map(|(expected, provider)| provider_command(session, state, expected, provider)).transpose()?;
     Ok(put.into_iter().chain([restore(RootKeyLocation::Provider(record.id))]).collect())
@@ -132,10 +135,12 @@ pub async fn commit(session: &dyn Session, commands: Vec<Command>) -> Result<(),
 
 /// Checks that `pem` is the private key of `root`, and seals it to the servers.
 pub fn seal_key(session: &dyn Session, state: &State, root: &Root, pem: &str) -> Result<SealedKey, ServiceError> {
-    let (builtin, id) = (&session.server().builtin, root.material.id);
+    let builtin = &session.server().builtin;
+    let id = root.material.id;
     builtin.signer_from_pem(&root.material, pem.as_bytes()).map_err(|error| {
         ServiceError::Invalid(format!("PrivateKey is not the key of root {id}: {}", format_chain(&error)))
     })?;
+
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
     let sealed =
         builtin.seal_bytes(pem.as_bytes(), &SealRecipients { slots: state.cluster().sealing_slots(), recovery });

@@ -27,7 +27,7 @@ pub struct CaConfigUpdate {
     pub key_type: Option<String>,
     pub key_bits: Option<u32>,
     /// The settings of the external provider that should hold the root. `None` selects the built-in provider.
-    pub outside: Option<Settings>,
+    pub external: Option<Settings>,
     /// An operator-supplied root: the request's `PrivateKey` and `RootCert` fields, if either is present.
     pub supplied: Option<(Zeroizing<String>, String)>,
     /// `RotationPeriod`. `None` (absent) keeps the current period, and `Some(None)` (zero) disables automatic rotation.
@@ -64,8 +64,8 @@ pub(super) enum KeyKindChange {
 }
 
 impl KeyKindChange {
-    fn new(present: KeyKind, kind: KeyKind) -> Self {
-        if kind == present { Self::Same(kind) } else { Self::Other(kind) }
+    fn new(current: KeyKind, kind: KeyKind) -> Self {
+        if kind == current { Self::Same(kind) } else { Self::Other(kind) }
     }
 
     pub(super) const fn kind(self) -> KeyKind {
@@ -116,24 +116,28 @@ impl CaConfigUpdate {
             let text = "Provider State is read-only. It must be omitted or identical to the current value";
             return Err(ServiceError::Invalid(text.into()));
         }
+
         let keys = without_secrets(&request.config);
         let mut fields = Object::new("Config", request.config)?;
-        let outside = read_settings(&provider, &mut fields)?;
+        let external = read_settings(&provider, &mut fields)?;
         let settings: GeneralSettings = fields.take()?;
         fields.finish()?;
+
         let is_supplied = settings.private_key.is_some() || settings.root_cert.is_some();
-        if outside.is_some() && is_supplied {
+        if external.is_some() && is_supplied {
             let text = "PrivateKey and RootCert apply only to a root that the servers hold (Provider `consul`); omit them, \
                  or set Provider to `consul`";
             return Err(ServiceError::Invalid(text.into()));
         }
+
         let default = CaConfig::default();
         let zero_ttl = settings.leaf_ttl.get().filter(Duration::is_zero).map(|_| {
             let message =
                 format!("LeafCertTTL is 0, which selects the default of {}.", format_go_duration(default.leaf_ttl));
             Warning::new(WarningCode::ZeroLeafTtl, message)
         });
-        let suspicious_address = outside.as_ref().and_then(address_warnings::for_provider);
+        let suspicious_address = external.as_ref().and_then(address_warnings::for_provider);
+
         Ok(Self {
             config: CaConfig {
                 leaf_ttl: settings.leaf_ttl.non_zero().unwrap_or(default.leaf_ttl),
@@ -145,7 +149,7 @@ impl CaConfigUpdate {
             },
             key_type: settings.private_key_type,
             key_bits: Some(settings.private_key_bits).filter(|bits| *bits != 0),
-            outside,
+            external,
             supplied: is_supplied
                 .then(|| (settings.private_key.unwrap_or_default(), settings.root_cert.unwrap_or_default())),
             rotation_period: settings.rotation_period.get().map(|_| settings.rotation_period.non_zero()),
@@ -160,7 +164,7 @@ impl CaConfigUpdate {
 
     /// Fails if the update has a root key or provider credentials, which another datacenter's servers must not see.
     pub fn check_forwardable(&self) -> Result<(), ServiceError> {
-        let text = match (&self.outside, &self.supplied) {
+        let text = match (&self.external, &self.supplied) {
             (None, None) => return Ok(()),
             (Some(_), _) => {
                 "the settings of a CA provider are not forwarded to another datacenter, whose servers would see the \
@@ -197,29 +201,30 @@ impl CaConfigUpdate {
         Ok(Some(ttl))
     }
 
-    /// Returns the requested key type, compared with the `present` one.
-    pub(super) fn key(&self, present: KeyKind) -> Result<KeyKindChange, ServiceError> {
-        let key_type = self.key_type.as_deref().unwrap_or(present.consul_type());
+    /// Returns the requested key type, compared with the `current` one.
+    pub(super) fn key(&self, current: KeyKind) -> Result<KeyKindChange, ServiceError> {
+        let key_type = self.key_type.as_deref().unwrap_or(current.consul_type());
         let bits = self.key_bits.unwrap_or_else(|| match &self.key_type {
             // As in Consul, a new key type without a size gets that type's default size.
-            Some(key_type) if key_type != present.consul_type() => default_bits(key_type),
-            _ => present.consul_bits(),
+            Some(key_type) if key_type != current.consul_type() => default_bits(key_type),
+            _ => current.consul_bits(),
         });
+
         let kind = KeyKind::from_consul(key_type, bits).map_err(|error| ServiceError::Invalid(error.to_string()))?;
-        Ok(KeyKindChange::new(present, kind))
+        Ok(KeyKindChange::new(current, kind))
     }
 
     /// Returns the type of an operator-supplied root key, compared with the current type. `PrivateKeyType` and
     /// `PrivateKeyBits` may name either of the two types, because clients write back what they have read.
-    pub(super) fn key_for_supplied(&self, present: KeyKind, supplied: KeyKind) -> Result<KeyKindChange, ServiceError> {
-        let specified = self.key(present)?.kind();
-        if specified != present && specified != supplied {
+    pub(super) fn key_for_supplied(&self, current: KeyKind, supplied: KeyKind) -> Result<KeyKindChange, ServiceError> {
+        let specified = self.key(current)?.kind();
+        if specified != current && specified != supplied {
             return Err(ServiceError::Invalid(format!(
                 "PrivateKeyType and PrivateKeyBits specify {specified}, but PrivateKey is of type {supplied}: omit them, \
                  or set them to match the key"
             )));
         }
-        Ok(KeyKindChange::new(present, supplied))
+        Ok(KeyKindChange::new(current, supplied))
     }
 }
 

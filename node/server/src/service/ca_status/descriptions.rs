@@ -18,8 +18,8 @@ use carrack_client::ca::{
 use crate::monitoring::{meshes, waits::descriptions::describe};
 
 /// Returns the name of the rotation's current phase.
-pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, next: &RotationPlan) -> &'static str {
-    match (&next.step, rotation.activated_at) {
+pub(super) fn phase(state: &State, rotation: &Rotation, is_paused: bool, plan: &RotationPlan) -> &'static str {
+    match (&plan.step, rotation.activated_at) {
         (Some(RotationStep::GenerateRoot { .. }), _) => PHASE_GENERATING,
         (Some(RotationStep::CrossSign { .. }), _) => PHASE_CROSS_SIGNING,
         (Some(RotationStep::Activate { .. }), _) => "activating",
@@ -117,8 +117,8 @@ pub(super) fn describe_forced_impact(wait: &Wait, rotation: &Rotation) -> Option
 }
 
 /// Describes why scheduled root rotation is blocked.
-pub(super) const fn describe_schedule_block(held: ScheduleBlocker) -> &'static str {
-    match held {
+pub(super) const fn describe_schedule_block(blocker: ScheduleBlocker) -> &'static str {
+    match blocker {
         ScheduleBlocker::UnderExternalCa => {
             "the active root is signed by your own external CA, and an automatically generated root would not be; \
              supply the next root with `carrack ca config PrivateKey=@FILE RootCert=@FILE`"

@@ -34,6 +34,7 @@ pub fn removed_datacenter_entry(removed: &RemovedDatacenter) -> RemovedDatacente
         RemovalDecision::Dismissed => ("dismissed", None),
         RemovalDecision::Revoked(reason) => ("revoked", Some(reason.clone())),
     };
+
     RemovedDatacenterEntry {
         name: removed.name.to_string(),
         decision: decision.into(),
@@ -52,9 +53,9 @@ pub fn trusted_removed_datacenters(state: &State) -> impl Iterator<Item = Remove
 /// Returns the problems that an operator must assess, because carrack cannot know whether they are harmless.
 pub fn problems(state: &State) -> Vec<Problem> {
     let bundle = state.roots().mesh().bundle();
-    let with = |warning| bundle.iter().filter(move |root| state.has_root_warning(root, warning));
-    let unknown = with(RootWarning::UnknownCrossSignatures).map(|root| unknown_cross_signatures(state, root));
-    let replaced = with(RootWarning::ReplacedCompanyRoot).filter(|root| root.phase == RootPhase::Active).map(|root| {
+    let roots_with = |warning| bundle.iter().filter(move |root| state.has_root_warning(root, warning));
+    let unknown = roots_with(RootWarning::UnknownCrossSignatures).map(|root| unknown_cross_signatures(state, root));
+    let replaced = roots_with(RootWarning::ReplacedCompanyRoot).filter(|root| root.phase == RootPhase::Active).map(|root| {
         format!(
             "a compromise response replaced the company-signed root with the self-signed root {0}, so verifiers that \
              trust only the company's CA reject new certificates. {RESTORE_COMPANY_ROOT}. To keep the self-signed \
@@ -62,6 +63,7 @@ pub fn problems(state: &State) -> Vec<Problem> {
             root.material.id
         )
     });
+
     let pending = trusted_removed_datacenters(state).filter(|removed| removed.decision == RemovalDecision::Pending);
     let pending =
         Code::RemovedDatacenterTrusted.each(pending.map(|removed| removed_datacenter_trusted(state, &removed)));
@@ -91,10 +93,12 @@ fn unknown_cross_signatures(state: &State, root: &Root) -> String {
 }
 
 fn removed_datacenter_trusted(state: &State, removed: &RemovedDatacenter) -> String {
-    let (name, accepted) = (&removed.name, state.accepted_issuers_of(removed));
+    let name = &removed.name;
+    let accepted = state.accepted_issuers_of(removed);
     let mut named = Vec::from_iter(accepted.iter().take(ISSUERS_NAMED_MAX).map(|issuer| issuer.id.to_string()));
     named.extend((accepted.len() > named.len()).then(|| format!("and {} more", accepted.len() - ISSUERS_NAMED_MAX)));
     let issuers = if named.is_empty() { String::new() } else { format!(", with the issuers {}", named.join(", ")) };
+
     format!(
         "the removed datacenter `{name}` can sign trusted certificates until {}{issuers}. If its keys may be \
          compromised, run `carrack ca revoke --datacenter {name}`, which rotates the root. If they are destroyed, run \
@@ -114,7 +118,7 @@ pub fn company_root_warning(state: &State) -> Option<String> {
     ))
 }
 
-/// Removes a secondary if it is still a member, and revokes its issuers and JWT keys. The leader then replaces the roots
+/// Removes a secondary if it is a member, and revokes its issuers and JWT keys. The leader then replaces the roots
 /// of those issuers. Runs in the primary, and is idempotent.
 pub async fn revoke_datacenter(
     session: &dyn Session,
@@ -122,6 +126,7 @@ pub async fn revoke_datacenter(
 ) -> Result<DatacenterRevocationResponse, ServiceError> {
     let DatacenterRevocationRequest { datacenter: name, reason } = request;
     let name = datacenter_name(&name.ok_or_else(|| ServiceError::Invalid("Datacenter is missing".into()))?)?;
+
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the list of datacenters")?;
@@ -131,6 +136,7 @@ pub async fn revoke_datacenter(
              secondary with `carrack federation promote`"
         )));
     }
+
     let is_member = state.federation().datacenter(&name).is_some();
     if !is_member && state.removed_datacenters().iter().all(|removed| removed.name != name) {
         return Err(ServiceError::NotFound(format!(
@@ -139,9 +145,11 @@ pub async fn revoke_datacenter(
             Redacted::new(name.as_str())
         )));
     }
+
     // A new datacenter may have taken the name, and must survive a request that concerns the removed one.
     let is_open = |removed: RemovedDatacenter| removed.name == name && removed.decision != RemovalDecision::Dismissed;
     let includes_member = !trusted_removed_datacenters(state).any(is_open);
+
     let mut warnings = Vec::from_iter(company_root_warning(state));
     warnings.extend(crate::service::crl::emergency_warning(state, session.now()));
     warnings.extend((is_member && !includes_member).then(|| {
@@ -150,9 +158,11 @@ pub async fn revoke_datacenter(
              member too, run `carrack federation remove {name}`, and then this command again"
         )
     }));
-    let is_reused = is_member && includes_member && state.removed_datacenters().iter().any(|it| it.name == name);
+    let is_reused =
+        is_member && includes_member && state.removed_datacenters().iter().any(|removed| removed.name == name);
     warnings
         .extend(is_reused.then(|| format!("the current member `{name}` is revoked, together with the removed one")));
+
     log::warn!(datacenter = %name, accessor = view.accessor.map(log::display), "an operator is revoking a datacenter");
     let index = session.propose(Command::RevokeDatacenter { name: name.clone(), includes_member, reason }).await?.index;
     let after = session.latest_state_after(index).await;
@@ -163,9 +173,17 @@ pub async fn revoke_datacenter(
     let is_revoked = |issuer: &&IssuerSummary| state.revocation().revoked_issuers().find(&issuer.id).is_some();
     Ok(DatacenterRevocationResponse {
         datacenter: name.to_string(),
-        issuers: revoked.iter().flat_map(|it| &it.issuers).filter(is_revoked).map(|it| it.id.to_string()).collect(),
-        roots: revoked.iter().flat_map(|it| &it.roots).map(KeyId::to_string).collect(),
-        waits: revoked.iter().filter_map(|it| describe_step(respond_to_datacenter(state, it), None)).collect(),
+        issuers: revoked
+            .iter()
+            .flat_map(|removed| &removed.issuers)
+            .filter(is_revoked)
+            .map(|issuer| issuer.id.to_string())
+            .collect(),
+        roots: revoked.iter().flat_map(|removed| &removed.roots).map(KeyId::to_string).collect(),
+        waits: revoked
+            .iter()
+            .filter_map(|removed| describe_step(respond_to_datacenter(state, removed), None))
+            .collect(),
         warnings,
     })
 }
@@ -181,6 +199,7 @@ pub async fn dismiss(session: &dyn Session, request: DismissalRequest) -> Result
             return Err(ServiceError::Invalid(text.into()));
         }
     };
+
     session.committed_view().await?.state().cluster().require_primary("a dismissal")?;
     session.propose(Command::Dismiss(dismissal)).await?;
     Ok(())
@@ -195,6 +214,7 @@ fn datacenter_name(text: &str) -> Result<Name, ServiceError> {
 pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
     let id = root.material.id;
     state.revocation().revoked_issuers().all().find(|revoked| revoked.root == id)?;
+
     let revoke = format!("`carrack ca revoke --root {id} --force`");
     let is_being_replaced = state.roots().rotation().is_some_and(|rotation| rotation.former == id);
     let is_compromised = state.roots().tainted(&id).is_some_and(|tainted| tainted.is_compromised);
@@ -218,6 +238,7 @@ pub fn revoked_issuer_advice(state: &State, root: &Root) -> Option<String> {
         }
         RootPhase::Retired => format!("The root is retired, so run {revoke}"),
     };
+
     let location =
         state.cluster().primary().map(|primary| format!(" in the primary datacenter {primary}")).unwrap_or_default();
     let envoy = if state.cluster().supports(EXPOSURE) { "" } else { ", as does Envoy in TCP mode" };

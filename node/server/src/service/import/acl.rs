@@ -60,6 +60,7 @@ impl Planner<'_> {
                     planner.policy(policy).map_err(|refusal| refusal.stop_if(can_deny))
                 },
             );
+
             self.each(ROLE, export.roles.iter().filter(is_due), Self::role);
             if in_default {
                 let live = export.namespaces.iter().filter(|namespace| text(namespace, "DeletedAt").is_empty());
@@ -79,11 +80,13 @@ impl Planner<'_> {
                  from inside a `partition` block";
             self.lose(POLICY, &label(&object), reason);
         }
+
         let PolicyDraft { policy, form, warnings, ignores_partition, .. } =
             PolicyDraft::new(request(&object)?, || Ok(Name::default_namespace()))?;
         if is_enterprise && ignores_partition {
             return Err(Refusal::Skip("it has a `partition` block inside another block".into()));
         }
+
         let is_ignored_by_consul = policy.rules.iter().any(|rule| {
             let is_namespaced = rule.resource == Resource::Namespace || matches!(rule.scope, Scope::In { .. });
             rule.resource == Resource::Audit || (is_namespaced && !is_enterprise)
@@ -97,6 +100,7 @@ impl Planner<'_> {
                  carrack; use lowercase in Consul";
             return Err(Refusal::Conflict(reason.into()));
         }
+
         warnings.iter().for_each(|warning| self.warn(format!("policy {}: {warning}", policy.name)));
         self.warn_about_letter_case(&policy);
         self.put_acl(AclObject::Policy(Policy { id: PolicyId(id(&object, "ID")?), ..policy }).annotated(form))
@@ -110,12 +114,15 @@ impl Planner<'_> {
                 Scope::Prefix(name) | Scope::In { names: NamePattern::Prefix(name), .. } => (name, true),
                 Scope::All => continue,
             };
+
             let covers =
                 |rule: &str, service: &str| if is_prefix { service.starts_with(rule) } else { service == rule };
             let lowercase = name.to_ascii_lowercase();
             let destinations = self.mixed_case_destinations.iter().copied();
             let mut others = destinations.chain([lowercase.as_str()]);
-            if let Some(other) = others.find(|it| !covers(name, it) && covers(&lowercase, &it.to_ascii_lowercase())) {
+            if let Some(other) =
+                others.find(|service| !covers(name, service) && covers(&lowercase, &service.to_ascii_lowercase()))
+            {
                 self.warn(format!(
                     "policy {}: in carrack, its rule `{}` for the intentions of `{name}` also covers `{other}`, because \
                      it ignores the case of service names",
@@ -128,8 +135,11 @@ impl Planner<'_> {
     fn role(&mut self, mut object: Value) -> Result<(), Refusal> {
         self.convert_links(&mut object, "Policies")?;
         self.convert_templates(ROLE, &mut object);
-        let (id, draft) = (RoleId(id(&object, "ID")?), RoleDraft::new(request(&object)?)?);
-        let (form, namespace) = (draft.form.clone(), draft.namespace.clone().unwrap_or_else(Name::default_namespace));
+
+        let id = RoleId(id(&object, "ID")?);
+        let draft = RoleDraft::new(request(&object)?)?;
+        let form = draft.form.clone();
+        let namespace = draft.namespace.clone().unwrap_or_else(Name::default_namespace);
         let role = draft.into_role(&self.state, &namespace, &[], |role| Role { id, ..role })?;
         self.put_acl(AclObject::Role(role).annotated(form))
     }
@@ -139,6 +149,7 @@ impl Planner<'_> {
         if object[INCOMPLETE] == true {
             return Err(Refusal::Conflict("its settings cannot be read from a snapshot; add --from URL".into()));
         }
+
         if is_default(&object, "Name") {
             if DEFAULTS.iter().any(|field| !list(&object["ACLs"], field).is_empty()) {
                 self.lose(
@@ -149,10 +160,13 @@ impl Planner<'_> {
             }
             return Ok(());
         }
+
         DEFAULTS.iter().try_for_each(|field| self.convert_links(&mut object["ACLs"], field))?;
         self.state.require_namespaces().map_err(|rejection| Refusal::Conflict(rejection.to_string()))?;
+
         let draft = NamespaceDraft::new(request(&object)?)?;
-        let (name, form) = (text(&object, "Name").to_ascii_lowercase(), draft.form.clone());
+        let name = text(&object, "Name").to_ascii_lowercase();
+        let form = draft.form.clone();
         let id =
             self.state.access().namespace(&name).map_or_else(|| RoleId(random_uuid(self.context)), |stored| stored.id);
         let record = draft.into_role(&self.state, new_record(id, &name))?;
@@ -174,6 +188,7 @@ impl Planner<'_> {
     pub(super) fn convert_links(&self, object: &mut Value, field: &str) -> Result<(), Refusal> {
         let Some(Value::Array(links)) = object.get_mut(field) else { return Ok(()) };
         links.retain(|link| is_built_in(link) || self.linkable.contains(text(link, "ID")));
+
         match links.iter().find(|link| !self.is_available(link)) {
             Some(link) => Err(Refusal::Skip(format!("it links `{}`, which is not imported", label(link)))),
             None => Ok(()),
@@ -182,8 +197,10 @@ impl Planner<'_> {
 
     /// Drops or narrows the templated policies that carrack does not support. No template restricts access.
     pub(super) fn convert_templates(&mut self, kind: &str, object: &mut Value) {
-        let (name, datacenter) = (label(object), self.context.identity.datacenter.as_str());
+        let name = label(object);
+        let datacenter = self.context.identity.datacenter.as_str();
         let Some(Value::Array(templates)) = object.get_mut("TemplatedPolicies") else { return };
+
         templates.retain_mut(|template| match text(template, "TemplateName") {
             NODE_TEMPLATE if list(template, "Datacenters").is_empty() => {
                 self.lose(kind, &name, format!("its templated policy `{NODE_TEMPLATE}` is limited to {datacenter}"));

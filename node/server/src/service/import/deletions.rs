@@ -1,4 +1,4 @@
-//! Deletes the imported objects that Consul has deleted. An object that was not read or not understood is never deleted:
+//! Deletes imported objects that Consul has deleted. An object that was not read or not understood is never deleted:
 //! it stops the import instead.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,8 @@ use crate::{consul::text, service::ServiceError};
 impl Planner<'_> {
     /// Deletes the imported objects that the import does not keep, and reports the deletions that could be mistakes.
     pub(super) fn delete_obsolete(&mut self) -> Result<(), ServiceError> {
-        let (mut kept, mut unidentified) = (std::mem::take(&mut self.kept), BTreeSet::new());
+        let mut kept = std::mem::take(&mut self.kept);
+        let mut unidentified = BTreeSet::new();
         for (kind, key) in self.objects_in_consul() {
             let Some(key) = key else {
                 unidentified.insert(kind);
@@ -34,14 +35,23 @@ impl Planner<'_> {
                 kept.insert(key);
             }
         }
+        self.check_mass_deletion(&kept, &unidentified);
+        self.check_links_from_own_objects(&kept);
+        self.delete_where(|key| !kept.contains(key))
+    }
+
+    /// Reports a kind of object if most of its objects would be deleted, or if any would and it is in `unidentified`.
+    fn check_mass_deletion(&mut self, kept: &BTreeSet<ImportKey>, unidentified: &BTreeSet<&str>) {
         // For each kind, the number of imported objects, and the number of those that would be deleted.
         let mut totals = BTreeMap::<&str, (u64, u64)>::new();
         for (key, (kind, _)) in
             self.current.access().imported_keys().filter_map(|key| Some((key, self.live_import(key)?)))
         {
             let (imported, deleted) = totals.entry(kind).or_default();
-            (*imported, *deleted) = (*imported + 1, *deleted + u64::from(!kept.contains(key)));
+            *imported += 1;
+            *deleted += u64::from(!kept.contains(key));
         }
+
         for (kind, (imported, deleted)) in totals.into_iter().filter(|_| !self.export.options.allow_mass_deletion) {
             let cause = match deleted {
                 0 => continue,
@@ -55,23 +65,25 @@ impl Planner<'_> {
             );
             self.report.conflicts.push(Finding::new(kind, "deletions", reason));
         }
-        self.check_links_from_own_objects(&kept);
-        self.delete_where(|key| !kept.contains(key))
     }
 
     /// Reports a deletion that would lift a deny rule from a token or role that was created in carrack.
     fn check_links_from_own_objects(&mut self, kept: &BTreeSet<ImportKey>) {
-        let (current, acl) = (self.current, self.current.access().acl());
+        let current = self.current;
+        let acl = self.current.access().acl();
+
         let is_imported = |id: AclObjectId| current.access().import_status(&ImportKey::Acl(id)).is_some();
         let is_deleted = |id: AclObjectId| is_imported(id.clone()) && !kept.contains(&ImportKey::Acl(id));
-        let denies =
-            |id: &PolicyId| acl.policy(*id).filter(|it| it.rules.iter().any(|rule| rule.access == Access::Deny));
+        let denies = |id: &PolicyId| {
+            acl.policy(*id).filter(|policy| policy.rules.iter().any(|rule| rule.access == Access::Deny))
+        };
         let lifted_deny = |policies: &[PolicyId], is_unlinked: bool| {
             policies.iter().filter(|id| is_unlinked || is_deleted(AclObjectId::Policy(**id))).find_map(denies)
         };
+
         let tokens = acl
             .tokens()
-            .filter(|it| it.auth_method.is_none() && !is_imported(AclObjectId::Token(it.accessor)))
+            .filter(|token| token.auth_method.is_none() && !is_imported(AclObjectId::Token(token.accessor)))
             .map(|token| {
                 let roles = token.roles.iter().filter_map(|id| acl.role(*id));
                 let mut through_roles =
@@ -82,8 +94,10 @@ impl Planner<'_> {
                     lifted_deny(&token.policies, false).or_else(|| through_roles.next()),
                 )
             });
+
         let roles = acl.roles().filter(|role| !is_imported(AclObjectId::Role(role.id)));
         let roles = roles.map(|role| (ROLE, role.name.clone(), lifted_deny(&role.policies, false)));
+
         for (kind, name, policy) in roles.chain(tokens) {
             let Some(policy) = policy else { continue };
             let reason = format!(
@@ -118,6 +132,7 @@ impl Planner<'_> {
             by_id(BINDING_RULE, &export.binding_rules, "ID", AclObjectId::BindingRule),
         ]
         .concat();
+
         // The same name can exist in another partition or namespace.
         let is_ours = |object: &&Value| is_default(object, "Partition") && is_default(object, "Namespace");
         for method in export.auth_methods.iter().filter(is_ours) {
@@ -126,13 +141,15 @@ impl Planner<'_> {
                 Name::parse("auth method", text(method, "Name")).ok().map(AclObjectId::AuthMethod),
             ));
         }
-        for namespace in export.namespaces.iter().filter(is_ours).filter(|it| text(it, "DeletedAt").is_empty()) {
+        for namespace in export.namespaces.iter().filter(is_ours).filter(|object| text(object, "DeletedAt").is_empty())
+        {
             let name = text(namespace, "Name").to_ascii_lowercase();
             match self.current.access().namespace(&name) {
                 None if !name.is_empty() => {}
                 stored => objects.push((NAMESPACE, stored.map(|record| AclObjectId::Role(record.id)))),
             }
         }
+
         let intentions = self.intention_keys().into_iter().map(|key| (INTENTION, key.map(ImportKey::Intention)));
         objects.into_iter().map(|(kind, id)| (kind, id.map(ImportKey::Acl))).chain(intentions).collect()
     }
@@ -153,9 +170,10 @@ impl Planner<'_> {
             ImportKey::Acl(AclObjectId::Role(_)) => (3, 0),
             ImportKey::Acl(AclObjectId::Policy(_)) => (4, 0),
             ImportKey::Intention(key) => {
-                (5, self.state.access().intentions().find_by_key(*key).map_or(0, |it| it.precedence()))
+                (5, self.state.access().intentions().find_by_key(*key).map_or(0, |intention| intention.precedence()))
             }
         });
+
         for key in obsolete {
             if let Some((kind, name)) = describe(self.current, &key) {
                 let reason = match kind {
@@ -166,6 +184,7 @@ impl Planner<'_> {
                 self.counts(kind).delete += 1;
                 self.report.changes.push(Finding::new(kind, &name, reason));
             }
+
             let change = ImportChange::Delete(key);
             self.state = self.state.preview_import(&change)?;
             self.changes.push(change);

@@ -37,10 +37,12 @@ pub async fn finish(session: &dyn Session, _: EmptyRequest) -> Result<FinishedIm
             "only the primary removes roots, so run `carrack import finish` in `{primary}`"
         )));
     }
+
     let missing = || {
         ServiceError::Conflict("there is no migration to finish: this datacenter has not imported from Consul".into())
     };
     let mut migration = view.state().access().migration().ok_or_else(missing)?.clone();
+
     let secondaries = Vec::from_iter(view.state().federation().datacenters().map(|other| &other.name));
     let ttls = join_all(secondaries.iter().map(|name| leaf_ttl_in(session, name))).await;
     if let Some(&leaf_ttl) = ttls.iter().flatten().max().filter(|longest| **longest > migration.leaf_ttl) {
@@ -48,6 +50,7 @@ pub async fn finish(session: &dyn Session, _: EmptyRequest) -> Result<FinishedIm
         session.propose(Command::Import(ImportStep::Begin(migration.clone()))).await?;
     }
     session.propose(Command::Import(ImportStep::Finish)).await?;
+
     let expiry = migration.finished_at.unwrap_or_else(|| session.now()).plus(migration.leaf_ttl);
     let unreached = secondaries.iter().zip(ttls).filter_map(|(name, ttl)| {
         Some(UnreachedSecondary { datacenter: name.to_string(), reason: ttl.err()?.to_string() })
@@ -72,6 +75,7 @@ async fn leaf_ttl_in(session: &dyn Session, secondary: &Name) -> Result<Duration
     };
     let response = session.server().others.call(secondary.as_str(), request, SECONDARY_TIMEOUT).await;
     let response = response.map_err(|error| ServiceError::Unavailable(error.to_string()))?;
+
     let status =
         serde_json::from_slice::<MigrationStatus>(&response.body).ok().filter(|_| response.status.is_success());
     let failed = || {

@@ -24,26 +24,32 @@ use crate::{
 impl Planner<'_> {
     pub(super) fn intentions(&mut self) {
         let legacy = Vec::from_iter(self.export.legacy_intentions.iter().map(to_config_entry));
-        let (mut wanted, mut spellings, mut orders) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut imported = BTreeMap::new();
+        let mut spellings = BTreeMap::new();
+        let mut orders = Vec::new();
+
         for entry in legacy.iter().chain(&self.export.service_intentions) {
             let mut intentions = self.parse_sources(entry);
             let Some(first) = intentions.first().map(|intention| &intention.destination) else { continue };
+
             // Destinations are case-insensitive, and each is stored with one spelling.
             let destination = spellings
                 .entry(first.to_lowercase())
                 .or_insert_with(|| self.state.access().intentions().stored_spelling(first));
             intentions.iter_mut().for_each(|intention| intention.destination.clone_from(destination));
+
             let sources: Arc<[Party]> = intentions.iter().map(|intention| intention.source.clone()).collect();
             // The sources that were created in carrack have no place in Consul's order.
             let stored = self.state.access().source_order(destination).iter().filter(|source| sources.contains(source));
             if sources.len() > 1 && !stored.eq(sources.iter()) {
                 orders.push(ImportChange::SourceOrder(destination.clone(), sources));
             }
-            wanted.extend(intentions.into_iter().map(|intention| (intention.key(), intention)));
+            imported.extend(intentions.into_iter().map(|intention| (intention.key(), intention)));
         }
-        let is_own = |it: &&Arc<Intention>| {
-            !wanted.contains_key(&it.key())
-                && self.current.access().import_status(&ImportKey::Intention(it.key())).is_none()
+
+        let is_own = |intention: &&Arc<Intention>| {
+            !imported.contains_key(&intention.key())
+                && self.current.access().import_status(&ImportKey::Intention(intention.key())).is_none()
         };
         let own = self.current.access().intentions().all().filter(is_own).count();
         if own > 0 {
@@ -51,10 +57,11 @@ impl Planner<'_> {
                 "the intentions that were created in carrack ({own}) stay, so some decisions can differ from Consul's"
             ));
         }
+
         // Writing from the highest precedence down gives each connection its old or its new decision at every step.
-        let mut wanted = Vec::from_iter(wanted.into_values());
-        wanted.sort_by_key(|intention| Reverse(intention.precedence()));
-        for intention in wanted {
+        let mut imported = Vec::from_iter(imported.into_values());
+        imported.sort_by_key(|intention| Reverse(intention.precedence()));
+        for intention in imported {
             for warning in pattern_warnings::for_intentions([&intention]) {
                 self.warn(warning.message);
             }
@@ -68,38 +75,46 @@ impl Planner<'_> {
                     "its JWT requirement denies requests until you configure the JWT provider in Envoy",
                 );
             }
+
             if let Err(refusal) =
                 self.put(ImportKey::Intention(intention.key()), ImportChange::PutIntention(Arc::new(intention)))
             {
                 self.refuse(INTENTION, &name, refusal.stop_if(can_restrict));
             }
         }
+
         self.changes.extend(orders);
     }
 
     /// Returns the intentions of a config entry, and reports the sources that carrack does not support.
-    fn parse_sources(&mut self, whole: &Value) -> Vec<Intention> {
-        let (mut single, mut parsed, mut denies) = (without_empty_fields(whole), Vec::new(), Vec::new());
+    fn parse_sources(&mut self, entry: &Value) -> Vec<Intention> {
+        let mut single = without_empty_fields(entry);
+        let mut parsed = Vec::new();
+        let mut denies = Vec::new();
         single["Kind"] = "service-intentions".into();
         remove(&mut single, "Hash");
-        for source in list(whole, "Sources") {
-            let name = format!("{} => {}", label(source), label(whole));
-            if is_foreign(whole, source) {
+
+        for source in list(entry, "Sources") {
+            let name = format!("{} => {}", label(source), label(entry));
+            if is_foreign(entry, source) {
                 let reason = "it is for a peer or another partition, whose services carrack never admits";
                 self.refuse(INTENTION, &name, Refusal::Skip(reason.into()));
                 continue;
             }
+
             single["Sources"] = json!([translate(without_empty_fields(source))]);
-            let refusal = match self.without_unknown_fields(INTENTION, &name, single.clone(), |_, it| Ok(parse(&it)?)) {
-                Ok(intentions) => {
-                    parsed.extend(intentions);
-                    continue;
-                }
-                Err(refusal) => refusal,
-            };
+            let refusal =
+                match self.without_unknown_fields(INTENTION, &name, single.clone(), |_, object| Ok(parse(&object)?)) {
+                    Ok(intentions) => {
+                        parsed.extend(intentions);
+                        continue;
+                    }
+                    Err(refusal) => refusal,
+                };
+
             // A conditional allow also denies, because it takes precedence over a wildcard that allows.
-            let can_restrict = source["Action"] != "allow" || !whole["JWT"].is_null();
-            match (refusal, to_deny(whole, source).filter(|_| can_restrict)) {
+            let can_restrict = source["Action"] != "allow" || !entry["JWT"].is_null();
+            match (refusal, to_deny(entry, source).filter(|_| can_restrict)) {
                 (Refusal::Skip(reason), Some(deny)) if self.export.options.deny_unsupported_intentions => {
                     self.lose(INTENTION, &name, format!("it is imported as a deny: {reason}"));
                     denies.push(deny);
@@ -114,6 +129,7 @@ impl Planner<'_> {
                 (refusal, _) => self.refuse(INTENTION, &name, refusal.stop_if(can_restrict)),
             }
         }
+
         // A source can be listed twice, directly and through a sameness group. The direct one takes precedence.
         let mut keys = BTreeSet::from_iter(parsed.iter().map(Intention::key));
         parsed.extend(denies.into_iter().filter(|deny| keys.insert(deny.key())));
@@ -123,16 +139,21 @@ impl Planner<'_> {
     /// Returns the key of each of Consul's intentions between local services, or `None` if it cannot be read.
     pub(super) fn intention_keys(&self) -> Vec<Option<IntentionKey>> {
         let legacy = Vec::from_iter(self.export.legacy_intentions.iter().map(to_config_entry));
-        let stored_key = |it: Intention| {
-            IntentionKey::new(&self.current.access().intentions().stored_spelling(&it.destination), &it.source)
+        let stored_key = |intention: Intention| {
+            IntentionKey::new(
+                &self.current.access().intentions().stored_spelling(&intention.destination),
+                &intention.source,
+            )
         };
+
         let mut keys = Vec::new();
-        for whole in legacy.iter().chain(&self.export.service_intentions) {
-            let sources = list(whole, "Sources");
+        for entry in legacy.iter().chain(&self.export.service_intentions) {
+            let sources = list(entry, "Sources");
             // Consul rejects an entry without sources, so they were not read.
             keys.extend(sources.is_empty().then_some(None));
-            let local = sources.iter().filter(|it| !is_foreign(whole, it) && text(it, "SamenessGroup").is_empty());
-            keys.extend(local.map(|source| to_deny(whole, source).map(stored_key)));
+            let local =
+                sources.iter().filter(|source| !is_foreign(entry, source) && text(source, "SamenessGroup").is_empty());
+            keys.extend(local.map(|source| to_deny(entry, source).map(stored_key)));
         }
         keys
     }
@@ -143,14 +164,14 @@ fn parse(single: &Value) -> Result<Vec<Intention>, ServiceError> {
 }
 
 /// Returns whether a source or its destination has a SPIFFE ID that carrack does not accept as a local service.
-fn is_foreign(whole: &Value, source: &Value) -> bool {
-    !text(source, "Peer").is_empty() || !is_default(source, "Partition") || !is_default(whole, "Partition")
+fn is_foreign(entry: &Value, source: &Value) -> bool {
+    !text(source, "Peer").is_empty() || !is_default(source, "Partition") || !is_default(entry, "Partition")
 }
 
 /// Returns an intention that denies everything between the same two services.
-fn to_deny(whole: &Value, source: &Value) -> Option<Intention> {
+fn to_deny(entry: &Value, source: &Value) -> Option<Intention> {
     let source = json!({ "Name": source["Name"], "Namespace": source["Namespace"], "Action": "deny" });
-    let single = json!({ "Kind": "service-intentions", "Name": whole["Name"], "Namespace": whole["Namespace"], "Sources": [source] });
+    let single = json!({ "Kind": "service-intentions", "Name": entry["Name"], "Namespace": entry["Namespace"], "Sources": [source] });
     parse(&single).ok()?.pop()
 }
 
@@ -161,6 +182,7 @@ fn translate(mut source: Value) -> Value {
             *regex = re2::translate(regex);
         }
     };
+
     let permissions = source.get_mut("Permissions").and_then(Value::as_array_mut).into_iter().flatten();
     for http in permissions.filter_map(|permission| permission.get_mut("HTTP")) {
         translate_regex(http, "PathRegex");
@@ -188,6 +210,7 @@ fn to_config_entry(legacy: &Value) -> Value {
         ("LegacyID", "ID"),
         ("LegacyMeta", "Meta"),
     ];
+
     json!({
         "Name": legacy["DestinationName"],
         "Namespace": legacy["DestinationNS"],

@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// The settings of a `kubernetes` auth method that Consul does not have, except for `Timeout`, whose stored form differs.
+/// The settings of a `kubernetes` auth method that Consul does not have, except `Timeout`, whose stored form differs.
 const CARRACK_KUBERNETES_SETTINGS: [&str; 5] =
     ["BoundAudiences", "AllowServiceNameAnnotation", "PublishServerCATo", "SignerName", "NodeAgentAccounts"];
 
@@ -35,6 +35,7 @@ impl Planner<'_> {
         let export = self.export;
         self.each(AUTH_METHOD, &export.auth_methods, Self::auth_method);
         self.keep_missing_methods();
+
         let skipped = [("policy", &export.policies), ("role", &export.roles)].map(|(kind, objects)| {
             let skipped = objects.iter().filter(|object| is_default(object, "Partition") && !self.is_available(object));
             (kind, Vec::from_iter(skipped.map(|object| text(object, "Name"))))
@@ -53,13 +54,15 @@ impl Planner<'_> {
         if !is_default(&object, "Namespace") {
             return Err(Refusal::Skip("carrack has auth methods only in the `default` namespace".into()));
         }
+
         let stored = Name::parse("auth method", text(&object, "Name")).ok();
         let stored = stored
             .and_then(|name| self.current.access().logins().method(&name))
-            .filter(|it| object["Type"] == *it.kind);
+            .filter(|method| object["Type"] == *method.kind);
         if object["Type"] == KUBERNETES {
             object["Config"] = self.kubernetes_config(&object, stored.map(|method| read_config(method)).transpose()?);
         }
+
         let is_plain_http = |field: &&str| text(&object["Config"], field).starts_with("http://");
         let draft = request(&object).and_then(|request| MethodDraft::new(request, None)).map_err(|error| {
             match (Refusal::from(error), ["JWKSURL", "OIDCDiscoveryURL"].into_iter().find(is_plain_http)) {
@@ -70,6 +73,7 @@ impl Planner<'_> {
                 (refusal, _) => refusal,
             }
         })?;
+
         let form = draft.form.clone();
         let mut method = draft.build(self.context, &self.state)?;
         if let Some(stored) = stored {
@@ -90,7 +94,8 @@ impl Planner<'_> {
 
     /// Returns Consul's settings of a `kubernetes` method, with the stored settings that only carrack has.
     fn kubernetes_config(&mut self, object: &Value, stored: Option<Value>) -> Value {
-        let (name, mut config) = (text(object, "Name"), without_empty_fields(&object["Config"]));
+        let name = text(object, "Name");
+        let mut config = without_empty_fields(&object["Config"]);
         let Some(stored) = stored else {
             // Consul always lets this annotation replace the name of a service account.
             config["AllowServiceNameAnnotation"] = true.into();
@@ -100,6 +105,7 @@ impl Planner<'_> {
             ));
             return config;
         };
+
         // Consul cannot take its reviewer token from a file or from its pod, so the operator has chosen that.
         let has_own_reviewer = stored["ServiceAccountJWT"].is_null();
         let connection = ["Host", "CACert", "ServiceAccountJWT", "ServiceAccountJWTFile"].into_iter();
@@ -118,9 +124,10 @@ impl Planner<'_> {
         let tokens = export.tokens.iter().filter(|token| is_default(token, "AuthMethodNamespace"));
         // A secondary's global tokens come from the primary's auth methods.
         let tokens = tokens.filter(|token| self.current.cluster().primary().is_none() || token["Local"] == true);
-        let users = rules.chain(tokens).filter(|it| is_default(it, "Partition"));
+        let users = rules.chain(tokens).filter(|object| is_default(object, "Partition"));
         let mut missing = BTreeSet::from_iter(users.map(|object| text(object, "AuthMethod")));
         missing.retain(|name| export.auth_methods.iter().all(|method| text(method, "Name") != *name));
+
         for name in missing.into_iter().filter_map(|name| Name::parse("auth method", name).ok()) {
             let key = ImportKey::Acl(AclObjectId::AuthMethod(name.clone()));
             let is_kept = self.current.access().import_status(&key).is_some()
@@ -141,6 +148,7 @@ impl Planner<'_> {
         if let Some(name) = skipped.iter().find(|name| can_bind(name.to_ascii_lowercase())) {
             return Err(Refusal::Skip(format!("it can bind `{name}`, which is not imported")));
         }
+
         let draft = RuleDraft::new(request(object)?)?;
         let form = draft.form.clone();
         let rule = draft.into_rule(&self.state, id(object, "ID")?)?;

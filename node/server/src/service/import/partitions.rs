@@ -34,18 +34,27 @@ pub(super) fn flatten(source: &str) -> Option<Result<String, FlattenError>> {
     if blocks.is_empty() {
         return None;
     }
-    let mut parts = vec![print(&others, 0)];
-    let collected = blocks
-        .iter()
-        .try_for_each(|block| collect(has_name(block, "partition_prefix"), &block.keys[1..], &block.value, &mut parts));
-    Some(collected.and_then(|()| {
-        // A repeated setting such as `acl` keeps only its last value, which could drop a deny.
-        let separate = parts.iter().map(|part| rules(part)).collect::<Result<Vec<_>, _>>()?;
-        let separate = BTreeSet::from_iter(separate.into_iter().flatten());
-        let flat = parts.concat();
-        let is_same = separate == BTreeSet::from_iter(rules(&flat)?);
-        is_same.then_some(flat).ok_or(FlattenError::ConflictingSettings)
-    }))
+    Some(merge(&blocks, &others))
+}
+
+/// Joins the rules in the partition `blocks` with the `others` outside of them.
+fn merge(blocks: &[Item], others: &[Item]) -> Result<String, FlattenError> {
+    let mut parts = vec![print(others, 0)];
+    for block in blocks {
+        collect(has_name(block, "partition_prefix"), &block.keys[1..], &block.value, &mut parts)?;
+    }
+
+    // A repeated setting such as `acl` keeps only its last value, which could drop a deny.
+    let mut separate = BTreeSet::new();
+    for part in &parts {
+        separate.extend(rules(part)?);
+    }
+
+    let flat = parts.concat();
+    if separate != BTreeSet::from_iter(rules(&flat)?) {
+        return Err(FlattenError::ConflictingSettings);
+    }
+    Ok(flat)
 }
 
 /// Adds the rules of the blocks that apply to the `default` partition. JSON writes the blocks as maps and lists.
@@ -56,9 +65,11 @@ fn collect(
     parts: &mut Vec<String>,
 ) -> Result<(), FlattenError> {
     let (label, items) = match (labels, value) {
-        (_, Value::List(values)) => return values.iter().try_for_each(|it| collect(is_prefix, labels, it, parts)),
+        (_, Value::List(values)) => {
+            return values.iter().try_for_each(|element| collect(is_prefix, labels, element, parts));
+        }
         ([], Value::Object(items)) => {
-            return items.iter().try_for_each(|it| collect(is_prefix, &it.keys, &it.value, parts));
+            return items.iter().try_for_each(|item| collect(is_prefix, &item.keys, &item.value, parts));
         }
         ([label], Value::Object(items)) => (label.text.to_ascii_lowercase(), items),
         _ => return Err(FlattenError::Unnamed),
@@ -66,12 +77,14 @@ fn collect(
     if label != DEFAULT_NAMESPACE && !(is_prefix && DEFAULT_NAMESPACE.starts_with(&label)) {
         return Ok(());
     }
+
     // A partition cannot grant the operator permissions, and its `policy` is about the partition itself.
     let is_kept = |item: &&Item| {
         let denies = matches!(&item.value, Value::Text(access) if access.text.eq_ignore_ascii_case("deny"));
         !has_name(item, "policy") && (denies || !["operator", "keyring"].iter().any(|name| has_name(item, name)))
     };
     let part = print(&Vec::from_iter(items.iter().filter(is_kept).cloned()), 0);
+
     // In Consul, the rules for an exact partition override these, in any policy of a token. Without the block, only a
     // rule that reads everything is still overridden by every other rule.
     if is_prefix && !rules(&part)?.iter().all(is_weakest) {
@@ -108,6 +121,7 @@ fn print(items: &[Item], depth: usize) -> String {
                 && key.text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
             if position == 0 && is_word { key.text.clone() } else { quote(&key.text) }
         });
+
         let assign = if matches!(item.value, Value::Object(_)) { "" } else { " =" };
         format!(
             "{}{}{assign} {}\n",
@@ -124,7 +138,7 @@ fn print_value(value: &Value, depth: usize) -> String {
         Value::Text(text) => quote(&text.text),
         Value::Word(word) => word.text.clone(),
         Value::List(values) => {
-            format!("[{}]", Vec::from_iter(values.iter().map(|it| print_value(it, depth))).join(", "))
+            format!("[{}]", Vec::from_iter(values.iter().map(|element| print_value(element, depth))).join(", "))
         }
         Value::Object(items) => format!("{{\n{}{}}}", print(items, depth + 1), "  ".repeat(depth)),
     }

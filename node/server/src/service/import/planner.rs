@@ -99,26 +99,28 @@ impl<'a> Planner<'a> {
         let legacy = export.legacy_intentions.iter().map(|intention| text(intention, "DestinationName"));
         let destinations = export.service_intentions.iter().map(|entry| text(entry, "Name")).chain(legacy);
         let mixed_case_destinations = destinations.filter(|name| name.contains(char::is_uppercase)).collect();
-        let (state, (kept, unknown_fields, report, changes)) = (current.clone(), Default::default());
+
         let mut planner = Self {
             context,
             export,
             current,
-            state,
+            state: current.clone(),
             linkable,
             mixed_case_destinations,
-            kept,
-            unknown_fields,
-            report,
-            changes,
+            kept: BTreeSet::new(),
+            unknown_fields: BTreeMap::new(),
+            report: ImportReport::default(),
+            changes: Vec::new(),
         };
         planner.check_settings();
+
         // Deleted tokens go first, because a new token can reuse a secret.
         let accessors =
             BTreeSet::from_iter(export.tokens.iter().map(|token| text(token, "AccessorID").to_ascii_lowercase()));
         planner.delete_where(
             |key| matches!(key, ImportKey::Acl(AclObjectId::Token(id)) if !accessors.contains(&id.to_string())),
         )?;
+
         if current.cluster().primary().is_none() {
             planner.policies_roles_and_namespaces();
             planner.intentions();
@@ -129,6 +131,7 @@ impl<'a> Planner<'a> {
         }
         planner.logins();
         planner.tokens()?;
+
         planner.report_unknown_fields();
         planner.delete_obsolete()?;
         Ok((planner.report, planner.changes))
@@ -142,10 +145,13 @@ impl<'a> Planner<'a> {
                 format!("index {imported} is already imported, so this could undo deletions; save a new snapshot");
             self.report.conflicts.push(Finding::new("snapshot", &format!("at index {}", export.index), reason));
         }
-        if export.trust_domain.is_none() && self.current.access().migration().is_some_and(|it| !it.roots.is_empty()) {
+        if export.trust_domain.is_none()
+            && self.current.access().migration().is_some_and(|migration| !migration.roots.is_empty())
+        {
             let reason = "the last import had one, so this is a different Consul cluster; check --snapshot and --from";
             self.report.conflicts.push(Finding::new("source", "without a service mesh", reason));
         }
+
         if export.allows_requests {
             self.lose(
                 "setting",
@@ -165,6 +171,7 @@ impl<'a> Planner<'a> {
             )),
             _ => {}
         }
+
         if self.current.access().migration().is_some_and(|migration| migration.finished_at.is_some()) {
             self.warn("this import restarts the finished migration, so run `carrack import finish` again afterwards");
         }
@@ -177,6 +184,7 @@ impl<'a> Planner<'a> {
         if !export.from_snapshot {
             self.warn("carrack has no catalog, key/value store, admin partitions or other config entries, so they are not read");
         }
+
         for (kind, count) in &export.unsupported {
             if kind == MESH_GATEWAYS {
                 self.warn(format!(
@@ -222,12 +230,14 @@ impl<'a> Planner<'a> {
         mut import: impl FnMut(&mut Self, Value) -> Result<(), Refusal>,
     ) {
         for original in objects {
-            let (name, mut object) = (label(original), without_empty_fields(original));
+            let name = label(original);
+            let mut object = without_empty_fields(original);
             let description = text(original, "Description");
             if description.len() > DESCRIPTION_BYTES_MAX {
                 object["Description"] = description[..description.floor_char_boundary(DESCRIPTION_BYTES_MAX)].into();
                 self.lose(kind, &name, format!("its description is shortened to {DESCRIPTION_BYTES_MAX} bytes"));
             }
+
             if !is_default(&object, "Partition") {
                 self.refuse(kind, &name, Refusal::Skip("carrack has no admin partitions".into()));
             } else if let Err(refusal) = self.without_unknown_fields(kind, &name, object, &mut import) {
@@ -242,8 +252,8 @@ impl<'a> Planner<'a> {
 
     /// Plans a write. An existing object that was not imported is adopted if it is equal, and is a conflict otherwise.
     pub(super) fn put(&mut self, key: ImportKey, change: ImportChange) -> Result<(), Refusal> {
-        let (exists, is_tracked) =
-            (describe(&self.state, &key).is_some(), self.current.access().import_status(&key).is_some());
+        let exists = describe(&self.state, &key).is_some();
+        let is_tracked = self.current.access().import_status(&key).is_some();
         let next = self.state.preview_import(&change).map_err(|rejection| match rejection {
             Rejection::AlreadyExists { .. } => {
                 Refusal::Conflict(format!("{rejection}; rename or delete it in carrack"))
@@ -251,6 +261,7 @@ impl<'a> Planner<'a> {
             Rejection::LimitReached { .. } => Refusal::Conflict(rejection.to_string()),
             _ => Refusal::Skip(rejection.to_string()),
         })?;
+
         let differs = !self.state.differences(&next).is_empty();
         if exists && differs && !is_tracked {
             return Err(Refusal::Conflict(
@@ -259,6 +270,7 @@ impl<'a> Planner<'a> {
         }
         let differs = differs
             || matches!(&key, ImportKey::Acl(id) if self.state.access().acl().annotations(id) != next.access().acl().annotations(id));
+
         let (kind, name) = describe(&next, &key).ok_or_else(|| Refusal::Skip("it has expired".into()))?;
         match (exists, differs) {
             (false, _) => {
@@ -273,6 +285,7 @@ impl<'a> Planner<'a> {
                 self.report.changes.push(Finding::update(kind, &name, changed_fields(kind, &self.state, &next)));
             }
         }
+
         if differs || !is_tracked {
             self.changes.push(change);
             self.state = next;
@@ -287,12 +300,14 @@ fn changed_fields(kind: &str, before: &State, after: &State) -> Vec<String> {
     let updates = before.differences(after).into_iter().filter_map(|(old, new)| {
         Some([objects::describe(&old?, before)?.value, objects::describe(&new?, after)?.value])
     });
+
     let mut fields = BTreeSet::new();
     for [old, new] in updates {
         fields.extend(differing_keys(&old["Config"], &new["Config"]).map(|name| format!("Config.{name}")));
         let names = differing_keys(&old, &new).filter(|name| *name != "Config" && !BOOKKEEPING_FIELDS.contains(name));
         fields.extend(names.map(str::to_owned));
     }
+
     if fields.is_empty() {
         fields.insert(match kind {
             TOKEN | AUTH_METHOD => "a stored secret or the notation of a field".into(),
@@ -316,9 +331,10 @@ pub(super) fn describe(state: &State, key: &ImportKey) -> Option<(&'static str, 
                 .access()
                 .intentions()
                 .find_by_key(*key)
-                .map(|it| (INTENTION, format!("{} => {}", it.source, it.destination)));
+                .map(|intention| (INTENTION, format!("{} => {}", intention.source, intention.destination)));
         }
     };
+
     Some(match id {
         AclObjectId::Token(id) => (TOKEN, state.access().acl().token(*id, Timestamp::EPOCH)?.accessor.to_string()),
         AclObjectId::Policy(id) => (POLICY, state.access().acl().policy(*id)?.name.clone()),

@@ -29,6 +29,7 @@ fn translate_class(rest: &mut &str, result: &mut String) {
         result.push('^');
         *rest = after;
     }
+
     let start = result.len();
     loop {
         if let Some(end) = rest.strip_prefix("[:").and_then(|name| name.find(":]")) {
@@ -37,11 +38,13 @@ fn translate_class(rest: &mut &str, result: &mut String) {
             result.push_str(named);
             continue;
         }
+
         let Some(token) = next_token(rest) else { return };
         let is_first = result.len() == start;
         if token == "]" && !is_first {
             return result.push(']');
         }
+
         let is_set = matches!(token.as_bytes(), [b'\\', b'd' | b'D' | b's' | b'S' | b'w' | b'W' | b'p' | b'P', ..]);
         match rest.strip_prefix('-').filter(|after| !is_set && !after.starts_with(']')) {
             Some(after) => {
@@ -75,6 +78,7 @@ fn next_token<'a>(rest: &mut &'a str) -> Option<&'a str> {
         [] => return None,
         _ => rest.ceil_char_boundary(1),
     };
+
     let token;
     (token, *rest) = rest.split_at(length);
     // In the `regex` crate, these two escapes are word boundaries.
@@ -84,8 +88,8 @@ fn next_token<'a>(rest: &mut &'a str) -> Option<&'a str> {
 /// Returns whether the text after a `{` has the form `n}`, `n,}` or `n,m}`.
 fn starts_repetition(rest: &str) -> bool {
     let Some((bounds, _)) = rest.split_once('}') else { return false };
-    let (least, most) = bounds.split_once(',').unwrap_or((bounds, ""));
-    !least.is_empty() && least.bytes().chain(most.bytes()).all(|byte| byte.is_ascii_digit())
+    let (min, max) = bounds.split_once(',').unwrap_or((bounds, ""));
+    !min.is_empty() && min.bytes().chain(max.bytes()).all(|byte| byte.is_ascii_digit())
 }
 
 #[cfg(test)]
@@ -117,7 +121,7 @@ mod tests {
             (r"\<a\>", "<a>", "a"),
         ] {
             let pattern = Pattern::new(&translate(text));
-            assert_eq!([matching, other].map(|it| pattern.matches(it)), [Some(true), Some(false)], "{pattern:?}");
+            assert_eq!([matching, other].map(|input| pattern.matches(input)), [Some(true), Some(false)], "{pattern:?}");
         }
     }
 }

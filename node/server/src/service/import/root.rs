@@ -13,6 +13,7 @@ use carrack_authority::{
 };
 use carrack_base::json_body::{self, BodyError};
 use carrack_client::import::{Finding, ImportReport, RootStatus};
+use carrack_integrations::provider::external;
 use carrack_ports::error_chain::format_chain;
 use serde_json::{Map, Value, json};
 use zeroize::Zeroizing;
@@ -78,43 +79,43 @@ impl RootPlan {
             report.losses.push(skip("Consul has no root, because its service mesh is not enabled"));
             return Ok(());
         };
+
         let (certificate, facts) = parse_root(pem)?;
         let key = facts.public_key.id;
-        let mut wanted = export.ca_config["Config"].as_object().cloned().unwrap_or_default();
-        wanted.retain(|_, value| !value.is_null() && value != "");
-        (self.key, self.leaf_ttl) = (Some(key), common_config(state, &wanted)?.leaf_ttl);
-        for root in export.roots.iter().filter(|root| root["Active"] != true) {
-            if !parse_root(text(root, "RootCert"))
-                .is_ok_and(|(_, facts)| state.roots().root_with_key(&facts.public_key.id).is_some())
-            {
-                let reason = "skipped: Consul has retired it; move no service while a certificate under it is in use";
-                report.losses.push(Finding::new("CA", &format!("root {}", text(root, "ID")), reason));
-            }
-        }
+        let mut settings = export.ca_config["Config"].as_object().cloned().unwrap_or_default();
+        settings.retain(|_, value| !value.is_null() && value != "");
+        self.leaf_ttl = common_config(state, &settings)?.leaf_ttl;
+        self.key = Some(key);
+        report_retired_roots(state, export, report);
+
         let is_trusted = state.roots().root_with_key(&key).is_some();
         if state.cluster().primary().is_some() {
             report.losses.extend((!is_trusted).then(|| skip("import into the primary datacenter first")));
             return Ok(());
         }
-        if wanted.keys().any(|name| is_any(name, &["RotationPeriod"])) {
+
+        if settings.keys().any(|name| is_any(name, &["RotationPeriod"])) {
             report
                 .warnings
                 .push("RotationPeriod is not imported; use `carrack ca schedule` after the migration".into());
         }
-        wanted.retain(|name, _| !is_any(name, &IGNORED_SETTINGS));
-        keep_own_settings(state, &mut wanted)?;
-        fit_issuers_into_root(session.now(), state, (pem, is_trusted), &mut wanted, report)?;
-        let common = common_config(state, &wanted)?;
+        settings.retain(|name, _| !is_any(name, &IGNORED_SETTINGS));
+        keep_own_settings(state, &mut settings)?;
+        fit_issuers_into_root(session.now(), state, (pem, is_trusted), &mut settings, report)?;
+
+        let common = common_config(state, &settings)?;
         common.validate().map_err(|error| ServiceError::Invalid(error.to_string()))?;
-        let (old, new) = (common_values(&state.roots().ca_config().config), common_values(&common));
+        let old = common_values(&state.roots().ca_config().config);
+        let new = common_values(&common);
         let changed = COMMON_SETTINGS.iter().zip(old.iter().zip(new)).filter(|(_, (old, new))| *old != new);
         let changed = Vec::from_iter(changed.map(|(name, _)| (*name).to_owned()));
         if !changed.is_empty() {
             self.settings = Some(common);
             report.changes.push(Finding::update("CA", "configuration", changed));
         }
+
         let provider = text(&export.ca_config, "Provider");
-        let read_all = || read_used_settings(provider, wanted, report);
+        let read_all = || read_used_settings(provider, settings, report);
         if let Some(root) = state.roots().root_with_key(&key) {
             // With an external provider, carrack may have other credentials than Consul.
             let is_built_in =
@@ -128,25 +129,15 @@ impl RootPlan {
                 .push(skip(&format!("select the same `{provider}` CA with `carrack ca config`, and import again")));
             return Ok(());
         }
+
         let mut update = read_all()?;
         report.warnings.extend(crl_sign_warning(certificate.as_bytes()).map(|warning| warning.message));
         // The root determines the key type.
-        (update.key_type, update.key_bits) = (None, None);
-        if let Some(vault) = &update.outside {
-            // Without this check, a mount that lacks Consul's root would get a new one.
-            let active = active_root(state)?;
-            let root =
-                Root { material: NewRoot { id: key, certificate, ..active.material.clone() }, ..Root::clone(active) };
-            vault.check().map_err(|reason| ServiceError::Invalid(reason.to_string()))?;
-            let found = session.server().providers.with_settings(vault.kind(), vault).holds_key(&root).await;
-            if !matches!(found, Ok(true)) {
-                let cause =
-                    found.map_or_else(|error| format_chain(&error), |_| "the mount does not have its key".into());
-                return Err(ServiceError::Invalid(format!(
-                    "this server cannot use the root with Consul's Vault settings ({cause}); extend the Vault policy, \
-                     or select the same mount with `carrack ca config` first"
-                )));
-            }
+        update.key_type = None;
+        update.key_bits = None;
+
+        if let Some(vault) = &update.external {
+            check_vault_holds_root(session, state, vault, key, certificate).await?;
         } else {
             let configured = update.supplied.take().map(|(key, _)| key).filter(|key| !key.is_empty());
             let Some(private_key) = export.root_key.clone().map(Zeroizing::new).or(configured) else {
@@ -158,6 +149,7 @@ impl RootPlan {
             };
             update.supplied = Some((private_key, pem.to_owned()));
         }
+
         write_update(session, &update, None, Mode::Plan).await?;
         self.takeover = Some(update);
         Ok(())
@@ -177,20 +169,57 @@ impl RootPlan {
             write_update(session, update, None, Mode::Apply { allows_post_quantum: false }).await?;
         } else if let Some(settings) = self.settings {
             let view = session.committed_view().await?;
-            let (stored, rotation_period) = (view.state().roots().ca_config(), view.state().roots().rotation_period());
+            let stored = view.state().roots().ca_config();
+            let rotation_period = view.state().roots().rotation_period();
             let config = CaConfig { key_kind: stored.config.key_kind, ..settings };
             session
                 .propose(Command::SetCaConfig { expected: stored.modified, config, rotation_period, rotation: None })
                 .await?;
         }
+
         let view = session.committed_view().await?;
         if let Some(written) = &self.written {
             store_written_config(session, view.state().roots().ca_config().modified, written).await;
         }
+
         // Once the provider has supplied a root, only the trust bundle shows whether it is Consul's.
         self.takeover.take_if(|_| view.state().roots().rotation().is_none_or(|rotation| rotation.root.is_some()));
         Ok(self.status(view.state()))
     }
+}
+
+/// Reports the roots that Consul has retired and that are not in the trust bundle.
+fn report_retired_roots(state: &State, export: &ConsulExport, report: &mut ImportReport) {
+    for root in export.roots.iter().filter(|root| root["Active"] != true) {
+        let parsed = parse_root(text(root, "RootCert"));
+        if !parsed.is_ok_and(|(_, facts)| state.roots().root_with_key(&facts.public_key.id).is_some()) {
+            let reason = "skipped: Consul has retired it; move no service while a certificate under it is in use";
+            report.losses.push(Finding::new("CA", &format!("root {}", text(root, "ID")), reason));
+        }
+    }
+}
+
+/// Without this check, a mount that lacks Consul's root would get a new one.
+async fn check_vault_holds_root(
+    session: &dyn Session,
+    state: &State,
+    vault: &external::Settings,
+    key: KeyId,
+    certificate: Der,
+) -> Result<(), ServiceError> {
+    let active = active_root(state)?;
+    let root = Root { material: NewRoot { id: key, certificate, ..active.material.clone() }, ..Root::clone(active) };
+    vault.check().map_err(|reason| ServiceError::Invalid(reason.to_string()))?;
+
+    let cause = match session.server().providers.with_settings(vault.kind(), vault).holds_key(&root).await {
+        Ok(true) => return Ok(()),
+        Ok(false) => "the mount does not have its key".into(),
+        Err(error) => format_chain(&error),
+    };
+    Err(ServiceError::Invalid(format!(
+        "this server cannot use the root with Consul's Vault settings ({cause}); extend the Vault policy, or select \
+         the same mount with `carrack ca config` first"
+    )))
 }
 
 fn parse_root(pem: &str) -> Result<(Der, CertificateFacts), ServiceError> {
@@ -230,6 +259,7 @@ fn keep_own_settings(state: &State, settings: &mut Settings) -> Result<(), Servi
             merged.insert(name.into(), own);
         }
     }
+
     if common_config(state, &merged)?.validate().is_ok() {
         *settings = merged;
     }
@@ -245,13 +275,16 @@ fn fit_issuers_into_root(
     report: &mut ImportReport,
 ) -> Result<(), ServiceError> {
     let chain = chain_file::decode_text(pem).unwrap_or_default();
-    let expiries = chain.iter().filter_map(|it| Some(CertificateFacts::read(it.as_bytes()).ok()?.not_after));
+    let expiries =
+        chain.iter().filter_map(|certificate| Some(CertificateFacts::read(certificate.as_bytes()).ok()?.not_after));
     let Some(expiry) = expiries.min() else { return Ok(()) };
+
     let CaConfig { leaf_ttl, intermediate_ttl, .. } = common_config(state, settings)?;
     let remaining = expiry.since(now).saturating_sub(leaf_ttl + ROTATION_MARGIN);
     if remaining >= intermediate_ttl {
         return Ok(());
     }
+
     // A repeated import keeps the value, although less time remains. No issuer outlives its root in any case.
     let fitting = if is_trusted { state.roots().ca_config().config.intermediate_ttl } else { remaining };
     let shortest = (leaf_ttl * 3).max(INTERMEDIATE_TTL_MIN);
@@ -262,12 +295,14 @@ fn fit_issuers_into_root(
             format_go_duration(leaf_ttl)
         )));
     }
+
     let fitting = Duration::from_hours(fitting.as_secs() / 3600).max(shortest).min(intermediate_ttl);
     let fitting = format_go_duration(fitting);
     report.warnings.push(format!(
         "Consul's root expires at {expiry}, so IntermediateCertTTL is {fitting} in carrack. Finish the migration and \
          rotate the root before then, and afterwards raise IntermediateCertTTL with `carrack ca config`"
     ));
+
     settings.retain(|name, _| !is_any(name, &["IntermediateCertTTL"]));
     settings.insert("IntermediateCertTTL".into(), fitting.into());
     Ok(())
@@ -283,10 +318,15 @@ fn read_used_settings(
         let reason = format!("skipped: the `{provider}` provider does not use it");
         report.losses.push(Finding::new("CA", &format!("setting {name:.64}"), reason));
     };
+
     settings.retain(|name, _| {
         let is_unused = provider != "consul" && is_any(name, &["PrivateKey", "RootCert"]);
-        is_unused.then(|| skip(name)).is_none()
+        if is_unused {
+            skip(name);
+        }
+        !is_unused
     });
+
     loop {
         match read_config(provider, settings.clone()) {
             Err(ServiceError::Body(BodyError::UnknownField { name, .. })) if settings.remove(&name).is_some() => {

@@ -26,9 +26,10 @@ use crate::{
 
 impl Planner<'_> {
     pub(super) fn tokens(&mut self) -> Result<(), ServiceError> {
-        let (cipher, is_primary) =
-            (token_secrets::cipher(self.context, self.current)?, self.current.cluster().primary().is_none());
+        let cipher = token_secrets::cipher(self.context, self.current)?;
+        let is_primary = self.current.cluster().primary().is_none();
         let tokens = self.export.tokens.iter().filter(|token| is_primary || token["Local"] == true);
+
         let logins = tokens
             .clone()
             .filter(|token| !text(token, "AuthMethod").is_empty() && token["ExpirationTime"].is_null())
@@ -43,6 +44,7 @@ impl Planner<'_> {
                  an empty string; to store the secrets, run `carrack acl token-secrets enable` and import again",
             );
         }
+
         self.each(TOKEN, tokens, |planner, token| planner.token(token, cipher.as_ref()));
         Ok(())
     }
@@ -54,6 +56,7 @@ impl Planner<'_> {
             self.kept.insert(key);
             return Err(Refusal::Skip("it was deleted in carrack after an earlier import".into()));
         }
+
         let is_legacy_management = remove(&mut object, "Type").is_some_and(|kind| kind == "management")
             && list(&object, "Policies").is_empty();
         if is_legacy_management || !text(&object, "Rules").is_empty() {
@@ -61,9 +64,11 @@ impl Planner<'_> {
                 "it is a legacy token; convert it with `consul acl token update -upgrade-legacy`".into(),
             ));
         }
+
         self.convert_links(&mut object, "Policies")?;
         self.convert_links(&mut object, "Roles")?;
         self.convert_templates(TOKEN, &mut object);
+
         let secret = id(&object, "SecretID");
         if accessor == AccessorId::ANONYMOUS {
             remove(&mut object, "SecretID");
@@ -72,10 +77,14 @@ impl Planner<'_> {
             return self
                 .put_acl(AclObject::Token(draft.into_updated(&self.state, &Token::anonymous())?).annotated(form));
         }
-        let (secret, method) = (secret?, self.login_method(&object)?);
+
+        let secret = secret?;
+        let method = self.login_method(&object)?;
         remove(&mut object, "AuthMethod");
         let draft = TokenDraft::new(request(&object)?)?;
-        let (form, namespace) = (draft.form.clone(), draft.namespace.clone().unwrap_or_else(Name::default_namespace));
+        let form = draft.form.clone();
+        let namespace = draft.namespace.clone().unwrap_or_else(Name::default_namespace);
+
         // The minimum TTL of a new token does not apply. The API and snapshots give times with different precision.
         let mut token = draft.into_new(&self.state, &namespace, accessor.0, &secret, Timestamp::EPOCH)?;
         token.expires_at = token
@@ -83,6 +92,7 @@ impl Planner<'_> {
             .map(Timestamp::floor_to_second)
             .or_else(|| Some(self.login_expiry(accessor, method.as_ref()?)));
         token.auth_method = method;
+
         let secret = token_secrets::encrypt(self.context, cipher, accessor, &secret)?;
         self.put_acl(AnnotatedObject { object: AclObject::Token(token), annotations: Annotations { form, secret } })
     }
@@ -96,13 +106,15 @@ impl Planner<'_> {
 
     /// Returns the expiry that a new login would get. A stored expiry is kept while more than half of the TTL remains.
     fn login_expiry(&self, accessor: AccessorId, method: &Name) -> Timestamp {
-        let (state, now) = (&self.state, self.context.replica.cluster_time());
+        let state = &self.state;
+        let now = self.context.replica.cluster_time();
         let ttl = state
             .access()
             .logins()
             .method(method)
             .and_then(|method| method.max_token_ttl)
             .unwrap_or(state.roots().default_leaf_ttl());
+
         let stored = state.access().acl().token(accessor, now).and_then(|token| token.expires_at);
         stored.filter(|expiry| expiry.since(now) > ttl / 2).unwrap_or(now.plus(ttl))
     }

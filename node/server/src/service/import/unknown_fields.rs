@@ -1,4 +1,4 @@
-//! Finds the fields of Consul's objects that carrack does not know. Such a field could be a restriction, so it stops the
+//! Finds fields of Consul's objects that carrack does not know. Such a field could be a restriction, so it stops the
 //! import until the operator accepts that it is ignored.
 
 use std::collections::BTreeSet;
@@ -20,15 +20,18 @@ impl Planner<'_> {
         mut object: Value,
         mut import: impl FnMut(&mut Self, Value) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let (losses, warnings) = (self.report.losses.len(), self.report.warnings.len());
+        let losses = self.report.losses.len();
+        let warnings = self.report.warnings.len();
         let mut attempt = |planner: &mut Self, object: &Value| {
             planner.report.losses.truncate(losses);
             planner.report.warnings.truncate(warnings);
             import(planner, object.clone())
         };
+
         let mut result = attempt(self, &object);
         for _ in 0..FIELDS_MAX {
             let Err(Refusal::UnknownField { name, message }) = &result else { break };
+
             // A field that is unknown in one place can be a known restriction in another. The error changes only when
             // the unknown one is removed. Inner fields are tried first, so that they are not removed with an outer one.
             let mut parents = BTreeSet::new();
@@ -37,13 +40,16 @@ impl Planner<'_> {
                 let mut smaller = object.clone();
                 let has_value = remove_at(&mut smaller, path, name);
                 match attempt(self, &smaller) {
-                    Err(Refusal::UnknownField { name: next, message: same }) if next == *name && same == *message => {
+                    Err(Refusal::UnknownField { name: next_name, message: next_message })
+                        if next_name == *name && next_message == *message =>
+                    {
                         None
                     }
                     next => Some((smaller, has_value, next)),
                 }
             });
             let Some((smaller, has_value, next)) = found else { break };
+
             let key = (kind, name.clone());
             if has_value && self.unknown_fields.len() == FIELDS_MAX && !self.unknown_fields.contains_key(&key) {
                 break;
@@ -51,7 +57,9 @@ impl Planner<'_> {
             if has_value {
                 self.unknown_fields.entry(key).or_insert_with(|| (label.into(), 0)).1 += 1;
             }
-            (object, result) = (smaller, next);
+
+            object = smaller;
+            result = next;
         }
         result
     }
@@ -89,10 +97,16 @@ fn find_parents<'v>(value: &'v Value, name: &str, path: &mut Vec<&'v str>, paren
 fn remove_at(value: &mut Value, path: &[&str], name: &str) -> bool {
     match (value, path) {
         (Value::Array(items), _) => {
-            items.iter_mut().filter_map(|it| remove_at(it, path, name).then_some(())).count() > 0
+            let mut had_value = false;
+            for item in items {
+                had_value |= remove_at(item, path, name);
+            }
+            had_value
         }
         (Value::Object(fields), []) => fields.remove(name).is_some_and(|value| !is_empty(&value)),
-        (Value::Object(fields), [key, rest @ ..]) => fields.get_mut(*key).is_some_and(|it| remove_at(it, rest, name)),
+        (Value::Object(fields), [key, rest @ ..]) => {
+            fields.get_mut(*key).is_some_and(|inner| remove_at(inner, rest, name))
+        }
         _ => false,
     }
 }

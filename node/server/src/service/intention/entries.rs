@@ -41,11 +41,12 @@ pub fn config_entry(state: &State, destination: &Party) -> Option<EntryDraft> {
         // Intentions that were added individually sort last among those of equal precedence.
         rows.sort_by_key(|row| (Reverse(row.precedence()), order.get(&row.source).copied().unwrap_or(order.len())));
     }
+
     let first = rows.first()?;
     Some(EntryDraft {
         kind: SERVICE_INTENTIONS.into(),
         name: destination.name().into(),
-        namespace: Some(destination.namespace()).filter(|it| *it != DEFAULT_NAMESPACE).unwrap_or_default().into(),
+        namespace: Some(destination.namespace()).filter(|name| *name != DEFAULT_NAMESPACE).unwrap_or_default().into(),
         sources: rows.iter().map(|row| SourceDraft::from_intention(row)).collect(),
         jwt: first.jwt.as_ref().map(JwtDraft::from_requirement),
         meta: entry_meta(state, destination),

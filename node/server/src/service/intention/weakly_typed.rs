@@ -46,22 +46,24 @@ pub(super) fn coerce(value: Value) -> Value {
 
 /// Coerces `value` to the type of the field named `field`.
 pub(super) fn coerce_field(field: &str, value: Value) -> Value {
-    let is_of = |names: &[&str]| is_any(field, names);
+    let is_field = |names: &[&str]| is_any(field, names);
     match value {
-        value if is_of(&BOOLEANS) => coerce_bool(value),
+        value if is_field(&BOOLEANS) => coerce_bool(value),
         // The UUID parser's error quotes its input, so an invalid ID is reported as a wrong type instead.
-        Value::String(text) if is_of(&["LegacyID"]) && !text.is_empty() && text.parse::<Uuid>().is_err() => WRONG_TYPE,
-        Value::String(text) if is_of(&NUMBERS) => text.parse::<u64>().map_or(Value::String(text), Value::from),
-        value @ Value::Object(_) if is_of(&LISTS) => Value::Array(vec![value]),
-        Value::Array(values) if is_of(&LISTS) && values.contains(&Value::Null) => WRONG_TYPE,
-        Value::Array(values) if is_of(&STRING_LISTS) => values.into_iter().map(coerce_string).collect(),
-        value if is_of(&STRING_LISTS) && !value.is_object() => Value::Array(vec![coerce_string(value)]),
-        Value::Array(mut values) if is_of(&OBJECTS) && values.len() <= 1 => {
+        Value::String(text) if is_field(&["LegacyID"]) && !text.is_empty() && text.parse::<Uuid>().is_err() => {
+            WRONG_TYPE
+        }
+        Value::String(text) if is_field(&NUMBERS) => text.parse::<u64>().map_or(Value::String(text), Value::from),
+        value @ Value::Object(_) if is_field(&LISTS) => Value::Array(vec![value]),
+        Value::Array(values) if is_field(&LISTS) && values.contains(&Value::Null) => WRONG_TYPE,
+        Value::Array(values) if is_field(&STRING_LISTS) => values.into_iter().map(coerce_string).collect(),
+        value if is_field(&STRING_LISTS) && !value.is_object() => Value::Array(vec![coerce_string(value)]),
+        Value::Array(mut values) if is_field(&OBJECTS) && values.len() <= 1 => {
             coerce_object(values.pop().unwrap_or_else(|| Map::new().into()))
         }
-        value if is_of(&OBJECTS) => coerce_object(value),
-        value if is_of(&STRING_MAPS) => coerce_string_map(value),
-        value if is_of(&LISTS) || is_of(&NUMBERS) || is_of(&STRING_LISTS) => value,
+        value if is_field(&OBJECTS) => coerce_object(value),
+        value if is_field(&STRING_MAPS) => coerce_string_map(value),
+        value if is_field(&LISTS) || is_field(&NUMBERS) || is_field(&STRING_LISTS) => value,
         value => coerce_string(value),
     }
 }
@@ -118,8 +120,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_takes_the_type_of_its_field_if_it_says_the_same() {
-        for (field, written, read) in [
+    fn equivalent_values_are_coerced_to_the_field_type() {
+        for (field, input, expected) in [
             ("Meta", json!({ "a": 1, "b": true, "c": "d", "e": null }), json!({ "a": "1", "b": "1", "c": "d" })),
             ("Meta", json!([{ "a": 1.5 }, { "b": "c" }]), json!({ "a": "1.5", "b": "c" })),
             ("Meta", json!({ "a": ["b"] }), json!({ "a": ["b"] })),
@@ -135,7 +137,7 @@ mod tests {
             ("Exact", json!(7), json!("7")),
             ("Name", json!(["a"]), json!(["a"])),
         ] {
-            assert_eq!(coerce_field(field, written.clone()), read, "{field}: {written}");
+            assert_eq!(coerce_field(field, input.clone()), expected, "{field}: {input}");
         }
     }
 }

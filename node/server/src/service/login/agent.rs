@@ -17,15 +17,18 @@ pub async fn bound_node(
     session: &dyn Session,
     request: &LoginRequest,
 ) -> Result<(Name, Option<ProvenNode>), ServiceError> {
-    let (name, bearer) =
-        (parse_method_name(request.auth_method.as_deref())?, bearer_token(request.bearer_token.as_ref())?);
+    let name = parse_method_name(request.auth_method.as_deref())?;
+    let bearer = bearer_token(request.bearer_token.as_ref())?;
+
     let view = session.committed_view().await?;
     let method = find_method(view.state(), &name)?;
     let proof = authenticate(session, method, bearer).await?;
+
     // The call to the platform can be slow, so read the state again to pick up changes made in the meantime.
     let view = session.committed_view().await?;
     let method = find_method(view.state(), &name)?;
     proof.set_as_actor(session, &name);
+
     let granted = evaluate_rules(session.server(), view.state(), method, &proof.fields)
         .into_iter()
         .filter_map(|evaluated| evaluated.granted);
@@ -37,6 +40,7 @@ pub async fn bound_node(
         .collect();
     nodes.sort();
     nodes.dedup();
+
     match nodes.as_slice() {
         [node] => {
             view.state().cluster().check_agent_login(node)?;
@@ -82,6 +86,7 @@ fn node_rule_advice(method: &Name, proof: &VerifiedIdentity) -> String {
              that Kubernetes mounts into the agent's pod"
             .into();
     }
+
     // An annotation can replace the service account's name with arbitrary text, which does not belong in a shell
     // command.
     let (field, value) = if proof.fields["serviceaccount"]["name"] == account.name {

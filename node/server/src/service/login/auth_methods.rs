@@ -52,6 +52,7 @@ pub fn method_list_entry(method: &AuthMethod, state: &State) -> MethodEntry {
         selector: rule.selector.clone(),
         bind_namespace: rule.namespace.clone(),
     };
+
     MethodEntry {
         name: method.name.to_string(),
         kind: method.kind.clone(),
@@ -80,11 +81,12 @@ pub fn method_entry(method: &AuthMethod, state: &State) -> MethodEntry {
 /// Parses an auth method's `NamespaceRules` from a request.
 fn namespace_rules(list: Vec<NamespaceRuleEntry>) -> Result<Vec<NamespaceRule>, ServiceError> {
     if list.len() > NAMESPACE_RULES_MAX {
-        return Err(bad(format!("there are more than {NAMESPACE_RULES_MAX} NamespaceRules")));
+        return Err(invalid_method(format!("there are more than {NAMESPACE_RULES_MAX} NamespaceRules")));
     }
+
     let read = |rule: NamespaceRuleEntry| {
         let namespace = non_empty(rule.bind_namespace)
-            .ok_or_else(|| bad("a rule in NamespaceRules lacks its BindNamespace".into()))?;
+            .ok_or_else(|| invalid_method("a rule in NamespaceRules lacks its BindNamespace".into()))?;
         Ok(NamespaceRule { selector: rule.selector.trim().into(), namespace })
     };
     list.into_iter().map(read).collect()
@@ -108,7 +110,7 @@ pub fn read_config(method: &AuthMethod) -> Result<Value, ServiceError> {
     })
 }
 
-fn bad(text: String) -> ServiceError {
+fn invalid_method(text: String) -> ServiceError {
     ServiceError::Invalid(format!("Invalid Auth Method: {text}"))
 }
 
@@ -154,14 +156,16 @@ impl MethodDraft {
         Ok(method)
     }
 
-    /// `of` is the name of the auth method that the request updates, if any.
-    pub fn new(request: AuthMethodRequest, of: Option<&Name>) -> Result<Self, ServiceError> {
+    /// `existing_name` is the name of the auth method that the request updates, if any.
+    pub fn new(request: AuthMethodRequest, existing_name: Option<&Name>) -> Result<Self, ServiceError> {
         let AuthMethodRequest { name, kind, display_name, description, token_locality: locality, config, .. } = request;
         let form = written_form::new(written_form::names_default("Namespace", request.namespace)?, request.partition)?;
         let form = WrittenForm { names_locality: locality.as_deref() == Some("local"), ..form };
-        let (max_token_ttl, namespace_rules) =
-            (request.max_token_ttl.non_zero(), namespace_rules(request.namespace_rules)?);
-        let (name, kind) = (resolve_name(name.as_deref(), of)?, known_kind(kind)?);
+
+        let max_token_ttl = request.max_token_ttl.non_zero();
+        let namespace_rules = namespace_rules(request.namespace_rules)?;
+        let name = resolve_name(name.as_deref(), existing_name)?;
+        let kind = known_kind(kind)?;
         let method = AuthMethod {
             name,
             namespace_rules,
@@ -174,7 +178,10 @@ impl MethodDraft {
                 None | Some("local") => false,
                 Some("global") => true,
                 Some(other) => {
-                    return Err(bad(format!("TokenLocality must be `local` or `global`, not {}", quoted(other))));
+                    return Err(invalid_method(format!(
+                        "TokenLocality must be `local` or `global`, not {}",
+                        quoted(other)
+                    )));
                 }
             },
             created: Revision::default(),
@@ -183,8 +190,9 @@ impl MethodDraft {
         if max_token_ttl.is_some_and(|ttl| !(TTL_MIN..=TTL_MAX).contains(&ttl)) {
             let text = "MaxTokenTTL must be from 1m to 24h, or omitted; without it, a login token stays valid for as \
                 long as the workload renews its certificate";
-            return Err(bad(text.into()));
+            return Err(invalid_method(text.into()));
         }
+
         let kubernetes = match &*method.kind {
             KUBERNETES => Some(SettingsDraft::read(config)?),
             UNIX => json_body::from_value("Config", config).map(|EmptyRequest {}| None)?,
@@ -194,16 +202,17 @@ impl MethodDraft {
     }
 }
 
-fn resolve_name(given: Option<&str>, of: Option<&Name>) -> Result<Name, ServiceError> {
-    let given =
-        given.map(|name| Name::parse("auth method", name).map_err(|error| bad(error.to_string()))).transpose()?;
-    match (given, of) {
-        (Some(name), Some(of)) if name != *of => {
+fn resolve_name(requested: Option<&str>, existing_name: Option<&Name>) -> Result<Name, ServiceError> {
+    let requested = requested
+        .map(|name| Name::parse("auth method", name).map_err(|error| invalid_method(error.to_string())))
+        .transpose()?;
+    match (requested, existing_name) {
+        (Some(name), Some(existing_name)) if name != *existing_name => {
             Err(ServiceError::Invalid("Auth Method name in URL and payload do not match".into()))
         }
         (Some(name), _) => Ok(name),
-        (None, Some(of)) => Ok(of.clone()),
-        (None, None) => Err(bad("Name is required".into())),
+        (None, Some(existing_name)) => Ok(existing_name.clone()),
+        (None, None) => Err(invalid_method("Name is required".into())),
     }
 }
 
@@ -214,7 +223,9 @@ fn known_kind(kind: Option<String>) -> Result<String, ServiceError> {
             "auth methods of Type `{kind}` are not supported; use `kubernetes` to verify tokens with a Kubernetes \
              API server, or `jwt` to verify platform-signed tokens with public keys"
         ))),
-        Some(kind) => Err(bad(format!("unknown Type {}; expected `kubernetes`, `jwt` or `unix`", quoted(kind)))),
-        None => Err(bad("Type is required: set it to `kubernetes`, `jwt` or `unix`".into())),
+        Some(kind) => {
+            Err(invalid_method(format!("unknown Type {}; expected `kubernetes`, `jwt` or `unix`", quoted(kind))))
+        }
+        None => Err(invalid_method("Type is required: set it to `kubernetes`, `jwt` or `unix`".into())),
     }
 }

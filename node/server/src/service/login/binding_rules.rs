@@ -68,6 +68,7 @@ pub fn rule_entry(rule: &BindingRule, state: &State) -> RuleEntry {
         _ => None,
     };
     let kind = KINDS.iter().find(|(_, kind)| *kind == rule.kind);
+
     RuleEntry {
         id: rule.id.to_string(),
         description: rule.description.clone(),
@@ -89,7 +90,9 @@ fn namespace_conflict_warning(rule: &BindingRule, state: &State) -> Option<Strin
     let own = split(&rule.name).0;
     let mut others = state.access().logins().rules().filter(|other| other.method == rule.method && other.id != rule.id);
     let other = others.find(|other| split(&other.name).0 != own)?;
-    let (theirs, name) = (split(&other.name).0, quoted(&other.name));
+
+    let theirs = split(&other.name).0;
+    let name = quoted(&other.name);
     Some(format!(
         "this binding rule grants access in the namespace `{own}`, but rule {} grants {name} in the namespace \
          `{theirs}`. A token belongs to a single namespace, so a login that matches both rules fails. Change the \
@@ -99,7 +102,7 @@ fn namespace_conflict_warning(rule: &BindingRule, state: &State) -> Option<Strin
     ))
 }
 
-fn bad(text: impl std::fmt::Display) -> ServiceError {
+fn invalid_rule(text: impl std::fmt::Display) -> ServiceError {
     ServiceError::Invalid(format!("Invalid Binding Rule: {text}"))
 }
 
@@ -121,7 +124,8 @@ impl RuleDraft {
         } = request;
         let form = written_form::new(written_form::names_default("Namespace", request.namespace)?, request.partition)?;
         let form = WrittenForm { binds_template: kind == "templated-policy", ..form };
-        let name = name.ok_or_else(|| bad("no BindName is set"))?;
+        let name = name.ok_or_else(|| invalid_rule("no BindName is set"))?;
+
         // The built-in policy templates are equivalent to the bind types `service` and `node`.
         let (kind, name) = match (kind.as_str(), name.as_str(), non_empty(request.bind_vars.name)) {
             ("templated-policy", SERVICE_TEMPLATE, Some(name)) => (BindKind::Service, name),
@@ -134,14 +138,17 @@ impl RuleDraft {
             (kind, _, None) => {
                 let known = KINDS.iter().find(|(name, _)| *name == kind);
                 let text = || format!("unknown BindType {}; expected service, node, role or policy", quoted(kind));
-                (known.ok_or_else(|| bad(text()))?.1, name)
+                (known.ok_or_else(|| invalid_rule(text()))?.1, name)
             }
-            (_, _, Some(_)) => return Err(bad("BindVars can be set only with the BindType `templated-policy`")),
+            (_, _, Some(_)) => {
+                return Err(invalid_rule("BindVars can be set only with the BindType `templated-policy`"));
+            }
         };
+
         Ok(Self {
             id: id.map(|id| parse_id("binding rule's ID", &id)).transpose()?,
             description,
-            method: method.map(|name| Name::parse("auth method", &name).map_err(bad)).transpose()?,
+            method: method.map(|name| Name::parse("auth method", &name).map_err(invalid_rule)).transpose()?,
             selector,
             kind,
             name,
@@ -151,14 +158,16 @@ impl RuleDraft {
 
     /// Builds the rule, after checking that its auth method provides every variable that the rule uses.
     pub fn into_rule(self, state: &State, id: Uuid) -> Result<BindingRule, ServiceError> {
-        let name = self.method.ok_or_else(|| bad("no AuthMethod is set"))?;
+        let name = self.method.ok_or_else(|| invalid_rule("no AuthMethod is set"))?;
         let method = state.access().logins().method(&name);
-        let method =
-            method.ok_or_else(|| bad(format!("cannot find auth method with name {}", quoted(name.as_str()))))?;
+        let method = method
+            .ok_or_else(|| invalid_rule(format!("cannot find auth method with name {}", quoted(name.as_str()))))?;
+
         let platform = Platform::for_method(method)?;
         platform.check_selector(&self.selector)?;
         platform.check_name("BindName", &self.name)?;
         check_level(state, &self.selector, &self.name)?;
+
         Ok(BindingRule {
             id,
             description: self.description,

@@ -69,23 +69,26 @@ pub(super) fn evaluate_rules_in(
             return vec![RuleEvaluation { rule: Uuid::nil(), granted: None, why_not: Some(error.to_string()) }];
         }
     };
+
     // A claim mapping may have been removed since the rule was written. `value.team != "x"` would then match everyone.
     let has_lost_variable = |rule: &BindingRule| {
-        let selector = Some(&rule.selector).filter(|it| !it.is_empty()).and_then(|it| selectors.get(it, state).ok());
-        selector.is_some_and(|it| !it.matches_known(fields, &|names, test| platform.provides(names, test)))
+        let selector =
+            Some(&rule.selector).filter(|text| !text.is_empty()).and_then(|text| selectors.get(text, state).ok());
+        selector.is_some_and(|selector| !selector.matches_known(fields, &|names, test| platform.provides(names, test)))
     };
+
     let rules = state.access().logins().rules_for_method(&method.name);
     let evaluated = rules.map(|rule| match grant(rule, fields, state, selectors, [datacenter, &namespace]) {
         Ok(Some(_)) if has_lost_variable(rule) => {
-            let why = "its selector uses a variable that the auth method no longer provides".into();
-            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
+            let reason = "its selector uses a variable that the auth method no longer provides".into();
+            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(reason) }
         }
         Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
         Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
-        Err(why) => {
-            log::warn!(rule = %rule.id, why, "cannot evaluate a binding rule for a login, so the rule grants \
+        Err(reason) => {
+            log::warn!(rule = %rule.id, why = reason, "cannot evaluate a binding rule for a login, so the rule grants \
                     nothing");
-            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(why) }
+            RuleEvaluation { rule: rule.id, granted: None, why_not: Some(reason) }
         }
     });
     evaluated.collect()
@@ -99,11 +102,12 @@ pub(super) fn no_grant_error(
     evaluated: &[RuleEvaluation],
 ) -> ServiceError {
     let attributes: Vec<String> = attributes(&proof.fields).iter().map(|attribute| shell_quote(attribute)).collect();
-    let who = match &proof.account {
+    let subject = match &proof.account {
         Some(account) => format!("{account}, which authenticated successfully"),
         None if attributes.is_empty() => "this login, which has no attributes that a rule could match".into(),
         None => format!("this login with the attributes {}", attributes.join(" ")),
     };
+
     let mut command = format!("{BINDING_RULE_TEST} --method {}", method.name);
     if !attributes.is_empty() {
         command.push_str(" --attributes");
@@ -112,12 +116,15 @@ pub(super) fn no_grant_error(
         // Writing to a string cannot fail.
         let _ = write!(command, " {attribute}");
     }
+
     let note = proof.note.as_ref().map(|note| format!("; {note}")).unwrap_or_default();
-    let failure = evaluated.iter().find_map(|evaluated| evaluated.why_not.as_deref().filter(|why| *why != NO_MATCH));
     let failure =
-        failure.map(|why| format!("; one binding rule could not be applied because {why}")).unwrap_or_default();
+        evaluated.iter().find_map(|evaluated| evaluated.why_not.as_deref().filter(|reason| *reason != NO_MATCH));
+    let failure =
+        failure.map(|reason| format!("; one binding rule could not be applied because {reason}")).unwrap_or_default();
+
     let text = format!(
-        "no binding rule of the auth method `{}` grants anything to {who}: run `{command}` to see why{failure}{note}",
+        "no binding rule of the auth method `{}` grants anything to {subject}: run `{command}` to see why{failure}{note}",
         method.name
     );
     ServiceError::NoBindingRule(text)
@@ -125,24 +132,25 @@ pub(super) fn no_grant_error(
 
 /// Formats the verified attributes as arguments for `--attributes`.
 fn attributes(fields: &Value) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut arguments = Vec::new();
     for (group, values) in fields.as_object().into_iter().flatten() {
         for (name, value) in values.as_object().into_iter().flatten() {
             let texts = value.as_array().map_or_else(|| vec![value], |list| list.iter().collect());
             let texts = texts.into_iter().filter_map(Value::as_str).filter(|text| !text.is_empty());
-            found.extend(texts.map(|text| format!("{group}.{name}={text}")));
+            arguments.extend(texts.map(|text| format!("{group}.{name}={text}")));
         }
     }
-    found
+    arguments
 }
 
-/// Reports what each binding rule would grant to a login, or why it would grant nothing. No token is created. The request
+/// Reports what each binding rule would grant a login, or why it would grant nothing. No token is created. The request
 /// can supply attributes directly instead of a bearer token.
 pub async fn test(session: &dyn Session, request: BindingTestRequest) -> Result<BindingTest, ServiceError> {
     let name = parse_method_name(request.auth_method.as_deref())?;
     let view = session.committed_view().await?;
     let method = find_method(view.state(), &name)?;
     let platform = Platform::for_method(method)?;
+
     let proof = match request.attributes {
         None => platform.verify(session.server(), method, bearer_token(request.bearer_token.as_ref())?).await?,
         Some(_) if request.bearer_token.is_some() => {
@@ -155,6 +163,7 @@ pub async fn test(session: &dyn Session, request: BindingTestRequest) -> Result<
             VerifiedIdentity { fields, subject: String::new(), account: None, note: None }
         }
     };
+
     let rules = evaluate_rules(session.server(), view.state(), method, &proof.fields).into_iter().map(|evaluated| {
         RuleResultEntry {
             id: evaluated.rule.to_string(),
@@ -178,16 +187,18 @@ fn fields_from_attributes(platform: &Platform, attributes: Map<String, Value>) -
                 format!("unknown attribute {}; {}: {known}", Redacted::new(&attribute), platform.variables_intro());
             ServiceError::Invalid(text)
         })?;
+
         let is_list = attribute.starts_with(LIST_PREFIX);
-        let is_fitting = match &value {
+        let has_valid_type = match &value {
             Value::String(_) => !is_list,
             Value::Array(texts) => is_list && texts.iter().all(Value::is_string),
             _ => false,
         };
-        if !is_fitting {
+        if !has_valid_type {
             let form = if is_list { "a list of strings" } else { "a string" };
             return Err(ServiceError::Invalid(format!("the attribute {attribute} must be {form}")));
         }
+
         let group = fields.entry(group).or_insert_with(|| Value::Object(Map::new()));
         group[name] = value;
     }
@@ -201,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_proven_can_be_pasted_behind_the_command() {
+    fn verified_attributes_are_formatted_as_shell_arguments() {
         let fields =
             json!({ "value": { "account": "web", "team": "a b'c", "none": "" }, "list": { "groups": ["x", "y"] } });
         let words: Vec<String> = attributes(&fields).iter().map(|attribute| shell_quote(attribute)).collect();

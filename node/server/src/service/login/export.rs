@@ -20,12 +20,15 @@ pub fn export_auth_methods(backup: &UnlockedBackup) -> Result<Vec<ExportedMethod
 }
 
 fn export(backup: &UnlockedBackup, method: &AuthMethod) -> Result<ExportedMethod, ServiceError> {
-    let (state, name) = (&backup.state, method.name.clone());
+    let state = &backup.state;
+    let name = method.name.clone();
+
     let mut body = json!(method_entry(method, state));
-    if let Some((_, token)) = backup.secrets.reviewer_tokens.iter().find(|(it, _)| it.name == name) {
+    if let Some((_, token)) = backup.secrets.reviewer_tokens.iter().find(|(owner, _)| owner.name == name) {
         let token = token.as_ref().map(|token| token.as_str());
         body["Config"] = kubernetes::config(&kubernetes::stored_settings(method)?, token)?;
     }
+
     let rules = state.access().logins().rules().filter(|rule| rule.method == name).map(|rule| {
         let mut body = json!(rule_entry(rule, state));
         body.as_object_mut().and_then(|fields| fields.remove("ID"));

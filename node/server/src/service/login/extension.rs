@@ -48,12 +48,14 @@ impl Task for ExtendLoginsTask {
                 let granted = grants(&evaluate_rules_in(state, &self.datacenter, &self.selectors, method, &fields));
                 Some(granted.intersection(&login.grants).cloned().collect())
             };
+
             let due = state.access().due_logins(state.cluster()).take(EXTENDED_AT_ONCE_MAX);
             let admitted =
                 Vec::from_iter(due.map(|(token, method, login)| (token, evaluate(method, login).unwrap_or_default())));
             if admitted.is_empty() {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
+
             propose(&self.replica, Command::ExtendLogins { evaluated: Revision(state.index()), admitted }).await?;
             Ok(Step::Acted)
         }
@@ -74,8 +76,8 @@ pub(super) fn grants(rules: &[RuleEvaluation]) -> BTreeSet<LoginGrant> {
 
 pub(super) fn has_grant(token: &Token, grant: &LoginGrant) -> bool {
     match grant {
-        LoginGrant::Service(service) => token.service_identities.iter().any(|it| it.service == *service),
-        LoginGrant::Node(node) => token.node_identities.iter().any(|it| it.node == *node),
+        LoginGrant::Service(service) => token.service_identities.iter().any(|identity| identity.service == *service),
+        LoginGrant::Node(node) => token.node_identities.iter().any(|identity| identity.node == *node),
         LoginGrant::Role(role) => token.roles.contains(role),
         LoginGrant::Policy(policy) => token.policies.contains(policy),
     }

@@ -1,4 +1,4 @@
-//! Parses the file in `acl.initial_auth_file`, which holds auth methods and binding rules in the format of the HTTP API.
+//! Parses the file in `acl.initial_auth_file`, which holds auth methods and binding rules in the HTTP API's format.
 
 use carrack_authority::{Command, State, id::Revision};
 use carrack_base::{json_body, log};
@@ -59,6 +59,7 @@ impl InitialAuth {
 
             return Ok(Some(Command::PutAuthMethod { expected, method: Box::new(method) }));
         }
+
         for (position, draft) in (1..).zip(self.rules) {
             // Every leader derives the same ID, so a rule is created only once.
             let id =

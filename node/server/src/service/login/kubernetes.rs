@@ -60,7 +60,7 @@ enum TokenDraft {
     Unchanged,
 }
 
-fn bad(text: impl std::fmt::Display) -> ServiceError {
+fn invalid_method(text: impl std::fmt::Display) -> ServiceError {
     ServiceError::Invalid(format!("Invalid Auth Method: {text}"))
 }
 
@@ -110,63 +110,72 @@ impl SettingsDraft {
             ..
         } = config;
         let timeout = config.timeout.non_zero();
+
         let namespace_overrides =
             serde_json::from_value::<Option<BTreeMap<String, String>>>(config.namespace_overrides)
                 .map_err(|_| {
-                    bad("ConsulNamespaceOverrides must map Kubernetes namespace names to carrack namespace names")
+                    invalid_method(
+                        "ConsulNamespaceOverrides must map Kubernetes namespace names to carrack namespace names",
+                    )
                 })?
                 .unwrap_or_default();
         if namespace_overrides.len() > OVERRIDES_MAX {
-            return Err(bad(format!("ConsulNamespaceOverrides has more than {OVERRIDES_MAX} names")));
+            return Err(invalid_method(format!("ConsulNamespaceOverrides has more than {OVERRIDES_MAX} names")));
         }
-        signer
-            .as_deref()
-            .map_or(Ok(()), check_signer_name)
-            .map_err(|why| bad(format!("SignerName is invalid: {why}")))?;
+        if let Some(signer) = &signer {
+            check_signer_name(signer).map_err(|reason| invalid_method(format!("SignerName is invalid: {reason}")))?;
+        }
+
         let has_names = !namespace_prefix.is_empty() || !namespace_overrides.is_empty();
         if has_names && !maps_namespaces {
-            return Err(bad("ConsulNamespacePrefix and ConsulNamespaceOverrides need MapNamespaces"));
+            return Err(invalid_method("ConsulNamespacePrefix and ConsulNamespaceOverrides need MapNamespaces"));
         }
         // An empty override selects the auth method's own namespace.
         let override_names = namespace_overrides.values().filter(|name| !name.is_empty()).cloned();
         for name in override_names.chain([format!("{namespace_prefix}x")]) {
-            Name::parse_namespace(&name).map_err(bad)?;
+            Name::parse_namespace(&name).map_err(invalid_method)?;
         }
+
         if let Some(host) = &host {
-            let url = base_url(host).map_err(|why| bad(format!("Host: {why}")))?;
-            RemoteEndpoint { url, ca: None }.check().map_err(|why| bad(format!("Host: {why}")))?;
+            let url = base_url(host).map_err(|reason| invalid_method(format!("Host: {reason}")))?;
+            RemoteEndpoint { url, ca: None }.check().map_err(|reason| invalid_method(format!("Host: {reason}")))?;
         }
         if let Some(ca) = &ca {
             let remote = RemoteEndpoint { url: "https://localhost".into(), ca: Some(decode_ca_pem(ca)) };
-            remote.check().map_err(|why| bad(format!("CACert: {why}")))?;
+            remote.check().map_err(|reason| invalid_method(format!("CACert: {reason}")))?;
         }
+
         if token.is_some() && token_file.is_some() {
-            return Err(bad("ServiceAccountJWT and ServiceAccountJWTFile are mutually exclusive; set only one"));
+            return Err(invalid_method(
+                "ServiceAccountJWT and ServiceAccountJWTFile are mutually exclusive; set only one",
+            ));
         }
         if host.is_some() && token.is_none() && token_file.is_none() {
             let text = "ServiceAccountJWT is required when Host is set: carrack uses this token to call the Kubernetes \
                 API. If the server runs in a pod of the same cluster, omit Host to use the pod's own token";
-            return Err(bad(text));
+            return Err(invalid_method(text));
         }
         if token_file.as_ref().is_some_and(|file| !file.starts_with('/')) {
-            return Err(bad("ServiceAccountJWTFile must be an absolute path, such as /run/reviewer/token"));
+            return Err(invalid_method("ServiceAccountJWTFile must be an absolute path, such as /run/reviewer/token"));
         }
+
         if audiences.len() > AUDIENCES_MAX || audiences.iter().any(String::is_empty) {
-            return Err(bad(format!(
+            return Err(invalid_method(format!(
                 "BoundAudiences must contain at most {AUDIENCES_MAX} strings, and none may be empty"
             )));
         }
         if timeout.is_some_and(|timeout| !(Duration::from_secs(1)..=TIMEOUT_MAX).contains(&timeout)) {
-            return Err(bad("Timeout must be from 1s to 30s"));
+            return Err(invalid_method("Timeout must be from 1s to 30s"));
         }
         if server_ca_namespaces.len() > SERVER_CA_NAMESPACES_MAX
             || !server_ca_namespaces.iter().all(|name| is_namespace(name))
         {
-            return Err(bad(format!(
+            return Err(invalid_method(format!(
                 "PublishServerCATo must contain at most {SERVER_CA_NAMESPACES_MAX} valid Kubernetes namespace names"
             )));
         }
         check_node_agent_accounts(&node_agent_accounts)?;
+
         let token = token.map_or(Ok(TokenDraft::None), |token| TokenDraft::read(&token))?;
         let timeout_seconds = timeout.map(|timeout| timeout.as_secs());
         let settings = Settings {
@@ -191,15 +200,17 @@ impl SettingsDraft {
     pub fn apply(self, context: &ServerContext, state: &State, method: &mut AuthMethod) -> Result<(), ServiceError> {
         let kubernetes = &context.kubernetes;
         let Self { mut settings, token } = self;
+
         if settings.host.is_none() && !kubernetes.pod().is_in_cluster() {
             let text = "Host is required: set it to the address of the Kubernetes API server. It can be omitted only if \
                  the carrack server runs in a pod";
-            return Err(bad(text));
+            return Err(invalid_method(text));
         }
         check_signer(state, &method.name, &settings)?;
         if !settings.node_agent_accounts.is_empty() {
             state.cluster().require(SOCKET_WORKLOADS)?;
         }
+
         let former = state.access().logins().method(&method.name).filter(|former| former.kind == KUBERNETES);
         let former = former.and_then(|former| Settings::from_stored(&former.config).ok());
         let recipients = state.cluster().reviewer_token_recipients();
@@ -208,7 +219,7 @@ impl SettingsDraft {
             TokenDraft::Unchanged => {
                 let former = former.and_then(|former| former.token);
                 Some(former.ok_or_else(|| {
-                    bad(format!(
+                    invalid_method(format!(
                         "the value {HIDDEN} means \"keep the stored {TOKEN}\", but none was written before; supply \
                      the actual token"
                     ))
@@ -216,8 +227,8 @@ impl SettingsDraft {
             }
             TokenDraft::New(token) => {
                 let is_same = |former: &Settings| {
-                    let known = kubernetes.unseal_reviewer_token(&method.name, former).ok().flatten();
-                    known.is_some_and(|known| **known == *token)
+                    let stored = kubernetes.unseal_reviewer_token(&method.name, former).ok().flatten();
+                    stored.is_some_and(|stored| **stored == *token)
                 };
                 // Encryption is randomized, so keep the existing ciphertext if neither the token nor the recipients
                 // changed.
@@ -227,6 +238,7 @@ impl SettingsDraft {
                 }
             }
         };
+
         method.config = serde_json::to_string(&settings).map_err(|error| ServiceError::Internal(error.to_string()))?;
         Ok(())
     }
@@ -234,13 +246,16 @@ impl SettingsDraft {
 
 fn check_node_agent_accounts(accounts: &[String]) -> Result<(), ServiceError> {
     if accounts.len() > NODE_AGENT_ACCOUNTS_MAX {
-        return Err(bad(format!("NodeAgentAccounts has more than {NODE_AGENT_ACCOUNTS_MAX} service accounts")));
+        return Err(invalid_method(format!(
+            "NodeAgentAccounts has more than {NODE_AGENT_ACCOUNTS_MAX} service accounts"
+        )));
     }
+
     let is_account = |text: &str| {
         text.split_once('/').is_some_and(|(namespace, name)| is_namespace(namespace) && is_object_name(name))
     };
     accounts.iter().find(|text| !is_account(text)).map_or(Ok(()), |text| {
-        Err(bad(format!(
+        Err(invalid_method(format!(
             "NodeAgentAccounts contains {}; write a service account as NAMESPACE/NAME",
             super::quoted(text)
         )))
@@ -251,11 +266,12 @@ fn check_node_agent_accounts(accounts: &[String]) -> Result<(), ServiceError> {
 fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), ServiceError> {
     let Some(signer) = &settings.signer else { return Ok(()) };
     state.cluster().require(POD_CERTIFICATES)?;
+
     let api_server = |settings: &Settings| settings.host.as_deref().map(base_url);
     for other in state.access().logins().methods().filter(|other| other.kind == KUBERNETES && other.name != *name) {
-        let theirs = stored_settings(other)?;
-        if theirs.signer == settings.signer && api_server(&theirs) == api_server(settings) {
-            return Err(bad(format!(
+        let other_settings = stored_settings(other)?;
+        if other_settings.signer == settings.signer && api_server(&other_settings) == api_server(settings) {
+            return Err(invalid_method(format!(
                 "the auth method `{}` already signs for {signer} in this cluster; use another SignerName",
                 other.name
             )));
@@ -267,14 +283,16 @@ fn check_signer(state: &State, name: &Name, settings: &Settings) -> Result<(), S
 /// Checks the reviewer token's permissions with Kubernetes. Fails if Kubernetes rejects the token. Returns a warning if
 /// the token has only limited permissions or Kubernetes is unreachable.
 pub async fn check_reviewer(context: &ServerContext, method: &AuthMethod) -> Result<Option<String>, ServiceError> {
-    let (kubernetes, settings) = (&context.kubernetes, stored_settings(method)?);
+    let kubernetes = &context.kubernetes;
+    let settings = stored_settings(method)?;
     let seconds = settings.timeout().min(CHECK_TIMEOUT).as_secs();
     let checked = Settings { timeout_seconds: Some(seconds), ..settings };
+
     match kubernetes.check_reviewer(&method.name, &checked).await {
         Ok(missing) => Ok(missing),
-        Err(KubernetesError::ReviewerToken(why) | KubernetesError::TokenRejected(why)) => {
-            Err(bad(format!("the reviewer's token ({TOKEN}) cannot be used to call the Kubernetes API: {why}")))
-        }
+        Err(KubernetesError::ReviewerToken(reason) | KubernetesError::TokenRejected(reason)) => Err(invalid_method(
+            format!("the reviewer's token ({TOKEN}) cannot be used to call the Kubernetes API: {reason}"),
+        )),
         Err(error @ (KubernetesError::Unavailable(_) | KubernetesError::Busy)) => {
             let text = format!(
                 "logins with this auth method do not work yet, because the request to the Kubernetes API server \
@@ -292,14 +310,17 @@ impl TokenDraft {
         if text == HIDDEN {
             return Ok(Self::Unchanged);
         }
+
         let is_token = |text: &str| text.len() <= TOKEN_BYTES_MAX && UnverifiedToken::parse(text).is_ok();
         if is_token(text) {
             return Ok(Self::New(Zeroizing::new(text.to_owned())));
         }
+
         let decoded = STANDARD.decode(text).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-        Err(bad(match decoded.is_some_and(|text| is_token(&text)) {
-            true => format!("{TOKEN} is base64-encoded, as in a Kubernetes Secret; decode it with `base64 -d`"),
-            false => format!("{TOKEN} is not a service account token; create one with `kubectl create token ACCOUNT`"),
+        Err(invalid_method(if decoded.is_some_and(|text| is_token(&text)) {
+            format!("{TOKEN} is base64-encoded, as in a Kubernetes Secret; decode it with `base64 -d`")
+        } else {
+            format!("{TOKEN} is not a service account token; create one with `kubectl create token ACCOUNT`")
         }))
     }
 }
@@ -319,6 +340,7 @@ pub fn warnings(session: &dyn Session, state: &State, method: &AuthMethod) -> Re
 pub fn config(settings: &Settings, token: Option<&str>) -> Result<Value, ServiceError> {
     let token = settings.token.as_ref().map(|_| token.unwrap_or(HIDDEN).to_owned());
     let timeout = settings.timeout_seconds.map(|seconds| format!("{seconds}s"));
+
     let mut config = serde_json::to_value(settings).map_err(|error| ServiceError::Internal(error.to_string()))?;
     for (name, text) in [(TOKEN, token), ("Timeout", timeout)] {
         if let Some(text) = text {
@@ -330,6 +352,6 @@ pub fn config(settings: &Settings, token: Option<&str>) -> Result<Value, Service
 
 /// Parses the stored settings of a `kubernetes` auth method.
 pub fn stored_settings(method: &AuthMethod) -> Result<Settings, ServiceError> {
-    let of = |name: &Name, why: String| ServiceError::Internal(format!("auth method `{name}`: {why}"));
-    Settings::from_stored(&method.config).map_err(|why| of(&method.name, why))
+    Settings::from_stored(&method.config)
+        .map_err(|reason| ServiceError::Internal(format!("auth method `{}`: {reason}", method.name)))
 }

@@ -32,26 +32,30 @@ pub async fn log_in_pod(session: &dyn Session, agent: &Agent, method: &str, uid:
     session.trail().set_target("auth-method/{name}", Some(name.to_string()));
     let uid =
         Uuid::try_parse(uid).map_err(|_| ServiceError::Invalid("the pod's UID is not a UUID".into()))?.to_string();
+
     let view = session.committed_view().await?;
     let (settings, proven) = authorize_agent(view.state(), agent, find_method(view.state(), &name)?)?;
     let node = proven.node.clone();
     let found = session.server().kubernetes.identify_pod(&name, &settings, (&node, &uid), session.now()).await;
     let pod = found.map_err(|error| match error {
-        KubernetesError::TokenRejected(why) => {
-            ServiceError::PermissionDenied(format!("the auth method `{name}` refuses the pod {uid}: {why}"))
+        KubernetesError::TokenRejected(reason) => {
+            ServiceError::PermissionDenied(format!("the auth method `{name}` refuses the pod {uid}: {reason}"))
         }
         error => map_kubernetes_error(&name, &error),
     })?;
+
     // The calls to Kubernetes can be slow, so read the state again to pick up changes made in the meantime.
     let view = session.committed_view().await?;
     let method = find_method(view.state(), &name)?;
     let (settings, _) = authorize_agent(view.state(), agent, method)?;
+
     let mut meta = Map::new();
     meta.insert("node".into(), agent.node.as_str().into());
     meta.insert("pod.uid".into(), uid.into());
     pod.account.add_to_meta(&mut meta);
     let mut proof = VerifiedIdentity::from_kubernetes(pod, &settings);
     proof.fields[ATTESTED] = true.into();
+
     let login = create_token(session, &view, method, proof, token_description(&meta)?, LoginScope::default()).await?;
     Ok(login.secret)
 }
@@ -63,19 +67,22 @@ fn authorize_agent<'a>(
     method: &AuthMethod,
 ) -> Result<(Settings, &'a ProvenNode), ServiceError> {
     state.cluster().require(SOCKET_WORKLOADS)?;
-    let (name, agent_name) = (&method.name, &agent.node);
+    let name = &method.name;
+    let agent_name = &agent.node;
     if method.kind != KUBERNETES {
         return Err(ServiceError::Invalid(format!(
             "the auth method `{name}` has type {}; set the agent's socket.pod_auth_method to one of type {KUBERNETES}",
             method.kind
         )));
     }
+
     let Some(proven) = state.cluster().proven_node(&agent.public_key).filter(|proven| proven.method == *name) else {
         return Err(ServiceError::PermissionDenied(format!(
             "the agent `{agent_name}` has not proved its Kubernetes node to the auth method `{name}`; start it with an \
              empty data directory, `--login {name}` and its pod's own token. In a DaemonSet, delete the agent's pod"
         )));
     };
+
     let settings = stored_settings(method)?;
     if !settings.node_agent_accounts.contains(&proven.account) {
         return Err(ServiceError::PermissionDenied(format!(

@@ -15,22 +15,24 @@ use crate::{context::ServerContext, service::ServiceError};
 pub fn bound_service(
     context: &ServerContext,
     state: &State,
-
     (method, settings): (&AuthMethod, &Settings),
     pod: ReviewedIdentity,
 ) -> Result<SpiffeId, Denial> {
-    let (datacenter, account) = (&context.identity.datacenter, pod.account.clone());
+    let datacenter = &context.identity.datacenter;
+    let account = pod.account.clone();
     let proof = VerifiedIdentity::from_kubernetes(pod, settings);
     let evaluated = evaluate_rules(context, state, method, &proof.fields);
     let (token, _) = bind_permissions(state, method, &proof, &evaluated, None).map_err(|error| match error {
         ServiceError::NoBindingRule(message) => Denial::new("NoBindingRule", message),
         error => Denial::new("PermissionDenied", error),
     })?;
+
     let roles = token.roles.iter().filter_map(|role| state.access().acl().role(*role));
     let identities = token.service_identities.iter().chain(roles.flat_map(|role| &role.service_identities));
     let local =
         identities.filter(|identity| identity.datacenters.is_empty() || identity.datacenters.contains(datacenter));
     let services = Vec::from_iter(local.map(|identity| &identity.service).collect::<BTreeSet<&Name>>());
+
     let deny = |reason, grant: &str| {
         Denial::new(reason, format!("the binding rules of the auth method `{}` give {account} {grant}", method.name))
     };
@@ -44,6 +46,7 @@ pub fn bound_service(
             return Err(deny("AmbiguousIdentity", &grant));
         }
     };
+
     let id = SpiffeId::service(context.identity.trust_domain.clone(), datacenter.clone(), service.clone());
     let allowed = state.authorizer(&token).check_identity(&id.path);
     allowed.map_err(|_| deny("PermissionDenied", &format!("a policy that denies the service {service}")))?;

@@ -32,6 +32,7 @@ impl Platform {
         if selector.trim().is_empty() {
             return Ok(());
         }
+
         let selector = Expression::parse(selector)
             .map_err(|error| ServiceError::Invalid(format!("Selector is invalid: {error}")))?;
         let unknown = selector.comparisons().into_iter().find(|(names, test)| !self.provides(names, test));
@@ -46,9 +47,9 @@ impl Platform {
     /// Rejects a bind name that uses an unknown variable or a list variable. `what` is the field name for the error
     /// message.
     pub(super) fn check_name(&self, what: &str, name: &str) -> Result<(), ServiceError> {
-        let found = variables(name)
-            .map_err(|why| ServiceError::Invalid(format!("invalid {what}: {why} in {}", quoted(name))))?;
-        match found.into_iter().find(|variable| !self.has_variable(variable) || variable.starts_with("list.")) {
+        let used = variables(name)
+            .map_err(|reason| ServiceError::Invalid(format!("invalid {what}: {reason} in {}", quoted(name))))?;
+        match used.into_iter().find(|variable| !self.has_variable(variable) || variable.starts_with("list.")) {
             Some(unknown) => {
                 Err(ServiceError::Invalid(format!("invalid {what}: {}", self.unknown_variable_message(unknown))))
             }
@@ -61,7 +62,7 @@ impl Platform {
 pub(super) fn check_level(state: &State, selector: &str, name: &str) -> Result<(), ServiceError> {
     let selects_unit = Expression::parse(selector)
         .is_ok_and(|selector| selector.comparisons().iter().any(|(names, _)| names.join(".") == SYSTEMD_UNIT));
-    if selects_unit || variables(name).is_ok_and(|found| found.contains(&SYSTEMD_UNIT)) {
+    if selects_unit || variables(name).is_ok_and(|used| used.contains(&SYSTEMD_UNIT)) {
         state.cluster().require(SOCKET_WORKLOADS)?;
     }
     Ok(())

@@ -78,13 +78,17 @@ impl HostProgram {
     /// Returns the metadata for the token's description, so that `carrack acl token list` shows which program owns the
     /// token.
     fn token_meta(&self, node: &Name) -> Map<String, Value> {
-        let noted = [
+        let entries = [
             ("node", node.to_string()),
             ("uid", self.uid.to_string()),
             ("path", self.path.clone()),
             ("unit", self.systemd_unit.clone()),
         ];
-        noted.into_iter().filter(|(_, text)| !text.is_empty()).map(|(name, text)| (name.into(), text.into())).collect()
+        entries
+            .into_iter()
+            .filter(|(_, text)| !text.is_empty())
+            .map(|(name, text)| (name.into(), text.into()))
+            .collect()
     }
 }
 
@@ -99,6 +103,7 @@ pub async fn log_in_program(session: &dyn Session, node: &Name, program: &HostPr
             method.name, method.kind
         )));
     }
+
     let subject = match &*program.systemd_unit {
         "" => format!("uid {} on {node}", program.uid),
         unit => format!("uid {} on {node} in {unit}", program.uid),

@@ -81,23 +81,25 @@ impl Platform {
     ) -> Result<Name, ServiceError> {
         for (index, rule) in method.namespace_rules.iter().enumerate() {
             // Skipping a rule that cannot be evaluated would put the login in another namespace.
-            let is_match = selectors.matches(&rule.selector, fields, state);
-            if is_match.map_err(|error| {
+            let is_match = selectors.matches(&rule.selector, fields, state).map_err(|error| {
                 ServiceError::Invalid(format!("the selector of namespace rule {} is invalid: {error}", index + 1))
-            })? {
+            })?;
+            if is_match {
                 let name = expand_bind_name(&rule.namespace, fields);
-                let name = name.map_err(|why| ServiceError::Invalid(format!("cannot expand BindNamespace: {why}")))?;
+                let name =
+                    name.map_err(|reason| ServiceError::Invalid(format!("cannot expand BindNamespace: {reason}")))?;
                 return Name::parse_namespace(&name)
                     .map_err(|error| ServiceError::Invalid(format!("BindNamespace is invalid: {error}")));
             }
         }
+
         let Self::Kubernetes(settings) = self else { return Ok(Name::default_namespace()) };
-        let theirs = fields["serviceaccount"]["namespace"].as_str().unwrap_or_default();
-        let mapped = settings.namespace(theirs);
+        let kubernetes_namespace = fields["serviceaccount"]["namespace"].as_str().unwrap_or_default();
+        let mapped = settings.namespace(kubernetes_namespace);
         Name::parse_namespace(&mapped).map_err(|error| {
             ServiceError::Invalid(format!(
                 "the Kubernetes namespace `{}` does not map to a valid carrack namespace: {error}",
-                Redacted::new(theirs)
+                Redacted::new(kubernetes_namespace)
             ))
         })
     }
@@ -125,6 +127,7 @@ impl Platform {
                 method.name
             )));
         }
+
         let token = UnverifiedToken::parse(bearer)
             .map_err(|error| ServiceError::Invalid(format!("the BearerToken is not a valid JWT: {error}")))?;
         match self {
@@ -163,6 +166,7 @@ impl VerifiedIdentity {
             }
             None => (account.name.clone(), None),
         };
+
         let fields = json!({
             "serviceaccount": { "namespace": account.namespace, "name": name, "uid": account.uid },
             "pod": { "name": pod.pod, "uid": pod.pod_uid, "node": pod.node },
@@ -179,27 +183,28 @@ impl VerifiedIdentity {
     }
 }
 
-fn refused(method: &Name, why: &str) -> ServiceError {
-    log::info!(method = method.as_str(), why, "rejected a login");
-    ServiceError::PermissionDenied(format!("the auth method `{method}` refuses this token: {why}"))
+fn refused(method: &Name, reason: &str) -> ServiceError {
+    log::info!(method = method.as_str(), why = reason, "rejected a login");
+    ServiceError::PermissionDenied(format!("the auth method `{method}` refuses this token: {reason}"))
 }
 
 /// Converts a Kubernetes error to a service error. Each message states whether the caller's token or the reviewer token
 /// is at fault.
 pub(super) fn map_kubernetes_error(method: &Name, error: &KubernetesError) -> ServiceError {
     let text = match error {
-        KubernetesError::TokenRejected(why) => return refused(method, why),
+        KubernetesError::TokenRejected(reason) => return refused(method, reason),
         KubernetesError::Busy => return ServiceError::Busy,
-        KubernetesError::ReviewerToken(why) => {
+        KubernetesError::ReviewerToken(reason) => {
             format!(
                 "{PLATFORM_AUTH_METHOD}{method}` cannot verify the login token because of its own unusable \
-                 reviewer token (ServiceAccountJWT): {why}"
+                 reviewer token (ServiceAccountJWT): {reason}"
             )
         }
-        KubernetesError::Unavailable(why) => {
-            format!("{PLATFORM_AUTH_METHOD}{method}` cannot query the Kubernetes API server: {why}")
+        KubernetesError::Unavailable(reason) => {
+            format!("{PLATFORM_AUTH_METHOD}{method}` cannot query the Kubernetes API server: {reason}")
         }
     };
+
     log::warn!(method = method.as_str(), "{text}");
     ServiceError::PlatformUnavailable(text)
 }

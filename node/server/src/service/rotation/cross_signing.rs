@@ -16,19 +16,19 @@ use carrack_ports::error_chain::format_chain;
 use super::active_root;
 use crate::service::{ServiceError, Session, ca_config::HSM};
 
-/// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_be_without` allows a
+/// Returns whether the active root will cross-sign the next one. Fails if it cannot, unless `may_skip` allows a
 /// rotation without cross-signing. Returns `false` for an expired root, which cannot cross-sign.
 pub fn will_cross_sign(
     state: &State,
     active: &Root,
     providers: &Providers,
     (now, leaf_ttl): (Timestamp, Duration),
-    may_be_without: bool,
+    may_skip: bool,
     flag: &str,
 ) -> Result<bool, ServiceError> {
     let has_expired = active.material.not_after <= now;
-    let signs = providers.for_root(state, active).is_ok_and(|provider| provider.can_cross_sign());
-    if !signs && !has_expired && !may_be_without {
+    let provider_can_sign = providers.for_root(state, active).is_ok_and(|provider| provider.can_cross_sign());
+    if !provider_can_sign && !has_expired && !may_skip {
         return Err(ServiceError::Invalid(format!(
             "the CA provider `{}` of the active root {} is unavailable, or cannot cross-sign the next root: \
              verifiers without an agent that trust only the active root would fail when the next one is activated; \
@@ -36,9 +36,10 @@ pub fn will_cross_sign(
             active.material.provider, active.material.id
         )));
     }
+
     // A cross-signed certificate expires with the root that signs it, and is never served with a leaf that outlives it.
-    let is_late = active.material.not_after < now.plus(leaf_ttl);
-    if is_late && !has_expired && !may_be_without {
+    let expires_too_soon = active.material.not_after < now.plus(leaf_ttl);
+    if expires_too_soon && !has_expired && !may_skip {
         return Err(ServiceError::Invalid(format!(
             "the active root {} expires at {}, before newly issued leaves would (LeafCertTTL is {}): no \
              cross-signed certificate could be served with those leaves, so verifiers without an agent that trust \
@@ -49,10 +50,12 @@ pub fn will_cross_sign(
             format_go_duration(leaf_ttl)
         )));
     }
-    let is_able = |root| signs && !is_late && can_cross_sign(root);
-    if has_expired || is_able(&active.material) || may_be_without {
-        return Ok(!has_expired && is_able(&active.material));
+
+    let can_sign_with = |root| provider_can_sign && !expires_too_soon && can_cross_sign(root);
+    if has_expired || can_sign_with(&active.material) || may_skip {
+        return Ok(!has_expired && can_sign_with(&active.material));
     }
+
     Err(ServiceError::Invalid(format!(
         "the active root {} cannot cross-sign the next root because of its path length constraint: verifiers \
          without an agent that trust only the active root would fail when the next one is activated; use {flag} to \
@@ -62,20 +65,20 @@ pub fn will_cross_sign(
 }
 
 /// Returns whether the active root's provider would cross-sign the `next` root. Some providers sign only a CSR from the
-/// new root, and assign their own key identifier. Fails if the provider would not, unless `may_be_without` allows a
+/// new root, and assign their own key identifier. Fails if the provider would not, unless `may_skip` allows a
 /// rotation without cross-signing.
 pub fn provider_accepts_next_root(
     state: &State,
     active: &Root,
     next: &RootSource,
     providers: &Providers,
-    may_be_without: bool,
+    may_skip: bool,
     flag: &str,
 ) -> Result<bool, ServiceError> {
     // An HSM signs any bytes, but the other external CAs parse the key that they certify.
     let parser = state.roots().external_provider(&active.material.provider).filter(|provider| provider.kind != HSM);
     if let Some(provider) = parser.filter(|_| next.key_kind().is_post_quantum()) {
-        return may_be_without.then_some(false).ok_or_else(|| {
+        return may_skip.then_some(false).ok_or_else(|| {
             ServiceError::Invalid(format!(
                 "carrack's CA provider `{}` can neither hold nor cross-sign an ML-DSA root; first rotate to a classical \
                  root of the built-in provider `consul` with `carrack ca config`",
@@ -83,10 +86,11 @@ pub fn provider_accepts_next_root(
             ))
         });
     }
+
     if !providers.for_root(state, active).is_ok_and(|provider| provider.needs_cross_sign_csr()) {
         return Ok(true);
     }
-    let is_requested = match next {
+    let can_provide_csr = match next {
         RootSource::Generated { provider, .. } => {
             providers.by_name(state, provider).is_ok_and(|next| next.supports_cross_sign_csr())
         }
@@ -95,9 +99,10 @@ pub fn provider_accepts_next_root(
             facts.is_ok_and(|facts| facts.key_id == Some(sha1_key_id(&facts.public_key)))
         }
     };
-    if is_requested || may_be_without {
-        return Ok(is_requested);
+    if can_provide_csr || may_skip {
+        return Ok(can_provide_csr);
     }
+
     Err(ServiceError::Invalid(format!(
         "the CA provider `{}` of the active root can cross-sign only from a CSR, which the next root cannot \
          provide: verifiers without an agent that trust only the active root would fail; rotate to the provider \
@@ -107,21 +112,22 @@ pub fn provider_accepts_next_root(
 }
 
 /// Checks whether the active root's provider can cross-sign right now. Fails if it cannot, because the rotation would
-/// stall at that step, unless `may_be_without` allows a rotation without cross-signing.
+/// stall at that step, unless `may_skip` allows a rotation without cross-signing.
 pub async fn probe_cross_signing(
     session: &dyn Session,
     state: &State,
-    may_be_without: bool,
+    may_skip: bool,
     flag: &str,
 ) -> Result<bool, ServiceError> {
     let active = active_root(state)?;
-    let tried = match session.server().providers.for_root(state, active) {
+    let result = match session.server().providers.for_root(state, active) {
         Ok(provider) => provider.check_cross_signing(active).await,
         Err(error) => Err(error),
     };
-    match tried {
+
+    match result {
         Ok(()) => Ok(true),
-        Err(_) if may_be_without => Ok(false),
+        Err(_) if may_skip => Ok(false),
         Err(error) => Err(ServiceError::Invalid(format!(
             "nothing was changed: the active root {} cannot cross-sign the next root right now, so the rotation \
              would stall (use {flag} to rotate without cross-signing; verifiers without an agent then fail): {}",

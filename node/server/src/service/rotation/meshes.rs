@@ -21,6 +21,7 @@ pub async fn confirm(
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the trust anchors of a mesh")?;
+
     let anchors = anchors.map(|text| root_ids(state, &text)).transpose()?;
     let confirmation = match (mesh.as_deref(), &anchors) {
         (Some("linkerd"), _) => MeshConfirmation::Linkerd(anchors.clone()),
@@ -32,6 +33,7 @@ pub async fn confirm(
         }
         _ => return Err(ServiceError::Invalid("Mesh is missing or unknown: expected linkerd or istio".into())),
     };
+
     let mesh = if confirmation == MeshConfirmation::Istio { MeshKind::Istio } else { MeshKind::Linkerd };
     if anchors.is_none() && state.predates_root_revocation(mesh, session.now()) {
         return Err(ServiceError::Conflict(format!(
@@ -39,10 +41,11 @@ pub async fn confirm(
              still trust that root. Restart all meshed pods with the current bundle, and confirm again"
         )));
     }
+
     let index = session.propose(Command::ConfirmMesh(confirmation)).await?.index;
     let after = session.latest_state_after(index).await;
     let roots =
-        anchors.unwrap_or_else(|| after.state.roots().mesh().bundle().iter().map(|it| it.material.id).collect());
+        anchors.unwrap_or_else(|| after.state.roots().mesh().bundle().iter().map(|root| root.material.id).collect());
     Ok(MeshConfirmationResponse { roots: roots.iter().map(KeyId::to_string).collect() })
 }
 
@@ -53,6 +56,7 @@ fn root_ids(state: &State, text: &str) -> Result<BTreeSet<KeyId>, ServiceError> 
     };
     let bundle = state.roots().mesh().bundle();
     let certificates = pem::decode_certificates(text).map_err(|error| invalid(&error))?;
+
     let ids = certificates.iter().map(|certificate| {
         if let Some(root) = bundle.iter().find(|root| root.material.certificate == *certificate) {
             return Ok(root.material.id);

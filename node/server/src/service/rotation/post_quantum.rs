@@ -75,15 +75,18 @@ pub(super) fn review(
     if !is_post_quantum || has_ml_dsa(active) {
         return Ok(Vec::from_iter(cross_signing_warning(active, next, is_cross_signed)));
     }
+
     state.cluster().require_primary("the mesh CA's roots")?;
     state.cluster().require(POST_QUANTUM)?;
     state.cluster().require_readers(state.federation(), POST_QUANTUM)?;
+
     let mut warnings = Vec::from(COMPATIBILITY.map(String::from));
     warnings.extend(consumers(session, state)?);
     warnings.extend((mode == Mode::Plan).then(|| "This rotation needs confirmation with `--yes`.".into()));
     if mode != (Mode::Apply { allows_post_quantum: false }) {
         return Ok(warnings.into_iter().map(|message| Warning::new(WarningCode::PostQuantumRoot, message)).collect());
     }
+
     Err(ServiceError::Invalid(format!(
         "nothing was changed: an ML-DSA root needs confirmation with `--yes` (in the API, `?{CONFIRMATION}=true`)\n{}",
         warnings.join("\n")
@@ -94,6 +97,7 @@ pub(super) fn review(
 fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, ServiceError> {
     let context = session.server();
     let mut consumers = Vec::new();
+
     let partners = Vec::from_iter(state.federation().federated_bundles().map(|bundle| bundle.trust_domain.to_string()));
     if !partners.is_empty() || state.roots().longest_refresh_hint().or(context.polled_refresh_hint).is_some() {
         let names = if partners.is_empty() { "that poll the bundle endpoint".into() } else { partners.join(", ") };
@@ -102,6 +106,7 @@ fn consumers(session: &dyn Session, state: &State) -> Result<Vec<String>, Servic
              is published."
         ));
     }
+
     let own = (&context.identity.datacenter, Some(readiness(context, state, RECORDS_MAX)));
     let others = state.federation().datacenters().map(|other| {
         (&other.name, context.reports().current(other, session.now()).and_then(|report| report.post_quantum))

@@ -66,37 +66,41 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
     }
     let settings = read_settings(&provider, &mut config)?;
     config.finish()?;
+
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the mesh CA's roots")?;
     state.cluster().require(EXTERNAL_ROOTS)?;
-    if let Some(waiting) = state.roots().requested_root().filter(|waiting| !is_in_bundle(state, waiting)) {
-        let other_key = key_kind.filter(|kind| *kind != waiting.key_kind).map(|kind| kind.to_string());
-        let waits_in = key_location(state, waiting);
+
+    if let Some(pending) = state.roots().requested_root().filter(|pending| !is_in_bundle(state, pending)) {
+        let other_key = key_kind.filter(|kind| *kind != pending.key_kind).map(|kind| kind.to_string());
+        let pending_location = key_location(state, pending);
         let location = named.map(|_| settings.as_ref().map_or_else(|| ON_SERVERS.to_owned(), Settings::location));
-        let kind = state.roots().external_provider(&waiting.provider).map(|provider| provider.kind.as_str());
+        let kind = state.roots().external_provider(&pending.provider).map(|provider| provider.kind.as_str());
         // A provider name without valid settings refers to the provider that already holds the key.
-        let is_meant = settings.as_ref().is_some_and(|it| Some(it.kind()) == kind && it.check().is_err());
-        let other_location = location.filter(|location| *location != waits_in && !is_meant);
+        let is_same_provider =
+            settings.as_ref().is_some_and(|settings| Some(settings.kind()) == kind && settings.check().is_err());
+        let other_location = location.filter(|location| *location != pending_location && !is_same_provider);
         if let Some(other) = other_key.or(other_location) {
             return Err(ServiceError::Conflict(format!(
-                "a root CSR is already pending (key type {}, key location: {waits_in}), but this request specifies \
+                "a root CSR is already pending (key type {}, key location: {pending_location}), but this request specifies \
                  {other}: import the pending CSR's certificate with `carrack ca import`, or discard it with `carrack \
                  ca csr --discard`",
-                waiting.key_kind
+                pending.key_kind
             )));
         }
-        return Ok(csr_response(waiting, state));
+        return Ok(csr_response(pending, state));
     }
-    let mut wanted = next_root(session, &view, "requested")?;
-    wanted.key_kind = key_kind.unwrap_or(wanted.key_kind);
+
+    let mut root_request = next_root(session, &view, "requested")?;
+    root_request.key_kind = key_kind.unwrap_or(root_request.key_kind);
     let providers = &session.server().providers;
     let unavailable = |error: ProviderError| ServiceError::Unavailable(format_chain(&error));
     let provider = match settings {
         None => providers.by_name(state, BUILTIN).map_err(unavailable)?,
         Some(settings) => {
-            post_quantum::check_external_key(settings.kind(), wanted.key_kind)?;
-            let (record, settings) = ProviderChoice::prepare_record(session, state, &wanted, &settings)?;
+            post_quantum::check_external_key(settings.kind(), root_request.key_kind)?;
+            let (record, settings) = ProviderChoice::prepare_record(session, state, &root_request, &settings)?;
             let provider = providers.with_settings(&record.id, &settings);
             if let Some((expected, provider)) = record.new {
                 session.propose(provider_command(session, state, expected, provider)?).await?;
@@ -104,8 +108,10 @@ pub async fn create(session: &dyn Session, request: RootCsrRequest) -> Result<Ro
             provider
         }
     };
-    let requested = provider.request_root(wanted).await;
+
+    let requested = provider.request_root(root_request).await;
     let requested = requested.map_err(|error| ServiceError::Invalid(format_chain(&error)))?;
+
     if let Some(former) = state.roots().requested_root() {
         session.propose(Command::DeleteRequestedRoot { key: former.key }).await?;
     }
@@ -134,6 +140,7 @@ fn is_in_bundle(state: &State, requested: &RequestedRoot) -> bool {
 pub async fn discard(session: &dyn Session) -> Result<(), ServiceError> {
     let view = session.committed_view().await?;
     let key = pending_request(view.state())?.key;
+
     log::warn!(%key, accessor = view.accessor.map(log::display), "an operator is discarding the key of a pending root CSR");
     session.propose(Command::DeleteRequestedRoot { key }).await?;
     Ok(())
@@ -152,35 +159,41 @@ pub async fn import(
             "Certificates is missing: supply the root's certificate and its chain, as PEM or base64".into(),
         )
     })?;
+
     let view = session.committed_view().await?;
     let state = view.state();
     state.roots().check_may_rotate(state.cluster())?;
     let requested = pending_request(state)?;
-    let (active, providers) = (active_root(state)?, &session.server().providers);
+
+    let active = active_root(state)?;
+    let providers = &session.server().providers;
     let times = (session.now(), state.roots().ca_config().config.leaf_ttl);
     let can_cross_sign =
         will_cross_sign(state, active, providers, times, is_forced, WITHOUT_CROSS_SIGNING_OPTION)? && !is_forced;
+
     let provider = providers.by_name(state, &requested.provider);
     let provider = provider.map_err(|error| ServiceError::Unavailable(format_chain(&error)))?;
-    let wanted = next_root(session, &view, "requested")?;
-    let root = provider.certify_root(requested, &certificates, wanted, is_forced).await;
+    let root_request = next_root(session, &view, "requested")?;
+    let root = provider.certify_root(requested, &certificates, root_request, is_forced).await;
     let root = root.map_err(|error| {
         ServiceError::Invalid(format!("{}; the CSR is still pending", import_error_message(&error)))
     })?;
     check_supplied_root(state, &root)?;
-    let wanted = RootSource::Supplied(Box::new(root));
+
+    let source = RootSource::Supplied(Box::new(root));
     let is_cross_signed = can_cross_sign
-        && provider_accepts_next_root(state, active, &wanted, providers, is_forced, WITHOUT_CROSS_SIGNING_OPTION)?;
-    let warnings = review_next_root(session, state, &wanted, is_cross_signed, mode)?.into();
+        && provider_accepts_next_root(state, active, &source, providers, is_forced, WITHOUT_CROSS_SIGNING_OPTION)?;
+    let warnings = review_next_root(session, state, &source, is_cross_signed, mode)?.into();
     if is_plan {
         let is_cross_signed =
             is_cross_signed && probe_cross_signing(session, state, false, WITHOUT_CROSS_SIGNING_OPTION).await?;
         return Ok(RootImportResponse { id: None, is_cross_signed: Some(is_cross_signed), warnings });
     }
+
     let request = RotationRequest {
         cause: RotationCause::Operator,
         expected_active: active.material.id,
-        source: wanted,
+        source,
         is_cross_signed,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
@@ -190,6 +203,7 @@ pub async fn import(
         "an operator is importing the certificate for a pending root CSR"
     );
     let proposed = session.propose(Command::StartRotation(Box::new(request))).await?;
+
     // The rotation now holds the key. If this deletion fails, the next CSR replaces the leftover record.
     if let Err(error) = session.propose(Command::DeleteRequestedRoot { key: requested.key }).await {
         log::warn!(%error, "cannot delete the root CSR after importing its certificate");
@@ -201,13 +215,13 @@ pub async fn import(
 /// here the certificates come from files and the key from the CSR.
 fn import_error_message(error: &ProviderError) -> String {
     if let ProviderError::Supplied(SuppliedRootError::Certificates(SuppliedError::KeyMismatch {
-        certificate: place,
-        ..
+        certificate, ..
     })) = error
     {
         let text = "does not match the key of the pending CSR: include the certificate that was issued for that key";
-        return format!("the certificate with subject `{}` {text}", place.subject);
+        return format!("the certificate with subject `{}` {text}", certificate.subject);
     }
+
     let text = format_chain(error).replace("RootCert", "the files");
     text.replace("ForceWithoutCrossSigning", WITHOUT_CROSS_SIGNING_OPTION)
 }

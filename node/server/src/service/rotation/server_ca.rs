@@ -33,6 +33,7 @@ pub async fn rotate(
     let view = session.committed_view().await?;
     let state = view.state();
     state.cluster().require(SERVER_CA)?;
+
     let is_new =
         removed.map_or_else(|| Ok(!is_just_replaced(state, session.now())), |node| had_root_key_access(state, node))?;
     let mut root = active_root_id(state)?;
@@ -42,6 +43,7 @@ pub async fn rotate(
         if removed.is_some() && state.roots().succession_key().is_some() {
             session.propose(Command::SetSuccessionKey(None)).await?;
         }
+
         let command = operator_replacement(&session.server().builtin, state, session.now());
         let proposed = session.propose(command.map_err(|error| ServiceError::Internal(format_chain(&*error)))?).await;
         // The leader also replaces the root after `ca revoke --server`, and may have won the race.
@@ -55,6 +57,7 @@ pub async fn rotate(
                 });
             }
         }
+
         let proposed = proposed?;
         log::warn!(
             accessor = view.accessor.map(log::display),

@@ -43,10 +43,11 @@ pub fn last_contact(context: &ServerContext, state: &State, other: &Datacenter) 
             .iter()
             .map(|table| state.federation().replication_progress(*table).last_contact)
             .max()
-            .filter(|at| *at != Timestamp::EPOCH)
+            .filter(|time| *time != Timestamp::EPOCH)
     } else {
         state.cluster().primary().is_none().then(|| last_report_at(state, other))
     };
+
     let report = context.reports().latest(other, context.now());
     recorded.max(report.map(|report| Timestamp(report.received_at_ms)))
 }
@@ -55,10 +56,12 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
     let last_contact = last_contact(context, state, other);
     let issuers = state.issuance().remote_issuers().filter(|issuer| issuer.datacenter == other.name);
     let expiries: Vec<Timestamp> = issuers.map(|issuer| issuer.not_after).collect();
-    let is_primary_here = state.cluster().primary().is_none();
+
+    let is_local_primary = state.cluster().primary().is_none();
     let reads = state.cluster().level_of(&Reader::Datacenter(other.name.clone(), other.cluster));
     let WithheldRecords { policies, tokens, intentions } = state.withheld_at(reads);
     let is_all_sent = policies + tokens + intentions == 0;
+
     DatacenterEntry {
         name: other.name.to_string(),
         cluster_id: other.cluster.to_string(),
@@ -70,12 +73,12 @@ pub fn datacenter(context: &ServerContext, state: &State, other: &Datacenter) ->
             .map(|refusal| refusal.to_string()),
         wan_addresses: other.wan_addresses.clone(),
         known_since: other.joined_at.to_string(),
-        last_contact: last_contact.map(|at| at.to_string()),
-        last_contact_seconds_ago: last_contact.map(|at| context.now().since(at).as_secs()),
-        issuers: is_primary_here.then_some(expiries.len()),
-        issuers_until: expiries.into_iter().max().map(|end| end.to_string()),
-        feature_level: is_primary_here.then_some(reads.0),
-        withheld: (is_primary_here && !is_all_sent).then_some(WithheldCounts { policies, tokens, intentions }),
+        last_contact: last_contact.map(|time| time.to_string()),
+        last_contact_seconds_ago: last_contact.map(|time| context.now().since(time).as_secs()),
+        issuers: is_local_primary.then_some(expiries.len()),
+        issuers_until: expiries.into_iter().max().map(|expiry| expiry.to_string()),
+        feature_level: is_local_primary.then_some(reads.0),
+        withheld: (is_local_primary && !is_all_sent).then_some(WithheldCounts { policies, tokens, intentions }),
     }
 }
 
@@ -85,13 +88,16 @@ pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntr
     let is_live = |issuer: &&Arc<Issuer>| issuer.phase == IssuerPhase::Live && issuer.not_after >= context.now();
     let live = state.issuance().issuers().filter(is_live);
     let expiry = live.map(|issuer| issuer.not_after).max();
+
     let halt_staleness_max = context.halt_staleness_max;
-    let may_until =
-        halt_staleness_max.map(|most| state.federation().replication_progress(Table::Ca).last_contact.plus(most));
-    let until = expiry.map(|end| may_until.map_or(end, |may| may.min(end)));
-    let known = context.secondary.borrow().clone();
-    let known = known.as_ref();
-    let unsigned = known.into_iter().flat_map(|known| &known.unsigned);
+    let halt_deadline =
+        halt_staleness_max.map(|limit| state.federation().replication_progress(Table::Ca).last_contact.plus(limit));
+    let until = expiry.map(|expiry| halt_deadline.map_or(expiry, |deadline| deadline.min(expiry)));
+
+    let status = context.secondary.borrow().clone();
+    let status = status.as_ref();
+    let unsigned = status.into_iter().flat_map(|status| &status.unsigned);
+
     Some(SecondaryEntry {
         primary,
         issues_until: until.map(|until| until.to_string()),
@@ -99,20 +105,20 @@ pub fn secondary(context: &ServerContext, state: &State) -> Option<SecondaryEntr
         token_staleness_max: format_limit(context.token_staleness_max),
         halt_staleness_max: format_limit(halt_staleness_max),
         halt_unknown: state.is_halt_unknown(context.now(), halt_staleness_max),
-        streams: Table::ALL.map(|table| stream(state, known, table)).into(),
+        streams: Table::ALL.map(|table| stream(state, status, table)).into(),
         leader: remote_leader_name(context, state),
         unsigned_issuers: unsigned
             .map(|(node, reason)| UnsignedIssuer { node_name: server_name(state, *node), reason: reason.clone() })
             .collect(),
-        unannounced: known.and_then(|known| known.unannounced.clone()),
-        refused_roots: known.and_then(|known| known.refused_roots.as_ref()).map(lost_activation::refused_roots),
-        report_error: known.and_then(|known| known.report_error.clone()),
+        unannounced: status.and_then(|status| status.unannounced.clone()),
+        refused_roots: status.and_then(|status| status.refused_roots.as_ref()).map(lost_activation::refused_roots),
+        report_error: status.and_then(|status| status.report_error.clone()),
         hidden_tokens: hidden_tokens(state),
     })
 }
 
-fn format_limit(most: Option<Duration>) -> String {
-    most.map_or_else(|| UNLIMITED.into(), duration::format)
+fn format_limit(limit: Option<Duration>) -> String {
+    limit.map_or_else(|| UNLIMITED.into(), duration::format)
 }
 
 fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
@@ -123,9 +129,9 @@ fn hidden_tokens(state: &State) -> Vec<HiddenTokenEntry> {
     hidden.take(HIDDEN_TOKENS_LISTED_MAX).collect()
 }
 
-fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
+fn stream(state: &State, status: Option<&SecondaryStatus>, table: Table) -> StreamEntry {
     let progress = state.federation().replication_progress(table);
-    let stream = known.and_then(|known| known.streams.get(&table));
+    let stream = status.and_then(|status| status.streams.get(&table));
     let had_contact = progress.last_contact != Timestamp::EPOCH;
     let error = stream.and_then(|stream| stream.last_error.as_ref());
     StreamEntry {
@@ -133,10 +139,10 @@ fn stream(state: &State, known: Option<&SecondaryStatus>, table: Table) -> Strea
         revision: progress.cursor.revision.0,
         reading: progress.cursor.reading.is_some(),
         last_contact: had_contact.then(|| progress.last_contact.to_string()),
-        open: known.map(|_| stream.is_some_and(|stream| stream.is_open)),
+        open: status.map(|_| stream.is_some_and(|stream| stream.is_open)),
         // The lag is unknown while the stream is closed.
         lag: stream.filter(|stream| stream.is_open).map(|stream| stream.lag),
-        last_contact_seconds_ago: stream.and_then(|stream| stream.last_contact).map(|at| at.elapsed().as_secs()),
+        last_contact_seconds_ago: stream.and_then(|stream| stream.last_contact).map(|time| time.elapsed().as_secs()),
         error: error.map(ToString::to_string),
         error_kind: error_kind(error),
     }
@@ -162,6 +168,7 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
     if let Some(removal) = context.reports().removal() {
         return vec![Code::DatacenterRemoved.with(removal)];
     }
+
     let contact_at = Table::ALL
         .iter()
         .map(|table| state.federation().replication_progress(*table).last_contact)
@@ -172,6 +179,7 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
         // A TLS error means that the primary has not moved, and the stream problem already names the cause.
         no_contact = None;
     }
+
     let mut problems: Vec<Problem> =
         Code::PrimaryUnreachable.each(streams_problem(&entry.streams, no_contact.is_none())).collect();
     if entry.refused_roots.is_some() {
@@ -181,6 +189,7 @@ pub fn problems(context: &ServerContext, state: &State) -> Vec<Problem> {
         problems.push(Code::PrimaryUnreachable.with(message));
     }
     problems.extend(Code::PrimaryUnreachable.each(no_contact));
+
     for unsigned in entry.unsigned_issuers {
         problems.push(Code::IssuerUnsigned.with(format!(
             "the primary datacenter has not signed an issuer (intermediate CA) certificate for server {}: {}",
@@ -221,9 +230,13 @@ const PRIMARY_MOVED_ADVICE: &str = "If all of the primary's servers have moved o
 /// Returns, in the primary, one problem for each secondary that has stopped sending its status, which is due every 20
 /// s.
 fn secondary_contact_problems(state: &State, now: Timestamp) -> Vec<String> {
-    let Some(here) = state.cluster().members().next().map(|member| &member.addresses.grpc) else { return Vec::new() };
+    let Some(own_address) = state.cluster().members().next().map(|member| &member.addresses.grpc) else {
+        return Vec::new();
+    };
     let others = state.federation().datacenters();
-    others.filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, here)).collect()
+    others
+        .filter_map(|other| secondary_contact_problem(now, last_report_at(state, other), &other.name, own_address))
+        .collect()
 }
 
 /// Returns when a secondary last reported its status to the primary, or when it joined if it never has.
@@ -237,12 +250,12 @@ pub fn time_since_last_reports(state: &State, now: Timestamp) -> impl Iterator<I
     others.map(move |other| (&other.name, now.since(last_report_at(state, other))))
 }
 
-fn secondary_contact_problem(now: Timestamp, contact_at: Timestamp, name: &Name, here: &str) -> Option<String> {
+fn secondary_contact_problem(now: Timestamp, contact_at: Timestamp, name: &Name, own_address: &str) -> Option<String> {
     (now.since(contact_at) >= NO_CONTACT_MAX).then(|| {
         format!(
             "the last contact with datacenter `{name}` was at {contact_at}. Its servers may be down, partitioned, or \
              unable to find this datacenter; run `carrack status` there for the cause. If all servers in this \
-             datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {here}`"
+             datacenter have moved or been replaced, restart the servers of `{name}` with `--server-address {own_address}`"
         )
     })
 }
@@ -258,13 +271,15 @@ fn streams_problem(streams: &[StreamEntry], may_have_moved: bool) -> Option<Stri
     }
     let messages: Vec<String> =
         tables.iter().map(|(error, tables)| format!("{}: {error}", tables.join(", "))).collect();
+
     let is_cut_off = |stream: &StreamEntry| stream.error_kind == StreamErrorKind::Unreachable;
-    let next = match may_have_moved && streams.iter().all(is_cut_off) {
-        true => format!(". {PRIMARY_MOVED_ADVICE}"),
-        false => String::new(),
+    let advice = if may_have_moved && streams.iter().all(is_cut_off) {
+        format!(". {PRIMARY_MOVED_ADVICE}")
+    } else {
+        String::new()
     };
     (!messages.is_empty())
-        .then(|| format!("replication from the primary is failing for these tables: {}{next}", messages.join("; ")))
+        .then(|| format!("replication from the primary is failing for these tables: {}{advice}", messages.join("; ")))
 }
 
 fn hidden_tokens_problem(hidden: &[HiddenTokenEntry], count: usize) -> Option<String> {
@@ -286,34 +301,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_that_does_not_lead_tells_of_silence_and_who_knows_more() {
+    fn follower_reports_lost_contact_with_the_primary_and_names_the_leader() {
         let contact_at = Timestamp::from_seconds(1_767_225_600);
         let after = |seconds| {
             primary_contact_problem(contact_at.plus(Duration::from_secs(seconds)), contact_at, "dc1", Some("b"))
         };
+
         assert_eq!(after(89), None);
-        let messages = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; query the leader (server b) \
+        let message = "the last contact with the primary `dc1` was at 2026-01-01T00:00:00Z; query the leader (server b) \
                     for the cause. If all of the primary's servers have moved or been replaced, restart this \
                     datacenter's servers with `--server-address HOST[:8503]` set to the address of one of them";
-        assert_eq!(after(90).as_deref(), Some(messages));
+        assert_eq!(after(90).as_deref(), Some(message));
         assert_eq!(
             primary_contact_problem(contact_at, Timestamp::EPOCH, "dc1", Some("b")),
             None,
-            "it has not joined yet"
+            "a datacenter that has not joined yet must report no problem"
         );
     }
 
     #[test]
-    fn the_primary_names_a_datacenter_that_may_look_for_it_elsewhere_and_what_brings_it_back() {
+    fn primary_reports_an_unreachable_secondary_with_reconnection_advice() {
         let contact_at = Timestamp::from_seconds(1_767_225_600);
         let name = Name::parse("datacenter", "dc2").unwrap();
         let after = |seconds| {
             secondary_contact_problem(contact_at.plus(Duration::from_secs(seconds)), contact_at, &name, "10.0.0.1:8503")
         };
+
         assert_eq!(after(89), None);
-        let messages = after(90).unwrap();
-        assert!(messages.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{messages}");
-        assert!(messages.ends_with("restart the servers of `dc2` with `--server-address 10.0.0.1:8503`"), "{messages}");
+        let message = after(90).unwrap();
+        assert!(message.contains("contact with datacenter `dc2` was at 2026-01-01T00:00:00Z"), "{message}");
+        assert!(message.ends_with("restart the servers of `dc2` with `--server-address 10.0.0.1:8503`"), "{message}");
     }
 
     fn stream(table: Table, error: Option<&StreamError>) -> StreamEntry {
@@ -331,22 +348,27 @@ mod tests {
     }
 
     #[test]
-    fn what_ends_all_streams_is_one_problem() {
+    fn stream_errors_are_combined_into_one_problem() {
         let problem = |errors: [Option<&StreamError>; 7]| {
             let streams = Table::ALL.iter().zip(errors).map(|(table, error)| stream(*table, error));
             streams_problem(&streams.collect::<Vec<_>>(), true)
         };
+
         assert_eq!(problem([None; 7]), None);
+
         let [cut, refused] = ["cut", "refused"].map(|text| StreamError::Other(text.into()));
         let all = problem([Some(&cut); 7]).unwrap();
         assert!(all.ends_with("`tokens`, `intentions`, `revocations`, `revoked-issuers`: cut"), "{all}");
+
         let datacenter = Name::parse("datacenter", "dc1").unwrap();
         let unreachable = WanError::Unreachable { datacenter: datacenter.clone(), reason: "refused".into() };
-        let messages = problem([Some(&StreamError::Wan(unreachable)); 7]).unwrap();
-        assert!(messages.ends_with(PRIMARY_MOVED_ADVICE), "{messages}");
+        let message = problem([Some(&StreamError::Wan(unreachable)); 7]).unwrap();
+        assert!(message.ends_with(PRIMARY_MOVED_ADVICE), "{message}");
+
         let tls = WanError::Tls { datacenter, reason: "expired".into() };
-        let messages = problem([Some(&StreamError::Wan(tls.clone())); 7]).unwrap();
-        assert!(messages.ends_with(&tls.to_string()), "{messages}");
+        let message = problem([Some(&StreamError::Wan(tls.clone())); 7]).unwrap();
+        assert!(message.ends_with(&tls.to_string()), "{message}");
+
         let two = problem([Some(&cut), None, Some(&cut), Some(&refused), None, None, None]).unwrap();
         assert!(two.ends_with("`ca`, `policies`: cut; `tokens`: refused"), "{two}");
     }

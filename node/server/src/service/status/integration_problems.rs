@@ -13,6 +13,7 @@ pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     let meshes = kubernetes.meshes().enabled().filter_map(|mesh| mesh.problem(state));
     let mut problems: Vec<Problem> = Code::MeshLoginFailing.each(meshes).collect();
     problems.extend(Code::MeshRequestsFailing.each(kubernetes.meshes().enabled().filter_map(|mesh| mesh.failures())));
+
     for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
         let expiry = Settings::from_stored(&method.config).and_then(|settings| {
             kubernetes.expiry_problem(&method.name, &settings, context.now()).map_err(|error| error.to_string())
@@ -21,6 +22,7 @@ pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
             |error| format!("the reviewer token of the auth method `{}` cannot be read: {error}", method.name);
         problems.extend(Code::ReviewerTokenExpiring.each(expiry.unwrap_or_else(|error| Some(unreadable(error)))));
     }
+
     problems.extend(state.federation().federated_bundles().filter_map(|bundle| {
         let error = context.bundle_errors.last_error(bundle)?;
         let effect = if bundle.document.is_empty() {

@@ -61,6 +61,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     if context.removal_reason().is_some() || state.cluster().superseded_by().is_some() {
         return problems;
     }
+
     let compromised = alerts::compromised_roots(context, state).into_iter().map(|root| root.problem);
     problems.extend(Code::RootCompromised.each(compromised));
     let delays =
@@ -75,12 +76,14 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(crate::acme::monitoring::problems(state, context.now()));
     problems.extend(meshes::problems(context, state));
     problems.extend(Code::RotationStalled.each(alerts::stalled_rotation(context, state)));
+
     problems.extend(takeover::problems(state));
     problems.extend(Code::SwitchoverUnfinished.each(switchover::problems::in_federation(context, state)));
     problems.extend(Code::SecondPrimary.each(reports::second_primary_problems(context, state)));
     problems.extend(Code::PromotionRefused.each(reports::refused_promotion_problems(context, state)));
     problems.extend(Code::RevocationLost.each(reports::lost_revocation_problems(context, state)));
     problems.extend(Code::MembersUnlisted.each(unlisted_members(&context.reports().unlisted_members())));
+
     problems.extend(Code::BackupFailing.each(reports::backup_problems(context, state)));
     problems.extend(Code::WrappingKeyUnavailable.each(reports::wrapping_key_problems(context, state)));
     problems.extend(Code::WrappingKeyExposed.each(reports::exposed_wrapping_key_problems(context, state)));
@@ -88,16 +91,19 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::PodSignerFailing.each(reports::pod_signer_problems(context, state)));
     problems.extend(Code::AuditFailing.each(reports::audit_problems(context, state)));
     problems.extend(Code::AuditOverflow.each(reports::audit_retention_problems(context, state)));
+
     problems.extend(Code::SettingsMismatch.each(settings::mismatches(context, state)));
     problems.extend(Code::AnonymousPrivileged.each(privileged_anonymous_token(state)));
     problems.extend(Code::NamespaceReferenced.each(namespace_references::problems(state)));
     problems.extend(Code::AudienceUnchecked.each(jwt_warnings::problems(state)));
     problems.extend(Code::SelectorInvalid.each(context.selectors.problems(state)));
+
     problems.extend(Code::ServerRefused.each(refused_servers(context, state)));
     problems.extend(Code::StateDiverged.each(context.replica.unresolved_divergence()));
     problems.extend(Code::StorageNotDurable.each(context.replica.durability_warning().map(str::to_owned)));
     problems.extend(capacity::problems(state));
     problems.extend(Code::DiskLow.each(low_disk_servers(context, state)));
+
     let replica_status = context.replica.status();
     if clock_problems::not_yet_valid_problem(state, context.now(), &replica_status).is_none() {
         problems.extend(Code::ClusterTimeAhead.each(clock_problems::skew_warning(state, &replica_status)));
@@ -109,6 +115,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::ServerUnreachable.each(unreachable_servers(context, state, summary.leader.is_some())));
     problems.extend(federation::problems(context, state));
     problems.extend(Code::RemovalPending.each(pending_removals(&summary, state)));
+
     let roots = state.roots().mesh().bundle();
     problems
         .extend(Code::RevokedIssuerTrusted.each(roots.iter().filter_map(|root| revoked_issuer_advice(state, root))));
@@ -117,6 +124,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     let stored = supplied_certificates::problems(&supplied_certificates::stored(context, state), context.now());
     problems.extend(Code::SuppliedCertificateExpiring.each(stored));
     problems.extend(Code::SuppliedCertificateExpiring.each(reports::supplied_certificate_problems(context, state)));
+
     problems.extend(Code::AgentFilesFailing.each(reports::agent_files_problems(context, state)));
     problems.extend(Code::ServerNotIssuing.each(reports::issuing_problems(context, state)));
     if awaits_every_agent(state) {
@@ -129,6 +137,7 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::AgentCloned.each(cloned_agent_problems(context, state)));
     problems.extend(Code::AgentOverdue.each(overdue_agents(context)));
     problems.extend(integration_problems::list(context, state));
+
     // In the primary, `stalled_rotation` has already reported the rotation task's error.
     let errors = task_errors(context, &summary)
         .into_iter()
@@ -155,6 +164,7 @@ fn privileged_anonymous_token(state: &State) -> Option<String> {
         [("acl:write", authorizer.acl_write_somewhere()), ("operator:write", authorizer.operator_write())];
     let granted: Vec<&str> =
         permissions.into_iter().filter_map(|(name, is_granted)| is_granted.then_some(name)).collect();
+
     (!granted.is_empty()).then(|| {
         format!(
             "the anonymous token has {}, so requests without a token have that permission; inspect it with `carrack \
@@ -179,16 +189,18 @@ fn unreachable_servers(context: &ServerContext, state: &State, has_leader: bool)
                 rejoin_instructions(node)
             ));
         }
-        let next = match has_leader {
-            true => format!(
+
+        let advice = if has_leader {
+            format!(
                 "; if the unreachable server is permanently lost, run `carrack members remove {name}` and join a \
-                 replacement server"
-            ),
-            false => String::new(),
+                         replacement server"
+            )
+        } else {
+            String::new()
         };
         Some(format!(
             "server {name} has not responded to this server since {since}; start it, or check the network between \
-             the two servers{next}"
+             the two servers{advice}"
         ))
     };
     unreachable.filter_map(describe).collect()
@@ -214,16 +226,17 @@ fn overdue_agents(context: &ServerContext) -> Vec<String> {
     let overdue = context.overdue_agents.past_grace(context.now());
     let describe = |agent: &OverdueAgent| {
         let OverdueAgent { node, until } = agent;
-        let own = match until {
+        let condition = match until {
             Some(until) => format!("has not renewed its own certificate, which expires at {until}"),
             None => "no longer has a valid certificate".into(),
         };
         format!(
-            "the agent `{node}` {own}, so the certificates of its host's workloads are not being renewed either. \
+            "the agent `{node}` {condition}, so the certificates of its host's workloads are not being renewed either. \
              Check that the agent is running, and read its log; if the host no longer exists, run `carrack agent \
              remove {node}`"
         )
     };
+
     let more = overdue.len().saturating_sub(OVERDUE_AGENTS_LISTED_MAX);
     let more = (more > 0).then(|| format!("{more} more agents have not renewed their own certificates"));
     overdue.iter().take(OVERDUE_AGENTS_LISTED_MAX).map(describe).chain(more).collect()
@@ -235,6 +248,7 @@ fn pending_removals(summary: &ReplicaSummary, state: &State) -> Vec<String> {
     let leader = summary.leader.filter(|leader| *leader != summary.node);
     let leader = leader
         .map_or_else(|| "the leader".into(), |leader| format!("the leader, server {},", server_name(state, leader)));
+
     let leaving = state.cluster().members().filter(|member| member.is_leaving && !summary.is_leader());
     let describe = |member: &Arc<Member>| {
         format!(
@@ -249,7 +263,7 @@ fn pending_removals(summary: &ReplicaSummary, state: &State) -> Vec<String> {
 /// Returns one problem for each server that this server refuses as a Raft peer.
 fn refused_servers(context: &ServerContext, state: &State) -> Vec<String> {
     let refused = context.replica.excluded_peers().into_iter();
-    refused.filter_map(|(node, why)| Some(format!("{}: {why}", state.cluster().member(node)?.name))).collect()
+    refused.filter_map(|(node, reason)| Some(format!("{}: {reason}", state.cluster().member(node)?.name))).collect()
 }
 
 /// Returns one problem for each server that is low on disk space while the cluster can still accept writes. If so many
@@ -259,38 +273,43 @@ fn low_disk_servers(context: &ServerContext, state: &State) -> Vec<String> {
     if replica.disk_shortage_error().is_some() {
         return Vec::new();
     }
-    let lacking =
-        replica.disk_shortages().into_iter().filter_map(|(node, lack)| Some((state.cluster().member(node)?, lack)));
+
+    let shortages = replica
+        .disk_shortages()
+        .into_iter()
+        .filter_map(|(node, shortage)| Some((state.cluster().member(node)?, shortage)));
     let unreachable = context.peer_health.unreachable_servers(context.now());
-    let describe = |(member, lack): (&Arc<Member>, String)| {
+
+    let describe = |(member, shortage): (&Arc<Member>, String)| {
         if let Some((_, since)) = unreachable.iter().find(|(node, _)| *node == member.node) {
             return format!(
-                "{} has been unreachable since {since}, and last reported low disk space: {lack}; make sure that \
+                "{} has been unreachable since {since}, and last reported low disk space: {shortage}; make sure that \
                  the server has free space before it starts again",
                 member.name
             );
         }
         format!(
-            "{}: {lack}; free space on that server's disk, or enlarge its file system, before the disk fills up \
+            "{}: {shortage}; free space on that server's disk, or enlarge its file system, before the disk fills up \
              and the server exits",
             member.name
         )
     };
-    lacking.map(describe).collect()
+    shortages.map(describe).collect()
 }
 
 /// Returns one problem for each CA or server certificate that is expired or close to expiry because it was not renewed.
 fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
     let overdue = watched_certificates(state).into_iter().filter_map(|certificate| {
-        let over = match ExpiryAlarm::for_certificate(&certificate, now)? {
+        let urgency = match ExpiryAlarm::for_certificate(&certificate, now)? {
             ExpiryAlarm::Due => return None,
             ExpiryAlarm::Late => "more than 80 % of its lifetime has passed",
             ExpiryAlarm::Critical => "more than 95 % of its lifetime has passed",
             ExpiryAlarm::Expired => "the certificate has expired",
         };
+
         let WatchedCertificate { kind, id, server, not_after, .. } = certificate;
         let of_server = server.map(|server| format!(" of server {server}")).unwrap_or_default();
-        let next = match kind {
+        let advice = match kind {
             CertificateKind::Issuer if state.cluster().primary().is_some() => {
                 "the primary should have renewed this issuer certificate at half its lifetime; run `carrack \
                  federation show` to see why it did not"
@@ -310,7 +329,7 @@ fn overdue_certificates(state: &State, now: Timestamp) -> Vec<String> {
             // `watched_certificates` returns no other kind.
             _ => return None,
         };
-        Some(format!("the certificate {id} ({kind}){of_server} is valid until {not_after}: {over}; {next}"))
+        Some(format!("the certificate {id} ({kind}){of_server} is valid until {not_after}: {urgency}; {advice}"))
     });
     overdue.collect()
 }
@@ -321,6 +340,7 @@ fn lagging_agents_problem(state: &State, member: &Member, now: Timestamp) -> Opt
     let named: Vec<_> = report.lagging.named.iter().map(ToString::to_string).collect();
     let more = report.lagging.count.saturating_sub(named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+
     Some(format!(
         "some agents connected to server {} have not applied trust bundle revision {} (reported {} ago): \
          {}{more}; check their logs, and run `carrack agent cache` on their hosts",

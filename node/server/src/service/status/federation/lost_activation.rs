@@ -6,17 +6,17 @@ use carrack_authority::{State, federation::Datacenter, state::RefusedRoots};
 /// Describes, in a secondary, why it rejects the primary's roots and how to fix that.
 pub(super) fn refused_roots(refused: &RefusedRoots) -> String {
     let RefusedRoots { reason, is_forgotten } = refused;
-    let next = match is_forgotten {
-        true => {
-            "The primary was restored from backups that predate the root under which this datacenter issues \
+    let advice = if *is_forgotten {
+        "The primary was restored from backups that predate the root under which this datacenter issues \
              certificates. Run `carrack ca rotate` in the primary to create a root that both datacenters share. If \
              that rotation waits for this datacenter, run `carrack ca rotate --force-activate` in the primary"
-        }
-        false => "The log of the primary's leader may have more details",
+    } else {
+        "The log of the primary's leader may have more details"
     };
+
     format!(
         "this datacenter rejects the primary's roots, and applies only issuance halts and root taints (marks of \
-         compromise) from the primary: {reason}. {next}"
+         compromise) from the primary: {reason}. {advice}"
     )
 }
 
@@ -26,11 +26,11 @@ pub(super) fn refusing_datacenter_problems(state: &State) -> impl Iterator<Item 
 }
 
 fn refusing_problem(state: &State, other: &Datacenter) -> Option<String> {
-    let follows = state.roots().forgotten_activation(&other.name)?;
+    let activation = state.roots().forgotten_activation(&other.name)?;
     let name = &other.name;
     Some(format!(
         "datacenter `{name}` rejects this datacenter's roots. `{name}` issues certificates under a root \
-         (activation number {follows}) that this datacenter lost when it was restored from older backups. Run \
+         (activation number {activation}) that this datacenter lost when it was restored from older backups. Run \
          `carrack ca rotate` to create a root that both datacenters share"
     ))
 }
