@@ -20,10 +20,12 @@ use crate::initial_setup::{read_auth, read_management_token};
 /// not need the files for the formation.
 pub async fn unusable_server_files(config: &Config) -> Vec<String> {
     let mut problems = Vec::new();
+
     if let Some(files) = config.https.files.as_ref().filter(|_| config.listen.https.is_some()) {
         let loaded = ServerIdentity::default().load_files(files, SystemClock.now()).await;
         problems.extend(loaded.err().map(|error| format_chain(&error)));
     }
+
     let encryption = &config.key_encryption;
     problems.extend(check_settings(encryption, &config.data_dir).await.err().map(|error| format_chain(&error)));
     let credentials =
@@ -33,9 +35,11 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
         let opened = input_file::open(module.as_ref(), usize::MAX);
         problems.extend(opened.err().map(|error| format!("cannot read the PKCS#11 module {module}: {error}")));
     }
+
     if is_initialized(&config.data_dir) {
         return problems;
     }
+
     let formation = &config.formation;
     if let Some(file) = &formation.join_secret_file {
         problems.extend(JoinSecret::read(file).await.err().map(|error| format_chain(&error)));
@@ -46,6 +50,7 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
     if let Some(file) = &formation.auth_file {
         problems.extend(read_auth(file).await.err().map(|error| error.to_string()));
     }
+
     problems
 }
 
@@ -53,11 +58,13 @@ pub async fn unusable_server_files(config: &Config) -> Vec<String> {
 pub fn unusable_agent_files(config: &AgentConfig) -> Vec<String> {
     let bearer_token = config.socket.iter().filter_map(|socket| socket.bearer_token_file.as_deref());
     let mut problems = Vec::from_iter(bearer_token.filter_map(|path| read_error("socket.bearer_token_file", path)));
+
     for table in &config.files {
         problems.extend(read_token_file(&table.token_file).err().map(|error| format_chain(&error)));
         let password = table.files.pkcs12_password_file.as_deref();
         problems.extend(password.and_then(|path| read_error("files.pkcs12_password_file", path)));
     }
+
     problems
 }
 

@@ -34,17 +34,21 @@ impl EarlyListeners {
     ) -> Result<Self, ListenError> {
         let mut early = Self { hand_over: watch::Sender::new(false), acceptors: JoinSet::new() };
         let quota = ports.open_files.for_ports(STANDARD_LISTENER_COUNT).other;
+
         for (port, address) in [(Port::Http, listen.http), (Port::Metrics, listen.metrics)] {
             let Some(mut listener) = bind_optional(&*ports.network, port, address).await? else { continue };
             let acceptor = Acceptor::plain(port, ConnectionLimits::HTTP, metrics.clone()).with_fd_quota(quota.clone());
             let (accepted, connections) = mpsc::channel(ACCEPT_QUEUE_MAX);
-            let (router, hand_over) = (http::starting::router(progress.subscribe()), early.hand_over.subscribe());
+
+            let router = http::starting::router(progress.subscribe());
+            let hand_over = early.hand_over.subscribe();
             let entropy = ports.entropy.clone();
             // This task exits by itself once the acceptor has stopped and the accepted connections are served.
             tokio::spawn(async move {
                 let never_stopped = watch::Sender::new(false);
                 http::serve::serve(router, ReceiverStream::new(connections), never_stopped.subscribe(), entropy).await;
             });
+
             early.acceptors.spawn(async move {
                 tokio::select! {
                     biased;
@@ -54,6 +58,7 @@ impl EarlyListeners {
                 (port, listener)
             });
         }
+
         Ok(early)
     }
 

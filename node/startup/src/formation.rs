@@ -84,14 +84,19 @@ impl ServerBuilder {
     ) -> Result<NodeIdentity, StartError> {
         // A wrong path must fail now. Later errors are retried, because the file may be in the middle of an update.
         JoinSecret::read(secret_file).await?;
-        let (store, commitment) = (data.load_or_create_store_id(|| self.random_store())?, data.commitment()?);
+
+        let store = data.load_or_create_store_id(|| self.random_store())?;
+        let commitment = data.commitment()?;
         let report = watch::Sender::new(self.report(store, commitment.as_ref(), primary.as_ref()).await);
         let mut responder = self.serve_probes(secret_file, report.subscribe()).await?;
+
         let candidate = Candidate { builder: self, data, primary: primary.as_ref(), commitment, report };
         let joined = candidate.run(secret_file).await;
+
         self.progress.send_replace(OPENING.into());
         // The full server binds the same port.
         responder.shutdown().await;
+
         match (joined?, primary) {
             (Some(identity), _) => Ok(identity),
             (None, Some(token)) => self.new_secondary(data, token.map_err(StartError::Forbidden)?).await,
@@ -107,9 +112,9 @@ impl ServerBuilder {
     ) -> EmptyServer {
         let unusable_token = primary.and_then(|token| token.as_ref().err().cloned());
         let may_only_join = self.config.formation.expected_servers.is_none();
-        let may_only_join = may_only_join.then(|| "bootstrap_expect is not set".to_owned());
+        let join_only_reason = may_only_join.then(|| "bootstrap_expect is not set".to_owned());
 
-        let mut refusal = self.creation_refusal(primary.is_none()).await.or(unusable_token).or(may_only_join);
+        let mut refusal = self.creation_refusal(primary.is_none()).await.or(unusable_token).or(join_only_reason);
         if refusal.is_none() {
             refusal = self.backup_refusal().await;
         }
@@ -151,6 +156,7 @@ impl ServerBuilder {
         if let Some(problem) = carrack_base::config::trust_domain_problem(&self.config).filter(|_| is_primary) {
             return Some(problem);
         }
+
         let marker = self.config.formation.marker_file.as_ref()?;
         match file_worker::run(marker, Path::try_exists).await {
             Ok(false) => None,
@@ -173,6 +179,7 @@ impl ServerBuilder {
         let identity = Arc::new(self.temporary_identity().map_err(StartError::OwnKeys)?);
         let acceptor = Acceptor::agents(identity, &self.tls_clock(), ConnectionLimits::RPC, self.metrics.clone());
         let quota = self.ports.open_files.for_ports(STANDARD_LISTENER_COUNT).other;
+
         let mut tasks = JoinSet::new();
         let accepted = accept(acceptor.with_fd_quota(quota), listener, &mut tasks);
         let routes = grpc::routes_of_empty_server(secret_file.into(), self.config.datacenter.clone(), report);
@@ -192,6 +199,7 @@ impl ServerBuilder {
             ttl: CERTIFICATE_TTL,
         };
         let certificate = create_server_root(&*self.ports.key_factory.signer(&key)?, &profile)?;
+
         let identity = ServerIdentity::default();
         identity.set_credential(&ServerCredential { key, chain_pem: pem::encode_certificates([&certificate.der]) })?;
         Ok(identity)
@@ -222,13 +230,17 @@ impl Candidate<'_> {
     }
 
     async fn round(&mut self, secret: &JoinSecret) -> Result<Round, StartError> {
-        let (config, store) = (&self.builder.config, self.report.borrow().store);
-        let own = self.builder.report(store, self.commitment.as_ref(), self.primary).await;
-        self.report.send_replace(own.clone());
+        let config = &self.builder.config;
+        let store = self.report.borrow().store;
+        let own_report = self.builder.report(store, self.commitment.as_ref(), self.primary).await;
+        self.report.send_replace(own_report.clone());
+
         let client =
             PeerClient { secret, config, network: &*self.builder.ports.network, clock: &self.builder.tls_clock() };
         let reports = client.probe_all().await;
-        let commitment = match plan(&own, self.commitment.as_ref(), config.formation.expected_servers, &reports) {
+
+        let commitment = match plan(&own_report, self.commitment.as_ref(), config.formation.expected_servers, &reports)
+        {
             FormationStep::Join(members) => return self.join(&client, &members, store).await,
             FormationStep::Found => return Ok(Round::Founder),
             FormationStep::Wait(blocker) => return Ok(Round::Waiting(blocker.to_string())),
@@ -238,6 +250,7 @@ impl Candidate<'_> {
                 None
             }
         };
+
         self.data.write_commitment(commitment.as_ref())?;
         self.commitment = commitment;
         Ok(Round::Advanced)
@@ -246,6 +259,7 @@ impl Candidate<'_> {
     async fn join(&self, client: &PeerClient<'_>, members: &[String], store: StoreId) -> Result<Round, StartError> {
         let ServerBuilder { config, keys, ports, .. } = self.builder;
         let joiner = JoiningServer { addresses: self.builder.addresses(), store, supports: ports.supports };
+
         let mut failures = Vec::new();
         for address in members {
             match client.join(address, joiner.request(&config.node_name, keys)?).await {
@@ -256,6 +270,7 @@ impl Candidate<'_> {
                 Err(reason) => failures.push(format!("{address}: {reason}")),
             }
         }
+
         Ok(Round::Waiting(format!("the datacenter exists, but has not admitted this server: {}", failures.join("; "))))
     }
 }
@@ -270,5 +285,6 @@ fn describe_datacenter(config: &Config, primary: Option<&FederationTokenText>) -
         _ => "none",
     };
     let servers = config.formation.expected_servers.unwrap_or_default();
+
     format!("{role} (servers: {servers}, trust domain: {trust_domain}, recovery recipients: {recovery})")
 }

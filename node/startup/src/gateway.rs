@@ -88,10 +88,13 @@ fn log_warnings(table: &RouteTable) {
 }
 
 async fn watch_routes(gateway: Arc<Gateway>, path: PathBuf, text: String, reload: Arc<Notify>) {
-    let (mut applied, mut previous) = (Ok(text.clone()), Ok(text));
+    let mut applied = Ok(text.clone());
+    let mut previous = Ok(text);
+
     loop {
         let is_requested = timeout(POLL_INTERVAL, reload.notified()).await.is_ok();
         let current = RouteTable::read_file(&path).await.map_err(|error| error.to_string());
+
         // A change must be seen twice, because a file that is being written can be valid but incomplete.
         if is_requested || (current == previous && current != applied) {
             match current.clone().and_then(|text| text.parse::<RouteTable>().map_err(|error| error.to_string())) {
@@ -108,6 +111,7 @@ async fn watch_routes(gateway: Arc<Gateway>, path: PathBuf, text: String, reload
             }
             applied.clone_from(&current);
         }
+
         previous = current;
     }
 }

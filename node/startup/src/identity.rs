@@ -66,10 +66,12 @@ impl ServerBuilder {
     ) -> Result<NodeIdentity, StartError> {
         self.check_may_create(false).await?;
         self.check_federation_token(&token)?;
+
         let token = self.with_configured_addresses(token);
         self.primary_contact(token.clone()).fetch_primary().await?;
-        let kept = self.keys.store_federation_token(&token.expose_text());
-        kept.map_err(|error| StartError::OwnKeys(error.into()))?;
+
+        let stored = self.keys.store_federation_token(&token.expose_text());
+        stored.map_err(|error| StartError::OwnKeys(error.into()))?;
         self.new_datacenter(data, Some(&token.trust_domain))
     }
 
@@ -77,6 +79,7 @@ impl ServerBuilder {
         if let Some(reason) = self.creation_refusal(is_primary).await {
             return Err(StartError::Forbidden(reason));
         }
+
         let checked = initial_setup::check_files(&self.config.formation, is_primary).await;
         checked.map_err(|error| StartError::Forbidden(error.to_string()))
     }
@@ -84,13 +87,19 @@ impl ServerBuilder {
     fn check_federation_token(&self, token: &FederationTokenText) -> Result<(), JoinPrimaryError> {
         let Config { datacenter, trust_domain, listen, .. } = &self.config;
         if token.datacenter != *datacenter {
-            let (token, datacenter) = (token.datacenter.clone(), datacenter.clone());
-            return Err(JoinPrimaryError::OtherDatacenter { token, datacenter });
+            return Err(JoinPrimaryError::OtherDatacenter {
+                token: token.datacenter.clone(),
+                datacenter: datacenter.clone(),
+            });
         }
+
         if let Some(configured) = trust_domain.as_ref().filter(|configured| **configured != token.trust_domain) {
-            let (primary, configured) = (token.trust_domain.clone(), configured.clone());
-            return Err(JoinPrimaryError::OtherTrustDomain { primary, configured });
+            return Err(JoinPrimaryError::OtherTrustDomain {
+                primary: token.trust_domain.clone(),
+                configured: configured.clone(),
+            });
         }
+
         if listen.wan.is_none() {
             return Err(JoinPrimaryError::NoWan);
         }
@@ -118,6 +127,7 @@ impl ServerBuilder {
         if token == stored {
             return Ok(());
         }
+
         self.keys.store_federation_token(&token.expose_text()).map_err(|error| StartError::OwnKeys(error.into()))
     }
 
@@ -214,6 +224,7 @@ impl ServerBuilder {
         if self.config.recovery.is_none() {
             return Err(StartError::NoRecoveryChoice);
         }
+
         let cluster = self.random_uuid();
         let trust_domain = match primary.or(self.config.trust_domain.as_ref()) {
             Some(trust_domain) => trust_domain.clone(),
@@ -221,9 +232,11 @@ impl ServerBuilder {
                 format!("{cluster}.carrack").parse().expect("a lowercase UUID with this suffix is a valid trust domain")
             }
         };
+
         if primary.is_none() {
             data.write_bootstrap_secret(&self.random_uuid())?;
         }
+
         Ok(NodeIdentity {
             cluster,
             datacenter: self.config.datacenter.clone(),
@@ -235,7 +248,8 @@ impl ServerBuilder {
     }
 
     async fn join(&self, data: &DataDirectory, token: &JoinTokenText) -> Result<NodeIdentity, StartError> {
-        let (name, datacenter) = (&self.config.node_name, &self.config.datacenter);
+        let name = &self.config.node_name;
+        let datacenter = &self.config.datacenter;
         if token.node_name != *name || token.datacenter != *datacenter {
             return Err(StartError::Join(JoinError::OtherServer {
                 token: token.node_name.clone(),
@@ -244,6 +258,7 @@ impl ServerBuilder {
                 datacenter: datacenter.clone(),
             }));
         }
+
         let store = data.load_or_create_store_id(|| self.random_store())?;
         let clock = self.tls_clock();
         let joiner = JoiningServer { addresses: self.addresses(), store, supports: self.ports.supports };
@@ -256,7 +271,8 @@ impl ServerBuilder {
             ("datacenter", &self.config.datacenter, &identity.datacenter),
         ] {
             if configured != found {
-                let (configured, found) = (configured.to_string(), found.to_string());
+                let configured = configured.to_string();
+                let found = found.to_string();
                 return Err(StartError::IdentityMismatch { key, configured, found });
             }
         }
@@ -264,7 +280,8 @@ impl ServerBuilder {
     }
 
     fn already_initialized_error(&self, identity: &NodeIdentity, flag: &'static str) -> StartError {
-        let (name, datacenter) = (identity.name.to_string(), identity.datacenter.to_string());
+        let name = identity.name.to_string();
+        let datacenter = identity.datacenter.to_string();
         StartError::AlreadyInitialized { path: self.config.data_dir.clone(), name, datacenter, flag }
     }
 

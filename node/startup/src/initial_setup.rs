@@ -52,15 +52,18 @@ impl AfterInitialSetup {
         if state.cluster().identity().is_none() {
             return Ok(None);
         }
+
         let needs_token =
             state.cluster().primary().is_none() && state.access().acl().bootstrapped() == Revision::default();
         if let Some(file) = self.settings.management_token_file.as_ref().filter(|_| needs_token) {
             let mut random = [0; 16];
             self.context.entropy.fill(&mut random);
-            let (accessor, now) = (AccessorId(Builder::from_random_bytes(random).into_uuid()), state.now());
+            let accessor = AccessorId(Builder::from_random_bytes(random).into_uuid());
+            let now = state.now();
             let token = Token::initial_management(accessor, &read_management_token(file).await?, now);
             return Ok(Some(Command::BootstrapAcl { token, reset: None }));
         }
+
         let Some(file) = self.settings.auth_file.as_ref().filter(|_| !has_ca(state)) else { return Ok(None) };
         let command = read_auth(file).await?.next_command(&self.context, state).await;
         command.map_err(|error| format!("cannot apply {}: {error}", file.display()).into())
@@ -69,6 +72,7 @@ impl AfterInitialSetup {
     async fn commit(&self, command: Command) -> Result<Step, StepError> {
         let accessor = if let Command::BootstrapAcl { token, .. } = &command { Some(token.accessor) } else { None };
         self.context.replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?.outcome.into_result()?;
+
         if let Some(accessor) = accessor {
             log::warn!(%accessor, "created the initial management token from acl.initial_management_token_file");
             self.context.data.delete_bootstrap_files()?;
@@ -100,6 +104,7 @@ impl Task for AfterInitialSetup {
             if self.missing_quorum(&observed.state).is_some() {
                 return Ok(Step::Idle(POLL_INTERVAL));
             }
+
             match self.next_command(&observed.state).await? {
                 None => self.task.step(observed).await,
                 Some(command) if self.scope() == TaskScope::OnLeader => self.commit(command).await,
@@ -126,16 +131,17 @@ pub(super) async fn check_files(settings: &FormationSettings, is_primary: bool) 
 }
 
 pub(super) async fn read_management_token(file: &Path) -> Result<Uuid, StepError> {
-    let what = format!("the initial management token in {}", file.display());
-    let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {what}: {error}"))?;
+    let description = format!("the initial management token in {}", file.display());
+    let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {description}: {error}"))?;
     let secret = parse_uuid(text.trim()).filter(|secret| !AccessorId(*secret).is_reserved() && !secret.is_nil());
-    secret.ok_or_else(|| format!("{what} must be a random UUID; generate one with `uuidgen`").into())
+    secret.ok_or_else(|| format!("{description} must be a random UUID; generate one with `uuidgen`").into())
 }
 
 pub(super) async fn read_auth(file: &Path) -> Result<InitialAuth, StepError> {
-    let what = format!("the initial auth methods in {}", file.display());
-    let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {what}: {error}"))?;
-    let auth = InitialAuth::parse(&text).map_err(|error| format!("{what} are invalid: {error}"))?;
+    let description = format!("the initial auth methods in {}", file.display());
+    let text = read_text(file, FILE_BYTES_MAX).await.map_err(|error| format!("cannot read {description}: {error}"))?;
+    let auth = InitialAuth::parse(&text).map_err(|error| format!("{description} are invalid: {error}"))?;
+
     // The file is applied only once, so a truncated one must not go unnoticed.
     if auth.is_empty() {
         return Err(format!("{} has no AuthMethods; add them, or unset acl.initial_auth_file", file.display()).into());

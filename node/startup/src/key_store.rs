@@ -25,6 +25,7 @@ pub(super) async fn open(
 ) -> Result<OpenedKeys, KeyEncryptionError> {
     let opener = KeyStoreOpener::new(&config.key_encryption, &ports.entropy, &ports.workers)?;
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
+
     loop {
         match opener.open(data, files).await {
             Err(error) if error.is_transient() => {

@@ -1,5 +1,9 @@
 //! Assembles and starts a server, an agent or a gateway. This is the only crate that wires the components together.
 //! The other crates provide components that do not depend on the whole.
+//!
+//! Start reading at `start.rs`. A server opens its data directory and its key store, and determines its identity
+//! (`identity.rs`, `formation.rs`). It then binds its listeners (`listeners.rs`), opens the Raft log, starts serving,
+//! and spawns its background tasks (`tasks.rs`). `server.rs` has the shutdown sequence.
 
 mod agent;
 mod configured_files;

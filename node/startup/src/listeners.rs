@@ -63,7 +63,7 @@ pub(super) struct BoundListeners {
     linkerd: Option<Box<dyn Listen>>,
     istio: Option<Box<dyn Listen>>,
     bundle: Option<Box<dyn Listen>>,
-    shares: ListenerFdQuotas,
+    quotas: ListenerFdQuotas,
     http_connections: Option<usize>,
     https_address: Option<SocketAddr>,
     /// The operator's certificate for the HTTPS listener.
@@ -92,7 +92,7 @@ impl BoundListeners {
             linkerd: bind_optional(network, Port::Linkerd, listen.linkerd).await?,
             istio: bind_optional(network, Port::Istio, listen.istio).await?,
             bundle: bind_optional(network, Port::Bundle, listen.bundle).await?,
-            shares: open_files.for_ports(
+            quotas: open_files.for_ports(
                 STANDARD_LISTENER_COUNT + [listen.linkerd, listen.istio, listen.bundle].into_iter().flatten().count(),
             ),
             http_connections: listen.http_connections,
@@ -105,7 +105,11 @@ impl BoundListeners {
     /// Takes over the HTTP and metrics listeners.
     pub(super) async fn take_over(&mut self, early: EarlyListeners) {
         for (port, listener) in early.hand_over().await {
-            *(if port == Port::Http { &mut self.http } else { &mut self.metrics }) = Some(listener);
+            if port == Port::Http {
+                self.http = Some(listener);
+            } else {
+                self.metrics = Some(listener);
+            }
         }
     }
 
@@ -119,47 +123,64 @@ impl BoundListeners {
         stop: &StopSignals,
         tasks: &mut ServerTasks,
     ) {
-        let (ListenerFdQuotas { raft, other: share }, http_connections) = (self.shares, self.http_connections);
+        let ListenerFdQuotas { raft: raft_quota, other: quota } = self.quotas;
+        let http_connections = self.http_connections;
         let stopped = stop.all_but_raft.subscribe();
         let ServerTasks { all_but_raft: tasks, raft_port } = tasks;
         let metrics = &context.metrics;
-        let (identity, trust) = (&transport.identity, &transport.trust);
-        let (limits, taps) = (ConnectionLimits::RAFT, transport.taps.clone());
-        let members =
+        let identity = &transport.identity;
+        let trust = &transport.trust;
+
+        let limits = ConnectionLimits::RAFT;
+        let taps = transport.taps.clone();
+        let acceptor =
             Acceptor::members(identity.clone(), trust.clone(), clock.clone(), limits, metrics.clone(), taps.clone());
-        let accepted = accept(members.with_fd_quota(raft), self.raft, raft_port);
+        let accepted = accept(acceptor.with_fd_quota(raft_quota), self.raft, raft_port);
         raft_port.spawn(serve_raft(context.clone(), accepted, stop.raft_port.subscribe()));
-        let agents = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
-        let accepted = accept(agents.with_fd_quota(share.clone()), self.grpc, tasks);
+
+        let acceptor = Acceptor::agents(identity.clone(), clock, ConnectionLimits::RPC, metrics.clone());
+        let accepted = accept(acceptor.with_fd_quota(quota.clone()), self.grpc, tasks);
         let api_state = http::ApiState::new(context.clone());
         tasks.spawn(serve_routes(grpc::routes(context, &api_state), Port::Grpc, accepted, stopped.clone()));
+
         if let Some(listener) = self.wan {
-            let (trust, metrics) = (transport.wan_trust.clone(), metrics.clone());
-            let others = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
-            let accepted = accept(others.with_fd_quota(share.clone()), listener, tasks);
+            let trust = transport.wan_trust.clone();
+            let metrics = metrics.clone();
+            let acceptor = Acceptor::wan(identity.clone(), trust, clock.clone(), ConnectionLimits::WAN, metrics, taps);
+            let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             tasks.spawn(serve_wan(context.clone(), wan, api_state.clone(), accepted, stopped.clone()));
         }
+
         let meshes = context.kubernetes.meshes();
         if let (Some(listener), Some(linkerd), Some(mesh)) = (self.linkerd, &context.linkerd, &meshes.linkerd) {
             let observer = mesh_ca::linkerd::handshake_observer(context, linkerd, mesh.clone());
             let acceptor = Acceptor::linkerd(linkerd.leaf.tls_identity.clone(), clock, observer, metrics.clone());
-            let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
+            let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::linkerd::service(context.clone(), linkerd.clone(), mesh.clone()));
             tasks.spawn(serve_routes(service, Port::Linkerd, accepted, stopped.clone()));
         }
+
         if let (Some(listener), Some(mesh)) = (self.istio, &meshes.istio) {
-            let (shown, metrics) = (identity.clone(), metrics.clone());
-            let acceptor = Acceptor::public(Port::Istio, shown, clock, Alpn::Http2, ConnectionLimits::RPC, metrics);
-            let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
+            let acceptor = Acceptor::public(
+                Port::Istio,
+                identity.clone(),
+                clock,
+                Alpn::Http2,
+                ConnectionLimits::RPC,
+                metrics.clone(),
+            );
+            let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::istio::service(context.clone(), mesh.clone()));
             tasks.spawn(serve_routes(service, Port::Istio, accepted, stopped.clone()));
         }
+
         if let (Some(listener), Some(leaf)) = (self.bundle, &context.bundle_leaf) {
             let acceptor = Acceptor::public_with_tls12(Port::Bundle, leaf.tls_identity.clone(), clock, metrics.clone());
-            let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
+            let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             let router = http::router(&api_state, http::Listener::Bundle);
             tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
         }
+
         let plain = |port, limits| Acceptor::plain(port, limits, metrics.clone());
         let https = self.https_identity.unwrap_or_else(|| identity.clone());
         if let Some(address) = self.https_address {
@@ -177,11 +198,12 @@ impl BoundListeners {
             (self.metrics, plain(Port::Metrics, ConnectionLimits::HTTP), http::Listener::Monitoring),
         ] {
             if let Some(listener) = listener {
-                let accepted = accept(acceptor.with_fd_quota(share.clone()), listener, tasks);
+                let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
                 let router = carrack_ui::mount(http::router(&api_state, kind), context, kind);
                 tasks.spawn(http::serve::serve(router, accepted, stopped.clone(), context.entropy.clone()));
             }
         }
+
         tasks.spawn(keep_leaves_fresh(api_state, stopped));
     }
 }
@@ -230,9 +252,12 @@ async fn serve_wan(
 ) {
     // Another datacenter looks for new addresses only if no known server accepts its connection.
     let accepted = accepted.filter(move |_| context.replica.exclusion_reason().is_none());
-    let calls = wan::forwarded_request_service(&api_state, service.parts());
+
+    let forwarded_requests = wan::forwarded_request_service(&api_state, service.parts());
     let reports = wan::reports(&api_state, service.parts());
-    let server = wan::limited_server().add_service(wan::service(service)).add_service(calls).add_service(reports);
+    let server =
+        wan::limited_server().add_service(wan::service(service)).add_service(forwarded_requests).add_service(reports);
+
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, wait_for_stop(stopped)).await {
         log::error!(%error, "the WAN listener failed and no longer serves requests");
     }

@@ -28,21 +28,23 @@ pub(super) async fn ensure_no_existing_datacenter(
     clock: &TlsClock,
 ) -> Result<(), StartError> {
     loop {
-        let mut silent = Vec::new();
-        for (address, answer) in probe_servers(config, network, clock).await {
-            match answer {
+        let mut unreachable = Vec::new();
+        for (address, response) in probe_servers(config, network, clock).await {
+            match response {
                 Ok(ServerId { node, datacenter, .. }) if datacenter == config.datacenter => {
                     return Err(StartError::DatacenterExists { address, server: node, datacenter });
                 }
                 Ok(_) => {}
-                Err(error) => silent.push(format!("{address}: {}", format_chain(&error))),
+                Err(error) => unreachable.push(format!("{address}: {}", format_chain(&error))),
             }
         }
-        if silent.is_empty() {
+
+        if unreachable.is_empty() {
             return Ok(());
         }
+
         log::warn!(
-            silent = silent.join("; "),
+            silent = unreachable.join("; "),
             "not bootstrapping yet: the data directory is empty, and a server in `--server-address` is unreachable. \
              If the datacenter already exists, this server has lost its volume and must not create a second CA. To \
              create a new datacenter, start without `--server-address`"
@@ -55,15 +57,15 @@ pub(super) async fn ensure_no_existing_datacenter(
 /// in the log do not reach it. Unreachable addresses are expected, because this server is recovering as the only
 /// survivor.
 pub(super) async fn ensure_no_other_survivors(
-    me: &NodeIdentity,
+    identity: &NodeIdentity,
     config: &Config,
     network: &Arc<dyn Network>,
     clock: &TlsClock,
 ) -> Result<(), StartError> {
-    for (address, answer) in probe_servers(config, network, clock).await {
-        if let Ok(ServerId { cluster, node, .. }) = answer
-            && cluster == me.cluster
-            && node != me.node
+    for (address, response) in probe_servers(config, network, clock).await {
+        if let Ok(ServerId { cluster, node, .. }) = response
+            && cluster == identity.cluster
+            && node != identity.node
         {
             return Err(OpenError::Survivor(SurvivorError::PeerReachable { node, address }).into());
         }
@@ -78,9 +80,9 @@ async fn probe_servers(
 ) -> Vec<(String, io::Result<ServerId>)> {
     // Skip this server's own address, because all servers may share one list.
     let others = config.server_addresses.iter().filter(|address| **address != config.advertise.grpc);
-    let asked = others.map(ToString::to_string).map(|address| async {
-        let answer = probe_unverified_server_id(&**network, clock, &address).await;
-        (address, answer)
+    let probes = others.map(ToString::to_string).map(|address| async {
+        let response = probe_unverified_server_id(&**network, clock, &address).await;
+        (address, response)
     });
-    join_all(asked).await
+    join_all(probes).await
 }

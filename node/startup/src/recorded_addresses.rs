@@ -14,14 +14,15 @@ use super::start_error::StartError;
 /// server.
 pub(super) fn fill_unspecified(
     advertise: &mut Advertise,
-    me: &NodeIdentity,
+    identity: &NodeIdentity,
     replica: &Replica,
 ) -> Result<(), StartError> {
     let Advertise { raft, grpc, wan } = advertise;
     if ![&*raft, &*grpc].into_iter().chain(&*wan).any(HostPort::is_unspecified) {
         return Ok(());
     }
-    let recorded = recorded(me, replica).ok_or(StartError::NoRecordedAddress)?;
+
+    let recorded = recorded(identity, replica).ok_or(StartError::NoRecordedAddress)?;
     adopt("advertise.raft", raft, &recorded.raft)?;
     adopt("advertise.grpc", grpc, &recorded.grpc)?;
     match (wan, &recorded.wan) {
@@ -30,24 +31,26 @@ pub(super) fn fill_unspecified(
         (Some(wan), None) if wan.is_unspecified() => wan.host.clone_from(&raft.host),
         _ => {}
     }
+
     log::info!(%raft, %grpc, "advertising the addresses that the cluster has recorded for this server; set \
         --advertise-address if this server's address has changed");
     Ok(())
 }
 
 /// Returns this server's recorded addresses. After a crash, the newest ones may be in the log but not yet in the state.
-fn recorded(me: &NodeIdentity, replica: &Replica) -> Option<Addresses> {
+fn recorded(identity: &NodeIdentity, replica: &Replica) -> Option<Addresses> {
     let logged = replica.unapplied().into_iter().rev().find_map(|command| match command {
-        Command::AnnounceServer { node, addresses, .. } if node == me.node => Some(addresses),
-        Command::AdmitServer(admitted) if admitted.store == me.store => Some(admitted.addresses),
+        Command::AnnounceServer { node, addresses, .. } if node == identity.node => Some(addresses),
+        Command::AdmitServer(admitted) if admitted.store == identity.store => Some(admitted.addresses),
         Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. }
-            if bootstrap.member.node == me.node =>
+            if bootstrap.member.node == identity.node =>
         {
             Some(bootstrap.member.addresses)
         }
         _ => None,
     });
-    logged.or_else(|| replica.state().state.cluster().member(me.node).map(|member| member.addresses.clone()))
+
+    logged.or_else(|| replica.state().state.cluster().member(identity.node).map(|member| member.addresses.clone()))
 }
 
 fn adopt(key: &'static str, address: &mut HostPort, recorded: &str) -> Result<(), StartError> {

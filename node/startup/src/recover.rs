@@ -81,9 +81,11 @@ pub async fn recover(
     ports: &ServerPorts,
 ) -> Result<Recovered, RecoverError> {
     let data = Arc::new(DataDirectory::new(&options.data_dir, (ports.open_storage)(&options.data_dir)?));
-    let source = format!("backup of cluster {} at index {}, as server ", backup.head.cluster, backup.head.index);
-    let earlier = data.recovery_note()?.and_then(|note| note.strip_prefix(&source)?.trim().parse().ok()).map(NodeId);
-    let node = match (data.contents()?, earlier) {
+
+    let note_prefix = format!("backup of cluster {} at index {}, as server ", backup.head.cluster, backup.head.index);
+    let earlier_node =
+        data.recovery_note()?.and_then(|note| note.strip_prefix(&note_prefix)?.trim().parse().ok()).map(NodeId);
+    let node = match (data.contents()?, earlier_node) {
         (DirectoryState::Initialised(identity), Some(node)) if identity.node == node => {
             return Ok(Recovered { identity: *identity, is_repeated: true });
         }
@@ -92,11 +94,14 @@ pub async fn recover(
         _ => return Err(RecoverError::NotEmpty { path: options.data_dir.clone() }),
     };
     ensure_no_server_responds(&backup.state, options, ports).await?;
+
     let opener = KeyStoreOpener::new(&options.key_encryption, &ports.entropy, &ports.workers)?;
     let (keys, encryption) = opener.open(&data, &data.keys().map_err(KeyEncryptionError::from)?).await?;
-    data.write_recovery_note(&format!("{source}{node}\n"))?;
+
+    data.write_recovery_note(&format!("{note_prefix}{node}\n"))?;
     let (identity, _) =
         write_store(backup, options, ports, (&data, keys), node, false).await.map_err(RecoverError::Failed)?;
+
     if options.addresses.raft.starts_with('[') {
         data.remember_ipv6()?;
     }
@@ -104,6 +109,7 @@ pub async fn recover(
     if let Some(encryption) = encryption {
         encryption.encrypt_if_supported(&backup.state).map_err(KeyEncryptionError::from)?;
     }
+
     Ok(Recovered { identity, is_repeated: false })
 }
 
@@ -124,6 +130,7 @@ pub async fn drill(
         later_roots,
         key_encryption: KeyEncryptionSettings::default(),
     };
+
     // The keys stay in memory, because one of them decrypts the root key in `scratch`.
     let keys = Arc::new(MemoryKeyStore::default());
     let node = first_node_and_index(&backup.state, ports.wall_clock.now()).0;
@@ -138,14 +145,16 @@ async fn ensure_no_server_responds(
     ports: &ServerPorts,
 ) -> Result<(), RecoverError> {
     let wall_clock = ports.wall_clock.clone();
-    let (clock, cluster) =
-        (&TlsClock::new(move || wall_clock.now()), state.cluster().identity().map(|cluster| cluster.id));
+    let clock = &TlsClock::new(move || wall_clock.now());
+    let cluster = state.cluster().identity().map(|cluster| cluster.id);
+
     let addresses = state.cluster().members().map(|member| &member.addresses.grpc).chain(&options.other_addresses);
     let probes = addresses.map(|address| async move {
         let server = probe_unverified_server_id(&*ports.network, clock, address).await.ok()?;
         (Some(server.cluster) == cluster)
             .then(|| RecoverError::ServerResponds { node: server.node, address: address.clone() })
     });
+
     join_all(probes).await.into_iter().flatten().next().map_or(Ok(()), Err)
 }
 
@@ -164,9 +173,11 @@ async fn write_store(
         ports.entropy.fill(&mut bytes);
         StoreId(bytes)
     })?;
-    let (datacenter, trust_domain) = (cluster.datacenter.clone(), cluster.trust_domain.clone());
+    let datacenter = cluster.datacenter.clone();
+    let trust_domain = cluster.trust_domain.clone();
     let identity =
         NodeIdentity { cluster: cluster.id, datacenter, trust_domain, node, name: options.name.clone(), store };
+
     let keys = Arc::new(ServerKeys::new(keys, ports.key_factory.clone(), ports.sealer.clone()));
     let builtin =
         BuiltinProvider::new(ports.key_factory.clone(), ports.sealer.clone(), keys.clone(), ports.entropy.clone());
@@ -180,6 +191,7 @@ async fn write_store(
         is_drill,
     };
     let state = server.recover(backup, options.later_roots.clone())?;
+
     let import = StoreImport {
         node,
         store,
@@ -190,9 +202,7 @@ async fn write_store(
         fatal: ports.fatal.clone(),
     };
     let stored = import.write(state).await?;
-    let certificate = match is_drill {
-        true => Some(issue_test_certificate(&server, &stored, &*ports.key_factory).await?),
-        false => None,
-    };
+    let certificate =
+        if is_drill { Some(issue_test_certificate(&server, &stored, &*ports.key_factory).await?) } else { None };
     Ok((identity, certificate))
 }

@@ -81,8 +81,10 @@ impl Server {
     pub async fn stop(self) {
         let ServerTasks { all_but_raft, raft_port } =
             std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
+
         self.stop.all_but_raft.send_replace(true);
         join_or_abort("some tasks", all_but_raft, STOP_TIMEOUT).await;
+
         self.stop.raft_port.send_replace(true);
         // Shut down the replica first, because the peers' replication streams stay open until then.
         self.context.replica.shutdown().await;
@@ -93,9 +95,9 @@ impl Server {
     }
 }
 
-async fn join_or_abort(what: &str, mut tasks: JoinSet<()>, within: Duration) {
-    if tokio::time::timeout(within, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
-        log::warn!("{what} did not stop within {} and were aborted", format_short_duration(within));
+async fn join_or_abort(description: &str, mut tasks: JoinSet<()>, timeout: Duration) {
+    if tokio::time::timeout(timeout, async { while tasks.join_next().await.is_some() {} }).await.is_err() {
+        log::warn!("{description} did not stop within {} and were aborted", format_short_duration(timeout));
         tasks.shutdown().await;
     }
 }

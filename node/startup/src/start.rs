@@ -108,6 +108,7 @@ pub(super) async fn start(
     let key_files = data.keys().map_err(|source| StartError::Keys { path: data.root().into(), source })?;
     let is_restored = matches!(start, StartMode::Restored);
     let reattach_with = if let StartMode::Reattach(token) = &start { Some(token.clone()) } else { None };
+
     let metrics = Arc::new(Metrics::new());
     let early = EarlyListeners::serve(&ports, &config.listen, &metrics, &progress).await;
     // An error in the data directory or the token is more useful than a port conflict, but the waits for the
@@ -117,13 +118,15 @@ pub(super) async fn start(
         Err(error) if may_wait => return Err(error.into()),
         early => early,
     };
+
     let (store, key_encryption) = key_store::open(&config, &ports, (&data, &key_files), &progress).await?;
     let keys = Arc::new(ServerKeys::new(store, ports.key_factory.clone(), ports.sealer.clone()));
-    let parts =
+
+    let builder =
         ServerBuilder { config, ports, keys, key_encryption, metrics, progress, https, is_restored, reattach_with };
-    let identity = parts.identity(&data, start).await?;
-    parts.check_identity(&identity)?;
-    parts.run(data, identity, early?).await
+    let identity = builder.identity(&data, start).await?;
+    builder.check_identity(&identity)?;
+    builder.run(data, identity, early?).await
 }
 
 /// The inputs from which a server is built.
@@ -156,7 +159,7 @@ pub(super) struct OpenedServer {
 /// The channels on which API handlers receive updates from background tasks.
 struct TaskReceivers {
     secondary: watch::Receiver<Option<SecondaryStatus>>,
-    told: watch::Receiver<Arc<SharedMessages>>,
+    shared_messages: watch::Receiver<Arc<SharedMessages>>,
     stopped: watch::Receiver<bool>,
 }
 
@@ -174,7 +177,8 @@ impl ServerBuilder {
         identity: NodeIdentity,
         early: EarlyListeners,
     ) -> Result<Server, StartError> {
-        let (network, https) = (&*self.ports.network, self.https.as_ref().map(|https| https.identity.clone()));
+        let network = &*self.ports.network;
+        let https = self.https.as_ref().map(|https| https.identity.clone());
         let mut bound = BoundListeners::bind(
             network,
             &self.config.listen,
@@ -183,36 +187,53 @@ impl ServerBuilder {
             self.config.https.accepts_tls12,
         )
         .await?;
-        let is_first = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
-        let opened = self.open(identity, data.clone(), is_first).await?;
+
+        let is_first_start = data.contents()? != DirectoryState::Initialised(Box::new(identity.clone()));
+        let opened = self.open(identity, data.clone(), is_first_start).await?;
         recorded_addresses::fill_unspecified(&mut self.config.advertise, &opened.identity, &opened.replica)?;
         if self.config.listen.raft.ip() == Ipv4Addr::UNSPECIFIED && self.config.advertise.raft.host.contains(':') {
             log::warn!("this server advertises an IPv6 address, but listens only on IPv4; set listen.address to ::");
         }
+
         self.update_stored_federation_token()?;
         let primary = self.fetch_primary(&opened.replica.state().state).await?;
         bound.take_over(early).await;
 
         let stop = StopSignals { all_but_raft: watch::Sender::new(false), raft_port: watch::Sender::new(false) };
-        let ((secondary, seen), (told, to_all)) = (watch::channel(None), watch::channel(Arc::default()));
-        let reported = TaskReceivers { secondary: seen, told: to_all, stopped: stop.all_but_raft.subscribe() };
-        let search = Arc::new(self.peer_discovery(&opened));
-        let channels = Arc::new(WanChannels::new(self.wan_dialer(&opened), search.clone()));
-        let context = self.context(&opened, reported, search, &channels);
+        let (secondary, secondary_receiver) = watch::channel(None);
+        let (shared_messages, messages_receiver) = watch::channel(Arc::default());
+        let receivers = TaskReceivers {
+            secondary: secondary_receiver,
+            shared_messages: messages_receiver,
+            stopped: stop.all_but_raft.subscribe(),
+        };
+
+        let discovery = Arc::new(self.peer_discovery(&opened));
+        let channels = Arc::new(WanChannels::new(self.wan_dialer(&opened), discovery.clone()));
+        let context = self.context(&opened, receivers, discovery, &channels);
         context.replica.set_agent_registry(context.agents.clone());
 
         let mut tasks = ServerTasks::default();
         let log = self.log(&context);
         let wan = self.wan_service(&context, &log);
         bound.serve(&context, &opened.transport, &opened.clock.tls(), wan, &stop, &mut tasks);
+
         if context.identity.node == FIRST_NODE && !context.replica.is_initialized().await? {
             context.replica.initialize(&self.config.advertise.raft.to_string()).await?;
         }
+
         self.start_reconcilers(&opened, &context, log.clone(), primary, &mut tasks)?;
-        start_streams(&context, (log, channels), TaskSenders { secondary, told }, is_first, &mut tasks);
+        start_streams(
+            &context,
+            (log, channels),
+            TaskSenders { secondary, shared_messages },
+            is_first_start,
+            &mut tasks,
+        );
         if let Some(https) = self.https {
             tasks.all_but_raft.spawn(https.reload_periodically(context.stopped.clone()));
         }
+
         Ok(Server { context, config: self.config, stop, tasks: Mutex::new(tasks), _data: data })
     }
 
@@ -221,34 +242,39 @@ impl ServerBuilder {
         &self,
         identity: NodeIdentity,
         data: Arc<DataDirectory>,
-        is_first: bool,
+        is_first_start: bool,
     ) -> Result<OpenedServer, StartError> {
         let credential = self.keys.server().map_err(|error| StartError::OwnKeys(error.into()))?;
         let taps = self.ports.taps.clone();
         let transport = Transport::new(identity.clone(), credential.as_ref(), data.clone(), taps);
         let transport = Arc::new(transport.map_err(StartError::OwnKeys)?);
+
         let metrics = self.metrics.clone();
         let clock = CertificateClock::new(self.ports.wall_clock.clone());
         let audit = self.start_audit_log(&data, &identity)?;
         let is_survivor = data.is_recovery_requested()?;
-        let replica = self.open_replica(is_first, &data, &identity, &transport, audit.clone(), &clock.tls()).await?;
+        let replica =
+            self.open_replica(is_first_start, &data, &identity, &transport, audit.clone(), &clock.tls()).await?;
         clock.attach_replica(replica.clone());
         if let Some(audit) = audit.as_ref().filter(|_| is_survivor) {
             audit.record_quorum_recovery(replica.cluster_time()).await;
         }
-        if is_first && self.config.listen.raft.ip() == Ipv6Addr::UNSPECIFIED {
+
+        if is_first_start && self.config.listen.raft.ip() == Ipv6Addr::UNSPECIFIED {
             data.remember_ipv6()?;
         }
-        if is_first {
+        if is_first_start {
             // A directory with an identity but no key counts as damaged, and the founder has no other key yet.
             self.keys.sealing().map_err(|error| StartError::OwnKeys(error.into()))?;
         }
         data.write_identity(&identity)?;
+
         if let Some(encryption) = &self.key_encryption {
             let encrypted = encryption.encrypt_if_supported(&replica.state().state);
             encrypted.map_err(|source| StartError::Keys { path: data.root().into(), source })?;
         }
         transport.update_trust(&replica.state().state).map_err(StartError::OwnKeys)?;
+
         Ok(OpenedServer { identity, transport, clock, data, metrics, replica, audit })
     }
 
@@ -257,7 +283,8 @@ impl ServerBuilder {
         data: &DataDirectory,
         identity: &NodeIdentity,
     ) -> Result<Option<Arc<AuditLog>>, StartError> {
-        let ((files, checkpoint), workers) = (data.audit(), self.ports.workers.clone());
+        let (files, checkpoint) = data.audit();
+        let workers = self.ports.workers.clone();
         let ports =
             AuditPorts { files, checkpoint, workers, metrics: self.metrics.clone(), describe: objects::describe };
         AuditLog::start(&self.config.audit, identity, ports).map_err(StartError::Audit)
@@ -276,9 +303,11 @@ impl ServerBuilder {
 
     /// Creates the gRPC service that handles requests from other datacenters.
     fn wan_service(&self, context: &ServerContext, log: &Arc<ReplicaLog>) -> WanService {
-        let (providers, replica) = (context.providers.clone(), context.replica.clone());
+        let providers = context.providers.clone();
+        let replica = context.replica.clone();
         let signer = ProviderSigner { providers, replica, entropy: self.ports.entropy.clone() };
-        let (signer, stopped) = (Arc::new(signer), context.stopped.clone());
+        let signer = Arc::new(signer);
+        let stopped = context.stopped.clone();
         WanService::new(WanParts { log: log.clone(), signer, shares: Arc::default(), stopped })
     }
 
@@ -291,10 +320,11 @@ impl ServerBuilder {
         audit: Option<Arc<AuditLog>>,
         clock: &TlsClock,
     ) -> Result<Replica, StartError> {
-        let is_alone = data.is_recovery_requested()?;
-        if is_alone {
+        let is_survivor = data.is_recovery_requested()?;
+        if is_survivor {
             other_servers::ensure_no_other_survivors(identity, &self.config, &self.ports.network, clock).await?;
         }
+
         let raft = &self.config.raft;
         let options = ReplicaOptions {
             node: identity.node,
@@ -312,6 +342,7 @@ impl ServerBuilder {
                 ..Tuning::default()
             },
         };
+
         let ports = ReplicaPorts {
             engine: data.log(),
             files: data.snapshots()?,
@@ -323,8 +354,9 @@ impl ServerBuilder {
             fatal: self.ports.fatal.clone(),
             observer: self.ports.observer.clone(),
             audit: audit.map(|audit| audit as Arc<dyn AuditSink>),
-            survivor: is_alone.then(|| self.connect_probe()),
+            survivor: is_survivor.then(|| self.connect_probe()),
         };
+
         Ok(Replica::open(options, ports).await?)
     }
 
@@ -341,14 +373,16 @@ impl ServerBuilder {
     fn context(
         &self,
         opened: &OpenedServer,
-        reported: TaskReceivers,
-        search: Arc<PeerDiscovery>,
+        receivers: TaskReceivers,
+        discovery: Arc<PeerDiscovery>,
         channels: &Arc<WanChannels>,
     ) -> Arc<ServerContext> {
         let OpenedServer { identity, metrics, .. } = opened;
-        let (replica, data) = (opened.replica.clone(), opened.data.clone());
-        let TaskReceivers { secondary, told, stopped } = reported;
+        let replica = opened.replica.clone();
+        let data = opened.data.clone();
+        let TaskReceivers { secondary, shared_messages, stopped } = receivers;
         let forwarding = Arc::new(channels.refusing_revoked());
+
         let issuance_service = IssuanceService::new(
             identity.node,
             replica.clone(),
@@ -359,18 +393,14 @@ impl ServerBuilder {
             self.config.halt_staleness_max,
         )
         .with_renewal_limit(self.config.client_renewals_per_hour);
+
         let topics = Arc::new(Topics::new(replica.clone(), self.config.acl.token_staleness_max));
         let builtin = self.builtin();
-        let (entropy, api_servers) = (self.ports.entropy.clone(), self.ports.api_servers.clone());
+        let entropy = self.ports.entropy.clone();
+        let api_servers = self.ports.api_servers.clone();
         let kubernetes =
-            Kubernetes::new(self.keys.clone(), entropy, Pod::from_env(), api_servers).with_meshes(Meshes {
-                linkerd: self
-                    .config
-                    .listen
-                    .linkerd
-                    .map(|_| Arc::new(Mesh::linkerd(self.config.linkerd.auth_method.clone()))),
-                istio: self.config.listen.istio.map(|_| Arc::new(Mesh::istio(self.config.istio_auth_method.clone()))),
-            });
+            Kubernetes::new(self.keys.clone(), entropy, Pod::from_env(), api_servers).with_meshes(self.meshes());
+
         Arc::new(ServerContext {
             platform_keys: Default::default(),
             selectors: Default::default(),
@@ -402,9 +432,9 @@ impl ServerBuilder {
             task_errors: TaskErrors::default(),
             others: Arc::new(WanForwarder { replica: opened.replica.clone(), channels: forwarding.clone() }),
             wan: forwarding,
-            search,
+            search: discovery,
             secondary,
-            shared_messages: told,
+            shared_messages,
             topics,
             agents: Arc::default(),
             stopped,
@@ -433,11 +463,21 @@ impl ServerBuilder {
         })
     }
 
+    /// Returns the service meshes whose CA listeners are enabled.
+    fn meshes(&self) -> Meshes {
+        let config = &self.config;
+        Meshes {
+            linkerd: config.listen.linkerd.map(|_| Arc::new(Mesh::linkerd(config.linkerd.auth_method.clone()))),
+            istio: config.listen.istio.map(|_| Arc::new(Mesh::istio(config.istio_auth_method.clone()))),
+        }
+    }
+
     /// Creates the keys and settings for signing JWT-SVIDs.
     fn svids(&self, opened: &OpenedServer, channels: &Arc<WanChannels>) -> JwtSvidIssuer {
-        let own = (opened.identity.datacenter.clone(), opened.identity.node);
-        let (replica, primary) = (opened.replica.clone(), Arc::new(PrimaryWanClient(channels.clone())));
-        let keys = JwtKeys::new(own, self.config.jwt.key_kind, replica, self.keys.clone(), primary);
+        let server = (opened.identity.datacenter.clone(), opened.identity.node);
+        let replica = opened.replica.clone();
+        let primary = Arc::new(PrimaryWanClient(channels.clone()));
+        let keys = JwtKeys::new(server, self.config.jwt.key_kind, replica, self.keys.clone(), primary);
         JwtSvidIssuer { keys, issuer: self.config.jwt.issuer.clone() }
     }
 
@@ -453,14 +493,16 @@ impl ServerBuilder {
     }
 
     fn builtin(&self) -> Arc<BuiltinProvider> {
-        let (ports, keys) = (&self.ports, self.keys.clone());
-        let (maker, sealer, entropy) = (ports.key_factory.clone(), ports.sealer.clone(), ports.entropy.clone());
-        Arc::new(BuiltinProvider::new(maker, sealer, keys, entropy))
+        let ServerPorts { key_factory, sealer, entropy, .. } = &self.ports;
+        Arc::new(BuiltinProvider::new(key_factory.clone(), sealer.clone(), self.keys.clone(), entropy.clone()))
     }
 
     fn external_ports(&self) -> ExternalProviderPorts {
-        let (maker, entropy) = (self.ports.key_factory.clone(), self.ports.entropy.clone());
-        ExternalProviderPorts { key_factory: maker, entropy, workers: self.ports.workers.clone() }
+        ExternalProviderPorts {
+            key_factory: self.ports.key_factory.clone(),
+            entropy: self.ports.entropy.clone(),
+            workers: self.ports.workers.clone(),
+        }
     }
 
     pub(super) fn addresses(&self) -> Addresses {

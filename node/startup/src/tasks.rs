@@ -76,7 +76,7 @@ use super::{
 /// The channels on which background tasks publish updates to the API handlers.
 pub(super) struct TaskSenders {
     pub(super) secondary: watch::Sender<Option<SecondaryStatus>>,
-    pub(super) told: watch::Sender<Arc<SharedMessages>>,
+    pub(super) shared_messages: watch::Sender<Arc<SharedMessages>>,
 }
 
 impl ServerBuilder {
@@ -91,60 +91,74 @@ impl ServerBuilder {
         tasks: &mut ServerTasks,
     ) -> Result<(), StartError> {
         context.reports().set_own_settings(shared_values(&self.config));
+
         let primary = primary.map(|primary| self.with_external_addresses(primary)).transpose()?;
-        let mut all = self.reconcilers(opened, context, self.bootstrap_settings(primary));
+        let mut reconcilers = self.reconcilers(opened, context, self.bootstrap_settings(primary));
+
         let after_setup = |task| AfterInitialSetup::wrap(task, context, &self.config.formation);
-        all.extend(self.join_primary_task(&opened.clock.tls())?.map(after_setup));
+        reconcilers.extend(self.join_primary_task(&opened.clock.tls())?.map(after_setup));
         if let Some(file) = &self.config.formation.join_secret_file {
-            all.push(Arc::new(JoinSecretTask::new(context.replica.clone(), file.clone())));
+            reconcilers.push(Arc::new(JoinSecretTask::new(context.replica.clone(), file.clone())));
         }
-        all.extend(context.key_encryption.clone().map(|task| task as Arc<dyn Task>));
-        let of_linkerd = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
-        for leaf in of_linkerd.into_iter().chain(&context.bundle_leaf) {
-            all.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));
+
+        reconcilers.extend(context.key_encryption.clone().map(|task| task as Arc<dyn Task>));
+        let linkerd_leaf = context.linkerd.as_ref().map(|linkerd| &linkerd.leaf);
+        for leaf in linkerd_leaf.into_iter().chain(&context.bundle_leaf) {
+            reconcilers.push(Arc::new(ListenerLeafTask { context: context.clone(), leaf: leaf.clone() }));
         }
-        all.extend(
+
+        reconcilers.extend(
             BackupTask::new(context.clone(), self.config.backup.clone()).map(|task| Arc::new(task) as Arc<dyn Task>),
         );
-        all.push(Arc::new(JwtKeyTask::new(context.clone())));
+        reconcilers.push(Arc::new(JwtKeyTask::new(context.clone())));
         if let Some(remove_after) = self.config.agent_remove_after {
-            all.push(Arc::new(RemoveAgentsTask { context: context.clone(), remove_after }));
+            reconcilers.push(Arc::new(RemoveAgentsTask { context: context.clone(), remove_after }));
         }
-        all.push(Arc::new(DismissProgramsTask(context.clone())));
-        all.extend(carrack_server::crl::tasks(context, self.keys.clone()));
-        all.push(Arc::new(FenceTask::new(context.clone())));
-        all.push(Arc::new(SecondPrimaryTask(context.clone())));
-        all.push(Arc::new(SwitchoverTask(context.clone())));
-        all.push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));
+        reconcilers.push(Arc::new(DismissProgramsTask(context.clone())));
+        reconcilers.extend(carrack_server::crl::tasks(context, self.keys.clone()));
+
+        reconcilers.push(Arc::new(FenceTask::new(context.clone())));
+        reconcilers.push(Arc::new(SecondPrimaryTask(context.clone())));
+        reconcilers.push(Arc::new(SwitchoverTask(context.clone())));
+        reconcilers
+            .push(Arc::new(HandbackHoldTask { replica: context.replica.clone(), leading_since: Default::default() }));
         if let Some(contact) = self.reattachment_contact(&opened.identity)? {
-            all.push(after_setup(Arc::new(ReattachTask::new(log, contact))));
+            reconcilers.push(after_setup(Arc::new(ReattachTask::new(log, contact))));
         }
+
         if let Some(path) = self.config.formation.marker_file.clone() {
-            all.push(Arc::new(MarkerTask { path, is_done: false.into() }));
+            reconcilers.push(Arc::new(MarkerTask { path, is_done: false.into() }));
         }
         if let Some(expected) = self.config.formation.expected_servers {
-            let (network, listen) = (self.ports.network.clone(), self.config.listen.grpc);
-            all.push(Arc::new(UnlistedMembersTask { context: context.clone(), network, listen, expected }));
+            let network = self.ports.network.clone();
+            let listen = self.config.listen.grpc;
+            reconcilers.push(Arc::new(UnlistedMembersTask { context: context.clone(), network, listen, expected }));
         }
-        all.push(Arc::new(FederatedBundlesTask {
+
+        reconcilers.push(Arc::new(FederatedBundlesTask {
             replica: context.replica.clone(),
             clock: opened.clock.tls(),
             fetch_status: context.bundle_errors.clone(),
         }));
-        let (replica, reserve) = (&context.replica, self.config.disk_reserve);
-        all.push(Arc::new(DiskReserveTask::new(
+
+        let replica = &context.replica;
+        let reserve = self.config.disk_reserve;
+        reconcilers.push(Arc::new(DiskReserveTask::new(
             replica.clone(),
             context.data.clone(),
             reserve,
             context.metrics.clone(),
         )));
         if context.data.is_recovery_requested()? {
-            let (me, replica, data) = (context.identity.node, replica.clone(), context.data.clone());
-            all.push(Arc::new(SurvivorTask { own_id: me, replica, data }));
+            reconcilers.push(Arc::new(SurvivorTask {
+                own_id: context.identity.node,
+                replica: replica.clone(),
+                data: context.data.clone(),
+            }));
         }
-        for task in all {
-            let (troubles, stopped) = (context.task_errors.clone(), context.stopped.clone());
-            tasks.all_but_raft.spawn(run(task, replica.clone(), troubles, stopped));
+
+        for task in reconcilers {
+            tasks.all_but_raft.spawn(run(task, replica.clone(), context.task_errors.clone(), context.stopped.clone()));
         }
         Ok(())
     }
@@ -154,15 +168,18 @@ impl ServerBuilder {
         &self,
         opened: &OpenedServer,
         context: &Arc<ServerContext>,
-        beginning: Option<BootstrapSettings>,
+        bootstrap_settings: Option<BootstrapSettings>,
     ) -> Vec<Arc<dyn Task>> {
-        let (OpenedServer { identity, transport, .. }, ServerContext { replica, builtin, .. }) = (opened, &**context);
-        let (entropy, keys) = (self.ports.entropy.clone(), self.keys.clone());
+        let OpenedServer { identity, transport, .. } = opened;
+        let ServerContext { replica, builtin, .. } = &**context;
+        let entropy = self.ports.entropy.clone();
+        let keys = self.keys.clone();
         let initialize = Arc::new(InitializeTask { replica: replica.clone(), providers: context.providers.clone() });
+
         vec![
             Arc::new(BootstrapTask {
                 identity: identity.clone(),
-                settings: beginning,
+                settings: bootstrap_settings,
                 replica: replica.clone(),
                 builtin: builtin.clone(),
                 keys: keys.clone(),
@@ -232,7 +249,9 @@ impl ServerBuilder {
     /// which is the case once the join has succeeded.
     fn join_primary_task(&self, clock: &TlsClock) -> Result<Option<Arc<dyn Task>>, StartError> {
         let token = self.keys.federation_token().map_err(|error| StartError::OwnKeys(error.into()))?;
-        let (keys, network, clock) = (self.keys.clone(), self.ports.network.clone(), clock.clone());
+        let keys = self.keys.clone();
+        let network = self.ports.network.clone();
+        let clock = clock.clone();
         Ok(token.map(|_| Arc::new(JoinPrimaryTask { keys, network, clock }) as Arc<dyn Task>))
     }
 
@@ -250,9 +269,14 @@ impl ServerBuilder {
             Recovery::Recipient(recipient) => Some(recipient.clone()),
             Recovery::Without => None,
         };
-        let (addresses, config) = (self.addresses(), self.config.ca);
-        let server_certificate_ttl = SERVER_CERTIFICATE_TTL;
-        Some(BootstrapSettings { addresses, recovery, config, server_certificate_ttl, primary })
+
+        Some(BootstrapSettings {
+            addresses: self.addresses(),
+            recovery,
+            config: self.config.ca,
+            server_certificate_ttl: SERVER_CERTIFICATE_TTL,
+            primary,
+        })
     }
 }
 
@@ -261,18 +285,23 @@ impl ServerBuilder {
 pub(super) fn start_streams(
     context: &Arc<ServerContext>,
     (log, channels): (Arc<ReplicaLog>, Arc<WanChannels>),
-    reports: TaskSenders,
-    is_first: bool,
+    senders: TaskSenders,
+    is_first_start: bool,
     tasks: &mut ServerTasks,
 ) {
-    let (tasks, replica, stopped) = (&mut tasks.all_but_raft, &context.replica, &context.stopped);
+    let tasks = &mut tasks.all_but_raft;
+    let replica = &context.replica;
+    let stopped = &context.stopped;
+
     tasks.spawn(reports::exchange::run(context.clone(), channels.clone()));
     let to_primary = Arc::new(PrimaryWanClient(channels));
-    tasks.spawn(replicate_from_primary(replica.clone(), log, to_primary, reports.secondary, stopped.clone()));
-    tasks.spawn(shared_messages::publish_shared_messages(context.clone(), reports.told, stopped.clone()));
-    tasks.spawn(acknowledge_bundles(context.clone(), is_first));
+    tasks.spawn(replicate_from_primary(replica.clone(), log, to_primary, senders.secondary, stopped.clone()));
+
+    tasks.spawn(shared_messages::publish_shared_messages(context.clone(), senders.shared_messages, stopped.clone()));
+    tasks.spawn(acknowledge_bundles(context.clone(), is_first_start));
     tasks.spawn(record_parties(context.clone()));
     tasks.spawn(announce_agents(replica.clone(), context.agents.clone(), stopped.clone()));
+
     tasks.spawn(peer_health::monitor_peers(context.clone(), stopped.clone()));
     tasks.spawn(context.topics.clone().run(stopped.clone()));
     tasks.spawn(record_flows(context.clone(), stopped.clone()));

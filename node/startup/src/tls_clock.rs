@@ -28,10 +28,11 @@ impl CertificateClock {
     pub(super) fn tls(&self) -> TlsClock {
         let clock = self.clone();
         TlsClock::new(move || {
-            let wall = clock.wall_clock.now();
-            let of_log =
-                |replica: &Replica| replica.state().state.cluster().clock().without_wrong_jumps(replica.cluster_time());
-            clock.replica.get().map_or(wall, |replica| of_log(replica).max(wall))
+            let wall_time = clock.wall_clock.now();
+            let Some(replica) = clock.replica.get() else { return wall_time };
+
+            let cluster_time = replica.state().state.cluster().clock().without_wrong_jumps(replica.cluster_time());
+            cluster_time.max(wall_time)
         })
     }
 }
