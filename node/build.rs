@@ -9,6 +9,7 @@ fn main() {
     println!("cargo::rerun-if-env-changed={COMMIT_VARIABLE}");
     let commit = env::var(COMMIT_VARIABLE).ok().filter(|commit| !commit.is_empty()).or_else(commit_of_checkout);
     println!("cargo::rustc-env=CARRACK_VERSION_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
+
     let features = env::var("CARGO_CFG_FEATURE").ok().filter(|features| !features.is_empty());
     println!("cargo::rustc-env=CARRACK_VERSION_FEATURES={}", features.as_deref().unwrap_or("none"));
 }
@@ -18,12 +19,14 @@ fn commit_of_checkout() -> Option<String> {
     if !Path::new("../.git").exists() {
         return None;
     }
+
     // The reflog changes with every commit. Cargo would rerun this script on every build for a path that does not
     // exist.
     let watched = ["HEAD", "logs/HEAD"].into_iter().filter_map(|name| git(&["rev-parse", "--git-path", name]));
     for path in watched.filter(|path| Path::new(path).exists()) {
         println!("cargo::rerun-if-changed={path}");
     }
+
     git(&["rev-parse", "--short=12", "HEAD"])
 }
 

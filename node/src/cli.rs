@@ -1,6 +1,10 @@
 //! The `carrack` command line: argument parsing and dispatch to subcommands.
 //!
-//! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` or `audit verify` finds a problem.
+//! Start reading at `run`, which parses the arguments and reports errors, and `execute`, which dispatches. A subcommand
+//! sends its requests through `client::Client`, prints through `output::Output`, and fails with an `error::CliError`.
+//!
+//! The exit code is 0 on success, 1 on failure, 2 for a usage error, and 3 if `status --quiet` or `audit verify` finds
+//! a problem.
 
 pub mod access;
 pub mod agent;
@@ -206,9 +210,9 @@ pub enum Command {
 
 /// Runs the CLI with this process's arguments, environment and standard streams.
 pub fn main() -> ExitCode {
-    let text =
+    let to_strings =
         |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned()));
-    let environment = std::env::vars_os().filter_map(text).collect();
+    let environment = std::env::vars_os().filter_map(to_strings).collect();
     run(std::env::args_os(), &environment, &mut io::stdout(), &mut io::stderr(), io::stdout().is_terminal())
 }
 
@@ -222,26 +226,30 @@ pub fn run(
     is_terminal: bool,
 ) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
-    let given: Vec<String> = arguments.iter().skip(1).map(|it| it.to_string_lossy().into_owned()).collect();
-    let redact = |text: &str| redact_secrets(text, &given, environment);
+    let argument_texts: Vec<String> =
+        arguments.iter().skip(1).map(|argument| argument.to_string_lossy().into_owned()).collect();
+    let redact = |text: &str| redact_secrets(text, &argument_texts, environment);
+
     let mut cli = match Cli::try_parse_from(&arguments) {
         Ok(cli) => cli,
         Err(error) => {
             let error = help::extend(error, &arguments);
             let is_help = !error.use_stderr();
             let text = error.render().to_string();
+
             // There is nowhere to report a failure of this write.
             let _ = if is_help {
                 output.write_all(text.as_bytes())
-            } else if selects_json(&given, environment) {
-                let what = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().trim_end();
-                errors.write_all(CliError::usage(what, "see --help").json_report(redact).as_bytes())
+            } else if selects_json(&argument_texts, environment) {
+                let summary = text.trim_start_matches("error: ").split("\n\n").next().unwrap_or_default().trim_end();
+                errors.write_all(CliError::usage(summary, "see --help").json_report(redact).as_bytes())
             } else {
                 errors.write_all(sanitize_usage_error(&error, &redact(&text)).as_bytes())
             };
             return ExitCode::from(if is_help { 0 } else { 2 });
         }
     };
+
     let width = match (cli.wide, is_terminal) {
         (true, _) => TableWidth::Wide,
         (false, true) => TableWidth::Shortened,
@@ -249,8 +257,10 @@ pub fn run(
     };
     let mut output =
         Output::new(cli.format, output).with_notes(errors).with_table_width(width).with_field(cli.field.clone());
+
     let outcome = execute(&mut cli, environment, &mut output);
     logs::flush();
+
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) if error.is_closed_pipe() => ExitCode::SUCCESS,
@@ -307,6 +317,7 @@ fn execute(cli: &mut Cli, environment: &BTreeMap<String, String>, output: &mut O
         let client = Client::new(cli.connection.resolve(&environment)?)?.in_datacenter(cli.dc.clone());
         Ok(if class == NamespaceClass::Scoped { client } else { client.unscoped() })
     };
+
     match &mut cli.command {
         Command::Dev(arguments) => server::run::dev(arguments, &mut output.writer()),
         Command::Server(arguments) if arguments.validate => {

@@ -104,9 +104,11 @@ impl AgentArgs {
         client: impl FnOnce() -> Result<Client, CliError>,
     ) -> Result<Option<AgentLogin>, CliError> {
         let Some(method) = &self.login else { return Ok(None) };
-        let (config, ports) = (self.config.load()?.config, AgentPorts::for_host());
+        let config = self.config.load()?.config;
+        let ports = AgentPorts::for_host();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|source| CliError::Setup { what: "the async runtime", source: source.into() })?;
+
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
         if has_joined {
             // Harden the process first, because `Agent::is_rejected` loads the agent's private key.
@@ -116,11 +118,14 @@ impl AgentArgs {
                 return Ok(None);
             }
         }
+
         let credential =
             LoginCredentialArgs { method: method.clone(), bearer_token_file: self.bearer_token_file.clone() };
-        let (client, body) = (client()?, credential.body()?);
+        let client = client()?;
+        let body = credential.body()?;
         let JoinToken { token, node_name, warning, .. } =
             runtime.block_on(client.send(LOG_IN_AGENT.with_body(&body)))?.value;
+
         let mut warnings = Vec::new();
         if has_joined {
             Agent::reset(&config.data_dir, &ports)?;
@@ -135,16 +140,18 @@ impl AgentArgs {
                  method `{method}`, such as `${{pod.uid}}` for sidecars"
             ));
         }
+
         Ok(Some(AgentLogin { token: token.expose().to_owned(), warnings }))
     }
 
     /// Returns the validated configuration and the agent's options. `token` is the join token obtained by `--login`, if
     /// any.
     pub fn resolve(&self, token: Option<&String>) -> Result<(LoadedConfig<AgentConfig>, AgentOptions), CliError> {
-        let next = "create a join token with `carrack token agent --node <name>` on a server of the datacenter";
+        let advice = "create a join token with `carrack token agent --node <name>` on a server of the datacenter";
         let parse = |text: &String| {
-            token_text(text)?.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
+            token_text(text)?.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), advice))
         };
+
         let mut loaded = self.config.load()?;
         let config = &loaded.config;
         let has_joined = config.data_dir.join(AGENT_FILE).exists();
@@ -158,15 +165,18 @@ impl AgentArgs {
         if self.login.is_none() && self.bearer_token_file != Path::new(SERVICE_ACCOUNT_TOKEN) {
             loaded.warnings.push("--bearer-token-file has no effect without --login".into());
         }
-        let mut join: Option<AgentTokenText> = match has_joined {
+
+        let mut join: Option<AgentTokenText> = if has_joined {
             // Ignore errors, because the token file is normally deleted after the agent has joined.
-            true => self.join.as_ref().and_then(|text| parse(text).ok()),
-            false => self.join.as_ref().or(token).map(parse).transpose()?,
+            self.join.as_ref().and_then(|text| parse(text).ok())
+        } else {
+            self.join.as_ref().or(token).map(parse).transpose()?
         };
         let servers: Vec<String> = config.server_addresses.iter().map(ToString::to_string).collect();
         if let Some(token) = &mut join {
             token.addresses = join_addresses(&config.server_addresses, &token.addresses);
         }
+
         let AgentConfig { data_dir, http, https, http_connections, http_names, staleness_max, leaf_key_kind, .. } =
             config.clone();
         let options = AgentOptions {
@@ -201,41 +211,36 @@ async fn cache(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
     if output.format() == Format::Json {
         return output.json(&response.edited(retain_selected));
     }
+
     let mut cache = response.value;
     retain_selected(&mut cache);
+
     // Only a server can look up the token's namespace, and this command must not wait for a server during an outage.
-    let spelling = if cache.server.is_some() {
+    let name_format = if cache.server.is_some() {
         ServiceNameFormat::for_user(client).await
     } else {
         ServiceNameFormat::for_selection(&client.selection())
     };
+
+    let format_seconds = |seconds| format_short_duration(Duration::from_secs(seconds));
+    let last_contact = cache.last_contact_seconds_ago.map(|seconds| format!("{} ago", format_seconds(seconds)));
+    let staleness_max = cache.staleness_max_seconds.map_or_else(|| "unlimited".into(), format_seconds);
     output.labeled_values([
         ("Agent", Some(cache.node_name)),
         ("Datacenter", Some(cache.datacenter)),
         ("Server", cache.server),
-        (
-            "Last contact",
-            cache
-                .last_contact_seconds_ago
-                .map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds)))),
-        ),
+        ("Last contact", last_contact),
         ("Error", cache.error),
         ("Not serving", cache.not_serving),
-        (
-            "Max cache staleness",
-            Some(
-                cache
-                    .staleness_max_seconds
-                    .map_or_else(|| "unlimited".into(), |most| format_short_duration(Duration::from_secs(most))),
-            ),
-        ),
+        ("Max cache staleness", Some(staleness_max)),
         ("Bundle", cache.bundle_revision.map(|revision| format!("revision {revision}, roots: {}", cache.roots))),
         ("Tokens", Some(cache.tokens.to_string())),
     ])?;
+
     output.line("")?;
     let rows = cache.leaves.iter().map(|leaf| {
         [
-            spelling.format(&leaf.service),
+            name_format.format(&leaf.service),
             leaf.accessor.clone(),
             leaf.valid_before.clone(),
             leaf.renews_at.clone(),
@@ -251,6 +256,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&agents);
     }
+
     let rows = agents.into_iter().map(|Preserved { value: agent, .. }| {
         [
             agent.node_name,
@@ -265,6 +271,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.send(REMOVE_AGENT.request().variable(node)).await?;
+
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": node }));
     }

@@ -216,8 +216,8 @@ impl CaCommand {
             Self::RestoreKey(arguments) => arguments.run(client, output).await,
             Self::RecoveryKey { recipients } => recovery_key::run(recipients, client, output).await,
             Self::Inspect { files } if files.is_empty() => {
-                let what = format!("the trust bundle from {}", client.address());
-                print(&Certificate::read_all(&what, pem(client).await?.as_bytes())?, output)
+                let source = format!("the trust bundle from {}", client.address());
+                print(&Certificate::read_all(&source, pem(client).await?.as_bytes())?, output)
             }
             Self::Inspect { .. } => self.run_local(output),
             Self::DismissLostServers => {
@@ -264,18 +264,19 @@ impl CaCommand {
     /// Runs the command without a server.
     pub fn run_local(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         let Self::Inspect { files } = self else { return Ok(()) };
+
         let mut certificates = Vec::new();
         for path in files {
-            certificates
-                .extend(Certificate::read_all(&path.display().to_string(), files::pem(path, CERTIFICATE)?.as_bytes())?);
+            let pem = files::pem(path, CERTIFICATE)?;
+            certificates.extend(Certificate::read_all(&path.display().to_string(), pem.as_bytes())?);
         }
         print(&certificates, output)
     }
 }
 
 async fn pem(client: &Client) -> Result<String, CliError> {
-    Ok(String::from_utf8_lossy(client.send_raw(endpoints::LIST_ROOTS.request().flag("pem", true)).await?.bytes())
-        .into())
+    let response = client.send_raw(endpoints::LIST_ROOTS.request().flag("pem", true)).await?;
+    Ok(String::from_utf8_lossy(response.bytes()).into())
 }
 
 async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -283,6 +284,7 @@ async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
     if output.format() == Format::Json {
         return output.json(&roots);
     }
+
     output.line(&format!("Trust domain {}\n", visible(&roots.trust_domain)))?;
     let rows = roots.value.roots.into_iter().map(|root| {
         let cross_certs = root.intermediate_certs.unwrap_or_default().len();
@@ -294,17 +296,20 @@ async fn roots(client: &Client, output: &mut Output<'_>) -> Result<(), CliError>
 
 async fn halt(halted: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.send(endpoints::SET_HALT.with_body(&HaltRequest { halted: Some(halted) })).await?;
+
     // The change has succeeded, so a failure to read the status must not fail the command.
     let status = rotation_status::fetch(client).await.ok();
     let primary = status.as_ref().map_or("", |status| &status.primary);
     let is_secondary = status.as_ref().is_some_and(|status| !status.is_primary());
     let is_local = is_secondary || status.as_ref().is_some_and(|status| status.datacenters.len() < 2);
     let is_still_halted = status.as_ref().is_some_and(|status| status.halted);
+
     let change = if halted { Change::Halt } else { Change::Unhalt };
     let confirmation = if is_local { Confirmation::local(change) } else { Confirmation::wait(change, client).await };
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(json!({ "Halted": halted })));
     }
+
     let scope = if is_local || status.is_none() { String::new() } else { format!(" {}", confirmation.scope()) };
     output.line(&if halted {
         format!("Issuing is halted{scope}. No certificates are issued until you run `carrack ca unhalt`.")
@@ -329,6 +334,7 @@ async fn revoke(
     let body = IssuerRevocationRequest { issuer_id: Some(issuer.into()), reason: reason.into(), force };
     client.send(endpoints::REVOKE_ISSUER.with_body(&body)).await?;
     let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
+
     match output.format() {
         Format::Json => output.json(&confirmation.added_to(json!({ "Revoked": issuer }))),
         Format::Table => {
@@ -338,6 +344,7 @@ async fn revoke(
                 confirmation.scope()
             ))?;
             confirmation.print(output)?;
+
             let advice = rotation::required_actions(client).await;
             if advice.is_empty() {
                 // Older servers send no advice, so print a generic version.
@@ -357,7 +364,9 @@ async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
     if output.format() == Format::Json {
         return output.json(&issuers);
     }
-    let rows = issuers.value.into_iter().map(|it| [it.issuer, it.root, it.revoked_at, it.until, it.reason]);
+
+    let rows =
+        issuers.value.into_iter().map(|entry| [entry.issuer, entry.root, entry.revoked_at, entry.until, entry.reason]);
     output.table(["Issuer", "Root", "Revoked at", "Expires", "Reason"], rows)
 }
 
@@ -365,6 +374,7 @@ fn print(certificates: &[Certificate], output: &mut Output<'_>) -> Result<(), Cl
     if output.format() == Format::Json {
         return output.json(&certificates);
     }
+
     for (position, certificate) in certificates.iter().enumerate() {
         if position > 0 {
             output.line("")?;

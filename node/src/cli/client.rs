@@ -132,14 +132,16 @@ impl Client {
     /// does not.
     pub async fn list<T: DeserializeOwned>(&self, request: Request<Vec<T>>) -> Result<Response<Vec<T>>, CliError> {
         let response = self.send(request).await?;
-        let named = self.connection.namespace.as_deref().filter(|name| !matches!(*name, "*" | DEFAULT_NAMESPACE));
-        if let Some(name) = named.filter(|_| response.is_empty()) {
-            let found = self.send_raw(READ_NAMESPACE.request().variable(name)).await;
+
+        let namespace = self.connection.namespace.as_deref().filter(|name| !matches!(*name, "*" | DEFAULT_NAMESPACE));
+        if let Some(name) = namespace.filter(|_| response.is_empty()) {
+            let lookup = self.send_raw(READ_NAMESPACE.request().variable(name)).await;
             // Only a 404 is an error, so a token that cannot read the namespace learns nothing from this check.
-            if let Err(error @ CliError::Refused { status: 404, .. }) = found {
+            if let Err(error @ CliError::Refused { status: 404, .. }) = lookup {
                 return Err(error);
             }
         }
+
         Ok(response)
     }
 
@@ -150,8 +152,8 @@ impl Client {
 
     /// Like [`Self::send`], but decodes the response as `T`, such as a list of [`Preserved`](carrack_client::Preserved).
     pub async fn send_as<T: DeserializeOwned, R>(&self, request: Request<R>) -> Result<Response<T>, CliError> {
-        let described = request.describe();
-        self.send_raw(request).await?.decode().map_err(|error| self.error(described, error.into()))
+        let description = request.describe();
+        self.send_raw(request).await?.decode().map_err(|error| self.error(description, error.into()))
     }
 
     /// Sends a request, and does not decode its response.
@@ -159,14 +161,14 @@ impl Client {
         let names_datacenter = request.query.iter().any(|(name, _)| *name == DATACENTER.name);
         let request = request.optional(DATACENTER.name, self.datacenter.as_ref().filter(|_| !names_datacenter));
 
-        let (described, namespace) =
-            (request.describe(), self.connection.namespace.clone().filter(|_| self.sends_namespace));
+        let description = request.describe();
+        let namespace = self.connection.namespace.clone().filter(|_| self.sends_namespace);
         let client =
             carrack_client::Client::from_http(self.http().await, &self.base_url).with_token(self.token().await);
         client
             .send_raw(request.header(header::NAMESPACE, namespace))
             .await
-            .map_err(|error| self.error(described, error))
+            .map_err(|error| self.error(description, error))
     }
 
     fn error(&self, request: String, error: ClientError) -> CliError {
@@ -205,7 +207,9 @@ impl Client {
         split: impl Fn(Page) -> (Vec<T>, Option<String>),
         output: &mut Output<'_>,
     ) -> Result<Vec<T>, CliError> {
-        let (mut all, mut cursor) = (Vec::new(), None);
+        let mut collected = Vec::new();
+        let mut cursor = None;
+
         loop {
             let response: Response<Page> = self.send_as(request(cursor.as_ref())).await?;
             if cursor.is_none() {
@@ -214,17 +218,18 @@ impl Client {
 
             let (entries, next) = split(response.value);
             // An older server ignores the cursor, and returns the first page again.
-            if (next.is_some() && next == cursor) || all.len() >= LIST_ENTRIES_MAX {
+            if (next.is_some() && next == cursor) || collected.len() >= LIST_ENTRIES_MAX {
                 output.note(&format!(
                     "the list is truncated after {} entries; filter it, or upgrade the servers",
-                    all.len()
+                    collected.len()
                 ));
-                return Ok(all);
+                return Ok(collected);
             }
-            all.extend(entries);
+
+            collected.extend(entries);
             cursor = next;
             if cursor.is_none() {
-                return Ok(all);
+                return Ok(collected);
             }
         }
     }
@@ -251,15 +256,16 @@ impl Client {
         let probe =
             endpoint.request().header("Content-Length", Some(archive.len().to_string())).timeout(REFUSAL_TIMEOUT);
         let upload = endpoint.with_encoded_body(archive).header("Content-Type", Some("application/x-gzip".into()));
-        let sent = self.send(upload.timeout(BACKUP_TIMEOUT)).await;
+        let result = self.send(upload.timeout(BACKUP_TIMEOUT)).await;
+
         // A server closes the connection when it refuses an upload, which can discard its response. It refuses the same
         // headers without a body for the same reason.
-        if matches!(sent, Err(CliError::Unreachable { .. }))
+        if matches!(result, Err(CliError::Unreachable { .. }))
             && let refused @ Err(CliError::Refused { status: 403 | 413, .. }) = self.send(probe).await
         {
             return refused;
         }
-        sent
+        result
     }
 }
 
@@ -278,6 +284,7 @@ fn http_client(connection: &Connection) -> Result<(reqwest::Client, String), Cli
         Some((base_url, resolver)) => (base_url, builder.dns_resolver(Arc::new(resolver))),
         None => (connection.address.clone(), builder),
     };
+
     let http = builder.build().map_err(|source| CliError::Setup { what: "the HTTP client", source: source.into() })?;
     Ok((http, base_url))
 }
@@ -285,7 +292,7 @@ fn http_client(connection: &Connection) -> Result<(reqwest::Client, String), Cli
 /// Omits standard input and pipes, which can be read only once.
 fn ca_modification_times(connection: &Connection) -> Vec<SystemTime> {
     let paths = connection.cacert.iter().flat_map(|path| files::list_files(path).unwrap_or_default());
-    paths.filter_map(|path| path.metadata().ok().filter(|it| it.is_file())?.modified().ok()).collect()
+    paths.filter_map(|path| path.metadata().ok().filter(|metadata| metadata.is_file())?.modified().ok()).collect()
 }
 
 /// Builds a TLS configuration that uses aws-lc-rs and trusts only the connection's CAs.
@@ -294,37 +301,44 @@ fn tls(connection: &Connection) -> Result<rustls::ClientConfig, CliError> {
     if is_https {
         SystemEntropy::seed();
     }
+
     let roots = match &connection.cacert {
         Some(path) => load_trust_store(path)?,
         None if is_https => {
-            let what = format!("no CA certificate is configured to verify {}", connection.address);
-            return Err(CliError::usage(what, "pass the CA's PEM file with --cacert or CARRACK_CACERT"));
+            let message = format!("no CA certificate is configured to verify {}", connection.address);
+            return Err(CliError::usage(message, "pass the CA's PEM file with --cacert or CARRACK_CACERT"));
         }
         None => rustls::RootCertStore::empty(),
     };
+
     let builder = carrack_client::Client::tls_builder(roots);
     let builder = builder.map_err(|source| CliError::Setup { what: "TLS", source: source.into() })?;
-    let Some(client) = connection.client_certificate.as_ref().filter(|_| is_https) else {
+    let Some(client_files) = connection.client_certificate.as_ref().filter(|_| is_https) else {
         return Ok(builder.with_no_client_auth());
     };
-    let unusable = |path: &Path, why: String| CliError::Certificate { what: path.display().to_string(), why };
-    let chain = CertificateDer::pem_slice_iter(files::certificates(&client.chain)?.as_bytes()).flatten().collect();
-    let key = PrivateKeyDer::from_pem_slice(files::secret_text(&client.key)?.as_bytes());
-    let key = key.map_err(|_| unusable(&client.key, "it contains no unencrypted private key in PEM format".into()))?;
-    builder.with_client_auth_cert(chain, key).map_err(|error| unusable(&client.key, error.to_string()))
+
+    let unusable = |path: &Path, reason: String| CliError::Certificate { what: path.display().to_string(), reason };
+    let chain =
+        CertificateDer::pem_slice_iter(files::certificates(&client_files.chain)?.as_bytes()).flatten().collect();
+    let key = PrivateKeyDer::from_pem_slice(files::secret_text(&client_files.key)?.as_bytes());
+    let key =
+        key.map_err(|_| unusable(&client_files.key, "it contains no unencrypted private key in PEM format".into()))?;
+    builder.with_client_auth_cert(chain, key).map_err(|error| unusable(&client_files.key, error.to_string()))
 }
 
 fn load_trust_store(path: &Path) -> Result<rustls::RootCertStore, CliError> {
     let mut roots = rustls::RootCertStore::empty();
     for path in files::list_files(path)? {
         let pem = files::pem(&path, CERTIFICATE)?;
-        let unusable = |why: String| CliError::Certificate { what: format!("the CA file {}", path.display()), why };
-        let before = roots.len();
+        let unusable =
+            |reason: String| CliError::Certificate { what: format!("the CA file {}", path.display()), reason };
+
+        let count_before = roots.len();
         for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
             let certificate = certificate.map_err(|_| unusable(NOT_PEM.into()))?;
             roots.add(certificate).map_err(|error| unusable(error.to_string()))?;
         }
-        if roots.len() == before {
+        if roots.len() == count_before {
             return Err(unusable("the file contains no certificate".into()));
         }
     }

@@ -81,15 +81,17 @@ impl ConfigPurposeArgs {
     }
 
     fn reject_inapplicable_flags(&self) -> Result<(), CliError> {
-        let (schema, others, next) = match self.agent {
-            true => (&AGENT, "servers", "remove the setting, or remove --agent"),
-            false => (&SERVER, "agents", "add --agent, or remove the setting"),
+        let (schema, other_role, advice) = if self.agent {
+            (&AGENT, "servers", "remove the setting, or remove --agent")
+        } else {
+            (&SERVER, "agents", "add --agent, or remove the setting")
         };
+
         match self.config.settings.0.keys().find(|name| schema.find(name).is_none()) {
             None => Ok(()),
             Some(name) => Err(CliError::usage(
-                format!("the setting {name} applies only to {others}"),
-                format!("{next}; `{}` lists the valid settings", schema.show),
+                format!("the setting {name} applies only to {other_role}"),
+                format!("{advice}; `{}` lists the valid settings", schema.show),
             )),
         }
     }
@@ -126,14 +128,17 @@ fn report(
     if is_strict && !unusable_files.is_empty() {
         return Err(CliError::Setup { what: "the configured files", source: unusable_files.join("; ").into() });
     }
+
     if output.format() == Format::Json {
         return output.json(&json!({ "Valid": true, "Warnings": warnings, "UnusableFiles": unusable_files }));
     }
+
     for warning in warnings.iter().chain(&unusable_files) {
         output.line(&format!("warning: {warning}"))?;
     }
-    output.line(match unusable_files.is_empty() {
-        true => "the configuration is valid",
-        false => "the configuration is valid, but the files above cannot be used on this machine",
+    output.line(if unusable_files.is_empty() {
+        "the configuration is valid"
+    } else {
+        "the configuration is valid, but the files above cannot be used on this machine"
     })
 }

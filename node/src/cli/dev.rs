@@ -133,26 +133,29 @@ pub async fn run(
     progress: &mut dyn Progress,
     output: &mut (dyn Write + Send),
 ) -> Result<(), DevError> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let (directory, _temporary) = directory(options.data_dir.clone())?;
-    let mut ends = ShutdownSignals::new().map_err(DevError::Signals)?;
+    let mut shutdown = ShutdownSignals::new().map_err(DevError::Signals)?;
     let dev = Dev { directory, options, api_server: 0.into() };
     let _lock = dev.lock()?;
+
     let is_first_start = dev.begin_start()?;
     let (datacenters, token) = tokio::select! {
         started = dev.start(is_first_start, progress) => started.map_err(DevError::explain_port_conflict)?,
-        () = ends.recv() => {
+        () = shutdown.recv() => {
             progress.end("stopped before it was ready");
             return Ok(());
         }
     };
-    progress.end(&format!("ready after {:.1} s", began.elapsed().as_secs_f64()));
+    progress.end(&format!("ready after {:.1} s", started_at.elapsed().as_secs_f64()));
     dev.print_summary(is_first_start, &token, output).await?;
+
     let prober = dev.prober(&token)?;
     tokio::select! {
-        () = ends.recv() => {}
-        shown = dev.report_rotations(&datacenters[0], &prober, &token, output) => shown?,
+        () = shutdown.recv() => {}
+        result = dev.report_rotations(&datacenters[0], &prober, &token, output) => result?,
     }
+
     prober.stop().await;
     progress.begin("stopping");
     futures::future::join_all(datacenters.into_iter().map(Datacenter::stop)).await;
@@ -173,10 +176,13 @@ impl Dev {
             let datacenter = self.start_datacenter(position, datacenters.first(), progress).await?;
             datacenters.push(datacenter);
         }
+
         let member = datacenters[0].servers.iter().position(|server| server.context().removal_reason().is_none());
         self.api_server.store(member.unwrap_or_default(), Ordering::Relaxed);
+
         let token = self.management_token(progress).await?;
         self.write_environment(&token)?;
+
         if is_first_start {
             self.run_demo(&datacenters, &token, progress).await?;
             self.finish_first_start()?;
@@ -199,8 +205,11 @@ fn directory(data_dir: Option<PathBuf>) -> Result<(PathBuf, Option<TempDirGuard>
         Some(path) => path.clone(),
         None => std::env::temp_dir().join(format!("carrack-dev-{}", std::process::id())),
     };
-    let made = std::os::unix::fs::DirBuilderExt::mode(std::fs::DirBuilder::new().recursive(true), 0o700).create(&path);
-    made.map_err(|source| DevError::File { path: path.clone(), source })?;
+
+    let created =
+        std::os::unix::fs::DirBuilderExt::mode(std::fs::DirBuilder::new().recursive(true), 0o700).create(&path);
+    created.map_err(|source| DevError::File { path: path.clone(), source })?;
+
     let temporary = data_dir.is_none().then(|| TempDirGuard(path.clone()));
     Ok((path, temporary))
 }

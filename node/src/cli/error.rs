@@ -125,22 +125,22 @@ pub enum CliError {
         source: Option<Box<dyn Error + Send + Sync>>,
     },
     /// A certificate or CSR is invalid.
-    #[error("{what} cannot be used: {why}")]
+    #[error("{what} cannot be used: {reason}")]
     Certificate {
         /// The source of the certificate or CSR, such as a file name.
         what: String,
-        why: String,
+        reason: String,
     },
     /// The hash chain of the issuance log failed verification.
     #[error(
-        "the hash chain of the issuance log is broken at record {sequence}: the server reports the hash {shown}, \
+        "the hash chain of the issuance log is broken at record {sequence}: the server reports the hash {reported}, \
          but the computed hash is {computed}"
     )]
     BrokenChain {
         /// The sequence number of the issuance log record whose hash does not match.
         sequence: u64,
         /// The hash that the server reported.
-        shown: String,
+        reported: String,
         /// The hash computed from the record and the previous record's hash.
         computed: String,
     },
@@ -309,6 +309,7 @@ impl CliError {
             _ => single_line,
         };
         let mut text = format!("{kind}: {}\n", sanitize(&redact(&self.to_string())));
+
         let causes = std::iter::successors(self.source(), |&error| error.source());
         // Status 503 has many causes, and the code distinguishes those that are worth a retry.
         let code = match self {
@@ -316,7 +317,7 @@ impl CliError {
             _ => None,
         };
         let causes = causes.map(|cause| ("because", readable_message(cause)));
-        let details = causes.chain(code).chain(self.advice().map(|next| ("next", next)));
+        let details = causes.chain(code).chain(self.advice().map(|advice| ("next", advice)));
         text.extend(details.map(|(label, detail)| format!("  {label}: {}\n", single_line(&redact(&detail)))));
         text
     }
@@ -335,6 +336,7 @@ impl CliError {
             Self::Refused { status, reason, ids, .. } => Some((status, reason, ids)),
             _ => None,
         };
+
         let causes = std::iter::successors(self.source(), |&error| error.source());
         let report = json!({
             "Error": redact(&self.to_string()),
@@ -489,10 +491,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_says_what_why_and_what_next() {
+    fn report_has_the_error_its_causes_and_advice() {
         let source = io::Error::new(io::ErrorKind::PermissionDenied, "permission denied");
         let error = CliError::File { action: "read", path: "ca.pem".into(), source };
         assert_eq!(error.report(), "error: cannot read ca.pem\n  because: permission denied\n");
+
         let refused = CliError::Refused {
             address: "http://127.0.0.1:8500".into(),
             request: "GET /v1/acl/tokens".into(),
@@ -502,6 +505,7 @@ mod tests {
             ids: Box::default(),
             is_token_path: false,
         };
+
         let report = refused.report();
         let (error, next) = report.split_once("\n  next: ").unwrap();
         assert!(error.starts_with("error: ") && error.ends_with("403: Permission denied"), "{report}");
@@ -511,7 +515,10 @@ mod tests {
 
     #[test]
     fn the_advice_depends_on_the_reason_and_the_status() {
-        let (tokens, login, health) = ("GET /v1/acl/tokens", "POST /v1/acl/login", "GET /v1/carrack/status");
+        let tokens = "GET /v1/acl/tokens";
+        let login = "POST /v1/acl/login";
+        let health = "GET /v1/carrack/status";
+
         for (request, status, reason, advice) in [
             (tokens, 403, Some(ErrorReason::TokenNotFound), "mistyped"),
             (tokens, 403, Some(ErrorReason::NamespaceNotFound), "`carrack namespace list`"),
@@ -586,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_use_is_2_and_failure_is_1() {
+    fn usage_errors_exit_with_2_and_other_errors_with_1() {
         assert_eq!(CliError::usage("a", "b").exit_code(), 2);
         assert_eq!(CliError::Output(io::ErrorKind::Other.into()).exit_code(), 1);
     }

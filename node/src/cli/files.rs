@@ -81,8 +81,10 @@ pub fn public_text(path: &Path) -> Result<String, CliError> {
 
 /// Returns an error if `text`, read from `path`, contains a private key.
 pub fn check_public(path: &Path, text: &str) -> Result<(), CliError> {
-    let refused =
-        |why: NotPublicKeyError| CliError::Certificate { what: path.display().to_string(), why: why.to_string() };
+    let refused = |error: NotPublicKeyError| CliError::Certificate {
+        what: path.display().to_string(),
+        reason: error.to_string(),
+    };
     expect_public(text).map_err(refused)
 }
 
@@ -91,18 +93,20 @@ pub fn list_files(path: &Path) -> Result<Vec<PathBuf>, CliError> {
     if !path.is_dir() {
         return Ok(vec![path.into()]);
     }
+
     let failed = |source| CliError::File { action: "read", path: path.into(), source };
     let entries = fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut files: Vec<PathBuf> = entries.map_err(failed)?;
+
     files.retain(|file| file.is_file());
     files.sort();
     if files.is_empty() { Err(failed(io::Error::other("the directory contains no files"))) } else { Ok(files) }
 }
 
-/// Returns the trimmed secret, read from a file if `given` has the form `@FILE`.
-pub fn secret(given: &str) -> Result<String, CliError> {
-    let read = given.strip_prefix('@').map(|path| secret_text(path.as_ref())).transpose()?;
-    Ok(read.as_deref().map_or(given, String::as_str).trim().to_owned())
+/// Returns the trimmed secret, read from a file if `argument` has the form `@FILE`.
+pub fn secret(argument: &str) -> Result<String, CliError> {
+    let contents = argument.strip_prefix('@').map(|path| secret_text(path.as_ref())).transpose()?;
+    Ok(contents.as_deref().map_or(argument, String::as_str).trim().to_owned())
 }
 
 /// Reads certificates in any format that [`chain_file`] supports, and returns them as PEM. Fails if the file contains a
@@ -120,7 +124,7 @@ fn decode_certificates(bytes: &[u8]) -> Result<String, ChainFileError> {
 }
 
 fn not_certificates(path: &Path, error: &ChainFileError) -> CliError {
-    CliError::Certificate { what: path.display().to_string(), why: error.to_string() }
+    CliError::Certificate { what: path.display().to_string(), reason: error.to_string() }
 }
 
 /// Reads a file as PEM. DER is converted to a PEM block with `label`, and certificates may be in any format that
@@ -143,9 +147,10 @@ fn not_text_error(path: &Path) -> CliError {
 /// Fails if `directory` can be neither written nor created.
 pub fn check_writable(directory: &Path) -> Result<(), CliError> {
     let existing = directory.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-    let checked = match existing.is_dir() {
-        true => accessat(CWD, existing, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).map_err(io::Error::from),
-        false => Err(io::ErrorKind::NotADirectory.into()),
+    let checked = if existing.is_dir() {
+        accessat(CWD, existing, Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS).map_err(io::Error::from)
+    } else {
+        Err(io::ErrorKind::NotADirectory.into())
     };
     checked.map_err(|source| CliError::File { action: "write to the directory", path: directory.into(), source })
 }
@@ -163,15 +168,15 @@ pub fn write_all_with_access(
     access: &FileAccess,
 ) -> Result<Vec<PathBuf>, CliError> {
     let failed = |action, path: &Path, source| CliError::File { action, path: path.into(), source };
-    let made = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
-    made.map_err(|source| failed("create the directory", directory, source))?;
+    let created = DirBuilder::new().recursive(true).mode(DIRECTORY_MODE).create(directory);
+    created.map_err(|source| failed("create the directory", directory, source))?;
 
     for (name, contents) in files {
-        let new = directory.join(format!(".{name}.new"));
-        if let Err(source) = write_synced(&new, contents, access) {
+        let temporary = directory.join(format!(".{name}.new"));
+        if let Err(source) = write_synced(&temporary, contents, access) {
             // A partial file would keep a full disk full. The write error is the one to report.
-            let _ = fs::remove_file(&new);
-            return Err(failed("write", &new, source));
+            let _ = fs::remove_file(&temporary);
+            return Err(failed("write", &temporary, source));
         }
     }
 
@@ -182,6 +187,7 @@ pub fn write_all_with_access(
         renamed.map_err(|source| failed("rename the temporary file to", &path, source))?;
         written.push(path);
     }
+
     let synced = File::open(directory).and_then(|directory| directory.sync_all());
     synced.map_err(|source| failed("sync", directory, source))?;
     Ok(written)
@@ -208,57 +214,72 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_for_their_owner_and_replace_what_was_there() {
+    fn written_files_are_private_and_replace_existing_ones() {
         let directory = tempfile::tempdir().expect("a directory");
         let target = directory.path().join("made/here");
-        write_all(&target, &[("a.key".into(), b"old"), ("a.pem".into(), b"old")]).expect("they are written");
-        let written = write_all(&target, &[("a.key".into(), b"new")]).expect("it is written");
+        write_all(&target, &[("a.key".into(), b"old"), ("a.pem".into(), b"old")]).expect("failed to write the files");
+
+        let written = write_all(&target, &[("a.key".into(), b"new")]).expect("failed to replace the file");
+
         assert_eq!(written, [target.join("a.key")]);
-        assert_eq!(*read(&written[0]).expect("it is read"), b"new");
-        let mode = fs::metadata(&written[0]).expect("it is there").permissions().mode();
+        assert_eq!(*read(&written[0]).expect("failed to read the file"), b"new");
+        let mode = fs::metadata(&written[0]).expect("the file should exist").permissions().mode();
         assert_eq!(mode & 0o777, FILE_MODE);
-        let names = fs::read_dir(&target).expect("it is listed").count();
-        assert_eq!(names, 2, "nothing is left beside the files");
+        let names = fs::read_dir(&target).expect("failed to list the directory").count();
+        assert_eq!(names, 2, "no temporary file should remain");
     }
 
     #[test]
-    fn text_is_read_as_it_is_saved_and_der_as_the_pem_that_it_is() {
+    fn text_encodings_are_decoded_and_der_is_converted_to_pem() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("file");
-        let wide = |read: fn(u16) -> [u8; 2], mark: [u8; 2]| {
-            [&mark[..], &"a\n".encode_utf16().flat_map(read).collect::<Vec<u8>>()].concat()
+        let utf16 = |encode_unit: fn(u16) -> [u8; 2], bom: [u8; 2]| {
+            [&bom[..], &"a\n".encode_utf16().flat_map(encode_unit).collect::<Vec<u8>>()].concat()
         };
-        let saved = [
+        let encodings = [
             b"a\n".to_vec(),
             b"\xef\xbb\xbfa\n".to_vec(),
-            wide(u16::to_le_bytes, [0xff, 0xfe]),
-            wide(u16::to_be_bytes, [0xfe, 0xff]),
+            utf16(u16::to_le_bytes, [0xff, 0xfe]),
+            utf16(u16::to_be_bytes, [0xfe, 0xff]),
         ];
-        for bytes in saved {
-            fs::write(&path, &bytes).expect("it is written");
-            assert_eq!(text(&path).expect("it is text"), "a\n", "{bytes:?}");
+
+        for bytes in encodings {
+            fs::write(&path, &bytes).expect("failed to write the file");
+            assert_eq!(text(&path).expect("failed to decode the text"), "a\n", "{bytes:?}");
         }
-        fs::write(&path, [SEQUENCE, 0x82, 0, 1, 7]).expect("it is written");
-        assert!(text(&path).expect_err("it is none").report().contains("is not a text file"));
-        assert!(pem(&path, "PUBLIC KEY").expect("it is DER").starts_with("-----BEGIN PUBLIC KEY-----\nMII"));
-        assert!(pem(&path, CERTIFICATE).expect_err("it is no certificate").report().contains("not a complete X.509"));
+
+        fs::write(&path, [SEQUENCE, 0x82, 0, 1, 7]).expect("failed to write the file");
+        assert!(text(&path).expect_err("DER is not text").report().contains("is not a text file"));
+        assert!(
+            pem(&path, "PUBLIC KEY").expect("failed to convert DER").starts_with("-----BEGIN PUBLIC KEY-----\nMII")
+        );
+        assert!(
+            pem(&path, CERTIFICATE)
+                .expect_err("the DER is not a certificate")
+                .report()
+                .contains("not a complete X.509")
+        );
     }
 
     #[test]
-    fn a_directory_stands_for_its_files() {
+    fn list_files_expands_a_directory_in_sorted_order() {
         let directory = tempfile::tempdir().expect("a directory");
-        assert!(list_files(directory.path()).expect_err("it is empty").report().contains("contains no files"));
+        assert!(
+            list_files(directory.path()).expect_err("the directory is empty").report().contains("contains no files")
+        );
+
         let [one, two] = ["a.pem", "b.pem"].map(|name| directory.path().join(name));
         for path in [&two, &one] {
-            fs::write(path, "x").expect("it is written");
+            fs::write(path, "x").expect("failed to write the file");
         }
-        assert_eq!(list_files(directory.path()).expect("it is read"), [one.clone(), two]);
-        assert_eq!(list_files(&one).expect("it is a file"), [one]);
+
+        assert_eq!(list_files(directory.path()).expect("failed to list the directory"), [one.clone(), two]);
+        assert_eq!(list_files(&one).expect("a single file should be accepted"), [one]);
     }
 
     #[test]
-    fn a_file_that_cannot_be_read_is_named() {
-        let error = read(Path::new("no/such.pem")).expect_err("there is none");
+    fn read_error_names_the_file() {
+        let error = read(Path::new("no/such.pem")).expect_err("the file does not exist");
         assert!(error.report().starts_with("error: cannot read no/such.pem\n  because: "), "{}", error.report());
     }
 }

@@ -63,15 +63,18 @@ fn id_arguments(command: &mut Command) -> Vec<(Kind, Option<&mut String>)> {
             vec![(Kind::Root, root.as_mut()), (Kind::Issuer, issuer.as_mut())]
         }
         Command::Ca(CaCommand::Withdraw(arguments)) => vec![(Kind::Issuer, Some(&mut arguments.issuer))],
-        Command::Leaf(LeafCommand::List(it)) => {
+        Command::Leaf(LeafCommand::List(arguments)) => {
             vec![
-                (Kind::Root, it.root.as_mut()),
-                (Kind::Issuer, it.issuer.as_mut()),
-                (Kind::Token, it.accessor.as_mut()),
+                (Kind::Root, arguments.root.as_mut()),
+                (Kind::Issuer, arguments.issuer.as_mut()),
+                (Kind::Token, arguments.accessor.as_mut()),
             ]
         }
-        Command::Leaf(LeafCommand::Revoke(it)) => {
-            vec![(Kind::Serial, it.serial.as_mut().or(it.serial_number.as_mut())), (Kind::Token, it.accessor.as_mut())]
+        Command::Leaf(LeafCommand::Revoke(arguments)) => {
+            vec![
+                (Kind::Serial, arguments.serial.as_mut().or(arguments.serial_number.as_mut())),
+                (Kind::Token, arguments.accessor.as_mut()),
+            ]
         }
         Command::Jwt(JwtCommand::Revoke { id }) => vec![(Kind::JwtKey, Some(id))],
         _ => Vec::new(),
@@ -84,7 +87,8 @@ fn digits(id: &str) -> String {
 
 pub(super) fn is_prefix(text: &str) -> bool {
     let digits = digits(text);
-    (PREFIX_DIGITS_MIN..COMPLETE_DIGITS_MIN).contains(&digits.len()) && digits.bytes().all(|it| it.is_ascii_hexdigit())
+    (PREFIX_DIGITS_MIN..COMPLETE_DIGITS_MIN).contains(&digits.len())
+        && digits.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 /// Replaces each argument that is the prefix of exactly one ID. An argument that matches none stays as it is, so the
@@ -94,6 +98,7 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
     for (kind, argument) in id_arguments(command) {
         let Some(argument) = argument.filter(|text| is_prefix(text)) else { continue };
         let prefix = digits(argument);
+
         let (ids, is_complete) = match kind {
             // The token may have been deleted, but its certificates still name it.
             Kind::Token if is_about_leaves => {
@@ -105,18 +110,18 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
             }
             Kind::Issuer => {
                 let request = |endpoint: &'static Endpoint<_, _>| endpoint.request().flag("stale", true);
-                let (all, is_complete) =
+                let (statuses, is_complete) =
                     in_every_datacenter([&READ_STATUS, &READ_REMOTE_STATUS], request, client, output).await?;
-                (
-                    all.into_iter().filter_map(|it| it.ca).flat_map(|ca| ca.issuers).map(|it| it.id).collect(),
-                    is_complete,
-                )
+                let issuers = statuses.into_iter().filter_map(|status| status.ca).flat_map(|ca| ca.issuers);
+                (issuers.map(|issuer| issuer.id).collect(), is_complete)
             }
-            Kind::Token => (ids(client.list(LIST_TOKENS.request()).await?.value, |it| it.accessor_id), true),
+            Kind::Token => (ids(client.list(LIST_TOKENS.request()).await?.value, |token| token.accessor_id), true),
             Kind::Policy | Kind::Role => {
                 let named = match kind {
-                    Kind::Policy => ids(client.list(LIST_POLICIES.request()).await?.value, |it| (it.name, it.id)),
-                    _ => ids(client.list(LIST_ROLES.request()).await?.value, |it| (it.name, it.id)),
+                    Kind::Policy => {
+                        ids(client.list(LIST_POLICIES.request()).await?.value, |policy| (policy.name, policy.id))
+                    }
+                    _ => ids(client.list(LIST_ROLES.request()).await?.value, |role| (role.name, role.id)),
                 };
                 // The name of a policy or role may look like an ID.
                 if named.iter().any(|(name, _)| name == argument) {
@@ -125,22 +130,28 @@ pub(super) async fn expand(command: &mut Command, client: &Client, output: &mut 
                 (ids(named, |(_, id)| id), true)
             }
             Kind::BindingRule => {
-                (ids(client.unscoped().send(LIST_BINDING_RULES.request()).await?.value, |it| it.id), true)
+                (ids(client.unscoped().send(LIST_BINDING_RULES.request()).await?.value, |rule| rule.id), true)
             }
-            Kind::JwtKey => (ids(client.send(LIST_JWT_KEYS.request()).await?.value, |it| it.id), true),
-            Kind::Root => (ids(client.unscoped().send(READ_CA_STATUS.request()).await?.value.roots, |it| it.id), true),
+            Kind::JwtKey => (ids(client.send(LIST_JWT_KEYS.request()).await?.value, |key| key.id), true),
+            Kind::Root => {
+                (ids(client.unscoped().send(READ_CA_STATUS.request()).await?.value.roots, |root| root.id), true)
+            }
         };
-        let mut found = BTreeSet::from_iter(ids.into_iter().filter(|id| digits(id).starts_with(&prefix)));
-        if found.len() > 1 {
-            let what = format!("{} IDs start with this prefix", found.len());
-            return Err(CliError::usage(what, "pass more digits; with --wide, tables show complete IDs"));
+
+        let mut matches = BTreeSet::from_iter(ids.into_iter().filter(|id| digits(id).starts_with(&prefix)));
+        if matches.len() > 1 {
+            let message = format!("{} IDs start with this prefix", matches.len());
+            return Err(CliError::usage(message, "pass more digits; with --wide, tables show complete IDs"));
         }
-        match found.pop_first() {
+        match matches.pop_first() {
             Some(id) => *argument = id,
             // Revoking the prefix itself would succeed, and leave the certificate valid.
             None if kind == Kind::Serial && !is_complete => {
-                let what = "no serial number in the datacenters that responded has this prefix";
-                return Err(CliError::usage(what, "pass the complete serial number, padded with zeros to 40 digits"));
+                let message = "no serial number in the datacenters that responded has this prefix";
+                return Err(CliError::usage(
+                    message,
+                    "pass the complete serial number, padded with zeros to 40 digits",
+                ));
             }
             None if kind == Kind::Serial => output.note("no serial number has this prefix; treating it as complete"),
             None => {}
@@ -176,6 +187,7 @@ async fn in_every_datacenter<R: DeserializeOwned>(
 ) -> Result<(Vec<R>, bool), CliError> {
     let client = client.unscoped();
     let mut responses = vec![client.send(request(local)).await?.value];
+
     let others = client.send(READ_FEDERATION.request()).await?.value.datacenters;
     for DatacenterEntry { name, .. } in &others {
         match client.send(request(remote).query("dc", name)).await {
@@ -183,6 +195,7 @@ async fn in_every_datacenter<R: DeserializeOwned>(
             Err(error) => output.note(&format!("cannot look up the shortened ID in datacenter {name}: {error}")),
         }
     }
+
     let is_complete = responses.len() > others.len();
     Ok((responses, is_complete))
 }

@@ -156,6 +156,7 @@ impl PairArgs {
             }
             read => drop(read?),
         }
+
         client.send(self.select(DELETE_INTENTION.request())).await?;
         match output.format() {
             Format::Json => output.json(&json!({ "Deleted": self.describe() })),
@@ -165,8 +166,8 @@ impl PairArgs {
 
     /// Builds the error for a missing intention. Suggests a source that differs only in case, if the server knows one.
     async fn not_found_error(&self, client: &Client) -> CliError {
-        let explained = client.send(self.select(EXPLAIN_INTENTION.request())).await.ok();
-        let similar = explained.as_ref().and_then(|explained| explained.similar_source.as_deref());
+        let explanation = client.send(self.select(EXPLAIN_INTENTION.request())).await.ok();
+        let similar = explanation.as_ref().and_then(|explanation| explanation.similar_source.as_deref());
         let next = match similar {
             Some(similar) => {
                 let similar = visible(&ServiceNameFormat::for_user(client).await.format(similar));
@@ -174,6 +175,7 @@ impl PairArgs {
             }
             None => "`carrack intention list` shows the existing intentions".into(),
         };
+
         CliError::NothingToDelete { what: format!("there is no intention {}", visible(&self.describe())), next }
     }
 }
@@ -203,9 +205,9 @@ impl CreateArgs {
             None => body.action = if self.allow { "allow" } else { "deny" }.into(),
             Some(path) => {
                 let unusable = |error: serde_json::Error| {
-                    let what = format!("the permissions in {} cannot be read: {error}", path.display());
+                    let message = format!("the permissions in {} cannot be read: {error}", path.display());
                     CliError::usage(
-                        what,
+                        message,
                         "use a JSON list such as [{\"Action\":\"allow\",\"HTTP\":{\"PathPrefix\":\"/\"}}]",
                     )
                 };
@@ -225,16 +227,19 @@ impl ExplainArgs {
             .optional("method", self.method.as_ref());
         let response =
             client.send(self.headers.iter().fold(request, |request, header| request.query("header", header))).await?;
+
         if output.format() == Format::Json {
             return output.json(&response);
         }
-        let explained = response.value;
-        output.line(&format!("{}: {}", visible(&self.pair.describe()), decision_label(explained.allowed)))?;
-        output.line(&visible(&explained.reason))?;
-        if !explained.detail.is_empty() {
-            output.line(&visible(&explained.detail))?;
+
+        let explanation = response.value;
+        output.line(&format!("{}: {}", visible(&self.pair.describe()), decision_label(explanation.allowed)))?;
+        output.line(&visible(&explanation.reason))?;
+        if !explanation.detail.is_empty() {
+            output.line(&visible(&explanation.detail))?;
         }
-        let from = match explained.default_from.as_str() {
+
+        let default_source = match explanation.default_from.as_str() {
             "acl" => "from the default ACL policy",
             "full_id" => {
                 "because wildcard intentions and the default policy never allow a source that is identified by \
@@ -242,16 +247,18 @@ impl ExplainArgs {
             }
             _ => "from the setting default_intention_policy",
         };
-        match (explained.intention, explained.overridden.is_empty()) {
+        match (explanation.intention, explanation.overridden.is_empty()) {
             (None, _) => output.line("\nNo intention matches this source and destination.")?,
             (Some(_), true) => output.line("\nNo other intention matches this source and destination.")?,
             (Some(_), false) => {
                 output.line("\nThis intention takes precedence over:")?;
-                print(explained.overridden, client, output).await?;
+                print(explanation.overridden, client, output).await?;
             }
         }
-        output.line(&format!("Default if no intention matches: {}, {from}.", visible(&explained.default)))?;
-        let Some(similar) = explained.similar_source else { return Ok(()) };
+        output
+            .line(&format!("Default if no intention matches: {}, {default_source}.", visible(&explanation.default)))?;
+
+        let Some(similar) = explanation.similar_source else { return Ok(()) };
         output.line(&format!(
             "Source names are case-sensitive, and there are intentions for the source {}.",
             visible(&ServiceNameFormat::for_user(client).await.format(&similar))
@@ -268,25 +275,26 @@ async fn list_matching(
     let by = if is_by_source { "source" } else { "destination" };
     let request = MATCH_INTENTIONS.request().query("by", by).query("name", service);
     let mut matches: BTreeMap<String, Vec<Preserved<IntentionEntry>>> = client.send_as(request).await?.value;
-    let found = matches.remove(service).unwrap_or_default();
+    let intentions = matches.remove(service).unwrap_or_default();
+
     match output.format() {
-        Format::Json => output.json(&found),
-        Format::Table => print(found.into_iter().map(|row| row.value).collect(), client, output).await,
+        Format::Json => output.json(&intentions),
+        Format::Table => print(intentions.into_iter().map(|row| row.value).collect(), client, output).await,
     }
 }
 
 async fn print(intentions: Vec<IntentionEntry>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let spelling = ServiceNameFormat::for_user(client).await;
+    let name_format = ServiceNameFormat::for_user(client).await;
     let rows = intentions.into_iter().map(|row| {
-        let says = match row.permissions.len() {
+        let action = match row.permissions.len() {
             0 => row.action.unwrap_or_default(),
             1 => "1 permission".into(),
             count => format!("{count} permissions"),
         };
         let precedence = row.precedence.to_string();
-        let source = spelling.format_in(&row.source_namespace, &row.source_name);
-        let destination = spelling.format_in(&row.destination_namespace, &row.destination_name);
-        [source, destination, says, precedence, or_dash(Some(row.description))]
+        let source = name_format.format_in(&row.source_namespace, &row.source_name);
+        let destination = name_format.format_in(&row.destination_namespace, &row.destination_name);
+        [source, destination, action, precedence, or_dash(Some(row.description))]
     });
     output.table(["Source", "Destination", "Action", "Precedence", "Description"], rows)
 }

@@ -274,6 +274,7 @@ impl<'a> Output<'a> {
     fn rows(&mut self, headings: Vec<&str>, rows: impl Iterator<Item = Vec<String>>) -> Result<(), CliError> {
         let rows = rows.map(|row| row.iter().map(|cell| visible(cell)).collect()).collect();
         let (text, is_truncated) = table::render(&headings, rows, self.width != TableWidth::Shortened);
+
         self.write_sanitized(&format!("{text}\n"))?;
         if is_truncated {
             self.note("--wide shows the truncated values");
@@ -282,9 +283,12 @@ impl<'a> Output<'a> {
     }
 
     /// Prints labeled values in two aligned columns. Labels without a value are omitted.
-    pub fn labeled_values(&mut self, facts: impl IntoIterator<Item = impl Into<LabeledValue>>) -> Result<(), CliError> {
+    pub fn labeled_values(
+        &mut self,
+        values: impl IntoIterator<Item = impl Into<LabeledValue>>,
+    ) -> Result<(), CliError> {
         let mut table = table::plain();
-        for LabeledValue { name, lines } in facts.into_iter().map(Into::into) {
+        for LabeledValue { name, lines } in values.into_iter().map(Into::into) {
             if !lines.is_empty() {
                 let lines: Vec<String> = lines.iter().map(|line| visible(line)).collect();
                 table.add_row([name.to_owned(), lines.join("\n")]);
@@ -328,17 +332,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_one_word_for_a_shell() {
+    fn shell_quote_makes_a_path_one_word() {
         let words = ["api/web.pem", "api dir/web.pem", "it's", ""].map(shell_quote);
         assert_eq!(words, ["api/web.pem", "'api dir/web.pem'", r"'it'\''s'", "''"]);
     }
 
     #[test]
-    fn a_table_is_aligned_and_steers_no_terminal() {
+    fn table_is_aligned_and_escape_sequences_are_sanitized() {
         let mut printed = Vec::new();
         let mut output = Output::new(Format::Table, &mut printed);
         let rows = [["a".to_owned(), "1".to_owned()], ["\u{1b}[31mred".into(), "2".into()]];
-        output.table(["Node", "Id"], rows).expect("it is written");
-        assert_eq!(String::from_utf8(printed).expect("it is text"), "Node      Id\na         1\n?[31mred  2\n");
+
+        output.table(["Node", "Id"], rows).expect("failed to write the table");
+
+        assert_eq!(
+            String::from_utf8(printed).expect("the output is UTF-8"),
+            "Node      Id\na         1\n?[31mred  2\n"
+        );
     }
 }

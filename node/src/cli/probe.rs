@@ -78,9 +78,9 @@ impl Prober {
     /// Starts probing. Each workload comes with a client for its agent.
     pub fn start(workloads: Vec<(Target, Client)>, wall_clock: Arc<dyn WallClock>) -> Self {
         let mut tasks = JoinSet::new();
-        let followed = workloads.into_iter().map(|(target, client)| WatchedWorkload::start(target, client, &mut tasks));
+        let watched = workloads.into_iter().map(|(target, client)| WatchedWorkload::start(target, client, &mut tasks));
         let shared = Arc::new(Shared {
-            workloads: followed.collect(),
+            workloads: watched.collect(),
             wall_clock,
             shaken: AtomicU64::new(0),
             failed: AtomicU64::new(0),
@@ -88,6 +88,7 @@ impl Prober {
             is_quiet: AtomicBool::new(false),
             rounds: watch::Sender::new(0),
         });
+
         let probing = shared.clone();
         tasks.spawn(async move { probing.probe().await });
         Self { shared, tasks }
@@ -95,12 +96,12 @@ impl Prober {
 
     /// Returns a snapshot of the results so far.
     pub fn results(&self) -> ProbeResults {
-        let troubles = self.shared.workloads.iter().filter_map(|workload| workload.error());
+        let errors = self.shared.workloads.iter().filter_map(|workload| workload.error());
         ProbeResults {
             shaken: self.shared.shaken.load(Ordering::Relaxed),
             failed: self.shared.failed.load(Ordering::Relaxed),
             failures: self.shared.failures.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            troubles: troubles.collect(),
+            troubles: errors.collect(),
         }
     }
 
@@ -109,12 +110,12 @@ impl Prober {
         self.shared.is_quiet.store(is_quiet, Ordering::Relaxed);
     }
 
-    /// Waits up to `within` for the first complete round. The limit is needed because a workload whose agent does not
-    /// respond never completes a handshake.
-    pub async fn wait_for_round(&self, within: Duration) {
+    /// Waits up to `time_limit` for the first complete round. The limit is needed because a workload whose agent does
+    /// not respond never completes a handshake.
+    pub async fn wait_for_round(&self, time_limit: Duration) {
         let mut rounds = self.shared.rounds.subscribe();
         // A timeout is not an error here, because agent errors are reported in the results.
-        let _ = timeout(within, rounds.wait_for(|rounds| *rounds > 0)).await;
+        let _ = timeout(time_limit, rounds.wait_for(|rounds| *rounds > 0)).await;
     }
 
     /// Stops the prober and waits for its tasks to exit.
@@ -127,14 +128,15 @@ impl Shared {
     /// Probes every ordered pair of workloads in a loop, one handshake at a time.
     async fn probe(&self) {
         loop {
-            let mut is_whole = true;
-            for (position, calling) in self.workloads.iter().enumerate() {
-                for (_, called) in self.workloads.iter().enumerate().filter(|(other, _)| *other != position) {
-                    is_whole &= self.connect(calling, called).await;
+            let mut is_complete = true;
+            for (position, source) in self.workloads.iter().enumerate() {
+                for (_, destination) in self.workloads.iter().enumerate().filter(|(other, _)| *other != position) {
+                    is_complete &= self.connect(source, destination).await;
                     sleep(if self.is_quiet.load(Ordering::Relaxed) { QUIET_PAUSE } else { PAUSE }).await;
                 }
             }
-            if is_whole {
+
+            if is_complete {
                 self.rounds.send_modify(|rounds| *rounds += 1);
             } else {
                 sleep(PAUSE).await;
@@ -144,29 +146,34 @@ impl Shared {
 
     /// Runs one handshake. Returns whether the pair counts for this round, which requires each workload to have either
     /// a certificate or a known error.
-    async fn connect(&self, calling: &WatchedWorkload, called: &WatchedWorkload) -> bool {
-        let (Some(client), Some(server)) = (calling.workload(), called.workload()) else {
-            let is_told = |it: &WatchedWorkload| it.workload().is_some() || it.error().is_some();
-            return is_told(calling) && is_told(called);
+    async fn connect(&self, source: &WatchedWorkload, destination: &WatchedWorkload) -> bool {
+        let (Some(client), Some(server)) = (source.workload(), destination.workload()) else {
+            let has_result = |watched: &WatchedWorkload| watched.workload().is_some() || watched.error().is_some();
+            return has_result(source) && has_result(destination);
         };
+
         let now = self.wall_clock.now();
         let failure = match timeout(HANDSHAKE_TIMEOUT, run_mtls_handshake(&server, &client, now)).await {
-            Ok(Ok((seen_by_server, seen_by_client))) => identity_mismatch(&seen_by_client, called.target())
-                .or_else(|| identity_mismatch(&seen_by_server, calling.target())),
+            Ok(Ok((seen_by_server, seen_by_client))) => identity_mismatch(&seen_by_client, destination.target())
+                .or_else(|| identity_mismatch(&seen_by_server, source.target())),
             Ok(Err(error)) => Some(format_chain(&error)),
             Err(_) => Some(format!("the mTLS handshake did not complete within {} s", HANDSHAKE_TIMEOUT.as_secs())),
         };
+
         match failure {
             None => drop(self.shaken.fetch_add(1, Ordering::Relaxed)),
-            Some(why) => {
-                self.fail(format!("the connection from {} to {} failed: {why}", calling.target(), called.target()))
-            }
+            Some(reason) => self.fail(format!(
+                "the connection from {} to {} failed: {reason}",
+                source.target(),
+                destination.target()
+            )),
         }
         true
     }
 
     fn fail(&self, text: String) {
         self.failed.fetch_add(1, Ordering::Relaxed);
+
         let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
         if failures.len() == FAILURES_MAX {
             failures.pop_front();
@@ -177,8 +184,9 @@ impl Shared {
 
 /// Returns an error message if the peer is not the expected service. The handshake has already verified the trust
 /// domain.
-fn identity_mismatch(seen: &VerifiedWorkload, expected: &Target) -> Option<String> {
-    let is_it = |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if expected.matches(service));
-    (!is_it(&seen.id))
-        .then(|| format!("expected the service {}, but the peer's certificate is for {}", expected.service(), seen.id))
+fn identity_mismatch(peer: &VerifiedWorkload, expected: &Target) -> Option<String> {
+    let is_expected =
+        |id: &SpiffeId| matches!(&id.path, SpiffePath::Service { service, .. } if expected.matches(service));
+    (!is_expected(&peer.id))
+        .then(|| format!("expected the service {}, but the peer's certificate is for {}", expected.service(), peer.id))
 }

@@ -22,7 +22,7 @@ pub struct ProxyArgs {
     pub service: Option<ServiceArg>,
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
-    pub place: MeshArgs,
+    pub mesh: MeshArgs,
     /// Address on which the proxy serves its own /metrics, /livez, /startupz and /readyz
     #[arg(long, value_name = "IP:PORT")]
     pub listen_metrics: Option<SocketAddr>,
@@ -39,14 +39,15 @@ impl ProxyArgs {
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
         let options = self.options(selection, environment)?;
-        self.place.print_warnings(environment, output);
+        self.mesh.print_warnings(environment, output);
         if let Some(service) = &options.service {
-            self.place.hint_at_bare_upstreams(service, selection, output);
+            self.mesh.hint_at_bare_upstreams(service, selection, output);
         }
+
         run::proxy(&options, self.listen_metrics, self.drain_timeout, &mut |service| {
             // Without --service, the namespace is known only after the agent has sent the certificate.
             if options.service.is_none() {
-                self.place.hint_at_bare_upstreams(service, selection, output);
+                self.mesh.hint_at_bare_upstreams(service, selection, output);
             }
             announce_proxy(&options, service, ServiceNameFormat::for_selection(selection), &mut output.writer())
         })
@@ -57,9 +58,9 @@ impl ProxyArgs {
         selection: &NamespaceSelection,
         environment: &BTreeMap<String, String>,
     ) -> Result<ProxyOptions, CliError> {
-        let inbound = match (self.place.listen, &self.place.to) {
+        let inbound = match (self.mesh.listen, &self.mesh.to) {
             (Some(listen), Some(to)) => Some((listen, to.clone())),
-            (None, None) if !self.place.upstreams.is_empty() => None,
+            (None, None) if !self.mesh.upstreams.is_empty() => None,
             _ => {
                 return Err(CliError::usage(
                     "the proxy needs both --listen and --to, or an --upstream",
@@ -67,12 +68,13 @@ impl ProxyArgs {
                 ));
             }
         };
+
         Ok(ProxyOptions {
             service: self.service.as_ref().map(|service| service.resolve_in(selection)).transpose()?,
             namespace: selection.non_default().cloned(),
             inbound,
-            upstreams: self.place.resolve_upstreams(selection)?,
-            socket: self.place.socket(environment)?,
+            upstreams: self.mesh.resolve_upstreams(selection)?,
+            socket: self.mesh.socket(environment)?,
         })
     }
 }
@@ -81,16 +83,17 @@ impl ProxyArgs {
 fn announce_proxy(
     options: &ProxyOptions,
     service: &Name,
-    spelling: ServiceNameFormat,
+    name_format: ServiceNameFormat,
     output: &mut (dyn Write + Send),
 ) -> std::io::Result<()> {
-    writeln!(output, "proxy of {}", spelling.format(service.as_str()))?;
+    writeln!(output, "proxy of {}", name_format.format(service.as_str()))?;
     if let Some((listen, to)) = &options.inbound {
         writeln!(output, "{listen} => {to}")?;
     }
+
     for upstream in &options.upstreams {
         let target = match &upstream.target {
-            UpstreamTarget::Service(name) => spelling.format(name.as_str()).to_string(),
+            UpstreamTarget::Service(name) => name_format.format(name.as_str()).to_string(),
             UpstreamTarget::Id(id) => id.to_string(),
         };
         let groups = upstream.groups.iter().map(|group| {

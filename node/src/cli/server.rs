@@ -90,13 +90,15 @@ impl ServerArgs {
     pub fn resolve(&self) -> Result<(LoadedConfig, StartMode), CliError> {
         let purpose = if self.bootstrap { Purpose::Bootstrap } else { Purpose::Start };
         let token = self.token();
-        let found = token.as_ref().ok().and_then(Option::as_ref).map(Token::derived_settings).unwrap_or_default();
-        let mut loaded = match self.config.load(purpose, found) {
+        let derived = token.as_ref().ok().and_then(Option::as_ref).map(Token::derived_settings).unwrap_or_default();
+        let mut loaded = match self.config.load(purpose, derived) {
             Ok(loaded) => loaded,
             Err(error) => return Err(explain_config_error(error, token.err())),
         };
+
         let formation = loaded.config.formation.clone();
         let may_create = self.bootstrap || formation.expected_servers.is_some();
+
         // Ignore token errors on a restart. A supervisor passes the same arguments every time, and the token file may
         // have been deleted.
         if is_initialized(&loaded.config.data_dir) && !self.all_restored {
@@ -114,6 +116,7 @@ impl ServerArgs {
                 }
                 _ => {}
             }
+
             loaded.warnings.extend(self.first_start_flag().map(|flag| {
                 format!(
                     "{flag} has no effect: the data directory {} already contains server {} of datacenter {}, which \
@@ -125,15 +128,17 @@ impl ServerArgs {
             }));
             return Ok((loaded, StartMode::Restart));
         }
+
         if self.bootstrap && formation.expected_servers.is_some() {
-            let what = "--bootstrap would create a datacenter without waiting for the servers in bootstrap_expect";
-            return Err(CliError::usage(what, "remove one of the two"));
+            let message = "--bootstrap would create a datacenter without waiting for the servers in bootstrap_expect";
+            return Err(CliError::usage(message, "remove one of the two"));
         }
+
         let uses_secret = !self.bootstrap && !self.all_restored && self.join.is_none();
         if let Some(secret_file) = formation.join_secret_file.filter(|_| uses_secret) {
             if loaded.config.server_addresses.is_empty() {
-                let what = "the data directory is empty, and joining with the join secret needs a server's address";
-                return Err(CliError::usage(what, "set --server-address"));
+                let message = "the data directory is empty, and joining with the join secret needs a server's address";
+                return Err(CliError::usage(message, "set --server-address"));
             }
             let primary = match token {
                 Ok(Some(Token::Federation(token))) => Some(Ok(token)),
@@ -142,10 +147,12 @@ impl ServerArgs {
             };
             return Ok((loaded, StartMode::FormOrJoin { secret_file, primary }));
         }
+
         if self.join_primary.is_some() && !self.bootstrap {
-            let what = "--join-primary needs --bootstrap, because the data directory contains no server";
-            return Err(CliError::usage(what, "add --bootstrap to create a new secondary datacenter"));
+            let message = "--join-primary needs --bootstrap, because the data directory contains no server";
+            return Err(CliError::usage(message, "add --bootstrap to create a new secondary datacenter"));
         }
+
         let start = match token? {
             Some(Token::Join(token)) => StartMode::Join(token),
             Some(Token::Federation(token)) => StartMode::BootstrapSecondary(token),
@@ -190,6 +197,7 @@ impl Token {
             Self::Join(token) => (Some(&token.node_name), &token.datacenter, &token.addresses),
             Self::Federation(token) => (None, &token.datacenter, &token.addresses),
         };
+
         let name = name.map(|name| ("node_name", name.to_string()));
         let address = local_address_for(servers);
         let address = address.map(|address| ("advertise.address", address.to_string()));
@@ -226,11 +234,11 @@ pub(super) fn token_text(text: &str) -> Result<String, CliError> {
 }
 
 fn parse_join_token(text: &str) -> Result<JoinTokenText, CliError> {
-    let next = "create a join token with `carrack token join --node <name>` on a server of the datacenter";
-    text.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
+    let advice = "create a join token with `carrack token join --node <name>` on a server of the datacenter";
+    text.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), advice))
 }
 
 fn parse_federation_token(text: &str) -> Result<FederationTokenText, CliError> {
-    let next = "create a federation token with `carrack federation token --datacenter <name>` in the primary";
-    text.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), next))
+    let advice = "create a federation token with `carrack federation token --datacenter <name>` in the primary";
+    text.parse().map_err(|error: BadToken| CliError::usage(error.to_string(), advice))
 }

@@ -252,22 +252,22 @@ impl TokenCommand {
             }
             Self::Update { accessor, description, grants, roles } => {
                 require_change(description.is_some() || !grants.is_empty() || !roles.is_empty())?;
-                let found = read_token(accessor, client).await?;
+                let current = read_token(accessor, client).await?;
 
-                let mut changed = found.value.clone();
+                let mut changed = current.value.clone();
                 replace_if_set(&mut changed.description, description.as_ref());
-                grants.apply_to(&mut changed.policies, &mut changed.identities, &found.tenancy)?;
-                roles.apply_to(&mut changed.roles, &found.tenancy)?;
+                grants.apply_to(&mut changed.policies, &mut changed.identities, &current.tenancy)?;
+                roles.apply_to(&mut changed.roles, &current.tenancy)?;
 
-                let body = found.edited(|token| *token = changed);
-                let expected_hash = (grants.is_incremental() || roles.is_incremental()).then_some(&found.hash);
+                let body = current.edited(|token| *token = changed);
+                let expected_hash = (grants.is_incremental() || roles.is_incremental()).then_some(&current.hash);
                 let request =
                     UPDATE_TOKEN.with_json(&body).variable(accessor).optional(EXPECTED_HASH.name, expected_hash);
                 let updated = client.send(request).await?;
 
-                note_removed("policy", &found.policies, &updated.policies, output);
-                note_removed("role", &found.roles, &updated.roles, output);
-                note_removed_identities(&found.identities, &updated.identities, output);
+                note_removed("policy", &current.policies, &updated.policies, output);
+                note_removed("role", &current.roles, &updated.roles, output);
+                note_removed_identities(&current.identities, &updated.identities, output);
                 show_token(&updated, client, output).await
             }
             Self::Clone { accessor, description, .. } => {
@@ -294,37 +294,39 @@ async fn show_token(token: &Response<TokenEntry>, client: &Client, output: &mut 
 
 /// Deletes a token by accessor ID or secret. The token is looked up first because the delete route, like Consul's, also
 /// succeeds for an unknown ID. Otherwise a typo would look like a successful revocation.
-async fn delete_token(given: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    if given.trim().is_empty() {
+async fn delete_token(accessor_or_secret: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    if accessor_or_secret.trim().is_empty() {
         return Err(CliError::usage(
             "the token argument is empty",
             "pass the accessor ID of the token to delete; if you used a shell variable, check that it is set",
         ));
     }
-    let within = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
-    let found = match read_token(given, client).await {
+
+    let scope = client.listed_namespace().map(|name| format!(" in the namespace `{name}`")).unwrap_or_default();
+    let token = match read_token(accessor_or_secret, client).await {
         // Try the argument as a secret, which is often all that is known about a leaked token.
-        Err(CliError::Refused { status: 404, .. }) => client
-            .with_token(given.to_owned())
-            .unscoped()
-            .send(READ_OWN_TOKEN.request())
-            .await
-            .map_err(|error| match error {
-                CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::NothingToDelete {
-                    what: format!(
-                        "nothing was deleted: the argument is not the accessor ID or the secret of any token{within}"
-                    ),
-                    next: "`carrack acl token list` shows the accessor IDs".into(),
+        Err(CliError::Refused { status: 404, .. }) => {
+            client.with_token(accessor_or_secret.to_owned()).unscoped().send(READ_OWN_TOKEN.request()).await.map_err(
+                |error| match error {
+                    CliError::Refused { reason: Some(ErrorReason::TokenNotFound), .. } => CliError::NothingToDelete {
+                        what: format!(
+                            "nothing was deleted: the argument is not the accessor ID or the secret of any token{scope}"
+                        ),
+                        next: "`carrack acl token list` shows the accessor IDs".into(),
+                    },
+                    error => error,
                 },
-                error => error,
-            })?,
-        found => found?,
+            )?
+        }
+        token => token?,
     };
-    let TokenEntry { accessor_id: accessor, tenancy, .. } = found.value;
+
+    let TokenEntry { accessor_id: accessor, tenancy, .. } = token.value;
     let namespace = tenancy.namespace.as_deref().unwrap_or(DEFAULT_NAMESPACE);
-    if client.listed_namespace().is_some_and(|named| named.as_str() != namespace) {
+    if client.listed_namespace().is_some_and(|selected| selected.as_str() != namespace) {
         return Err(outside_namespace("the token", client));
     }
+
     client.send(DELETE_TOKEN.request().variable(&accessor)).await?;
     print_deleted("token", &accessor, output)
 }
@@ -356,7 +358,7 @@ pub(crate) fn print_new_token(
 /// Prints a token with its secret, or writes the secret to the file that `--out` names.
 fn deliver_token(
     token: &Response<TokenEntry>,
-    spelling: ServiceNameFormat,
+    name_format: ServiceNameFormat,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let file = match &token.secret_id {
@@ -375,15 +377,15 @@ fn deliver_token(
         return output.json(token);
     }
     if let Some(file) = file {
-        print_token(&TokenEntry { secret_id: None, ..token.value.clone() }, spelling, output)?;
+        print_token(&TokenEntry { secret_id: None, ..token.value.clone() }, name_format, output)?;
         return output.line(&format!("\nWrote the secret to {file}. Pass it as `--token @FILE`."));
     }
 
-    print_token(token, spelling, output)?;
+    print_token(token, name_format, output)?;
     output.line("\nThe secret is shown only once. To use the token: export CARRACK_TOKEN=<SecretID>")
 }
 
-fn print_token(token: &TokenEntry, spelling: ServiceNameFormat, output: &mut Output<'_>) -> Result<(), CliError> {
+fn print_token(token: &TokenEntry, name_format: ServiceNameFormat, output: &mut Output<'_>) -> Result<(), CliError> {
     output.labeled_values([
         LabeledValue::text("AccessorID", &token.accessor_id),
         LabeledValue::text("SecretID", token.secret_id.as_ref().map_or("", Secret::expose)),
@@ -391,7 +393,7 @@ fn print_token(token: &TokenEntry, spelling: ServiceNameFormat, output: &mut Out
         LabeledValue::text("Description", &token.description),
         LabeledValue::list("Policies", link_names(&token.policies)),
         LabeledValue::list("Roles", link_names(&token.roles)),
-        LabeledValue::list("Services", format_service_identities(&token.identities, &token.tenancy, spelling)),
+        LabeledValue::list("Services", format_service_identities(&token.identities, &token.tenancy, name_format)),
         LabeledValue::list("Nodes", format_node_identities(&token.identities)),
         LabeledValue::text("Created", &token.create_time),
         LabeledValue::new("Valid until", token.expiration_time.clone()),
@@ -403,9 +405,10 @@ async fn list_tokens(stale: bool, client: &Client, output: &mut Output<'_>) -> R
     if output.format() == Format::Json {
         return output.json(&tokens);
     }
-    let spelling = ServiceNameFormat::for_selection(&client.selection());
+
+    let name_format = ServiceNameFormat::for_selection(&client.selection());
     let rows = tokens.value.into_iter().map(|token| {
-        let services = format_service_identities(&token.identities, &token.tenancy, spelling);
+        let services = format_service_identities(&token.identities, &token.tenancy, name_format);
         let [policies, roles, services] = [link_names(&token.policies), link_names(&token.roles), services]
             .map(|names| or_dash(Some(names.join(", "))));
         let row = [token.accessor_id, token.description, policies, roles, services, or_dash(token.expiration_time)];
@@ -421,9 +424,10 @@ pub(crate) fn print_list<const COLUMNS: usize>(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    match client.lists_every_namespace() {
-        true => output.table_of_namespaces(headings, rows),
-        false => output.table(headings, rows.map(|(_, row)| row)),
+    if client.lists_every_namespace() {
+        output.table_of_namespaces(headings, rows)
+    } else {
+        output.table(headings, rows.map(|(_, row)| row))
     }
 }
 
@@ -435,17 +439,18 @@ impl PolicyCommand {
             }
             Self::Read { policy } => print_policy(&read_policy(policy, client).await?, output),
             Self::Update { policy, name, description, rules, rules_file, datacenters, all_datacenters } => {
-                let found = read_policy(policy, client).await?;
+                let current = read_policy(policy, client).await?;
                 let rules = rules_text(rules.as_deref(), rules_file.as_deref())?;
                 let scope = (*all_datacenters || !datacenters.is_empty()).then(|| Some(datacenters.clone()));
                 require_change(name.is_some() || description.is_some() || rules.is_some() || scope.is_some())?;
-                let body = found.edited(|policy| {
+
+                let body = current.edited(|policy| {
                     replace_if_set(&mut policy.name, name.as_ref());
                     replace_if_set(&mut policy.description, description.as_ref());
                     policy.rules = rules.or(policy.rules.take());
                     policy.datacenters = scope.or(policy.datacenters.take());
                 });
-                print_policy(&client.send(UPDATE_POLICY.with_json(&body).variable(&found.id)).await?, output)
+                print_policy(&client.send(UPDATE_POLICY.with_json(&body).variable(&current.id)).await?, output)
             }
             Self::List => list_policies(client, output).await,
             Self::Delete { policy } => {
@@ -460,10 +465,12 @@ impl PolicyCommand {
 /// Returns the policy rules from `--rules` or `--rules-file`. As in the `consul` CLI, `@FILE` reads a file and `-`
 /// reads standard input.
 fn rules_text(rules: Option<&str>, file: Option<&Path>) -> Result<Option<String>, CliError> {
-    let named = rules.and_then(|rules| rules.strip_prefix('@').or_else(|| (rules == STANDARD_INPUT).then_some(rules)));
-    if let Some(path) = file.or(named.map(Path::new)) {
+    let file_in_rules =
+        rules.and_then(|rules| rules.strip_prefix('@').or_else(|| (rules == STANDARD_INPUT).then_some(rules)));
+    if let Some(path) = file.or(file_in_rules.map(Path::new)) {
         return files::text(path).map(Some);
     }
+
     // Detect a file name passed without `@`. Rules always contain `=` or `{`, and file names rarely do.
     match rules.filter(|text| !text.contains(['=', '{']) && Path::new(text).is_file()) {
         Some(file) => Err(CliError::usage(
@@ -483,6 +490,7 @@ impl PolicyCreateArgs {
     fn body(&self) -> Result<PolicyRequest, CliError> {
         let rules = rules_text(self.rules.as_deref(), self.rules_file.as_deref())?;
         let rules = rules.ok_or_else(|| CliError::usage("the policy has no rules", "pass --rules or --rules-file"))?;
+
         let Self { name, description, datacenters, .. } = self.clone();
         Ok(PolicyRequest { name, description, rules, datacenters, ..PolicyRequest::default() })
     }
@@ -493,12 +501,14 @@ fn print_policy(policy: &Response<PolicyEntry>, output: &mut Output<'_>) -> Resu
         policy.warnings.iter().for_each(|warning| output.note(warning));
         return output.json(policy);
     }
+
     output.labeled_values([
         LabeledValue::text("ID", &policy.id),
         LabeledValue::text("Name", &policy.name),
         LabeledValue::text("Description", &policy.description),
         LabeledValue::list("Datacenters", policy.datacenters.clone().flatten().unwrap_or_default()),
     ])?;
+
     output.line("")?;
     output.indented(policy.rules.as_deref().unwrap_or_default().trim_end())?;
     policy.warnings.iter().try_for_each(|warning| output.line(&format!("\nwarning: {}", visible(warning))))
@@ -509,6 +519,7 @@ async fn list_policies(client: &Client, output: &mut Output<'_>) -> Result<(), C
     if output.format() == Format::Json {
         return output.json(&response);
     }
+
     let rows = response
         .value
         .into_iter()
@@ -516,10 +527,10 @@ async fn list_policies(client: &Client, output: &mut Output<'_>) -> Result<(), C
     print_list(["ID", "Name", "Description"], rows, client, output)
 }
 
-pub(crate) fn print_deleted(what: &str, name: &str, output: &mut Output<'_>) -> Result<(), CliError> {
+pub(crate) fn print_deleted(kind: &str, name: &str, output: &mut Output<'_>) -> Result<(), CliError> {
     match output.format() {
         Format::Json => output.json(&json!({ "Deleted": name })),
-        Format::Table => output.line(&format!("The {what} {} was deleted.", visible(name))),
+        Format::Table => output.line(&format!("The {kind} {} was deleted.", visible(name))),
     }
 }
 
@@ -528,16 +539,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rules_are_text_or_that_of_the_file_behind_an_at() {
-        let directory = tempfile::tempdir().expect("a directory");
+    fn rules_flag_accepts_inline_hcl_or_an_at_file() {
+        let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let file = directory.path().join("web.hcl").display().to_string();
         let rules = "service \"web\" { policy = \"read\" }\n";
-        std::fs::write(&file, rules).expect("it is written");
-        for given in [rules, &format!("@{file}")] {
-            assert_eq!(rules_text(Some(given), None).expect("they are rules").as_deref(), Some(rules), "{given}");
+        std::fs::write(&file, rules).expect("failed to write the rules file");
+
+        for argument in [rules, &format!("@{file}")] {
+            assert_eq!(
+                rules_text(Some(argument), None).expect("the rules should be accepted").as_deref(),
+                Some(rules),
+                "{argument}"
+            );
         }
-        let error = rules_text(Some(&file), None).expect_err("it is a file").report();
+
+        let error = rules_text(Some(&file), None).expect_err("a file name without `@` should be rejected").report();
         assert!(error.contains(&format!("write --rules @{file}")), "{error}");
-        assert_eq!(rules_text(Some("web.hcl"), None).expect("there is no such file").as_deref(), Some("web.hcl"));
+        assert_eq!(
+            rules_text(Some("web.hcl"), None).expect("text that names no file is inline HCL").as_deref(),
+            Some("web.hcl")
+        );
     }
 }

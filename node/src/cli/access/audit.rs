@@ -46,7 +46,8 @@ struct Selection {
 
 impl Selection {
     fn includes(&self, server: &str, log: LogName) -> bool {
-        self.server.as_ref().is_none_or(|only| only == server) && self.log.is_none_or(|only| only.includes(log))
+        self.server.as_ref().is_none_or(|selected| selected == server)
+            && self.log.is_none_or(|selected| selected.includes(log))
     }
 }
 
@@ -80,11 +81,17 @@ impl VerifyArgs {
         let saved = self.saved_report()?.heads.into_iter();
         let mut verifier = Verifier::new(saved.filter(|head| self.selection.includes(&head.server, head.log)));
         let is_excluded = |line: &str| {
-            Record::parse_verified(line).is_some_and(|(it, _)| !self.selection.includes(&it.server, it.log))
+            Record::parse_verified(line).is_some_and(|(record, _)| !self.selection.includes(&record.server, record.log))
         };
+
         let Sources { logs, members, unread } = sources::open(&self.selection, &Filter::default(), client).await?;
-        members.into_iter().for_each(|(datacenter, node_ids)| verifier.set_members(datacenter, node_ids));
-        unread.into_iter().for_each(|note| verifier.note(note));
+        if let Some((datacenter, node_ids)) = members {
+            verifier.set_members(datacenter, node_ids);
+        }
+        for note in unread {
+            verifier.note(note);
+        }
+
         for mut source in logs {
             verifier.start_log();
             loop {
@@ -97,14 +104,17 @@ impl VerifyArgs {
                     }
                 }
             }
+
             for FileWithoutRecords { message, is_blank } in source.take_files_without_records() {
                 if is_blank { verifier.note(message) } else { verifier.report(message) }
             }
         }
+
         let mut report = verifier.finish();
         if report.heads.is_empty() && report.problems.is_empty() {
             report.problems.push("the selected logs have no records, so nothing was verified".into());
         }
+
         print(&report, output)?;
         output.flush()?;
         if report.problems.is_empty() { Ok(()) } else { Err(CliError::Problems) }
@@ -112,15 +122,15 @@ impl VerifyArgs {
 
     fn saved_report(&self) -> Result<Report, CliError> {
         let Some(path) = &self.heads else { return Ok(Report::default()) };
-        let report = serde_json::from_str::<Report>(&files::text(path)?);
-        let report =
-            report.map_err(|error| if error.is_data() { "it has other JSON".into() } else { error.to_string() });
-        report.and_then(|it| if it.heads.is_empty() { Err("it has no heads".into()) } else { Ok(it) }).map_err(
-            |reason| {
-                let next = "pass the saved output of `carrack audit verify --format json`";
-                CliError::usage(format!("{} is not a file of saved heads: {reason}", path.display()), next)
-            },
-        )
+        let reason = match serde_json::from_str::<Report>(&files::text(path)?) {
+            Ok(report) if report.heads.is_empty() => "it has no heads".into(),
+            Ok(report) => return Ok(report),
+            Err(error) if error.is_data() => "it has other JSON".into(),
+            Err(error) => error.to_string(),
+        };
+
+        let advice = "pass the saved output of `carrack audit verify --format json`";
+        Err(CliError::usage(format!("{} is not a file of saved heads: {reason}", path.display()), advice))
     }
 }
 
@@ -128,12 +138,14 @@ fn print(report: &Report, output: &mut Output<'_>) -> Result<(), CliError> {
     if output.format() == Format::Json {
         return output.json(report);
     }
+
     let rows = report.heads.iter().map(|head| {
         let server = format!("{}/{}", head.datacenter, head.server);
         [server, head.log.to_string(), format!("{}-{}", head.first_sequence, head.sequence), head.hash.clone()]
     });
     output.table(["Server", "Log", "Records", "Head"], rows)?;
     output.line("")?;
+
     report.notes.iter().try_for_each(|note| output.message(&format!("note: {note}")))?;
     if report.problems.is_empty() {
         return output.line("The hash chains are intact.");

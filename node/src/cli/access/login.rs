@@ -47,6 +47,7 @@ impl LoginArgs {
         let sink = self.token_sink_file.as_deref().map(TokenSinkFile::check).transpose()?;
         let body = LoginRequest { meta: self.meta.iter().cloned().collect(), ..self.credential.body()? };
         let token = log_in(&body, client, output).await?;
+
         let Some(sink) = sink else { return print_new_token(&token, client, output) };
         let secret = token.secret_id.as_ref().map_or("", Secret::expose);
         if let Err(error) = sink.write(secret) {
@@ -54,11 +55,12 @@ impl LoginArgs {
             drop(client.with_token(secret.to_owned()).unscoped().send(LOG_OUT.request()).await);
             return Err(error);
         }
-        let until = token.expiration_time.as_deref().unwrap_or_default();
+
+        let expires_at = token.expiration_time.as_deref().unwrap_or_default();
         match output.format() {
-            Format::Json => output.json(&json!({ "AccessorID": token.accessor_id, "ExpirationTime": until })),
+            Format::Json => output.json(&json!({ "AccessorID": token.accessor_id, "ExpirationTime": expires_at })),
             Format::Table => output.line(&format!(
-                "Logged in. The token expires {until}, and its secret was written to {}.",
+                "Logged in. The token expires {expires_at}, and its secret was written to {}.",
                 sink.path.display()
             )),
         }
@@ -86,16 +88,19 @@ struct TokenSinkFile<'a> {
 impl<'a> TokenSinkFile<'a> {
     /// Validates the path of `--token-sink-file`. Called before the login, so that a bad path does not lose a token.
     fn check(path: &'a Path) -> Result<Self, CliError> {
-        let wrong = |why: &str| {
+        let invalid_path = |reason: &str| {
             CliError::usage(
-                format!("--token-sink-file {} {why}", path.display()),
+                format!("--token-sink-file {} {reason}", path.display()),
                 "pass the path of a file, such as /run/carrack/token",
             )
         };
-        let name = path.file_name().and_then(|name| name.to_str()).ok_or_else(|| wrong("is not a valid file name"))?;
+
+        let name =
+            path.file_name().and_then(|name| name.to_str()).ok_or_else(|| invalid_path("is not a valid file name"))?;
         if path.is_dir() {
-            return Err(wrong("is a directory"));
+            return Err(invalid_path("is a directory"));
         }
+
         let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
         Ok(Self { path, directory: directory.unwrap_or_else(|| ".".as_ref()), name })
     }

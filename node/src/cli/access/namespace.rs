@@ -111,15 +111,17 @@ impl NamespaceCommand {
             }
             Self::Read { name } => read(name, client, output).await,
             Self::Update { name, settings } => {
-                let found = client.send(READ_NAMESPACE.request().variable(name)).await?;
+                let current = client.send(READ_NAMESPACE.request().variable(name)).await?;
                 require_change(
                     settings.description.is_some() || !settings.policies.is_empty() || !settings.roles.is_empty(),
                 )?;
-                let body = found.edited(|namespace| settings.apply_to(&mut namespace.description, &mut namespace.acls));
+
+                let body =
+                    current.edited(|namespace| settings.apply_to(&mut namespace.description, &mut namespace.acls));
                 let updated = client.send(UPDATE_NAMESPACE.with_json(&body).variable(name)).await?;
 
-                note_removed("default policy", &found.acls.policy_defaults, &updated.acls.policy_defaults, output);
-                note_removed("default role", &found.acls.role_defaults, &updated.acls.role_defaults, output);
+                note_removed("default policy", &current.acls.policy_defaults, &updated.acls.policy_defaults, output);
+                note_removed("default role", &current.acls.role_defaults, &updated.acls.role_defaults, output);
                 print(&updated, output)
             }
             Self::Delegate { name, add, remove } => {
@@ -140,7 +142,7 @@ impl SettingArgs {
     }
 }
 
-async fn content(name: &str, client: &Client) -> Result<NamespaceContents, CliError> {
+async fn read_contents(name: &str, client: &Client) -> Result<NamespaceContents, CliError> {
     Ok(client.send(READ_NAMESPACE_CONTENTS.request().variable(name)).await?.value)
 }
 
@@ -148,6 +150,7 @@ fn print(namespace: &Response<NamespaceEntry>, output: &mut Output<'_>) -> Resul
     if output.format() == Format::Json {
         return output.json(namespace);
     }
+
     output.labeled_values([
         LabeledValue::text("Name", &namespace.name),
         LabeledValue::text("Description", &namespace.description),
@@ -161,10 +164,12 @@ fn print(namespace: &Response<NamespaceEntry>, output: &mut Output<'_>) -> Resul
 async fn read(name: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let namespace = client.send(READ_NAMESPACE.request().variable(name)).await?;
     print(&namespace, output)?;
+
     if namespace.deleted_at.is_some() && output.format() == Format::Table {
-        let waits = content(name, client).await?;
-        let unconfirmed = Some(waits.unconfirmed.join(", ")).filter(|text| !text.is_empty());
-        output.labeled_values([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", waits.free_at)])?;
+        let contents = read_contents(name, client).await?;
+        let unconfirmed = Some(contents.unconfirmed.join(", ")).filter(|text| !text.is_empty());
+        output
+            .labeled_values([("Deletion not yet confirmed by", unconfirmed), ("Name reusable at", contents.free_at)])?;
     }
     Ok(())
 }
@@ -199,29 +204,35 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&response);
     }
-    let rows = response.value.into_iter().map(|it| [it.name, or_dash(it.deleted_at), it.description]);
+
+    let rows = response
+        .value
+        .into_iter()
+        .map(|namespace| [namespace.name, or_dash(namespace.deleted_at), namespace.description]);
     output.table(["Name", "Deleted", "Description"], rows)
 }
 
 async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let content = content(name, client).await?;
-    if !is_forced && content.tokens + content.policies + content.roles + content.intentions > 0 {
-        for reference in &content.login_references {
+    let contents = read_contents(name, client).await?;
+    if !is_forced && contents.tokens + contents.policies + contents.roles + contents.intentions > 0 {
+        for reference in &contents.login_references {
             output.note(&format!("{reference} refers to the namespace `{name}`"));
         }
-        let what = format!(
+        let message = format!(
             "the namespace `{name}` is not empty: deleting it would also delete {}",
-            describe_contents(&content)
+            describe_contents(&contents)
         );
         return Err(CliError::usage(
-            what,
+            message,
             "add --force to delete the namespace and its contents, and revoke its certificates",
         ));
     }
+
     client.send(DELETE_NAMESPACE.request().variable(name)).await?;
-    if !content.login_references.is_empty() {
-        let remaining = self::content(name, client).await?.login_references;
-        for reference in &content.login_references {
+
+    if !contents.login_references.is_empty() {
+        let remaining = read_contents(name, client).await?.login_references;
+        for reference in &contents.login_references {
             output.note(&if remaining.contains(reference) {
                 format!(
                     "{reference} still refers to the deleted namespace `{name}`, and would apply to a new \
@@ -232,12 +243,13 @@ async fn delete(name: &str, is_forced: bool, client: &Client, output: &mut Outpu
             });
         }
     }
+
     if output.format() == Format::Json {
         return output.json(&json!({ "Deleted": name }));
     }
     output.line(&format!(
         "The namespace `{name}` is deleted, along with {}. Authorization now denies service identities in that \
          namespace. `carrack namespace read {name}` shows when the name can be reused.",
-        describe_contents(&content)
+        describe_contents(&contents)
     ))
 }

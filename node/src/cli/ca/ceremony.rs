@@ -67,9 +67,10 @@ fn is_on_servers(csr: &RootCsrResponse) -> bool {
 /// Runs `carrack ca csr --discard`, which discards the pending CSR for a new root.
 async fn discard(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // Read the request first, because the servers forget the key ID when it is deleted.
-    let requested = client.send(endpoints::READ_ROOT_CSR.request()).await.ok().map(|csr| csr.value);
+    let pending_csr = client.send(endpoints::READ_ROOT_CSR.request()).await.ok().map(|csr| csr.value);
     client.send(endpoints::DISCARD_ROOT_CSR.request()).await?;
-    match (output.format(), requested.filter(|requested| !is_on_servers(requested))) {
+
+    match (output.format(), pending_csr.filter(|pending_csr| !is_on_servers(pending_csr))) {
         (Format::Json, _) => output.json(&json!({ "Discarded": true })),
         (Format::Table, None) => {
             output.line("The CSR and its private key were discarded. Any certificate signed from that CSR is unusable.")
@@ -91,31 +92,38 @@ pub(crate) async fn request(
     if arguments.discard {
         return discard(client, output).await;
     }
+
     let mut config = Map::new();
     let mut provider = None;
     for (key, value) in &arguments.settings {
         refuse_secret(key, value)?;
         let value = resolve_value(key, value)?;
-        match is_name(key, "Provider") {
-            true => provider = Some(value),
-            false => drop(config.insert(key.clone(), value.into())),
+        if is_name(key, "Provider") {
+            provider = Some(value);
+        } else {
+            config.insert(key.clone(), value.into());
         }
     }
+
     let config = (!config.is_empty()).then_some(config).into();
     let body = RootCsrRequest { key_type: arguments.key_type.clone(), provider, config };
-    let requested = client.send(endpoints::CREATE_ROOT_CSR.with_body(&body)).await?;
-    write(&arguments.out, &requested.csr)?;
+    let response = client.send(endpoints::CREATE_ROOT_CSR.with_body(&body)).await?;
+    write(&arguments.out, &response.csr)?;
+
     if output.format() == Format::Json {
-        return output.json(&requested);
+        return output.json(&response);
     }
-    let (path, key) = (arguments.out.display(), visible(&requested.key));
+
+    let path = arguments.out.display();
+    let key = visible(&response.key);
     output.line(&format!(
         "Wrote {path}: the CSR for a root with the {} key {key}, created at {}.",
-        visible(&requested.key_type),
-        visible(&requested.requested_at)
+        visible(&response.key_type),
+        visible(&response.requested_at)
     ))?;
-    let trust_domain = visible(&requested.trust_domain);
-    let holder = if is_on_servers(&requested) { "The servers keep" } else { "The HSM keeps" };
+
+    let trust_domain = visible(&response.trust_domain);
+    let holder = if is_on_servers(&response) { "The servers keep" } else { "The HSM keeps" };
     for line in [
         "\nHave your company's CA sign the CSR as a CA certificate with:",
         "  basic constraints   CA:TRUE, critical; path length 2 or more, or none",
@@ -124,7 +132,7 @@ pub(crate) async fn request(
         "  identifiers         a subject key identifier",
         &format!(
             "  validity            until at least {}; choose several years to postpone the next signing ceremony",
-            visible(&requested.needed_until)
+            visible(&response.needed_until)
         ),
         "\nThen run: carrack ca import CERTIFICATE [CHAIN CERTIFICATES]",
         &format!(
@@ -145,6 +153,7 @@ fn write(path: &Path, text: &str) -> Result<(), CliError> {
             "pass the path of a file with --out FILE",
         )
     })?;
+
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     files::write_all(directory, &[(name.to_owned(), text.as_bytes())]).map(drop)
 }
@@ -164,10 +173,12 @@ pub(crate) async fn import(
     };
     let imported =
         client.send(endpoints::IMPORT_ROOT.with_body(&body).flag("allow-post-quantum", arguments.yes)).await?;
+
     if !arguments.plan {
         note_warnings(&imported.warnings.details, output);
         note_mesh_warnings(client, output).await;
     }
+
     match output.format() {
         Format::Json => output.json(&imported),
         Format::Table if arguments.plan => output.line(&format!(

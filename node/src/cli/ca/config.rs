@@ -40,12 +40,13 @@ pub(crate) fn show_configuration(config: &Response<CaConfigResponse>, output: &m
     if output.format() == Format::Json {
         return output.json(config);
     }
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+
+    let format_value = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
 
     // A multi-line PEM value continues in rows with an empty key column.
     let rows = config.settings().iter().flat_map(|(key, value)| {
         let keys = std::iter::once(key.clone()).chain(std::iter::repeat(String::new()));
-        keys.zip(text(value).trim_end().split('\n'))
+        keys.zip(format_value(value).trim_end().split('\n'))
             .map(|(key, line)| [key, line.trim_end().to_owned()])
             .collect::<Vec<_>>()
     });
@@ -138,13 +139,14 @@ pub(crate) fn is_ca_config_key(text: &str) -> bool {
 const SECRETS: [(&str, &str); 3] = [("PrivateKey", "a private key"), ("Token", "a token"), ("Pin", "a PIN")];
 
 /// Validates the settings from the command line, and reads those that refer to files.
-pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<(String, Value)>, CliError> {
+pub(crate) fn read_changes(arguments: &[(String, String)], yes: bool) -> Result<Vec<(String, Value)>, CliError> {
     let mut changes = Vec::new();
-    for (key, value) in given {
+    for (key, value) in arguments {
         if key == FILE {
             changes.extend(config_file::read(value.as_ref())?);
             continue;
         }
+
         // An empty value would reset the setting to its default, but it usually comes from an unset shell variable.
         if value.trim().is_empty() {
             return Err(CliError::usage(
@@ -155,17 +157,19 @@ pub(crate) fn read_changes(given: &[(String, String)], yes: bool) -> Result<Vec<
         refuse_secret(key, value)?;
         changes.push((key.clone(), resolve_value(key, value)?.into()));
     }
-    let values =
+
+    let values_of =
         |name| changes.iter().filter(move |(key, _)| is_name(key, name)).filter_map(|(_, value)| value.as_str());
-    if values("LeafCertTTL").any(|value| value.trim() == "0") {
+    if values_of("LeafCertTTL").any(|value| value.trim() == "0") {
         return Err(CliError::usage(
             "LeafCertTTL must be greater than 0",
             "use a duration, for example LeafCertTTL=24h",
         ));
     }
+
     // Consul's name of a key type omits the size, which does not affect the warning.
-    let kinds = |name: &str| KeyKind::ALL.into_iter().find(|kind| kind.consul_type() == name.trim());
-    values("PrivateKeyType").try_for_each(|name| rotation::require_confirmation(kinds(name), yes))?;
+    let key_kind = |name: &str| KeyKind::ALL.into_iter().find(|kind| kind.consul_type() == name.trim());
+    values_of("PrivateKeyType").try_for_each(|name| rotation::require_confirmation(key_kind(name), yes))?;
     Ok(changes)
 }
 
@@ -174,19 +178,25 @@ pub(crate) fn refuse_secret(key: &str, value: &str) -> Result<(), CliError> {
     if value.is_empty() || value.starts_with('@') {
         return Ok(());
     }
-    let named = SECRETS.iter().find(|(secret, _)| is_name(key, secret)).map(|(_, what)| *what);
-    let method =
-        Some(value).filter(|_| is_name(key, "AuthMethod")).and_then(|value| serde_json::from_str::<Value>(value).ok());
-    let parameters = method.iter().filter_map(Value::as_object).flatten().filter(|(name, _)| is_name(name, "Params"));
-    let mut names = parameters.filter_map(|(_, parameters)| parameters.as_object()).flat_map(|all| all.keys());
-    let in_method = names.any(|name| SECRET_PARAMETERS.iter().any(|secret| name.eq_ignore_ascii_case(secret)));
-    match named.or(in_method.then_some("an AuthMethod that contains a secret")) {
+    let secret_setting = SECRETS.iter().find(|(name, _)| is_name(key, name)).map(|(_, description)| *description);
+    let is_secret_method = is_name(key, "AuthMethod") && has_secret_parameter(value);
+    match secret_setting.or(is_secret_method.then_some("an AuthMethod that contains a secret")) {
         None => Ok(()),
         Some(secret) => Err(CliError::usage(
             format!("{secret} on the command line is visible to every user on this host"),
             format!("put the secret in a file that only you can read, and pass {key}=@FILE"),
         )),
     }
+}
+
+/// Returns whether the JSON text of an `AuthMethod` setting contains one of the `SECRET_PARAMETERS`.
+fn has_secret_parameter(auth_method: &str) -> bool {
+    let Ok(Value::Object(fields)) = serde_json::from_str(auth_method) else { return false };
+
+    let parameters =
+        fields.iter().filter(|(name, _)| is_name(name, "Params")).filter_map(|(_, value)| value.as_object());
+    let mut names = parameters.flat_map(Map::keys);
+    names.any(|name| SECRET_PARAMETERS.iter().any(|secret| name.eq_ignore_ascii_case(secret)))
 }
 
 /// The parameters of the CA provider's auth method (`AuthMethod.Params` in the CA configuration) that hold secrets.
@@ -200,27 +210,26 @@ pub(crate) async fn plan_changes(
 ) -> Result<(), CliError> {
     let before = client.send(endpoints::READ_CA_CONFIG.request()).await?;
     let request = endpoints::WRITE_CA_CONFIG.with_body(&apply_changes(&before, changes)).flag("plan", true);
-    let planned: Response<CaConfigPlan> = client.send_as(request).await?;
+    let plan: Response<CaConfigPlan> = client.send_as(request).await?;
     if output.format() == Format::Json {
-        return output.json(&planned);
+        return output.json(&plan);
     }
-    if !planned.rotates {
+
+    if !plan.rotates {
         output.line("This change would not rotate the root. Nothing was changed.")?;
-        return rotation::print_warnings(&planned.warnings, output);
+        return rotation::print_warnings(&plan.warnings, output);
     }
-    let next = planned.next_root.as_deref().map_or_else(|| "a new root".into(), visible);
-    output.line(&format!("This change would start a rotation to {next}."))?;
-    output.line(match planned.is_cross_signed {
-        true => {
-            "The active root would cross-sign the new root. Nothing was changed; run the command without --plan to \
-             start the rotation."
-        }
-        false => {
-            "The active root would not cross-sign the new root, so TLS peers without an agent would fail until they \
-             fetch the new trust bundle. Nothing was changed."
-        }
+
+    let next_root = plan.next_root.as_deref().map_or_else(|| "a new root".into(), visible);
+    output.line(&format!("This change would start a rotation to {next_root}."))?;
+    output.line(if plan.is_cross_signed {
+        "The active root would cross-sign the new root. Nothing was changed; run the command without --plan to \
+         start the rotation."
+    } else {
+        "The active root would not cross-sign the new root, so TLS peers without an agent would fail until they \
+         fetch the new trust bundle. Nothing was changed."
     })?;
-    rotation::print_warnings(&planned.warnings, output)
+    rotation::print_warnings(&plan.warnings, output)
 }
 
 /// Reads the configuration, applies the changes and writes it back. The API replaces the whole configuration, so the
@@ -235,6 +244,7 @@ pub(crate) async fn change_configuration(
     // schedule.
     let primary = rotation::primary(client).await?;
     let read = || client.send(endpoints::READ_CA_CONFIG.request().optional("dc", primary.as_ref()));
+
     let mut before = read().await?;
     for tries_left in (0..=CAS_RETRIES_MAX).rev() {
         let request = endpoints::WRITE_CA_CONFIG.with_body(&apply_changes(&before, changes));
@@ -252,6 +262,7 @@ pub(crate) async fn change_configuration(
             Err(error) => return Err(error),
         }
     }
+
     let written = read().await?;
     show_configuration(&written, output)?;
     if output.format() == Format::Table {
@@ -268,21 +279,25 @@ fn is_revision_mismatch(error: &CliError) -> bool {
 
 /// Builds the request body: the configuration that was read, with the changes applied.
 fn apply_changes(before: &CaConfigResponse, changes: &[(String, Value)]) -> CaConfigRequest {
-    let (read, mut config) = (before.settings(), before.settings().clone());
+    let current = before.settings();
     let provider = changes.iter().rev().find(|(key, _)| is_name(key, "Provider")).and_then(|(_, value)| value.as_str());
     let provider = provider.map_or_else(|| before.provider.clone(), |provider| provider.trim().to_lowercase());
-    let stays = provider == before.provider;
-    config
-        .retain(|key, _| !ROOT_SETTINGS.contains(&key.as_str()) && (stays || GENERAL_SETTINGS.contains(&key.as_str())));
+    let is_same_provider = provider == before.provider;
+    let mut config = current.clone();
+    config.retain(|key, _| {
+        !ROOT_SETTINGS.contains(&key.as_str()) && (is_same_provider || GENERAL_SETTINGS.contains(&key.as_str()))
+    });
+
     // The ways to authenticate to a provider are mutually exclusive, so setting one removes the others.
-    if changes.iter().any(|(key, _)| PROVIDER_CREDENTIAL_SETTINGS.iter().any(|login| is_name(key, login))) {
+    if changes.iter().any(|(key, _)| PROVIDER_CREDENTIAL_SETTINGS.iter().any(|credential| is_name(key, credential))) {
         config.retain(|key, _| !PROVIDER_CREDENTIAL_SETTINGS.contains(&key.as_str()));
     }
+
     for (key, value) in changes.iter().filter(|(key, _)| !is_name(key, "Provider")) {
         // Reuse the existing spelling of the key. Keys are case-insensitive, as in Consul, and the server rejects two
         // spellings of the same key.
-        let key = read.keys().find(|known| is_name(key, known)).unwrap_or(key);
-        let is_number = read.get(key).is_some_and(Value::is_number);
+        let key = current.keys().find(|known| is_name(key, known)).unwrap_or(key);
+        let is_number = current.get(key).is_some_and(Value::is_number);
         let value = match value.as_str().map(|text| (text.parse::<u64>(), serde_json::from_str::<Value>(text))) {
             Some((Ok(number), _)) if is_number => json!(number),
             // Send a JSON object as an object instead of a string, as the `AuthMethod` setting requires.
@@ -291,6 +306,7 @@ fn apply_changes(before: &CaConfigResponse, changes: &[(String, Value)]) -> CaCo
         };
         config.insert(key.clone(), value);
     }
+
     CaConfigRequest { provider: Some(provider), config: config.into(), ..CaConfigRequest::default() }
 }
 
@@ -301,10 +317,9 @@ pub(crate) fn resolve_value(key: &str, value: &str) -> Result<String, CliError> 
 
 /// Reads the value of a setting from a file. Fails if the file is empty.
 fn read_value_file(key: &str, path: &str) -> Result<String, CliError> {
-    let text = match is_name(key, "RootCert") {
-        true => files::pem(path.as_ref(), CERTIFICATE)?,
-        false => files::text(path.as_ref())?,
-    };
+    let text =
+        if is_name(key, "RootCert") { files::pem(path.as_ref(), CERTIFICATE)? } else { files::text(path.as_ref())? };
+
     if text.trim().is_empty() {
         return Err(CliError::usage(
             format!("the file {path} is empty"),
@@ -319,30 +334,36 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_changed_life_says_what_it_means_for_what_is_out() {
+    fn ttl_change_has_a_note_on_the_affected_certificates() {
         let before = json!({ "LeafCertTTL": "72h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 0 });
         let after = json!({ "LeafCertTTL": "24h", "RootCertTTL": "87600h", "CSRMaxPerSecond": 9 });
-        let (before, after) = (before.as_object().unwrap(), after.as_object().unwrap());
-        let said = ttl_change_notes(before, after);
+        let before = before.as_object().unwrap();
+        let after = after.as_object().unwrap();
+
+        let notes = ttl_change_notes(before, after);
+
         assert!(
-            said.len() == 1 && said[0].contains("LeafCertTTL: the new TTL applies to certificates issued from now on"),
-            "{said:?}"
+            notes.len() == 1
+                && notes[0].contains("LeafCertTTL: the new TTL applies to certificates issued from now on"),
+            "{notes:?}"
         );
         assert_eq!(ttl_change_notes(before, before), Vec::<String>::new());
     }
 
     #[test]
-    fn no_secret_is_taken_from_the_command_line() {
+    fn inline_secrets_are_rejected() {
         let method = |name: &str| format!(r#"{{"Type":"userpass","Params":{{"username":"ca","{name}":"p"}}}}"#);
+
         for (key, value) in [
             ("Token", "hvs.1"),
             ("pin", "1"),
             ("AuthMethod", &method("password")),
             ("auth_method", &method("secret_id")),
         ] {
-            let refused = refuse_secret(key, value).unwrap_err().to_string();
-            assert!(refused.contains("is visible to every user"), "{refused}");
+            let error = refuse_secret(key, value).unwrap_err().to_string();
+            assert!(error.contains("is visible to every user"), "{error}");
         }
+
         for (key, value) in
             [("Token", "@token"), ("AuthMethod", &method("secret_id_file_path")), ("AuthMethod", "@auth.json")]
         {
@@ -351,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_keys_of_a_file_replace_those_that_were_read() {
+    fn settings_from_a_file_override_the_current_configuration() {
         let before = json!({ "Provider": "consul", "Effective": { "LeafCertTTL": "72h", "CSRMaxPerSecond": 0, "PrivateKeyBits": 256 } });
         let file = [
             ("Provider", json!("Vault")),
@@ -359,16 +380,19 @@ mod tests {
             ("csr_max_per_second", json!(9)),
             ("address", json!("https://v:8200")),
         ];
-        let written =
+
+        let request =
             apply_changes(&serde_json::from_value(before).unwrap(), &file.map(|(key, value)| (key.to_owned(), value)));
+
         let config = json!({ "LeafCertTTL": "24h", "CSRMaxPerSecond": 9, "address": "https://v:8200" });
-        assert_eq!((written.provider.as_deref(), written.config), (Some("vault"), config));
+        assert_eq!((request.provider.as_deref(), request.config), (Some("vault"), config));
     }
 
     #[test]
-    fn a_change_is_tried_again_after_another_change_and_not_after_a_rollback() {
+    fn only_a_revision_mismatch_is_retried() {
         let is_retried = |reason| {
-            let (address, request) = ("http://server".into(), endpoints::WRITE_CA_CONFIG.request().describe());
+            let address = "http://server".into();
+            let request = endpoints::WRITE_CA_CONFIG.request().describe();
             is_revision_mismatch(&CliError::Refused {
                 address,
                 request,
@@ -379,6 +403,7 @@ mod tests {
                 is_token_path: false,
             })
         };
+
         assert!(is_retried(Some(ErrorReason::RevisionMismatch)));
         assert!(!is_retried(None));
     }

@@ -22,36 +22,38 @@ pub(crate) fn read(path: &Path) -> Result<Vec<(String, Value)>, CliError> {
 }
 
 fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
-    let all = match text.trim_start().chars().next() {
+    let document = match text.trim_start().chars().next() {
         None => return Err("the file is empty".into()),
         Some('{') => serde_json::from_str(text).map_err(|error| error.to_string())?,
         Some(_) => {
             // Ignore the other items of an agent configuration. They are unrelated to the CA, and may be repeated or
             // have block labels.
             let mut items = hcl::parse(text).map_err(|error| error.to_string())?;
-            let is_of_ca = |item: &hcl::Item| {
-                item.keys.first().is_some_and(|key| TOP_LEVEL_KEYS.iter().any(|of| is_name(&key.text, of)))
+            let is_ca_item = |item: &hcl::Item| {
+                item.keys.first().is_some_and(|key| TOP_LEVEL_KEYS.iter().any(|name| is_name(&key.text, name)))
             };
-            items.retain(is_of_ca);
+            items.retain(is_ca_item);
             object(items)?
         }
     };
-    let connect = field(&all, "connect").unwrap_or(&all);
-    let (provider, config) = (
-        field(connect, "caprovider").or_else(|| field(connect, "provider")),
-        field(connect, "caconfig").or_else(|| field(connect, "config")),
-    );
+
+    let connect = field(&document, "connect").unwrap_or(&document);
+    let provider = field(connect, "caprovider").or_else(|| field(connect, "provider"));
+    let config = field(connect, "caconfig").or_else(|| field(connect, "config"));
     if provider.is_none() && config.is_none() {
         return Err("the file contains neither Config nor ca_config".into());
     }
+
     let config = match config {
         None | Some(Value::Null) => Map::new(),
         Some(config) => unwrap_block(config).as_object().cloned().ok_or("the Config field is not an object")?,
     };
-    let beside = [("Provider", provider), ("ForceWithoutCrossSigning", field(connect, "forcewithoutcrosssigning"))];
-    let beside = beside.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.clone())));
+
+    let top_level = [("Provider", provider), ("ForceWithoutCrossSigning", field(connect, "forcewithoutcrosssigning"))];
+    let top_level = top_level.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?.clone())));
+
     // Consul's examples contain keys with empty values. Treat them as absent.
-    Ok(beside.chain(config).filter(|(_, value)| !value.is_null() && *value != "").collect())
+    Ok(top_level.chain(config).filter(|(_, value)| !value.is_null() && *value != "").collect())
 }
 
 /// The top-level keys of a file that configure the CA.
@@ -93,31 +95,33 @@ mod tests {
     "#;
 
     #[test]
-    fn files_of_an_agent_and_of_set_config_are_read_in_hcl_and_json() {
+    fn agent_and_set_config_files_are_parsed_from_hcl_and_json() {
         let config = json!({
             "address": "https://vault:8200", "root_pki_path": "connect-root",
             "auth_method": { "type": "kubernetes", "params": { "role": "carrack" } }, "skip_validate": true,
         });
         let as_list = json!({ "connect": [{ "ca_provider": "vault", "ca_config": [config] }], "server": true });
         let set_config = json!({ "Provider": "vault", "Config": config, "ModifyIndex": 9 });
+
         for text in [AGENT.to_owned(), as_list.to_string(), set_config.to_string()] {
-            let read: Map<String, Value> = parse(&text).unwrap().into_iter().collect();
+            let settings: Map<String, Value> = parse(&text).unwrap().into_iter().collect();
             let mut expected = config.as_object().unwrap().clone();
             expected.insert("Provider".into(), "vault".into());
-            assert_eq!(read, expected, "{text}");
+            assert_eq!(settings, expected, "{text}");
         }
+
         let short = parse("Provider = \"consul\"\nConfig { LeafCertTTL = \"24h\" }\nForceWithoutCrossSigning = true");
         let names: Vec<String> = short.unwrap().into_iter().map(|(name, _)| name).collect();
         assert_eq!(names, ["Provider", "ForceWithoutCrossSigning", "LeafCertTTL"]);
     }
 
     #[test]
-    fn a_file_without_a_configuration_says_what_is_missing() {
-        for (text, words) in
+    fn parse_error_explains_why_the_file_has_no_configuration() {
+        for (text, expected) in
             [("", "empty"), ("{", "EOF"), ("connect { enabled = true }", "neither Config"), ("a b", "line 1")]
         {
             let error = parse(text).unwrap_err();
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -29,10 +29,12 @@ impl ConfirmMeshArguments {
         let anchors = self.anchors.as_deref().map(files::certificates).transpose()?;
         let body = MeshConfirmationRequest { mesh: Some(self.mesh.clone()), anchors };
         let confirmed = client.send(endpoints::CONFIRM_MESH.with_body(&body)).await?;
+
         required_actions(client).await.iter().for_each(|line| output.note(line));
         if output.format() == Format::Json {
             return output.json(&confirmed);
         }
+
         let mesh = if self.mesh == "istio" { "Istio" } else { "Linkerd" };
         output.line(&format!("Confirmed that the {mesh} proxies trust these roots:"))?;
         confirmed.roots.iter().try_for_each(|root| output.line(&format!("  {}", visible(root))))

@@ -87,8 +87,9 @@ impl Confirmation {
 
     /// Adds `UnconfirmedDatacenters` to a JSON object: a list of names, or null if they are unknown.
     pub(crate) fn added_to(&self, object: impl Serialize) -> impl Serialize {
+        let unconfirmed = self.datacenters.as_ref().ok().map(|response| &response.unconfirmed);
         let names =
-            self.datacenters.as_ref().ok().map(|all| all.unconfirmed.iter().map(|it| &it.name).collect::<Vec<_>>());
+            unconfirmed.map(|datacenters| Vec::from_iter(datacenters.iter().map(|datacenter| &datacenter.name)));
         Merged { base: object, added: json!({ "UnconfirmedDatacenters": names }) }
     }
 
@@ -108,8 +109,10 @@ impl Confirmation {
                 ));
             }
         };
+
         for UnconfirmedDatacenter { name, last_contact } in &datacenters.unconfirmed {
-            let (name, contact) = (visible(name), visible(last_contact.as_deref().unwrap_or("never")));
+            let name = visible(name);
+            let contact = visible(last_contact.as_deref().unwrap_or("never"));
             output.line(&format!(
                 "Warning: datacenter {name} has not confirmed the change (last contact: {contact}). It {risk}."
             ))?;
@@ -120,6 +123,7 @@ impl Confirmation {
                  its last contact.",
             )?;
         }
+
         for name in datacenters.halted.iter().filter(|_| matches!(self.change, Change::Unhalt)) {
             output.line(&format!(
                 "Datacenter {} was also halted locally: run `carrack ca unhalt` there too.",

@@ -18,6 +18,7 @@ const SUBSCRIBERS_PER_PAGE: usize = 1000;
 pub(super) async fn print(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let response = client.send_raw(READ_CRLS.request()).await?;
     let pem = String::from_utf8_lossy(response.bytes());
+
     if output.format() == Format::Json {
         return output.json(&json!({ "PEM": pem }));
     }
@@ -26,23 +27,26 @@ pub(super) async fn print(client: &Client, output: &mut Output<'_>) -> Result<()
 
 pub(super) async fn list_subscribers(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let split = split_page(SUBSCRIBERS_PER_PAGE, |entry: &Preserved<CrlSubscriberEntry>| entry.id.clone());
-    let all = client.read_pages(|after| LIST_CRL_SUBSCRIBERS.request().optional("after", after), split, output).await?;
+    let subscribers =
+        client.read_pages(|after| LIST_CRL_SUBSCRIBERS.request().optional("after", after), split, output).await?;
     if output.format() == Format::Json {
-        return output.json(&all);
+        return output.json(&subscribers);
     }
-    let rows = all.into_iter().map(|Preserved { value: it, .. }| {
-        let status = match (it.is_current, it.acknowledged) {
+
+    let rows = subscribers.into_iter().map(|Preserved { value: subscriber, .. }| {
+        let status = match (subscriber.is_current, subscriber.acknowledged) {
             (true, _) => "current",
             (false, 0) => "none loaded",
             (false, _) => "outdated",
         };
-        [it.id, status.into(), it.subscribed_at, it.expires_at]
+        [subscriber.id, status.into(), subscriber.subscribed_at, subscriber.expires_at]
     });
     output.table(["Subscriber", "CRLs", "Subscribed", "Expires"], rows)
 }
 
 pub(super) async fn remove_subscriber(id: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.send(REMOVE_CRL_SUBSCRIBER.request().query("id", id)).await?;
+
     if output.format() == Format::Json {
         return output.json(&json!({ "Removed": id }));
     }

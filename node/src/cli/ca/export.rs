@@ -20,13 +20,17 @@ const KEY: &str = "root.key.age";
 pub(crate) async fn export(directory: &Path, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let sealed = client.send(endpoints::EXPORT_ROOT.request()).await?;
     let key = STANDARD.decode(&sealed.sealed_key);
-    let key = key.map_err(|error| CliError::Certificate { what: "the exported key".into(), why: error.to_string() })?;
-    let written = [(CERTIFICATE.to_owned(), sealed.root_cert.as_bytes()), (KEY.to_owned(), key.as_slice())];
-    let written: Vec<PathBuf> = files::write_all(directory, &written)?;
+    let key =
+        key.map_err(|error| CliError::Certificate { what: "the exported key".into(), reason: error.to_string() })?;
+
+    let contents = [(CERTIFICATE.to_owned(), sealed.root_cert.as_bytes()), (KEY.to_owned(), key.as_slice())];
+    let written: Vec<PathBuf> = files::write_all(directory, &contents)?;
+
     if output.format() == Format::Json {
         let files: Vec<String> = written.iter().map(|path| path.display().to_string()).collect();
         return output.json(&json!({ "ID": sealed.id, "Recipient": sealed.recipient, "Files": files }));
     }
+
     let directory = directory.display();
     output.line(&format!("Wrote {directory}/{CERTIFICATE}: the certificate of root {}.", visible(&sealed.id)))?;
     output.line(&format!(

@@ -14,6 +14,7 @@ pub(super) async fn run(recipients: &[String], client: &Client, output: &mut Out
     if let Some(error) = recipients.iter().find_map(|text| text.trim().parse::<Recipient>().err()) {
         return Err(CliError::usage(error.to_string(), "`age-keygen -y KEY_FILE` prints the public key of a key file"));
     }
+
     let is_replaced = !recipients.is_empty();
     let request = if is_replaced {
         endpoints::REPLACE_RECOVERY_KEY.with_body(&RecoveryKeyRequest { recipients: recipients.into() })
@@ -21,6 +22,7 @@ pub(super) async fn run(recipients: &[String], client: &Client, output: &mut Out
         endpoints::READ_RECOVERY_KEY.request()
     };
     let response = client.send(request).await?;
+
     if output.format() == Format::Json {
         output.json(&response)?;
     } else if response.recipients.is_empty() {
@@ -28,6 +30,7 @@ pub(super) async fn run(recipients: &[String], client: &Client, output: &mut Out
     } else {
         response.recipients.iter().try_for_each(|recipient| output.line(recipient))?;
     }
+
     if !response.pending.is_empty() {
         let text = format!(
             "the leader has not encrypted these secrets to the current recipients yet: {}; run `carrack status` \

@@ -37,7 +37,8 @@ impl RestoreKeyArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
         let backup = backup.map(|(file, recovery_key)| unlock(file, recovery_key, None, output)).transpose()?;
-        let (mut lost, mut restored) = (roots_without_key(client).await?, Vec::new());
+
+        let mut lost = roots_without_key(client).await?;
         if let Some((file, id)) = self.private_key.as_deref().zip(self.root.as_ref()) {
             let private_key = Some(files::secret_text(file)?.to_string());
             let body = RootKeyRequest { root_id: Some(id.clone()), private_key, provider_settings: None };
@@ -45,26 +46,35 @@ impl RestoreKeyArguments {
             let remaining = roots_without_key(client).await?;
             lost.retain(|id| !remaining.contains(id));
         }
+        let mut restored = Vec::new();
         for id in &lost {
-            match &backup {
-                Some(backup) if !restore(client, backup, id).await? => {}
-                _ => restored.push(id),
+            let is_restored = match &backup {
+                Some(backup) => restore(client, backup, id).await?,
+                None => true,
+            };
+            if is_restored {
+                restored.push(id);
             }
         }
         if restored.is_empty() && !lost.is_empty() {
-            let what = format!("the backup has no key of the roots {}", lost.join(", "));
-            return Err(CliError::usage(what, "use a backup of the former primary from after the last rotation"));
+            let message = format!("the backup has no key of the roots {}", lost.join(", "));
+            return Err(CliError::usage(message, "use a backup of the former primary from after the last rotation"));
         }
+
         if output.format() == Format::Json {
             return output.json(&json!({ "Restored": restored }));
         }
         if lost.is_empty() {
             return output.line("This datacenter has no lost key to restore. Nothing was changed.");
         }
-        lost.iter().try_for_each(|id| match restored.contains(&id) {
-            true => output.line(&format!("Restored the key of root {id}.")),
-            false => output.line(&format!("The backup has no key of root {id}.")),
-        })
+        for id in &lost {
+            if restored.contains(&id) {
+                output.line(&format!("Restored the key of root {id}."))?;
+            } else {
+                output.line(&format!("The backup has no key of root {id}."))?;
+            }
+        }
+        Ok(())
     }
 }
 

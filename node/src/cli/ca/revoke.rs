@@ -35,7 +35,9 @@ pub(super) async fn taint(root: &str, reason: &str, client: &Client, output: &mu
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(json!({ "Tainted": root })));
     }
-    let (root, scope) = (visible(root), confirmation.scope());
+
+    let root = visible(root);
+    let scope = confirmation.scope();
     output.line(&format!(
         "The root {root} is tainted {scope}, and agents renew the certificates under it immediately. It stays \
          trusted until you run `carrack ca revoke --root {root}`."
@@ -54,13 +56,17 @@ pub(super) async fn revoke_root(
     let body = RetiredRootRequest { root_id: Some(root.into()), reason: reason.into(), force };
     client.send(endpoints::REVOKE_ROOT.with_body(&body)).await?;
     let confirmation = Confirmation::wait(Change::RootRevocation, client).await;
+
     match fetch_from_primary(client).await {
-        Ok(status) if status.trust_problems.is_some() => action_lines(&status).iter().for_each(|it| output.note(it)),
+        Ok(status) if status.trust_problems.is_some() => {
+            action_lines(&status).iter().for_each(|line| output.note(line))
+        }
         _ => output.note(
             "the primary did not report whether a root in the trust bundle cross-signed the revoked root. Verifiers \
              accept the revoked root until you also revoke every older root that `carrack ca status` lists",
         ),
     }
+
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(json!({ "Revoked": root })));
     }
@@ -75,15 +81,22 @@ pub(super) async fn revoke_datacenter(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let announced = fetch(client).await?.value.compromise_warning;
-    announced.iter().for_each(|warning| output.note(warning));
+    let printed_warning = fetch(client).await?.value.compromise_warning;
+    printed_warning.iter().for_each(|warning| output.note(warning));
+
     let body = DatacenterRevocationRequest { datacenter: Some(name.into()), reason: reason.into() };
     let revoked = client.send(endpoints::REVOKE_DATACENTER.with_body(&body)).await?;
-    revoked.warnings.iter().filter(|it| Some(*it) != announced.as_ref()).for_each(|warning| output.note(warning));
+    revoked
+        .warnings
+        .iter()
+        .filter(|warning| Some(*warning) != printed_warning.as_ref())
+        .for_each(|warning| output.note(warning));
+
     let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
     if output.format() == Format::Json {
         return output.json(&confirmation.added_to(&revoked));
     }
+
     let issuers = counted(revoked.issuers.len() as u64, "issuer");
     output.line(&format!(
         "Revoked {}: {issuers} of the removed datacenter {}.",
@@ -91,6 +104,7 @@ pub(super) async fn revoke_datacenter(
         visible(name)
     ))?;
     confirmation.print(output)?;
+
     if revoked.roots.is_empty() {
         return output.line("No recorded issuer of the datacenter is under a trusted root. Check `carrack status`.");
     }
@@ -114,26 +128,31 @@ pub(super) async fn revoke_server(
 ) -> Result<(), CliError> {
     let status = fetch(client).await?;
     status.compromise_warning.iter().for_each(|warning| output.note(warning));
-    let (datacenter, text) = server.split_once('/').unwrap_or((&status.datacenter, server));
-    let is_own = datacenter == status.datacenter;
-    let reported = status.compromised_servers.iter().find(|it| {
-        it.datacenter == datacenter && (it.node_name.as_deref() == Some(text) || it.node.to_string() == text)
+
+    let (datacenter, name_or_id) = server.split_once('/').unwrap_or((&status.datacenter, server));
+    let is_local_datacenter = datacenter == status.datacenter;
+    let reported = status.compromised_servers.iter().find(|compromised| {
+        compromised.datacenter == datacenter
+            && (compromised.node_name.as_deref() == Some(name_or_id) || compromised.node.to_string() == name_or_id)
     });
     let node = match reported {
         // The server may already have been removed, so that the member list no longer has its name.
         Some(server) => Some(server.node),
-        None if is_own => resolve_node_id(text, client).await?,
-        None => text.parse().ok(),
+        None if is_local_datacenter => resolve_node_id(name_or_id, client).await?,
+        None => name_or_id.parse().ok(),
     };
+
     let body = ServerRevocationRequest {
         datacenter: Some(datacenter.into()),
         node: node.unwrap_or_default(),
-        node_name: node.is_none().then(|| text.into()),
+        node_name: node.is_none().then(|| name_or_id.into()),
         reason: reason.into(),
     };
     let revoke = async || {
         client.send(endpoints::REVOKE_SERVER.with_body(&body)).await.map_err(|error| match error {
-            CliError::Refused { status: 404, .. } if node.is_none() && is_own => unknown_server_error(datacenter),
+            CliError::Refused { status: 404, .. } if node.is_none() && is_local_datacenter => {
+                unknown_server_error(datacenter)
+            }
             error => error,
         })
     };
@@ -143,34 +162,39 @@ pub(super) async fn revoke_server(
 
     // Older releases omit the node ID, and also do not accept a server name in the request.
     let node = node.unwrap_or(revoked.node);
-    let (issuers, mut removal) = (revoked.issuers.len(), Ok(()));
-    if revoked.is_member && is_own {
+    let issuer_count = revoked.issuers.len();
+    let mut removal = Ok(());
+    if revoked.is_member && is_local_datacenter {
         removal = client.send_raw(endpoints::REMOVE_MEMBER.request().variable(node)).await.map(drop);
         if removal.is_ok() {
             revoked = revoke().await?;
         }
     }
+
     // The compromised server could also decrypt the server CA's key and impersonate any server, so rotate that CA too.
-    let server_root = match is_own && !revoked.is_member {
-        true => Some(
-            client.send(endpoints::ROTATE_SERVER_CA.with_body(&ServerCaRotationRequest { removed_node: node })).await,
-        ),
-        false => None,
+    let ca_rotation = if is_local_datacenter && !revoked.is_member {
+        let body = ServerCaRotationRequest { removed_node: node };
+        Some(client.send(endpoints::ROTATE_SERVER_CA.with_body(&body)).await)
+    } else {
+        None
     };
+
     let confirmation = Confirmation::wait(Change::IssuerRevocation, client).await;
     if output.format() == Format::Json {
         output.json(&confirmation.added_to(&revoked))?;
         removal?;
-        return server_root.transpose().map(drop);
+        return ca_rotation.transpose().map(drop);
     }
+
     output.line(&format!(
         "Revoked {}: {} of server {node} in datacenter {}.",
         confirmation.scope(),
-        counted(issuers as u64, "issuer"),
+        counted(issuer_count as u64, "issuer"),
         visible(datacenter)
     ))?;
     confirmation.print(output)?;
-    match &server_root {
+
+    match &ca_rotation {
         Some(Ok(_)) => output.line(
             "The server CA of this datacenter has a new root whose key the compromised server never had. The old \
              key can still be used to impersonate servers to clients that trust the retired root. Replace copies of \
@@ -179,7 +203,7 @@ pub(super) async fn revoke_server(
         Some(Err(error)) => output.line(&format!(
             "Failed to rotate the server CA, which still uses a root key that the compromised server had: {error}"
         ))?,
-        None if !is_own => output.line(&format!(
+        None if !is_local_datacenter => output.line(&format!(
             "The compromised server also had the key of its datacenter's server CA. From feature level 4, the leader \
              there removes the server and rotates that CA. Below that, run `carrack ca revoke --server {node}` in \
              datacenter {}.",
@@ -187,6 +211,7 @@ pub(super) async fn revoke_server(
         ))?,
         None => {}
     }
+
     match revoked.rotation {
         Some(id) => {
             let exposure = if revoked.had_provider_credentials {
@@ -225,48 +250,48 @@ pub(super) async fn revoke_server(
              `carrack members remove {node}`, then run this command again to rotate the root."
         )),
     }?;
+
     required_actions(client).await.iter().try_for_each(|line| output.line(line))?;
     removal?;
-    server_root.transpose().map(drop)
+    ca_rotation.transpose().map(drop)
 }
 
 /// Prints what blocks the new rotation and the consequences of skipping the wait.
 /// After a server is compromised, the operator must be able to decide immediately.
 async fn print_rotation_blockers(id: u64, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let until = Instant::now() + BLOCKED_AFTER;
+    let deadline = Instant::now() + BLOCKED_AFTER;
     let rotation = loop {
         let status = fetch_from_primary(client).await?;
-        let waiting = status.value.rotation.filter(|it| it.id == id && it.activated_at.is_none());
+        let waiting = status.value.rotation.filter(|rotation| rotation.id == id && rotation.activated_at.is_none());
         match waiting {
             None => return Ok(()),
-            Some(rotation) if Instant::now() >= until => break rotation,
+            Some(rotation) if Instant::now() >= deadline => break rotation,
             Some(_) => sleep(POLL_INTERVAL).await,
         }
     };
     if rotation.waits.is_empty() {
         return Ok(());
     }
+
     output.line(
         "Until the new root is active, certificates are still issued under the compromised root. The rotation is \
          waiting for the following:",
     )?;
     rotation.waits.iter().try_for_each(|wait| output.line(&format!("  {}", visible(wait))))?;
+
     output.line("`carrack ca rotate --force-activate` activates the new root immediately, with these consequences:")?;
-    match rotation.cut_off_if_forced.is_empty() {
-        true => output.line("  no agent or datacenter would lose its connections"),
-        false => rotation.cut_off_if_forced.iter().try_for_each(|who| output.line(&format!("  {}", visible(who)))),
+    if rotation.cut_off_if_forced.is_empty() {
+        return output.line("  no agent or datacenter would lose its connections");
     }
+    rotation.cut_off_if_forced.iter().try_for_each(|party| output.line(&format!("  {}", visible(party))))
 }
 
 /// Resolves a server name or numeric ID to a node ID. Returns `None` if `text` is neither, although it may be the name
 /// of a removed server.
 async fn resolve_node_id(text: &str, client: &Client) -> Result<Option<u64>, CliError> {
     let members = client.send(endpoints::LIST_MEMBERS.request()).await?;
-    Ok(members
-        .iter()
-        .find(|member| member.node_name == text)
-        .map(|member| member.node_id)
-        .or_else(|| text.parse().ok()))
+    let member = members.iter().find(|member| member.node_name == text);
+    Ok(member.map(|member| member.node_id).or_else(|| text.parse().ok()))
 }
 
 fn unknown_server_error(datacenter: &str) -> CliError {

@@ -28,25 +28,27 @@ impl<'a> RollbackAction<'a> {
         let Some(rotation) = status.rotation.as_ref().or(status.last_rotation.as_ref()) else {
             return Self::NoRotation;
         };
+
         let id = rotation.id;
-        let becomes = rotation.root.as_deref().unwrap_or("the previous root");
+        let restored_root = rotation.root.as_deref().unwrap_or("the previous root");
         if rotation.rolls_back {
             let text = match status.rotation {
                 Some(_) => format!(
                     "Rotation {id} is already rolling back the latest root activation, and will make {} active \
                      again. To cancel the rollback, run `carrack ca rollback {id}`.",
-                    visible(becomes)
+                    visible(restored_root)
                 ),
                 None => format!(
                     "The latest root activation was rolled back at {}, and {} is active again. Run `carrack ca \
                      rollback {id}` to make {} active instead.",
                     visible(rotation.ended_at.as_deref().unwrap_or("-")),
-                    visible(becomes),
+                    visible(restored_root),
                     visible(&rotation.former_root)
                 ),
             };
             return Self::AlreadyRolledBack(id, text);
         }
+
         match status.last_rolled_back.as_ref().filter(|canceled| canceled.id >= id && status.rotation.is_none()) {
             Some(canceled) if canceled.id == id => {
                 let text = format!(
@@ -82,6 +84,7 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
         },
         None => RollbackAction::from_status(&status),
     };
+
     match action {
         RollbackAction::NoRotation => Err(CliError::Usage {
             what: "there is no rotation to roll back".into(),
@@ -94,7 +97,9 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
         RollbackAction::RollBack(rotation) => {
             request_rollback(rotation.id, client).await?;
             note_mesh_warnings(client, output).await;
-            let (id, root) = (rotation.id, &rotation.former_root);
+
+            let id = rotation.id;
+            let root = &rotation.former_root;
             match output.format() {
                 Format::Json => output.json(&json!({ "ID": id, "Changed": true, "RootID": root })),
                 Format::Table if rotation.activated_at.is_some() => output.line(&format!(
@@ -112,8 +117,6 @@ pub(crate) async fn run(number: Option<u64>, client: &Client, output: &mut Outpu
 }
 
 async fn request_rollback(id: u64, client: &Client) -> Result<(), CliError> {
-    client
-        .send(endpoints::ROLL_BACK_ROTATION.with_body(&RollbackRequest { id, cancels_rollback: true }))
-        .await
-        .map(drop)
+    let body = RollbackRequest { id, cancels_rollback: true };
+    client.send(endpoints::ROLL_BACK_ROTATION.with_body(&body)).await.map(drop)
 }

@@ -79,22 +79,12 @@ pub(crate) async fn rotate(
         return rotate_server_ca(client, output).await;
     }
     if arguments.force_activate {
-        let rotation = fetch_current_rotation(client).await?;
-        send_action(rotation.id, "force", client, output).await?;
-        if output.format() == Format::Json {
-            rotation.cut_off_if_forced.iter().for_each(|who| output.note(&format!("cut off: {who}")));
-            return Ok(());
-        }
-        // Omit the entries with advice that no longer applies.
-        let waits = rotation.typed_waits();
-        let skipped = waits.iter().filter(|wait| !matches!(wait.kind, WaitKind::OperatorDecision | WaitKind::Mesh));
-        let without = skipped.map(|wait| format!("  not waited for: {}", visible(&wait.message)));
-        let cut_off = rotation.cut_off_if_forced.iter().map(|who| format!("  cut off: {}", visible(who)));
-        return without.chain(cut_off).try_for_each(|line| output.line(&line));
+        return force_activate(client, output).await;
     }
     if arguments.plan {
         return rotation_plan::show(arguments, client, output).await;
     }
+
     require_confirmation(arguments.key_type.as_ref().and_then(|name| name.parse().ok()), arguments.yes)?;
     let mut options = RotationOptions {
         key_type: arguments.key_type.clone(),
@@ -106,10 +96,12 @@ pub(crate) async fn rotate(
     };
     let is_customized = options != RotationOptions::default();
     options.skip_partner_wait = arguments.skip_partner_wait;
+
     // Start the probes before the rotation, so that their setup errors are reported first and they hold certificates
     // under the old root.
     let watch =
         if arguments.watch { Some(RotationWatch::start(&arguments.probes, client, output).await?) } else { None };
+
     // If the user passed options for a new rotation, do not silently drop them. Send the request, and let the server
     // reject a second concurrent rotation.
     if arguments.skip_partner_wait && !is_customized {
@@ -122,12 +114,14 @@ pub(crate) async fn rotate(
             };
         }
     }
+
     let started =
         client.send(endpoints::START_ROTATION.with_body(&options).flag("allow-post-quantum", arguments.yes)).await?;
     started.warnings.messages.iter().for_each(|warning| output.note(warning));
     if let Some(watch) = watch {
         return watch.run(Some(started.id), output).await;
     }
+
     if output.format() == Format::Json {
         return output.json(&started);
     }
@@ -143,9 +137,31 @@ pub(crate) async fn rotate(
     })
 }
 
+/// Runs `carrack ca rotate --force-activate`, and reports the parties that the rotation no longer waits for.
+async fn force_activate(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let rotation = fetch_current_rotation(client).await?;
+    send_action(rotation.id, "force", client, output).await?;
+
+    if output.format() == Format::Json {
+        rotation.cut_off_if_forced.iter().for_each(|party| output.note(&format!("cut off: {party}")));
+        return Ok(());
+    }
+
+    // Omit the entries with advice that no longer applies.
+    let waits = rotation.typed_waits();
+    for wait in waits.iter().filter(|wait| !matches!(wait.kind, WaitKind::OperatorDecision | WaitKind::Mesh)) {
+        output.line(&format!("  not waited for: {}", visible(&wait.message)))?;
+    }
+    for party in &rotation.cut_off_if_forced {
+        output.line(&format!("  cut off: {}", visible(party)))?;
+    }
+    Ok(())
+}
+
 /// Runs `carrack ca rotate --server-ca`, which rotates the CA that signs this datacenter's server certificates.
 async fn rotate_server_ca(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let rotated = client.send(endpoints::ROTATE_SERVER_CA.with_body(&ServerCaRotationRequest::default())).await?;
+
     match output.format() {
         Format::Json => output.json(&rotated),
         Format::Table if let Some(warning) = &rotated.warning => output.line(&format!(
@@ -178,7 +194,9 @@ pub(super) fn print_warnings(warnings: &Warnings, output: &mut Output<'_>) -> Re
 
 /// Prints the warnings about a change that was applied. Those about meshes are printed from the CA status.
 pub(super) fn note_warnings(warnings: &[Warning], output: &mut Output<'_>) {
-    warnings.iter().filter(|it| it.code != WarningCode::MeshTrustAnchors).for_each(|it| output.note(&it.message));
+    for warning in warnings.iter().filter(|warning| warning.code != WarningCode::MeshTrustAnchors) {
+        output.note(&warning.message);
+    }
 }
 
 /// Fails if a root with this key type needs confirmation, and the user did not pass `--yes`.
@@ -199,6 +217,7 @@ pub(crate) async fn print_rotation_in_progress(client: &Client, output: &mut Out
     if output.format() == Format::Json {
         return Ok(());
     }
+
     let status = fetch_from_primary(client).await?;
     let Some(rotation) = status.value.rotation else { return Ok(()) };
     rotation.mesh_warnings.iter().for_each(|warning| output.note(warning));
@@ -224,6 +243,7 @@ async fn control(id: u64, action: &str, client: &Client) -> Result<(), CliError>
 
 async fn send_action(id: u64, action: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     control(id, action, client).await?;
+
     match (output.format(), action) {
         (Format::Json, _) => output.json(&json!({ "ID": id, "Action": action })),
         (_, "pause") => output.line(&format!(
@@ -249,10 +269,12 @@ pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mu
     if skip_partner_wait && !rotation.paused {
         return send_action(rotation.id, SKIP_PARTNER_WAIT, client, output).await;
     }
+
     if skip_partner_wait {
         control(rotation.id, SKIP_PARTNER_WAIT, client).await?;
     }
     send_action(rotation.id, "resume", client, output).await?;
+
     if !rotation.resume_confirms_anchors {
         return Ok(());
     }
@@ -268,7 +290,11 @@ pub(crate) async fn resume(skip_partner_wait: bool, client: &Client, output: &mu
 pub(super) async fn note_mesh_warnings(client: &Client, output: &mut Output<'_>) {
     // The change has succeeded, so a failure to read the status must not fail the command.
     match fetch_from_primary(client).await {
-        Ok(status) => status.rotation.iter().flat_map(|it| &it.mesh_warnings).for_each(|it| output.note(it)),
+        Ok(status) => {
+            for warning in status.rotation.iter().flat_map(|rotation| &rotation.mesh_warnings) {
+                output.note(warning);
+            }
+        }
         Err(error) => output.note(&format!("run `carrack ca status` to see what the rotation waits for: {error}")),
     }
 }
@@ -286,12 +312,13 @@ pub(crate) async fn required_actions(client: &Client) -> Vec<String> {
 
 /// Runs `carrack ca schedule`, which sets the period of automatic root rotation.
 pub(crate) async fn schedule(period: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let is_none = matches!(period.trim().to_lowercase().as_str(), "off" | "none" | "never" | "")
+    let is_disabled = matches!(period.trim().to_lowercase().as_str(), "off" | "none" | "never" | "")
         || duration::parse_request(period).is_some_and(|period| period.is_zero());
-    let period = if is_none { "" } else { period };
-    client
-        .send(endpoints::SCHEDULE_ROTATION.with_body(&ScheduleRequest { rotation_period: Some(period).into() }))
-        .await?;
+    let period = if is_disabled { "" } else { period };
+
+    let body = ScheduleRequest { rotation_period: Some(period).into() };
+    client.send(endpoints::SCHEDULE_ROTATION.with_body(&body)).await?;
+
     match (output.format(), period) {
         (Format::Json, _) => output.json(&json!({ "RotationPeriod": period })),
         (_, "") => output.line("Automatic rotation is disabled. Only an operator rotates the root."),

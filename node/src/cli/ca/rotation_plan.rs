@@ -29,10 +29,13 @@ pub(crate) async fn show(
     let preview = fetch_preview(arguments, &status, client).await?;
     let servers = client.send(endpoints::LIST_MEMBERS.request()).await?.len();
     let configuration = client.send(endpoints::READ_CA_CONFIG.request()).await?;
-    let set = configuration.settings().get("CSRMaxPerSecond").and_then(|rate| rate.as_u64()).unwrap_or_default();
+
+    let csr_rate_limit =
+        configuration.settings().get("CSRMaxPerSecond").and_then(|rate| rate.as_u64()).unwrap_or_default();
     let rate = preview.renewals_per_second.unwrap_or(DEFAULT_RENEWAL_RATE);
-    let per_second = reissue_rate(u32::try_from(set).unwrap_or(u32::MAX), rate);
+    let per_second = reissue_rate(u32::try_from(csr_rate_limit).unwrap_or(u32::MAX), rate);
     let key = arguments.key_type.clone().unwrap_or_else(|| "the configured key type".into());
+
     if output.format() == Format::Json {
         let in_use = status.active_root().map_or(0, |root| root.in_use(None));
         let warnings = Some(&preview.warnings.messages).filter(|messages| !messages.is_empty());
@@ -42,6 +45,7 @@ pub(crate) async fn show(
         "WarningDetails": preview.warnings.details, "Waits": preview.waits,
     }));
     }
+
     let plan = Plan { status: &status, active: status.active_root(), key, servers, per_second, preview: &preview };
     plan.lines().iter().try_for_each(|line| output.line(line))?;
     print_warnings(&preview.warnings, output)
@@ -60,6 +64,7 @@ async fn fetch_preview(
         .flag("without-cross-signing", arguments.without_cross_signing)
         .flag("skip-partner-wait", arguments.skip_partner_wait)
         .flag("allow-self-signed", arguments.allow_self_signed);
+
     match client.send(request).await {
         // Older releases do not have the preview route.
         Err(CliError::Refused { status: 404 | 405, .. }) => {
@@ -81,17 +86,22 @@ struct Plan<'a> {
 impl Plan<'_> {
     fn lines(&self) -> Vec<String> {
         let mut lines = Vec::new();
-        let datacenters: Vec<&str> = self.status.datacenters.iter().map(|it| it.name.as_str()).collect();
-        let (key, servers, all) = (visible(&self.key), self.servers, visible(&datacenters.join(", ")));
+        let datacenters: Vec<&str> =
+            self.status.datacenters.iter().map(|datacenter| datacenter.name.as_str()).collect();
+        let key = visible(&self.key);
+        let servers = self.servers;
+        let datacenters = visible(&datacenters.join(", "));
+
         lines.push(format!(
             "Rotation plan from root {}:",
             self.active.map_or_else(|| "-".into(), |root| visible(&root.id))
         ));
+
         if let Some(next_root) = &self.preview.next_root {
             lines.push(format!("  1. The next root is {}.", visible(next_root.trim_end_matches('.'))));
-            lines.push(format!("     It is published in {all}."));
+            lines.push(format!("     It is published in {datacenters}."));
         } else {
-            lines.push(format!("  1. A new root with {key} is generated and published in {all}."));
+            lines.push(format!("  1. A new root with {key} is generated and published in {datacenters}."));
         }
         if self.preview.former_root_company_signed {
             lines.push(
@@ -100,18 +110,24 @@ impl Plan<'_> {
                     .into(),
             );
         }
-        lines.push(match self.preview.is_cross_signed {
-            true => "  2. The active root cross-signs the new root. Until the cross-signed certificate expires, each \
-                 chain has 3 certificates: leaf, issuer and cross-signed root.",
-            false => "  2. The new root is not cross-signed. Each chain has 2 certificates: leaf and issuer. From step 5 \
-                 on, TLS peers that do not have the new root reject these chains.",
-        }
-        .to_owned());
+
+        lines.push(
+            if self.preview.is_cross_signed {
+                "  2. The active root cross-signs the new root. Until the cross-signed certificate expires, each \
+                 chain has 3 certificates: leaf, issuer and cross-signed root."
+            } else {
+                "  2. The new root is not cross-signed. Each chain has 2 certificates: leaf and issuer. From step 5 \
+                 on, TLS peers that do not have the new root reject these chains."
+            }
+            .to_owned(),
+        );
+
         lines.push(
             "  3. Every connected agent receives the new root in its trust bundle, and its server reports this.".into(),
         );
         lines.extend(self.preview.waits.iter().map(|wait| format!("     Before step 5, {}.", visible(&wait.message))));
         lines.extend(self.agentless_peer_warning());
+
         lines.push(format!(
             "  4. Each server ({servers} in this datacenter), also in every other datacenter, sends a CSR \
              for an issuer under the new root, with the same key type."
@@ -123,12 +139,15 @@ impl Plan<'_> {
                 visible(wait)
             )
         }));
+
         lines.push(
             "  5. The new root becomes active in the primary, and then in each secondary datacenter when it is ready."
                 .into(),
         );
+
         lines.push("  6. Agents gradually renew the certificates in use:".into());
         lines.extend(self.renewal_estimates());
+
         lines.push(
             "  7. The retired root is removed from the trust bundle when the last certificate under it has expired. \
              `carrack ca rollback` works until then."
@@ -148,14 +167,19 @@ impl Plan<'_> {
     }
 
     fn renewal_estimates(&self) -> Vec<String> {
-        let leaves = self.active.into_iter().flat_map(|root| &root.leaves);
-        let line = |(name, current): (String, u64)| {
-            let seconds = current.div_ceil(self.per_second);
-            let current = counted(current, "certificate");
+        let mut lines = Vec::new();
+        for leaves in self.active.into_iter().flat_map(|root| &root.leaves) {
+            let name = visible(&leaves.datacenter);
+            let seconds = leaves.current.div_ceil(self.per_second);
+            let in_use = counted(leaves.current, "certificate");
+
             // Each datacenter has its own rate, and the preview contains only the primary's.
             let assumed = if name == self.status.primary { "" } else { "assuming the primary's " };
-            format!("       {name}: {current} in about {seconds} s ({assumed}{} per second)", self.per_second)
-        };
-        leaves.map(|left| line((visible(&left.datacenter).to_string(), left.current))).collect()
+            lines.push(format!(
+                "       {name}: {in_use} in about {seconds} s ({assumed}{} per second)",
+                self.per_second
+            ));
+        }
+        lines
     }
 }

@@ -24,20 +24,25 @@ use crate::cli::{
 };
 
 fn compromised_server_lines(server: &CompromisedEntry) -> Vec<String> {
-    let (datacenter, since, reason) = (visible(&server.datacenter), visible(&server.since), visible(&server.reason));
+    let datacenter = visible(&server.datacenter);
+    let since = visible(&server.since);
+    let reason = visible(&server.reason);
     let name = server.node_name.as_ref().map(|name| format!("{} ", visible(name))).unwrap_or_default();
-    let first = format!(
+    let heading = format!(
         "Server {name}({}) in datacenter {datacenter} has been marked as compromised since {since}: {reason}",
         server.node
     );
+
     let waits =
         server.waits.as_deref().unwrap_or("the keys that the compromised server had access to are being replaced");
-    vec![first.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
+    vec![heading.trim_end_matches([':', ' ']).to_owned(), format!("  {}", visible(waits))]
 }
 
 fn server_root_line(root: &ServerRootEntry) -> String {
-    let (id, not_after) = (visible(&root.id), visible(&root.not_after));
+    let id = visible(&root.id);
+    let not_after = visible(&root.not_after);
     let servers: Vec<String> = root.servers.iter().map(|name| visible(name).to_string()).collect();
+
     match (&*root.phase, servers.is_empty()) {
         ("active", _) => format!("Server CA {id}: expires {not_after}"),
         (_, true) => format!("  retired root {id} is about to be removed from the bundle"),
@@ -54,6 +59,7 @@ fn replacement_advice(leaf: &UnattendedEntry, names: ServiceNameFormat) -> Strin
         Ok(SpiffeId { path: SpiffePath::Service { service, .. }, .. }) => service,
         _ => return "requesting a new certificate".into(),
     };
+
     match leaf.slot.split_once(':').filter(|(_, directory)| directory.starts_with('/')) {
         Some((host, directory)) => {
             let service = names.format(service.as_str());
@@ -90,14 +96,16 @@ fn wait_line(wait: &OpenWait) -> String {
 /// Merges in the manually requested certificates from another datacenter's status.
 fn add_unattended(status: &mut CaStatus, other: CaStatus) {
     for root in other.roots {
-        if let Some(own) = status.roots.iter_mut().find(|own| own.id == root.id) {
-            own.unattended_leaves += root.unattended_leaves;
-            own.unattended.extend(root.unattended);
-            own.awaited_holders.extend(root.awaited_holders.iter().map(|it| format!("{it} in {}", other.datacenter)));
-            own.pod_certificates += root.pod_certificates;
-            own.linkerd_certificates += root.linkerd_certificates;
-            own.istio_certificates += root.istio_certificates;
-            own.last_pod_refresh_at = own.last_pod_refresh_at.take().max(root.last_pod_refresh_at);
+        if let Some(merged) = status.roots.iter_mut().find(|merged| merged.id == root.id) {
+            merged.unattended_leaves += root.unattended_leaves;
+            merged.unattended.extend(root.unattended);
+            merged
+                .awaited_holders
+                .extend(root.awaited_holders.iter().map(|holder| format!("{holder} in {}", other.datacenter)));
+            merged.pod_certificates += root.pod_certificates;
+            merged.linkerd_certificates += root.linkerd_certificates;
+            merged.istio_certificates += root.istio_certificates;
+            merged.last_pod_refresh_at = merged.last_pod_refresh_at.take().max(root.last_pod_refresh_at);
         }
     }
 }
@@ -116,7 +124,9 @@ pub(crate) fn awaited_line(root: &CaRoot) -> Option<String> {
 /// Lists the certificates under a retired root that no agent renews, with advice for each.
 pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<String> {
     let line = |leaf: &UnattendedEntry| {
-        let (identity, serial) = (visible(&leaf.identity), visible(&leaf.serial_number));
+        let identity = visible(&leaf.identity);
+        let serial = visible(&leaf.serial_number);
+
         if let Some(holder) = &leaf.removed_holder {
             return format!(
                 "  the removed {} held a certificate for {identity}, which expires {}; `carrack leaf revoke {serial}` \
@@ -147,25 +157,31 @@ pub(crate) fn unattended_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<S
                 visible(&leaf.not_after)
             );
         }
-        let again = replacement_advice(leaf, names);
+
+        let replacement = replacement_advice(leaf, names);
         format!(
             "  no agent renews the certificate for {identity}, which expires {}. Unless its holder renews it, as `leaf \
-             get --renew` does, {again} replaces it, or `carrack leaf revoke {serial}` revokes it",
+             get --renew` does, {replacement} replaces it, or `carrack leaf revoke {serial}` revokes it",
             visible(&leaf.not_after)
         )
     };
-    let more = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
-    let more = (more > 0)
-        .then(|| format!("  and {more} more that no agent renews: `carrack leaf list --root {}`", visible(&root.id)));
+
+    let unlisted = root.unattended_leaves.saturating_sub(root.unattended.len() as u64);
+    let unlisted = (unlisted > 0).then(|| {
+        format!("  and {unlisted} more that no agent renews: `carrack leaf list --root {}`", visible(&root.id))
+    });
+
     let pods = root.last_pod_refresh_at.as_ref().map(|time| {
         let count = counted(root.pod_certificates, "pod certificate");
         format!("  {count}; the kubelet refreshes the last at {}, or when you recreate its pod", visible(time))
     });
+
     let meshes = [(root.linkerd_certificates, "Linkerd certificate"), (root.istio_certificates, "Istio certificate")];
     let meshes = meshes.into_iter().filter(|(count, _)| *count > 0 && root.phase == "retired").map(|(count, noun)| {
         format!("  {}; proxies renew on their own schedule, and those of deleted pods expire", counted(count, noun))
     });
-    root.unattended.iter().map(line).chain(more).chain(pods).chain(meshes).collect()
+
+    root.unattended.iter().map(line).chain(unlisted).chain(pods).chain(meshes).collect()
 }
 
 /// Decides whether the suggested commands qualify service names with their namespace.
@@ -194,6 +210,7 @@ pub(crate) async fn fetch_from_primary(client: &Client) -> Result<Response<CaSta
 /// other datacenters.
 pub(crate) async fn fetch_draining(client: &Client) -> Result<Response<CaStatus>, CliError> {
     let mut status = fetch_from_primary(client).await?;
+
     if status.rotation.is_none() {
         for name in status.draining_datacenters() {
             // Skip an unreachable datacenter. Its certificate count is already known, and the details are added once it
@@ -216,6 +233,7 @@ pub(crate) async fn status(
     if watch {
         return RotationWatch::start(probes, client, output).await?.run(None, output).await;
     }
+
     let status = fetch(client).await?;
     if output.format() == Format::Json {
         return output.json(&status);
@@ -229,6 +247,7 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
         lines.push("Issuing is halted. Run `carrack ca unhalt` to resume it.".to_owned());
     }
     lines.extend(status.halt_unknown.iter().map(|reason| format!("Issuing has stopped: {}", visible(reason))));
+
     match (&status.rotation, &status.last_rotation) {
         (Some(rotation), _) => {
             lines.push(format!("Rotation {}: {}", rotation.id, visible(describe_phase(&rotation.phase))));
@@ -236,6 +255,7 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
             lines.push(format!("  from {}", visible(&rotation.former_root)));
             lines.extend(rotation.root.iter().map(|root| format!("  to   {}", visible(root))));
             lines.extend(rotation.waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
+
             // Only the leader knows why a step fails.
             let leader = status.leader.as_ref().filter(|_| rotation.waits.is_empty());
             lines.extend(leader.map(|leader| {
@@ -247,71 +267,82 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
             lines.extend(suggested_commands(rotation));
         }
         (None, Some(last)) => {
-            let ended = last.ended_at.as_deref().unwrap_or_default();
-            let how = match &*last.phase {
+            let ended_at = last.ended_at.as_deref().unwrap_or_default();
+            let outcome = match &*last.phase {
                 "abandoned" => "was rolled back, before it activated its new root,".to_owned(),
                 phase => visible(phase).to_string(),
             };
-            lines.push(format!("No rotation is in progress; rotation {} {how} at {}.", last.id, visible(ended)));
+            lines.push(format!("No rotation is in progress; rotation {} {outcome} at {}.", last.id, visible(ended_at)));
         }
         (None, None) if status.datacenter != status.primary => {
             lines.push(format!("Roots are rotated in the primary datacenter {}.", visible(&status.primary)));
         }
         (None, None) => lines.push("This primary has no record of a rotation.".to_owned()),
     }
+
     if let Some(canceled) = status.abandoned_rotation() {
-        let ended = canceled.ended_at.as_deref().unwrap_or_default();
+        let ended_at = canceled.ended_at.as_deref().unwrap_or_default();
         lines.push(format!(
             "Rotation {} was rolled back at {}, before it activated its new root.",
             canceled.id,
-            visible(ended)
+            visible(ended_at)
         ));
     }
+
     if let Some(PendingActivationEntry { activation, root, waits, .. }) = &status.following {
-        let (primary, root) = (visible(&status.primary), visible(root));
+        let primary = visible(&status.primary);
+        let root = visible(root);
         lines.push(format!(
             "The primary {primary} has activated root {root} (activation {activation}), but this datacenter does \
              not issue under it yet."
         ));
         lines.extend(waits.iter().map(|wait| format!("  waiting: {}", visible(wait))));
     }
-    let under_way =
-        status.rotation.iter().flat_map(|it| &it.waits).chain(status.following.iter().flat_map(|it| &it.waits));
-    if let Some(leader) = status.leader.as_ref().filter(|_| under_way.count() > 0) {
+    let has_waits = status.rotation.as_ref().is_some_and(|rotation| !rotation.waits.is_empty())
+        || status.following.as_ref().is_some_and(|activation| !activation.waits.is_empty());
+    if let Some(leader) = status.leader.as_ref().filter(|_| has_waits) {
         lines.push(format!(
             "  Unreachable servers do not block the rotation. The leader {} knows which servers are unreachable.",
             visible(leader)
         ));
     }
+
     lines
         .extend(status.rotation_period.iter().map(|period| describe_schedule(period, status.schedule_held.as_deref())));
     for root in &status.roots {
         lines.extend(root_lines(root, names));
     }
+
     let waits = wait_lines(status);
     if !waits.is_empty() {
         lines.push("\nOther parties that are behind:".into());
         lines.extend(waits);
     }
+
     if let Some(anchors) = &status.linkerd_anchors {
         lines.push(format!("\nLinkerd's trust anchors: {}", visible(&anchors.join(", "))));
     }
     lines.extend(action_lines(status).iter().map(|line| format!("\n{line}")));
     lines.extend(status.compromised_servers.iter().flat_map(compromised_server_lines));
     lines.extend(status.server_roots.iter().map(server_root_line));
-    for other in status.datacenters.iter().filter(|it| it.lagging_agents > 0 || it.absent_servers > 0) {
-        let (name, lagging, absent) = (visible(&other.name), other.lagging_agents, other.absent_servers);
+
+    for other in
+        status.datacenters.iter().filter(|datacenter| datacenter.lagging_agents > 0 || datacenter.absent_servers > 0)
+    {
+        let name = visible(&other.name);
+        let lagging = other.lagging_agents;
+        let absent = other.absent_servers;
         lines.push(format!(
             "Datacenter {name}: {} with an outdated trust bundle, {}.",
             counted(lagging, "agent"),
             counted(absent, "unreachable server")
         ));
     }
-    for halted in status.datacenters.iter().filter(|it| it.halted && !status.halted) {
+    for halted in status.datacenters.iter().filter(|datacenter| datacenter.halted && !status.halted) {
         lines
             .push(format!("Datacenter {} is halted: it issues no issuer or leaf certificates.", visible(&halted.name)));
     }
-    for unreported in status.datacenters.iter().filter(|it| it.reported_at.is_none()) {
+    for unreported in status.datacenters.iter().filter(|datacenter| datacenter.reported_at.is_none()) {
         lines.push(format!(
             "Datacenter {} has never sent a status report about its servers.",
             visible(&unreported.name)
@@ -320,76 +351,93 @@ fn lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
     lines
 }
 
-/// Describes the rotation schedule. `held` is the reason why the schedule is suspended, if it is.
-pub(crate) fn describe_schedule(period: &str, held: Option<&str>) -> String {
+/// Describes the rotation schedule. `suspension` is the reason why the schedule is suspended, if it is.
+pub(crate) fn describe_schedule(period: &str, suspension: Option<&str>) -> String {
     let period = visible(period);
-    match held {
+    match suspension {
         None => format!("The root is rotated every {period}."),
-        Some(held) => {
-            format!("The root is scheduled to rotate every {period}, but the schedule is suspended: {}.", visible(held))
+        Some(suspension) => {
+            format!(
+                "The root is scheduled to rotate every {period}, but the schedule is suspended: {}.",
+                visible(suspension)
+            )
         }
     }
 }
 
 /// Returns the commands that the operator can run in the rotation's current phase.
 fn suggested_commands(rotation: &RotationEntry) -> Vec<String> {
-    let (id, former) = (rotation.id, visible(&rotation.former_root));
+    let id = rotation.id;
+    let former_root = visible(&rotation.former_root);
     let is_activated = rotation.activated_at.is_some();
-    let mut ways = Vec::new();
+
+    let mut lines = Vec::new();
     match &*rotation.phase {
         "paused" if rotation.resume_confirms_anchors => {
-            ways.push(
+            lines.push(
                 "  to continue, once Linkerd's pods have the current trust bundle: `carrack ca resume`".to_owned(),
             );
         }
-        "paused" => ways.push("  to continue: `carrack ca resume`".to_owned()),
-        "halted" => ways.push("  to continue: `carrack ca unhalt`, which resumes all issuing".to_owned()),
-        _ if is_activated => ways.push(
+        "paused" => lines.push("  to continue: `carrack ca resume`".to_owned()),
+        "halted" => lines.push("  to continue: `carrack ca unhalt`, which resumes all issuing".to_owned()),
+        _ if is_activated => lines.push(
             "  the rotation finishes automatically when the other datacenters have activated the new root".to_owned(),
         ),
         _ => {}
     }
+
     let waits_for_partners = rotation.partner_wait_until.is_some();
     if waits_for_partners {
-        ways.push("  to skip the wait for federated trust domains: `carrack ca resume --skip-partner-wait`".to_owned());
+        lines
+            .push("  to skip the wait for federated trust domains: `carrack ca resume --skip-partner-wait`".to_owned());
     }
     if rotation.phase == "waiting" && rotation.waits.len() > usize::from(waits_for_partners) {
-        ways.push(
+        lines.push(
             "  to continue without waiting: `carrack ca rotate --force-activate`; otherwise the rotation continues \
              when everything above has the new root"
                 .to_owned(),
         );
-        ways.extend(rotation.cut_off_if_forced.iter().map(|who| format!("    if forced: {}", visible(who))));
+        lines.extend(rotation.cut_off_if_forced.iter().map(|party| format!("    if forced: {}", visible(party))));
     }
+
     if rotation.irreversible {
-        return ways;
+        return lines;
     }
-    ways.push(match (rotation.rolls_back, is_activated) {
-        (true, false) => format!("  to cancel the rollback: `carrack ca rollback {id}`; {former} stays active"),
-        (true, true) => format!("  to make {former} active again: `carrack ca rollback {id}`"),
-        (false, false) => format!("  to roll back the rotation: `carrack ca rollback`; {former} stays active"),
-        (false, true) => format!("  to roll back the rotation: `carrack ca rollback`; {former} becomes active again"),
+    lines.push(match (rotation.rolls_back, is_activated) {
+        (true, false) => format!("  to cancel the rollback: `carrack ca rollback {id}`; {former_root} stays active"),
+        (true, true) => format!("  to make {former_root} active again: `carrack ca rollback {id}`"),
+        (false, false) => format!("  to roll back the rotation: `carrack ca rollback`; {former_root} stays active"),
+        (false, true) => {
+            format!("  to roll back the rotation: `carrack ca rollback`; {former_root} becomes active again")
+        }
     });
-    ways
+    lines
 }
 
 fn root_lines(root: &CaRoot, names: ServiceNameFormat) -> Vec<String> {
     let cross_signed = if root.cross_cert.is_some() { ", cross-signed" } else { "" };
-    let (id, phase, since, end) =
-        (visible(&root.id), visible(&root.phase), visible(&root.since), visible(&root.not_after));
+    let id = visible(&root.id);
+    let phase = visible(&root.phase);
+    let since = visible(&root.since);
+    let not_after = visible(&root.not_after);
+
     let mut lines = vec![
         format!("\nRoot {id}"),
-        format!("  {phase} since {since}, {}{cross_signed}, expires {end}", visible(&root.key_type)),
+        format!("  {phase} since {since}, {}{cross_signed}, expires {not_after}", visible(&root.key_type)),
     ];
     lines.extend(root.tainted.iter().map(|reason| format!("  tainted: {}", visible(reason))));
-    for left in root.leaves.iter().filter(|left| left.unexpired > 0) {
-        let last = left
+
+    for leaves in root.leaves.iter().filter(|leaves| leaves.unexpired > 0) {
+        let last = leaves
             .last_not_after
             .as_deref()
             .map_or_else(String::new, |last| format!("; the last expires {}", visible(last)));
-        let (datacenter, current, unexpired) = (visible(&left.datacenter), left.current, left.unexpired);
+        let datacenter = visible(&leaves.datacenter);
+        let current = leaves.current;
+        let unexpired = leaves.unexpired;
         lines.push(format!("  {datacenter}: {} in use, {unexpired} unexpired{last}", counted(current, "certificate")));
     }
+
     lines.extend(root.waits.iter().map(|wait| format!("  not removed yet: {}", visible(wait))));
     lines.extend(awaited_line(root));
     lines.extend(unattended_lines(root, names));

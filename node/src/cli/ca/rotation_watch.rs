@@ -94,24 +94,28 @@ impl<'a> RotationWatch<'a> {
     /// Prints the rotation's progress whenever it changes, until the rotation has finished. Then prints a summary of
     /// the handshake probes. Fails if the rotation `started` is rolled back.
     pub(crate) async fn run(mut self, started: Option<u64>, output: &mut Output<'_>) -> Result<(), CliError> {
-        let ended = self.poll_until_complete(started, output).await;
-        let Some((prober, view)) = self.probing else { return ended };
-        let seen = prober.results();
+        let outcome = self.poll_until_complete(started, output).await;
+        let Some((prober, reporter)) = self.probing else { return outcome };
+
+        let results = prober.results();
         prober.stop().await;
         if output.format() == Format::Table {
-            view.summary(&seen).iter().try_for_each(|line| output.line(line))?;
+            reporter.summary(&results).iter().try_for_each(|line| output.line(line))?;
         }
-        ended
+        outcome
     }
 
     async fn poll_until_complete(&mut self, started: Option<u64>, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (mut shown, mut before) = (Vec::new(), None::<(Instant, u64)>);
-        let (mut failing_since, mut renewed_at) = (None::<Instant>, Instant::now());
+        let mut printed = Vec::new();
+        let mut previous_poll = None::<(Instant, u64)>;
+        let mut failing_since = None::<Instant>;
+        let mut renewed_at = Instant::now();
         let is_terminal = std::io::stdout().is_terminal() && std::io::stderr().is_terminal();
         let mut bar = (output.format() == Format::Table && is_terminal).then(DrainProgressBar::new);
+
         loop {
             let status = match fetch_draining(self.client).await {
-                Ok(fetched) => fetched,
+                Ok(status) => status,
                 // Tolerate temporary errors, because watching a rotation through a leader failure is an intended use.
                 Err(error) if failing_since.get_or_insert_with(Instant::now).elapsed() > ERROR_GRACE_PERIOD => {
                     return Err(error);
@@ -122,22 +126,30 @@ impl<'a> RotationWatch<'a> {
                 }
             };
             failing_since = None;
+
             let abandoned = status.last_rotation.iter().filter(|last| last.phase == "abandoned");
-            if let Some(rotation) = status.last_rolled_back.iter().chain(abandoned).find(|it| Some(it.id) == started) {
+            if let Some(rotation) =
+                status.last_rolled_back.iter().chain(abandoned).find(|rotation| Some(rotation.id) == started)
+            {
                 return Err(CliError::RolledBack(rotation.id));
             }
-            let (handshakes, mut news, results) = self.handshakes();
+
+            let (handshakes, mut failure_lines, results) = self.handshakes();
             if output.format() == Format::Json {
                 output.json(&Merged { base: &status, added: results })?;
             } else {
-                let (left, all) = status.drain_counts();
+                let (remaining, total) = status.drain_counts();
                 let now = Instant::now();
-                let rate = before
-                    .map_or(0.0, |(at, was)| was.saturating_sub(left) as f64 / now.duration_since(at).as_secs_f64());
-                if status.rotation.is_some() || before.is_some_and(|(_, was)| was != left) {
+                let rate = previous_poll.map_or(0.0, |(polled_at, remaining_before)| {
+                    remaining_before.saturating_sub(remaining) as f64 / now.duration_since(polled_at).as_secs_f64()
+                });
+                if status.rotation.is_some()
+                    || previous_poll.is_some_and(|(_, remaining_before)| remaining_before != remaining)
+                {
                     renewed_at = now;
                 }
-                before = Some((now, left));
+                previous_poll = Some((now, remaining));
+
                 // The rate differs with every poll, so only the redrawn display has it.
                 let rate = if bar.is_some() { rate } else { 0.0 };
                 let names = name_format(&status, self.client).await;
@@ -146,20 +158,25 @@ impl<'a> RotationWatch<'a> {
                 if renewed_at.elapsed() > HOLDERS_NAMED_AFTER {
                     lines.extend(status.roots.iter().filter_map(awaited_line));
                 }
+
                 if let Some(bar) = &bar {
                     // No certificate is renewed before the activation.
                     let is_waiting = status.rotation.as_ref().is_some_and(|rotation| rotation.activated_at.is_none());
-                    bar.show(if is_waiting { all } else { left }, all, &[&lines[..], &handshakes].concat());
-                    bar.0.suspend(|| news.drain(..).try_for_each(|line| output.line(&line)))?;
+                    bar.show(if is_waiting { total } else { remaining }, total, &[&lines[..], &handshakes].concat());
+                    bar.0.suspend(|| failure_lines.drain(..).try_for_each(|line| output.line(&line)))?;
                 }
                 if status.is_rotation_complete() {
                     bar = None;
                 }
                 if bar.is_none() {
-                    changed_lines(&lines, &mut shown).iter().chain(&news).try_for_each(|line| output.line(line))?;
+                    changed_lines(&lines, &mut printed)
+                        .iter()
+                        .chain(&failure_lines)
+                        .try_for_each(|line| output.line(line))?;
                     output.flush()?;
                 }
             }
+
             if status.is_rotation_complete() {
                 return Ok(());
             }
@@ -169,19 +186,21 @@ impl<'a> RotationWatch<'a> {
 
     /// Returns the handshake status line, messages about new failures, and the same information as JSON.
     fn handshakes(&mut self) -> (Vec<String>, Vec<String>, Option<impl Serialize + use<>>) {
-        let Some((prober, view)) = &mut self.probing else { return Default::default() };
-        let seen = prober.results();
-        let look = view.sample(&seen, Instant::now());
-        (vec![look.line()], look.news.clone(), Some(json!({ "Handshakes": look.json(&seen) })))
+        let Some((prober, reporter)) = &mut self.probing else { return Default::default() };
+        let results = prober.results();
+        let sample = reporter.sample(&results, Instant::now());
+        (vec![sample.line()], sample.new_errors.clone(), Some(json!({ "Handshakes": sample.json(&results) })))
     }
 }
 
-/// Returns the lines that differ from those in `shown`, and remembers `lines` for the next call.
-pub(crate) fn changed_lines(lines: &[String], shown: &mut Vec<String>) -> Vec<String> {
+/// Returns the lines that differ from those in `printed`, and remembers `lines` for the next call.
+pub(crate) fn changed_lines(lines: &[String], printed: &mut Vec<String>) -> Vec<String> {
     // The age of a report grows although nothing happens.
     static AGE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\([^()]* ago\)").expect("the pattern is valid"));
-    let previous = std::mem::replace(shown, lines.iter().map(|line| AGE.replace_all(line, "").into_owned()).collect());
-    lines.iter().zip(&*shown).filter(|(_, key)| !previous.contains(key)).map(|(line, _)| line.clone()).collect()
+
+    let previous =
+        std::mem::replace(printed, lines.iter().map(|line| AGE.replace_all(line, "").into_owned()).collect());
+    lines.iter().zip(&*printed).filter(|(_, key)| !previous.contains(key)).map(|(line, _)| line.clone()).collect()
 }
 
 /// A terminal progress bar that shows the share of in-use certificates under the active root.
@@ -195,9 +214,9 @@ impl DrainProgressBar {
         Self(bar)
     }
 
-    fn show(&self, left: u64, all: u64, lines: &[String]) {
-        self.0.set_length(all);
-        self.0.set_position(all.saturating_sub(left));
+    fn show(&self, remaining: u64, total: u64, lines: &[String]) {
+        self.0.set_length(total);
+        self.0.set_position(total.saturating_sub(remaining));
         self.0.set_message(lines.iter().map(|line| visible(line)).collect::<Vec<_>>().join("\n  "));
     }
 }
@@ -211,14 +230,15 @@ impl Drop for DrainProgressBar {
 /// Formats the rotation's progress as one line. `rate` is the number of certificates per second that move off the
 /// retired roots.
 pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
-    let (left, total) = status.drain_counts();
-    let all = counted(total, "certificate");
-    let ended = match (status.abandoned_rotation(), &status.last_rotation) {
+    let (remaining, total) = status.drain_counts();
+    let certificates = counted(total, "certificate");
+    let prefix = match (status.abandoned_rotation(), &status.last_rotation) {
         (Some(abandoned), _) => format!("rotation {} was rolled back: ", abandoned.id),
         (None, Some(last)) if last.phase == "abandoned" => format!("rotation {} was rolled back: ", last.id),
         (None, Some(last)) => format!("rotation {} {}: ", last.id, visible(&last.phase)),
         (None, None) => String::new(),
     };
+
     match &status.rotation {
         Some(rotation) if rotation.waits.is_empty() => {
             format!("rotation {}: {}", rotation.id, visible(describe_phase(&rotation.phase)))
@@ -231,44 +251,41 @@ pub(crate) fn progress(status: &CaStatus, rate: f64) -> String {
                 visible(&rotation.waits.join("; "))
             )
         }
-        None if left > 0 && status.is_rotation_complete() => {
+        None if remaining > 0 && status.is_rotation_complete() => {
             let holders = if status.pod_certificates() > 0 { "pods and other holders" } else { "other holders" };
             format!(
-                "{ended}the connected agents' certificates are under the active root; {holders} have yet to renew \
-                 {left} of {all}"
+                "{prefix}the connected agents' certificates are under the active root; {holders} have yet to renew \
+                 {remaining} of {certificates}"
             )
         }
-        None if left > 0 && rate > 0.0 => {
-            let eta = left as f64 / rate;
+        None if remaining > 0 && rate > 0.0 => {
+            let eta = remaining as f64 / rate;
             format!(
-                "draining: {left} of {all} still under retired roots; {rate:.0}/s, about {eta:.0} s \
+                "draining: {remaining} of {certificates} still under retired roots; {rate:.0}/s, about {eta:.0} s \
                  remaining"
             )
         }
-        None if left > 0 => format!("draining: {left} of {all} still under retired roots"),
-        None => format!("{ended}all certificates in use ({total}) are under the active root"),
+        None if remaining > 0 => format!("draining: {remaining} of {certificates} still under retired roots"),
+        None => format!("{prefix}all certificates in use ({total}) are under the active root"),
     }
 }
 
 /// Returns one line for each retired root and datacenter, with the number of certificates still in use.
 pub(crate) fn remaining_leaf_lines(status: &CaStatus, names: ServiceNameFormat) -> Vec<String> {
-    let left = status.retired_roots().flat_map(|root| root.leaves.iter().map(move |left| (root, left)));
-    let left = left.filter(|(_, left)| left.current > 0);
-    let left = left.map(|(root, left)| {
-        format!(
-            "{}: {} in use under {}",
-            visible(&left.datacenter),
-            counted(left.current, "certificate"),
-            visible(&root.id)
-        )
-    });
-
-    let mut advice = Vec::new();
-    if status.is_rotation_complete() {
-        advice.extend(wait_lines(status));
-        advice.extend(action_lines(status));
+    let mut lines = Vec::new();
+    for root in status.retired_roots() {
+        for leaves in root.leaves.iter().filter(|leaves| leaves.current > 0) {
+            let in_use = counted(leaves.current, "certificate");
+            lines.push(format!("{}: {in_use} in use under {}", visible(&leaves.datacenter), visible(&root.id)));
+        }
     }
-    left.chain(status.roots.iter().flat_map(|root| unattended_lines(root, names))).chain(advice).collect()
+    lines.extend(status.roots.iter().flat_map(|root| unattended_lines(root, names)));
+
+    if status.is_rotation_complete() {
+        lines.extend(wait_lines(status));
+        lines.extend(action_lines(status));
+    }
+    lines
 }
 
 #[cfg(test)]
@@ -292,27 +309,31 @@ mod tests {
                 "Waits": [], "Leaves": leaves(counts),
             })
         };
+
         let status = json!({
             "Datacenter": "dc1", "Primary": "dc1", "Halted": false, "Rotation": rotation, "LastRotation": null,
             "RotationPeriod": null, "Roots": [root("aa", "active", [5, 6]), root("bb", "retired", retired)], "Datacenters": [],
         });
-        serde_json::from_value(status).expect("a status")
+        serde_json::from_value(status).expect("the JSON should be a valid CA status")
     }
 
     #[test]
-    fn what_is_left_is_told_of_each_retired_root_in_each_datacenter() {
+    fn remaining_certificates_are_listed_per_retired_root_and_datacenter() {
         let draining = status(json!(null), [0, 14]);
+
         assert_eq!(remaining_leaf_lines(&draining), ["dc2?: 14 certificates in use under bb"]);
         assert!(!draining.is_rotation_complete());
         assert_eq!(progress(&draining, 0.0), "draining: 14 of 25 certificates still under retired roots");
+
         assert_eq!(remaining_leaf_lines(&status(json!(null), [3, 14])).len(), 2);
         assert_eq!(remaining_leaf_lines(&status(json!(null), [0, 0])), Vec::<String>::new());
     }
 
     #[test]
     fn without_a_terminal_only_changed_lines_are_printed() {
-        let mut shown = Vec::new();
-        let mut poll = |lines: [&str; 2]| changed_lines(&lines.map(String::from), &mut shown);
+        let mut printed = Vec::new();
+        let mut poll = |lines: [&str; 2]| changed_lines(&lines.map(String::from), &mut printed);
+
         assert_eq!(poll(["waiting: dc2 (last report 1s ago)", "dc1: 5 in use"]).len(), 2);
         assert_eq!(poll(["waiting: dc2 (last report 2s ago)", "dc1: 5 in use"]), [""; 0]);
         assert_eq!(poll(["waiting: dc2 (last report 3s ago)", "dc1: 4 in use"]), ["dc1: 4 in use"]);

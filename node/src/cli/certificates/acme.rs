@@ -106,10 +106,11 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&entries);
     }
-    let spelling = ServiceNameFormat::for_user(client).await;
-    let rows = entries.into_iter().map(|Preserved { value: it, .. }| {
-        let [accounts, certificates] = [it.accounts, it.certificates_in_use].map(|count| count.to_string());
-        [it.key_id, spelling.format(&it.service), accounts, certificates, it.create_time, it.description]
+
+    let name_format = ServiceNameFormat::for_user(client).await;
+    let rows = entries.into_iter().map(|Preserved { value: entry, .. }| {
+        let [accounts, certificates] = [entry.accounts, entry.certificates_in_use].map(|count| count.to_string());
+        [entry.key_id, name_format.format(&entry.service), accounts, certificates, entry.create_time, entry.description]
     });
     output.table(["Key ID", "Service", "Accounts", "Certificates in use", "Created", "Description"], rows)
 }

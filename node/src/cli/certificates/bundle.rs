@@ -75,12 +75,16 @@ impl BundleCommand {
             Self::Show { trust_domain: None, pem } => {
                 show(&client.send(READ_OWN_BUNDLE.request()).await?.value, *pem, output)
             }
-            Self::Show { trust_domain: Some(wanted), pem } => {
-                let all = client.send(LIST_BUNDLES.request()).await?;
-                match all.iter().find(|entry| entry.trust_domain == *wanted).and_then(|entry| entry.bundle.as_ref()) {
+            Self::Show { trust_domain: Some(trust_domain), pem } => {
+                let bundles = client.send(LIST_BUNDLES.request()).await?;
+                match bundles
+                    .iter()
+                    .find(|entry| entry.trust_domain == *trust_domain)
+                    .and_then(|entry| entry.bundle.as_ref())
+                {
                     Some(bundle) => show(bundle, *pem, output),
                     None => Err(CliError::usage(
-                        format!("there is no bundle of the trust domain `{wanted}` in this datacenter"),
+                        format!("there is no bundle of the trust domain `{trust_domain}` in this datacenter"),
                         "`carrack bundle list` shows the federated trust domains",
                     )),
                 }
@@ -90,8 +94,10 @@ impl BundleCommand {
                 if output.format() == Format::Json {
                     return output.json(&response);
                 }
+
                 let rows = response.value.into_iter().map(|entry| {
-                    let (roots, keys) = (entry.roots.to_string(), entry.jwt_keys.to_string());
+                    let roots = entry.roots.to_string();
+                    let keys = entry.jwt_keys.to_string();
                     [
                         entry.trust_domain,
                         roots,
@@ -131,7 +137,8 @@ fn show(bundle: &Value, as_pem: bool, output: &mut Output<'_>) -> Result<(), Cli
     if !as_pem {
         return output.json(bundle);
     }
-    let unusable = |why: String| CliError::Certificate { what: "the bundle".into(), why };
+
+    let unusable = |reason: String| CliError::Certificate { what: "the bundle".into(), reason };
     let roots = document::read(&bundle.to_string()).map_err(unusable)?.roots;
     if roots.is_empty() {
         return Err(unusable("the trust domain has no root certificates to print in PEM".into()));
@@ -146,8 +153,9 @@ fn read_file(path: &Path) -> Result<String, CliError> {
     if !document::is_pem(&text) {
         return files::check_public(path, &text).map(|()| text);
     }
+
     let converted = document::read_supplied(&text).and_then(|bundle| bundle.to_stored());
-    converted.map_err(|why| CliError::Certificate { what: path.display().to_string(), why })
+    converted.map_err(|reason| CliError::Certificate { what: path.display().to_string(), reason })
 }
 
 async fn put(
@@ -165,15 +173,18 @@ async fn put(
     if entry.bundle.is_none() {
         return output.line("carrack is fetching the bundle. `carrack bundle list` shows the result.");
     }
+
     entry.ignored.iter().for_each(|ignored| output.note(ignored));
     let count = |count: usize, name: &str| format!("{count} {name}{}", if count == 1 { "" } else { "s" });
-    let (roots, keys) = (count(entry.roots, "root"), count(entry.jwt_keys, "key"));
+    let roots = count(entry.roots, "root");
+    let keys = count(entry.jwt_keys, "key");
     if entry.roots == 0 && entry.jwt_keys == 0 {
         output.line("The bundle has no usable keys, so every SVID of this trust domain is rejected.")?;
     } else {
         output
             .line(&format!("The bundle of this trust domain now has {roots}, and {keys} for verifying JWT-SVIDs."))?;
     }
+
     match entry.url {
         Some(_) => output.line("carrack polls the endpoint. `carrack bundle list` shows fetch errors."),
         None => Ok(()),

@@ -6,7 +6,7 @@ use carrack_authority::{
     acl::AccessorId,
     id::{Digest, NodeId},
     issuance::{EMPTY_HEAD, Grant, Holder, HolderId, Issuance, Review, ServiceAccount, link},
-    spiffe::{Identity, Name},
+    spiffe::{Identity, Name, SpiffeError},
     time::Timestamp,
     x509::leaf_name::LeafName,
 };
@@ -62,35 +62,39 @@ impl IssuanceCommand {
                 "only records of the namespace `{namespace}` are printed; pass --namespace '*' for the complete log"
             ));
         }
+
         // The hash chain covers every namespace, so all records are fetched and verified, and then filtered.
         let client = &client.unscoped();
         Export { arguments, client, last: None, after: arguments.after }.run(output).await
     }
 }
 
-/// Searches the issuance log for unexpired certificates that satisfy the predicate `fits`. Returns up to `most`
+/// Searches the issuance log for unexpired certificates that satisfy the predicate `is_match`. Returns up to `limit`
 /// records, oldest first.
 pub(crate) async fn find(
-    fits: impl Fn(&IssuanceEntry) -> bool,
-    most: usize,
+    is_match: impl Fn(&IssuanceEntry) -> bool,
+    limit: usize,
     client: &Client,
 ) -> Result<Vec<IssuanceEntry>, CliError> {
-    let (mut found, mut after) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut after = 0;
+
     loop {
         let page = client.send(page_request(after)).await?.value;
-        let last = after;
+        let page_start = after;
         for record in page.records {
             after = after.max(record.sequence);
-            let has_expired = timestamp(&record.not_after).is_ok_and(|end| end < SystemClock.now());
-            if fits(&record) && !has_expired {
+            let has_expired = timestamp(&record.not_after).is_ok_and(|not_after| not_after < SystemClock.now());
+            if is_match(&record) && !has_expired {
                 found.push(record);
             }
-            if found.len() == most {
+            if found.len() == limit {
                 return Ok(found);
             }
         }
+
         // Stop if the page made no progress, so that a faulty server cannot cause an infinite loop.
-        if after == last || after >= page.length {
+        if after == page_start || after >= page.length {
             return Ok(found);
         }
     }
@@ -110,7 +114,9 @@ struct Export<'a> {
 
 impl Export<'_> {
     async fn run(&mut self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (mut has_responded, mut failing_since) = (false, None);
+        let mut has_responded = false;
+        let mut failing_since = None;
+
         loop {
             let page = match self.page().await {
                 Err(error) if self.arguments.follow && has_responded && error.is_outage() => {
@@ -122,11 +128,14 @@ impl Export<'_> {
                 }
                 page => page?,
             };
-            (has_responded, failing_since) = (true, None);
+            has_responded = true;
+            failing_since = None;
+
             for record in &page.records {
                 self.print(record, output)?;
             }
             output.flush()?;
+
             let is_end = page.records.is_empty() || self.after >= page.length;
             if is_end && !self.arguments.follow {
                 return Ok(());
@@ -146,6 +155,7 @@ impl Export<'_> {
         self.last = Some((record.sequence, hash));
         // Never move the cursor backwards, so that a faulty server cannot cause an infinite loop.
         self.after = self.after.max(record.sequence);
+
         if !is_identity_in_selected_namespace(&record.identity, self.client) {
             return Ok(());
         }
@@ -161,42 +171,48 @@ impl Export<'_> {
     /// Verifies the record's hash and returns it. Expired records leave gaps in the log, so a record whose predecessor
     /// is missing cannot be verified.
     fn check(&self, record: &IssuanceEntry) -> Result<Digest, CliError> {
-        let unusable = |why: String| CliError::Certificate { what: format!("record {}", record.sequence), why };
-        let shown: Digest = record.hash.parse().map_err(|error| unusable(format!("{error}")))?;
-        let before = match self.last {
+        let unusable = |reason: String| CliError::Certificate { what: format!("record {}", record.sequence), reason };
+        let recorded: Digest = record.hash.parse().map_err(|error| unusable(format!("{error}")))?;
+
+        let previous_hash = match self.last {
             _ if record.sequence == 1 => Some(EMPTY_HEAD),
             Some((sequence, hash)) if sequence + 1 == record.sequence => Some(hash),
             _ => None,
         };
-        let Some(before) = before else { return Ok(shown) };
+        let Some(previous_hash) = previous_hash else { return Ok(recorded) };
+
         let names = record.dns_names.iter().map(|name| LeafName::parse_dns(name)).collect::<Result<_, _>>();
         let names = names.map_err(|error| unusable(error.to_string()))?;
         let (issuance, recorded_at) = issuance(record).map_err(unusable)?;
-        let computed = link(&before, record.sequence, record.index, recorded_at, &issuance, &names);
-        if computed == shown {
-            return Ok(shown);
+
+        let computed = link(&previous_hash, record.sequence, record.index, recorded_at, &issuance, &names);
+        if computed == recorded {
+            return Ok(recorded);
         }
-        let (shown, computed) = (shown.to_string(), computed.to_string());
-        Err(CliError::BrokenChain { sequence: record.sequence, shown, computed })
+        Err(CliError::BrokenChain {
+            sequence: record.sequence,
+            reported: recorded.to_string(),
+            computed: computed.to_string(),
+        })
     }
 }
 
 /// Parses the fields of an issuance log record that its hash covers, from their text form in the API response.
 fn issuance(record: &IssuanceEntry) -> Result<(Issuance, Timestamp), String> {
-    let bad = |error: &dyn std::fmt::Display| error.to_string();
+    let describe = |error: &dyn std::fmt::Display| error.to_string();
     let issuance = Issuance {
-        serial: record.serial.parse().map_err(|error| bad(&error))?,
+        serial: record.serial.parse().map_err(|error| describe(&error))?,
         identity: identity(&record.identity)?.into(),
         grant: grant(&record.grant)
             .ok_or_else(|| {
                 format!("`{}` is not a valid value for the grant field of an issuance log record", record.grant)
             })?
             .into(),
-        public_key: record.public_key_digest.parse().map_err(|error| bad(&error))?,
-        certificate: record.certificate_digest.parse().map_err(|error| bad(&error))?,
+        public_key: record.public_key_digest.parse().map_err(|error| describe(&error))?,
+        certificate: record.certificate_digest.parse().map_err(|error| describe(&error))?,
         not_before: timestamp(&record.not_before)?,
         not_after: timestamp(&record.not_after)?,
-        issuer: record.issuer.parse().map_err(|error| bad(&error))?,
+        issuer: record.issuer.parse().map_err(|error| describe(&error))?,
         holder: holder(&record.holder)
             .ok_or_else(|| {
                 format!("`{}` is not a valid value for the holder field of an issuance log record", record.holder)
@@ -208,13 +224,10 @@ fn issuance(record: &IssuanceEntry) -> Result<(Issuance, Timestamp), String> {
 }
 
 fn identity(text: &str) -> Result<Identity, String> {
-    match text.starts_with("spiffe://") {
-        true => text
-            .parse()
-            .map(Identity::Spiffe)
-            .map_err(|error: carrack_authority::spiffe::SpiffeError| error.to_string()),
-        false => Ok(Identity::LinkerdDns(text.into())),
+    if !text.starts_with("spiffe://") {
+        return Ok(Identity::LinkerdDns(text.into()));
     }
+    text.parse().map(Identity::Spiffe).map_err(|error: SpiffeError| error.to_string())
 }
 
 fn grant(text: &str) -> Option<Grant> {
@@ -235,15 +248,15 @@ fn grant(text: &str) -> Option<Grant> {
 }
 
 fn holder(text: &str) -> Option<Holder> {
-    let (keeper, slot) = text.split_once(" slot ")?;
-    let keeper = match keeper.split_once(' ')? {
+    let (id, slot) = text.split_once(" slot ")?;
+    let id = match id.split_once(' ')? {
         ("agent", node) => HolderId::Agent(Name::parse("node", node).ok()?),
         ("pod", pod) => HolderId::Pod(pod.into()),
         ("login", accessor) => HolderId::Login(accessor_id(accessor)?),
         ("server", node) => HolderId::Server(NodeId(node.parse().ok()?)),
         _ => return None,
     };
-    Some(Holder { id: keeper, slot: slot.into() })
+    Some(Holder { id, slot: slot.into() })
 }
 
 fn accessor_id(text: &str) -> Option<AccessorId> {

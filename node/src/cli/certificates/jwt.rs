@@ -76,10 +76,11 @@ impl JwtCommand {
                 if output.format() == Format::Json {
                     return output.json(&response);
                 }
+
                 let rows = response.value.into_iter().map(|key| {
-                    let waits = Some(key.unconfirmed.join(", ")).filter(|text| !text.is_empty());
+                    let unconfirmed = Some(key.unconfirmed.join(", ")).filter(|text| !text.is_empty());
                     let server = format!("{} in {}", key.server_id, key.datacenter);
-                    [key.id, server, key.algorithm, key.signs_until, or_dash(waits)]
+                    [key.id, server, key.algorithm, key.signs_until, or_dash(unconfirmed)]
                 });
                 output.table(["ID", "Server", "Algorithm", "Signs until", "Not yet published by"], rows)
             }

@@ -143,7 +143,7 @@ impl LeafCommand {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         match self {
             Self::Get(arguments) => arguments.run(client, output).await,
-            Self::List(wanted) => records::list(wanted, client, output).await,
+            Self::List(filters) => records::list(filters, client, output).await,
             Self::Revoke(arguments) => records::revoke(arguments, client, output).await,
             Self::Revoked => records::revoked(client, output).await,
         }
@@ -168,9 +168,10 @@ impl LeafGetArgs {
             drop(client.unscoped().send(LOG_OUT.request()).await);
         }
 
-        let (key, signed, served) = issued?;
+        let (key, signed, full_chain) = issued?;
         let downgraded = self.existing_key_kind().filter(|kind| kind.is_post_quantum() && !self.key.is_post_quantum());
-        let written = self.write(&key, &served, &signed, password.as_deref().map(String::as_str))?;
+        let written = self.write(&key, &full_chain, &signed, password.as_deref().map(String::as_str))?;
+
         if let Some(kind) = downgraded {
             output.note(&format!(
                 "the new {} key replaced a post-quantum key; to keep that type, repeat this command with `--key {kind}`",
@@ -218,19 +219,21 @@ impl LeafGetArgs {
     ) -> Result<(SecretKey, SignedCertificate, String), CliError> {
         let key = AwsLcKeyFactory.generate(self.key)?;
         let csr = Csr::new(&key, identity)?;
+
         let slot = match self.request.slot.clone() {
             Some(slot) => Some(slot),
             None => file_worker::run(&self.out, |directory| Ok(default_slot(directory))).await.map_err(files_error)?,
         };
         let request = RequestArgs { slot, ttl: self.request.ttl.clone() };
+
         // The identity is already resolved, and a qualified name may be outside the selected namespace.
         let signed = request.sign(&csr.pem, &client.unscoped()).await?.value;
-        let served = csr.check(&signed, identity)?;
-        Ok((key, signed, served))
+        let full_chain = csr.check(&signed, identity)?;
+        Ok((key, signed, full_chain))
     }
 
     pub(crate) async fn identity(&self, client: &Client) -> Result<SpiffeId, CliError> {
-        let (trust_domain, datacenter) = location(self.datacenter.as_ref(), client).await?;
+        let (trust_domain, datacenter) = fetch_trust_domain_and_datacenter(self.datacenter.as_ref(), client).await?;
         Ok(SpiffeId::service(trust_domain, datacenter, self.service.resolve(client).await?))
     }
 
@@ -239,13 +242,15 @@ impl LeafGetArgs {
     fn write(
         &self,
         key: &SecretKey,
-        served: &str,
+        full_chain: &str,
         signed: &SignedCertificate,
         password: Option<&str>,
     ) -> Result<Vec<PathBuf>, CliError> {
-        let _held = self.ensure_unmanaged()?;
+        let _lock = self.ensure_unmanaged()?;
         let keystore = password.map(|password| {
-            file_contents(key, served, signed)?.pkcs12_file(self.service.unresolved(), password).map_err(files_error)
+            file_contents(key, full_chain, signed)?
+                .pkcs12_file(self.service.unresolved(), password)
+                .map_err(files_error)
         });
         let keystore = keystore.transpose()?;
 
@@ -254,7 +259,7 @@ impl LeafGetArgs {
             (ROOTS_FILE.into(), signed.roots_pem.as_bytes()),
             (CHAIN_FILE.into(), signed.chain_pem.as_bytes()),
             (key_file(self.service.unresolved()), key.as_bytes()),
-            (leaf_file(self.service.unresolved()), served.as_bytes()),
+            (leaf_file(self.service.unresolved()), full_chain.as_bytes()),
         ];
         files.extend(keystore.iter().map(|(name, contents)| (name.clone(), contents.as_slice())));
 
@@ -265,9 +270,9 @@ impl LeafGetArgs {
     /// and additional formats.
     fn ensure_unmanaged(&self) -> Result<Option<File>, CliError> {
         lock_if_unmanaged(&self.out).map_err(|_| {
-            let what =
+            let message =
                 format!("the files in {} are managed by an agent or by `carrack leaf get --renew`", self.out.display());
-            CliError::usage(what, "use the existing files, or choose another directory with --out")
+            CliError::usage(message, "use the existing files, or choose another directory with --out")
         })
     }
 }
@@ -276,9 +281,9 @@ fn files_error(error: impl std::error::Error + Send + Sync + 'static) -> CliErro
     CliError::Setup { what: "the certificate files", source: error.into() }
 }
 
-fn file_contents(key: &SecretKey, served: &str, signed: &SignedCertificate) -> Result<LeafFileContents, CliError> {
+fn file_contents(key: &SecretKey, full_chain: &str, signed: &SignedCertificate) -> Result<LeafFileContents, CliError> {
     // `Csr::check` has verified that the chain starts with the leaf.
-    let mut chain = pem::decode_certificates(served).map_err(files_error)?;
+    let mut chain = pem::decode_certificates(full_chain).map_err(files_error)?;
     let leaf = chain.remove(0);
 
     let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(files_error)?.not_after;
@@ -287,13 +292,17 @@ fn file_contents(key: &SecretKey, served: &str, signed: &SignedCertificate) -> R
 }
 
 /// Returns the trust domain, and `datacenter` or else the server's datacenter.
-async fn location(datacenter: Option<&String>, client: &Client) -> Result<(TrustDomain, Name), CliError> {
+async fn fetch_trust_domain_and_datacenter(
+    datacenter: Option<&String>,
+    client: &Client,
+) -> Result<(TrustDomain, Name), CliError> {
     let roots = client.send(LIST_ROOTS.request()).await?;
     let datacenter = match datacenter {
         Some(datacenter) => datacenter.clone(),
         // Any token may read this route, so a service's token needs no permission to read the status.
         None => client.send(READ_AGENT_SELF.request()).await?.value.config.datacenter,
     };
+
     let unusable = |error: carrack_authority::spiffe::SpiffeError| {
         CliError::usage(error.to_string(), "check --datacenter against `carrack status`")
     };
@@ -308,6 +317,7 @@ fn default_slot(directory: &Path) -> Option<String> {
     let directory = std::fs::canonicalize(directory).or_else(|_| std::path::absolute(directory)).ok()?;
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let location = format!("{host}:{}", directory.display());
+
     let is_short = location.len() <= SLOT_BYTES_MAX && location.bytes().all(|byte| byte.is_ascii_graphic());
     Some(if is_short { location } else { format!("{:x}", Sha256::digest(location))[..32].to_owned() })
 }
@@ -319,6 +329,7 @@ impl RequestArgs {
         let facts = leaf.and_then(|leaf| CertificateFacts::read(leaf.as_bytes()).ok());
         // The lifetime includes the backdating, so an uncapped certificate is never shorter than its TTL.
         let lifetime = facts.map(|facts| facts.not_after.since(facts.not_before));
+
         if let Some((ttl, lifetime)) = self.ttl.as_ref().zip(lifetime)
             && duration::parse(ttl).is_ok_and(|ttl| lifetime < ttl)
         {
@@ -339,13 +350,15 @@ impl RequestArgs {
 impl SignArgs {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
-        let what = || self.csr.display().to_string();
-        let csr = extract_csr(&csr).map_err(|why| CliError::Certificate { what: what(), why: why.into() })?;
+        let source = || self.csr.display().to_string();
+        let csr =
+            extract_csr(&csr).map_err(|reason| CliError::Certificate { what: source(), reason: reason.into() })?;
+
         let response = self.request.sign(&csr, client).await;
         if matches!(response, Err(CliError::Refused { status: 400, .. }))
             && lacks_uri(&csr)
             && output.format() == Format::Table
-            && let Ok((trust_domain, datacenter)) = location(None, client).await
+            && let Ok((trust_domain, datacenter)) = fetch_trust_domain_and_datacenter(None, client).await
         {
             let namespace = client.listed_namespace().unwrap_or_else(Name::default_namespace);
             output.note(&format!(
@@ -353,19 +366,21 @@ impl SignArgs {
                  subjectAltName=URI:spiffe://{trust_domain}/ns/{namespace}/dc/{datacenter}/svc/SERVICE"
             ));
         }
+
         let signed = response?;
         self.request.note_shortened_ttl(&signed, output);
-        let left_out = omitted_key_usages(&csr, &signed.cert_pem);
+        let omitted = omitted_key_usages(&csr, &signed.cert_pem);
         if output.format() == Format::Json {
-            let added = (!left_out.is_empty()).then(|| json!({ "LeftOut": left_out }));
+            let added = (!omitted.is_empty()).then(|| json!({ "LeftOut": omitted }));
             return output.json(&Merged { base: &signed, added });
         }
-        output.text(&leaf_with_chain(&what(), &signed)?)?;
-        if !left_out.is_empty() {
+
+        output.text(&leaf_with_chain(&source(), &signed)?)?;
+        if !omitted.is_empty() {
             // Use standard error, because standard output is the certificate and is usually redirected to a file.
             let text = format!(
                 "the issued certificate does not have the following key usages, which the CSR requested: {}",
-                left_out.join(", ")
+                omitted.join(", ")
             );
             output.note(&text);
         }
@@ -381,69 +396,77 @@ struct Csr {
 
 impl Csr {
     fn new(key: &SecretKey, identity: &SpiffeId) -> Result<Self, CliError> {
-        let failed = |source| CliError::Setup { what: "the CSR", source };
-        let signer = AwsLcKeyFactory.signer(key).map_err(|error| failed(error.into()))?;
+        let setup_error = |source| CliError::Setup { what: "the CSR", source };
+        let signer = AwsLcKeyFactory.signer(key).map_err(|error| setup_error(error.into()))?;
         let der = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(identity.clone())));
-        let pem = pem::encode(CERTIFICATE_REQUEST, &der.map_err(|error| failed(error.into()))?);
+        let pem = pem::encode(CERTIFICATE_REQUEST, &der.map_err(|error| setup_error(error.into()))?);
         Ok(Self { pem, public_key: signer.public_key().spki.as_bytes().to_vec() })
     }
 
     /// Checks that the response matches this CSR's key and identity. Returns the leaf followed by its chain, in PEM.
     fn check(&self, signed: &SignedCertificate, identity: &SpiffeId) -> Result<String, CliError> {
-        let refused = |why: String| CliError::Certificate { what: "the server's response".into(), why };
+        let invalid_response = |reason: String| CliError::Certificate { what: "the server's response".into(), reason };
         let leaf = CertificateDer::from_pem_slice(signed.cert_pem.as_bytes());
-        let leaf = leaf.map_err(|_| refused("the response contains no leaf certificate".into()))?;
-        let (_, leaf) = X509Certificate::from_der(&leaf).map_err(|error| refused(error.to_string()))?;
+        let leaf = leaf.map_err(|_| invalid_response("the response contains no leaf certificate".into()))?;
+        let (_, leaf) = X509Certificate::from_der(&leaf).map_err(|error| invalid_response(error.to_string()))?;
+
         if leaf.public_key().raw != self.public_key {
-            return Err(refused("the certificate is for a different public key".into()));
+            return Err(invalid_response("the certificate is for a different public key".into()));
         }
         if signed.spiffe_id != identity.to_string() {
-            return Err(refused(format!(
+            return Err(invalid_response(format!(
                 "the request was for {identity}, but the certificate is for {}",
                 signed.spiffe_id
             )));
         }
+
         leaf_with_chain("the server's response", signed)
     }
 }
 
 /// Returns the leaf followed by its intermediates, as a TLS server presents them. Some responses already append the
 /// chain to the leaf, so only the first certificate of `cert_pem` is used.
-fn leaf_with_chain(what: &str, signed: &SignedCertificate) -> Result<String, CliError> {
-    let end = "-----END CERTIFICATE-----";
-    let Some(position) = signed.cert_pem.find(end) else {
-        return Err(CliError::Certificate { what: what.into(), why: "the server returned no leaf certificate".into() });
+fn leaf_with_chain(source: &str, signed: &SignedCertificate) -> Result<String, CliError> {
+    let end_marker = "-----END CERTIFICATE-----";
+    let Some(position) = signed.cert_pem.find(end_marker) else {
+        return Err(CliError::Certificate {
+            what: source.into(),
+            reason: "the server returned no leaf certificate".into(),
+        });
     };
-    Ok(format!("{}\n{}", &signed.cert_pem[..position + end.len()], signed.chain_pem))
+    Ok(format!("{}\n{}", &signed.cert_pem[..position + end_marker.len()], signed.chain_pem))
 }
 
 fn print(signed: &SignedCertificate, written: &[PathBuf], output: &mut Output<'_>) -> Result<(), CliError> {
-    let shown = |path: &Path| path.display().to_string();
+    let display = |path: &Path| path.display().to_string();
     if output.format() == Format::Json {
         return output.json(&json!({
             "SpiffeID": signed.spiffe_id,
             "SerialNumber": signed.serial_number,
             "ValidAfter": signed.valid_after,
             "ValidBefore": signed.valid_before,
-            "Files": written.iter().map(|path| shown(path)).collect::<Vec<_>>(),
+            "Files": written.iter().map(|path| display(path)).collect::<Vec<_>>(),
         }));
     }
+
     output.labeled_values([
         ("Identity", Some(signed.spiffe_id.clone())),
         ("Serial", Some(signed.serial_number.clone())),
         ("Valid until", Some(signed.valid_before.clone())),
     ])?;
+
     if let [roots, chain, key, leaf, keystore @ ..] = written {
         output.line("")?;
         output.labeled_values([
-            ("Key", Some(shown(key))),
-            ("Leaf and issuer", Some(shown(leaf))),
-            ("Issuer", Some(shown(chain))),
-            ("Roots", Some(shown(roots))),
-            ("PKCS#12", keystore.first().map(|path| shown(path))),
+            ("Key", Some(display(key))),
+            ("Leaf and issuer", Some(display(leaf))),
+            ("Issuer", Some(display(chain))),
+            ("Roots", Some(display(roots))),
+            ("PKCS#12", keystore.first().map(|path| display(path))),
         ])?;
-        let word = |path: &Path| shell_quote(&shown(path));
-        let check = format!("openssl verify -CAfile {} -untrusted {} {}", word(roots), word(chain), word(leaf));
+
+        let quote = |path: &Path| shell_quote(&display(path));
+        let check = format!("openssl verify -CAfile {} -untrusted {} {}", quote(roots), quote(chain), quote(leaf));
         output.line(&format!("\nTo verify the certificate: {}", visible(&check)))?;
     }
     Ok(())
@@ -473,49 +496,59 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_made_for_each_kind_of_key() {
+    fn csr_is_valid_for_every_key_kind() {
         for kind in KeyKind::ALL {
             let key = AwsLcKeyFactory.generate(kind).expect("a key");
             let csr = Csr::new(&key, &identity("web")).expect("a CSR");
+
             let verified = carrack_authority::x509::VerifiedCsr::verify_pem(&csr.pem, &Default::default());
             assert_eq!(verified.expect("a valid CSR").public_key().spki.as_bytes(), csr.public_key);
+
             // rcgen cannot load an ML-DSA key.
             if kind.is_post_quantum() {
                 continue;
             }
-            let pair = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
+            let pair = rcgen::KeyPair::from_pem(&key.to_pem()).expect("rcgen should load the key");
             assert!(csr.check(&signed(&pair, &identity("web")), &identity("web")).is_ok(), "{kind}");
         }
     }
 
     #[test]
-    fn a_directory_has_one_slot_however_it_is_written() {
-        let location = tempfile::tempdir().expect("a directory");
-        let slot = default_slot(location.path()).expect("a slot");
-        assert_eq!(default_slot(&location.path().join(".")), Some(slot.clone()));
-        assert_ne!(default_slot(&location.path().join("other")), Some(slot));
+    fn default_slot_depends_on_the_canonical_directory_and_is_bounded() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let slot = default_slot(directory.path()).expect("a slot");
+
+        assert_eq!(default_slot(&directory.path().join(".")), Some(slot.clone()));
+        assert_ne!(default_slot(&directory.path().join("other")), Some(slot));
+
         let long = default_slot(Path::new(&"/\u{e9}".repeat(200))).expect("a slot");
         assert!(long.len() <= SLOT_BYTES_MAX && long.is_ascii(), "{long}");
     }
 
     #[test]
-    fn a_leaf_for_another_key_or_identity_is_refused() {
+    fn leaf_for_another_key_or_identity_is_rejected() {
         let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("a key");
         let csr = Csr::new(&key, &identity("web")).expect("a CSR");
+
         let other = rcgen::KeyPair::generate().expect("a key");
-        let error = csr.check(&signed(&other, &identity("web")), &identity("web")).expect_err("another key");
-        assert!(matches!(&error, CliError::Certificate { why, .. } if why.contains("key")), "{error}");
-        let own = rcgen::KeyPair::from_pem(&key.to_pem()).expect("the same key");
+        let error = csr
+            .check(&signed(&other, &identity("web")), &identity("web"))
+            .expect_err("the certificate is for another key");
+        assert!(matches!(&error, CliError::Certificate { reason, .. } if reason.contains("key")), "{error}");
+
+        let own = rcgen::KeyPair::from_pem(&key.to_pem()).expect("rcgen should load the key");
         assert!(csr.check(&signed(&own, &identity("db")), &identity("web")).is_err());
     }
 
     #[test]
-    fn leaf_and_chain_are_written_once_even_if_the_answer_repeats_the_chain() {
+    fn chain_is_not_duplicated_if_the_response_appends_it_to_the_leaf() {
         let pair = rcgen::KeyPair::generate().expect("a key");
         let mut signed = signed(&pair, &identity("web"));
         signed.cert_pem.push_str(&signed.chain_pem.clone());
-        let served = leaf_with_chain("test", &signed).expect("it has a leaf");
-        assert_eq!(served.matches("BEGIN CERTIFICATE").count(), 2);
-        assert!(served.contains("-----END CERTIFICATE-----\n-----BEGIN CERTIFICATE-----"));
+
+        let full_chain = leaf_with_chain("test", &signed).expect("the response has a leaf");
+
+        assert_eq!(full_chain.matches("BEGIN CERTIFICATE").count(), 2);
+        assert!(full_chain.contains("-----END CERTIFICATE-----\n-----BEGIN CERTIFICATE-----"));
     }
 }

@@ -159,7 +159,7 @@ async fn list(service: Option<&Name>, client: &Client) -> Result<Vec<Preserved<S
 
 fn print_table(
     entries: Vec<Preserved<ServiceNamesEntry>>,
-    spelling: ServiceNameFormat,
+    name_format: ServiceNameFormat,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let describe = |name: &ReleasedDnsName| {
@@ -170,7 +170,13 @@ fn print_table(
     let rows = entries.into_iter().map(|Preserved { value: entry, .. }| {
         let released = entry.released.iter().map(describe).collect();
         let names = [entry.dns_names, entry.ip_addresses].concat();
-        [spelling.format(&entry.service), join(names), or_dash(entry.common_name), or_dash(entry.ttl), join(released)]
+        [
+            name_format.format(&entry.service),
+            join(names),
+            or_dash(entry.common_name),
+            or_dash(entry.ttl),
+            join(released),
+        ]
     });
     output.table(
         ["Service", "DNS names and addresses", "Common name", "TTL", "Removed names still in certificates"],

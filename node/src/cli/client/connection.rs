@@ -77,30 +77,40 @@ impl ConnectionArgs {
     /// Resolves the connection settings from the flags and the environment.
     pub fn resolve(&self, environment: &BTreeMap<String, String>) -> Result<Connection, CliError> {
         // An empty variable counts as unset. Surrounding whitespace is trimmed, since it comes from a file or a shell.
-        let set = |name: &str| environment.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
-        let variable = |ours: &str, consuls: &str| set(ours).or_else(|| set(consuls)).map(str::to_owned);
-        let own = self.http_addr.clone().or_else(|| set("CARRACK_HTTP_ADDR").map(str::to_owned));
-        let is_tls = set("CONSUL_HTTP_SSL").map(parse_consul_http_ssl).transpose()?.unwrap_or_default();
+        let variable = |name: &str| environment.get(name).map(|value| value.trim()).filter(|value| !value.is_empty());
+        let either_variable = |carrack_name: &str, consul_name: &str| {
+            variable(carrack_name).or_else(|| variable(consul_name)).map(str::to_owned)
+        };
+
+        let carrack_address = self.http_addr.clone().or_else(|| variable("CARRACK_HTTP_ADDR").map(str::to_owned));
+        let is_tls = variable("CONSUL_HTTP_SSL").map(parse_consul_http_ssl).transpose()?.unwrap_or_default();
         // As in Consul's clients, `CONSUL_HTTP_SSL` forces HTTPS even if `CONSUL_HTTP_ADDR` starts with `http://`.
-        let consuls = set("CONSUL_HTTP_ADDR").map(|text| match text.strip_prefix("http://").filter(|_| is_tls) {
-            Some(rest) => format!("https://{rest}"),
-            None => text.to_owned(),
-        });
-        let address = own.or(consuls);
+        let consul_address =
+            variable("CONSUL_HTTP_ADDR").map(|text| match text.strip_prefix("http://").filter(|_| is_tls) {
+                Some(rest) => format!("https://{rest}"),
+                None => text.to_owned(),
+            });
+        let address = carrack_address.or(consul_address);
+
         let token = self.token.as_ref().map(|token| token.trim().to_owned());
-        let token = token.or_else(|| set("CARRACK_TOKEN").or_else(|| set("CONSUL_HTTP_TOKEN")).map(str::to_owned));
-        let token = token.or_else(|| set("CONSUL_HTTP_TOKEN_FILE").map(|path| format!("@{path}")));
+        let token =
+            token.or_else(|| variable("CARRACK_TOKEN").or_else(|| variable("CONSUL_HTTP_TOKEN")).map(str::to_owned));
+        let token = token.or_else(|| variable("CONSUL_HTTP_TOKEN_FILE").map(|path| format!("@{path}")));
         let token_file = token.as_ref().and_then(|token| token.strip_prefix('@')).map(PathBuf::from);
         let token_file = token_file.filter(|path| path.as_os_str() != files::STANDARD_INPUT && path.is_file());
         let token = token.map(|token| files::secret(&token)).transpose()?;
+
         let namespace = self.validated_namespace(environment)?;
         let address = normalize_address(address.as_deref().unwrap_or(DEFAULT_ADDRESS), is_tls)?;
+
         // `CONSUL_CAPATH` may be left over from a Consul installation, so it is read only for HTTPS addresses.
-        let directory = || set("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
-        let cacert = variable("CARRACK_CACERT", "CONSUL_CACERT").or_else(directory);
+        let directory = || variable("CONSUL_CAPATH").filter(|_| address.starts_with("https://")).map(str::to_owned);
+        let cacert = either_variable("CARRACK_CACERT", "CONSUL_CACERT").or_else(directory);
         let cacert = self.cacert.clone().or_else(|| cacert.map(PathBuf::from));
+
         let server_name = self.tls_server_name.clone();
-        let server_name = server_name.or_else(|| variable("CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"));
+        let server_name = server_name.or_else(|| either_variable("CARRACK_TLS_SERVER_NAME", "CONSUL_TLS_SERVER_NAME"));
+
         Ok(Connection { address, token, token_file, cacert, client_certificate: None, server_name, namespace })
     }
 
@@ -130,8 +140,8 @@ impl ConnectionArgs {
     }
 
     fn validated_namespace(&self, environment: &BTreeMap<String, String>) -> Result<Option<String>, CliError> {
-        let named = self.namespace.as_deref().or_else(|| namespace_variable(environment).map(|(_, value)| value));
-        named.map(checked_namespace).transpose()
+        let selected = self.namespace.as_deref().or_else(|| namespace_variable(environment).map(|(_, value)| value));
+        selected.map(checked_namespace).transpose()
     }
 }
 
@@ -178,13 +188,14 @@ pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliE
     if let Some((before, host)) = text.rsplit_once('@') {
         // The text before the `@` may be a user name and password, so the error omits it.
         let scheme = before.split_once("://").map(|(scheme, _)| format!("{scheme}://")).unwrap_or_default();
-        let what =
+        let message =
             format!("the address `{scheme}...@{host}` contains credentials before the `@`, which are not supported");
         return Err(CliError::usage(
-            what,
+            message,
             "remove the credentials from the address, and pass a token with --token or CARRACK_TOKEN",
         ));
     }
+
     let (scheme, rest) = match text.split_once("://") {
         Some((scheme @ ("http" | "https"), rest)) => (scheme, rest),
         Some((scheme, _)) => {
@@ -196,15 +207,20 @@ pub(crate) fn normalize_address(text: &str, is_tls: bool) -> Result<String, CliE
         None if is_tls => ("https", text),
         None => ("http", text),
     };
+
     let rest = rest.trim_end_matches('/');
     if rest.is_empty() || rest.contains(['/', '?', '#', ' ']) {
-        let what = format!("the address `{text}` is not a valid host and port");
-        return Err(CliError::usage(what, "use http://127.0.0.1:8500 or https://host:8501"));
+        let message = format!("the address `{text}` is not a valid host and port");
+        return Err(CliError::usage(message, "use http://127.0.0.1:8500 or https://host:8501"));
     }
     if scheme == "http" && !Address::split(rest).is_loopback() {
-        let what = format!("plain HTTP to `{rest}` would send the token in cleartext");
-        return Err(CliError::usage(what, format!("use https://{rest} with --cacert; the default HTTPS port is 8501")));
+        let message = format!("plain HTTP to `{rest}` would send the token in cleartext");
+        return Err(CliError::usage(
+            message,
+            format!("use https://{rest} with --cacert; the default HTTPS port is 8501"),
+        ));
     }
+
     Ok(format!("{scheme}://{rest}"))
 }
 
@@ -227,78 +243,88 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_beats_carracks_variable_and_that_beats_consuls() {
+    fn flags_override_carrack_variables_which_override_consul_variables() {
         let variables = environment(&[
             ("CARRACK_HTTP_ADDR", "https://a.example:8501"),
             ("CONSUL_HTTP_ADDR", "https://b.example:8501"),
             ("CONSUL_HTTP_TOKEN", "secret"),
             ("CONSUL_CACERT", "ca.pem"),
         ]);
-        let resolved = ConnectionArgs::default().resolve(&variables).expect("it is valid");
+
+        let resolved = ConnectionArgs::default().resolve(&variables).expect("the settings are valid");
         assert_eq!(resolved.address, "https://a.example:8501");
         assert_eq!(resolved.token.as_deref(), Some("secret"));
         assert_eq!(resolved.cacert, Some("ca.pem".into()));
         assert!(!format!("{resolved:?}").contains("secret"));
+
         let sparse = environment(&[
             ("CARRACK_HTTP_ADDR", ""),
             ("CONSUL_HTTP_ADDR", "http://b.example:8501"),
             ("CONSUL_HTTP_SSL", "TRUE"),
             ("CARRACK_TOKEN", " secret\n"),
         ]);
-        let resolved = ConnectionArgs::default().resolve(&sparse).expect("it is valid");
+        let resolved = ConnectionArgs::default().resolve(&sparse).expect("the settings are valid");
         assert_eq!((&*resolved.address, resolved.token.as_deref()), ("https://b.example:8501", Some("secret")));
+
         let flags = ConnectionArgs { http_addr: Some("127.0.0.1:9500".into()), ..ConnectionArgs::default() };
-        assert_eq!(flags.resolve(&variables).expect("it is valid").address, "http://127.0.0.1:9500");
+        assert_eq!(flags.resolve(&variables).expect("the settings are valid").address, "http://127.0.0.1:9500");
         assert_eq!(
-            ConnectionArgs::default().resolve(&BTreeMap::new()).expect("it is valid").address,
+            ConnectionArgs::default().resolve(&BTreeMap::new()).expect("the settings are valid").address,
             "http://127.0.0.1:8500"
         );
     }
 
     #[test]
-    fn consuls_other_variables_count_and_a_token_may_be_in_a_file() {
+    fn consul_tls_variables_and_token_files_are_supported() {
         let directory = tempfile::tempdir().expect("a directory");
         let file = directory.path().join("token");
-        std::fs::write(&file, "secret\n").expect("it is written");
+        std::fs::write(&file, "secret\n").expect("failed to write the token file");
         let flags = ConnectionArgs { token: Some(format!("@{}", file.display())), ..ConnectionArgs::default() };
-        let with = |ssl: &str| {
+        let resolve_with_ssl = |ssl: &str| {
             let variables =
                 [("CONSUL_CAPATH", "cas"), ("CONSUL_HTTP_ADDR", "127.0.0.1:8501"), ("CONSUL_HTTP_SSL", ssl)];
             flags.resolve(&environment(&variables))
         };
-        let resolved = with("yes").expect("it is valid");
+
+        let resolved = resolve_with_ssl("yes").expect("the settings are valid");
         assert_eq!((&*resolved.address, resolved.token.as_deref()), ("https://127.0.0.1:8501", Some("secret")));
         assert_eq!(resolved.cacert, Some("cas".into()));
-        assert_eq!(with("0").expect("it is valid").address, "http://127.0.0.1:8501");
-        assert!(with("maybe").expect_err("it is no truth").report().contains("is not a boolean"));
+        assert_eq!(resolve_with_ssl("0").expect("the settings are valid").address, "http://127.0.0.1:8501");
+        assert!(resolve_with_ssl("maybe").expect_err("`maybe` is not a boolean").report().contains("is not a boolean"));
     }
 
     #[test]
-    fn addresses_of_consuls_forms_are_read() {
+    fn consul_style_addresses_are_normalized() {
         for (text, expected) in [
             ("localhost:8500", "http://localhost:8500"),
             ("http://127.0.0.1:8500/", "http://127.0.0.1:8500"),
             ("http://[::1]:8500", "http://[::1]:8500"),
             ("https://10.0.0.1:8501", "https://10.0.0.1:8501"),
         ] {
-            assert_eq!(normalize_address(text, false).expect("it is valid"), expected);
+            assert_eq!(normalize_address(text, false).expect("the settings are valid"), expected);
         }
-        assert_eq!(normalize_address("10.0.0.1:8501", true).expect("it is valid"), "https://10.0.0.1:8501");
+        assert_eq!(normalize_address("10.0.0.1:8501", true).expect("the settings are valid"), "https://10.0.0.1:8501");
     }
 
     #[test]
-    fn a_token_is_never_sent_in_clear_to_another_machine() {
+    fn remote_plain_http_and_malformed_addresses_are_rejected() {
         for text in ["10.0.0.1:8500", "http://server.example:8500", "http://127.0.0.1.example:8500"] {
-            assert_eq!(normalize_address(text, false).expect_err("it is refused").exit_code(), 2, "{text}");
+            assert_eq!(
+                normalize_address(text, false).expect_err("the address should be rejected").exit_code(),
+                2,
+                "{text}"
+            );
         }
+
         for text in ["unix:///run/a.sock", "", "http://", "http://127.0.0.1:8500/v1", "http://a@127.0.0.1:8500"] {
             assert!(normalize_address(text, false).is_err(), "{text}");
         }
+
         for text in
             ["http://user:hunter2@127.0.0.1:8500", "user:hunter2@127.0.0.1:8500", "http://user:hunter2/@127.0.0.1:8500"]
         {
-            let refused = normalize_address(text, false).expect_err("it is refused").report();
-            assert!(!refused.contains("hunter2") && refused.contains("...@127.0.0.1:8500"), "{refused}");
+            let report = normalize_address(text, false).expect_err("the address should be rejected").report();
+            assert!(!report.contains("hunter2") && report.contains("...@127.0.0.1:8500"), "{report}");
         }
     }
 }

@@ -32,6 +32,7 @@ impl ClockCommand {
             Self::SetBack => SET_CLOCK_BACK.request(),
         };
         let clock = client.send(request).await?;
+
         if output.format() == Format::Json {
             return output.json(&clock);
         }
@@ -41,10 +42,11 @@ impl ClockCommand {
 
 fn print(clock: &ClockStatus, output: &mut Output<'_>) -> Result<(), CliError> {
     let ClockStatus { voters, responding, .. } = clock;
-    let servers = clock.servers_time.clone();
-    let servers = servers.unwrap_or_else(|| {
+    let servers_time = clock.servers_time.clone();
+    let servers_time = servers_time.unwrap_or_else(|| {
         format!("no majority of the servers' clocks agree to within 5 s ({responding} of {voters} voters responded)")
     });
+
     let measured = clock.measured_ahead_seconds.unwrap_or_default();
     let ahead = match (clock.ahead_seconds, clock.is_issuing_stopped) {
         (0, _) if measured > 0 => {
@@ -56,30 +58,32 @@ fn print(clock: &ClockStatus, output: &mut Output<'_>) -> Result<(), CliError> {
         }
         (0, _) => "agrees with the servers' clocks".into(),
         (seconds, is_stopped) => {
-            let next = if is_stopped {
+            let consequence = if is_stopped {
                 "no certificates are issued until you run `carrack clock set-back`"
             } else {
                 "certificate validity periods are based on the servers' clocks instead of cluster time"
             };
             format!(
-                "cluster time is {} ahead of the servers' clocks: {next}",
+                "cluster time is {} ahead of the servers' clocks: {consequence}",
                 duration::format(Duration::from_secs(seconds))
             )
         }
     };
+
     output.labeled_values([
         ("Cluster time", Some(clock.log_time.clone())),
-        ("Servers' clocks", Some(servers)),
+        ("Servers' clocks", Some(servers_time)),
         ("Cluster time skew", Some(ahead)),
     ])?;
+
     if clock.servers.is_empty() {
         return Ok(());
     }
     output.line("")?;
     let rows = clock.servers.iter().map(|server| {
-        let next =
+        let advice =
             if server.is_wrong { "this server's clock differs from the majority: correct the clock" } else { "" };
-        [server.node_name.clone(), server.time.clone(), next.into()]
+        [server.node_name.clone(), server.time.clone(), advice.into()]
     });
     output.table(["Server", "Clock", ""], rows)
 }

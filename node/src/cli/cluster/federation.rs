@@ -150,8 +150,10 @@ async fn token(body: &FederationTokenRequest, client: &Client, output: &mut Outp
     if output.format() == Format::Json {
         return output.json(&token);
     }
-    let (name, end) = (&token.datacenter, &token.expires_at);
-    output.line(&format!("A federation token for the datacenter {name}, valid for one use until {end}:"))?;
+
+    let name = &token.datacenter;
+    let expires_at = &token.expires_at;
+    output.line(&format!("A federation token for the datacenter {name}, valid for one use until {expires_at}:"))?;
     output.line(&format!("\n{}\n", visible(token.token.expose())))?;
     output.line("Run this on the first server of the new datacenter, with its own data directory:")?;
     output.line(&format!("\n{}", visible(token.command.expose())))?;
@@ -172,6 +174,7 @@ async fn save_token(
 
         output.save_secret(token.token.expose())?;
     }
+
     let file = file.display().to_string();
     match (output.format(), is_new) {
         (Format::Json, _) => output.json(&json!({ "File": file, "Created": is_new })),
@@ -189,24 +192,25 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&json!(federation).get("Datacenters"));
     }
-    let own = DatacenterEntry {
+
+    let local = DatacenterEntry {
         name: federation.datacenter.clone(),
         cluster_id: federation.cluster_id.clone(),
         primary: federation.primary == federation.datacenter,
         wan_addresses: federation.wan_addresses.clone(),
         ..DatacenterEntry::default()
     };
-    print_datacenters(&federation.datacenter, std::iter::once(&own).chain(&federation.datacenters), output)
+    print_datacenters(&federation.datacenter, std::iter::once(&local).chain(&federation.datacenters), output)
 }
 
 fn print_datacenters<'a>(
-    own: &str,
+    local_name: &str,
     datacenters: impl Iterator<Item = &'a DatacenterEntry>,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     let datacenters: Vec<_> = datacenters.collect();
     let rows = datacenters.iter().map(|datacenter| {
-        let name = if datacenter.name == own { format!("{own} (here)") } else { datacenter.name.clone() };
+        let name = if datacenter.name == local_name { format!("{local_name} (here)") } else { datacenter.name.clone() };
         [
             name,
             if datacenter.primary { "primary".into() } else { "secondary".into() },
@@ -214,11 +218,7 @@ fn print_datacenters<'a>(
             or_dash(Some(datacenter.known_since.clone()).filter(|since| !since.is_empty())),
             or_dash(datacenter.issuers.map(|issuers| issuers.to_string())),
             or_dash(datacenter.issuers_until.clone()),
-            or_dash(
-                datacenter
-                    .last_contact_seconds_ago
-                    .map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds)))),
-            ),
+            or_dash(datacenter.last_contact_seconds_ago.map(format_seconds_ago)),
         ]
     });
     let headings =
@@ -234,22 +234,31 @@ fn print_datacenters<'a>(
     Ok(())
 }
 
+fn format_seconds_ago(seconds: u64) -> String {
+    format!("{} ago", format_short_duration(Duration::from_secs(seconds)))
+}
+
 async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let federation = client.send(READ_FEDERATION.request()).await?;
     note_policy(&federation.datacenter, &federation.promotion, output);
 
-    let found = federation.datacenters.iter().find(|other| Some(other.name.as_str()) == name);
-    if let Some(name) = name.filter(|name| found.is_none() && *name != federation.datacenter) {
+    let selected = federation.datacenters.iter().find(|other| Some(other.name.as_str()) == name);
+    if let Some(name) = name.filter(|name| selected.is_none() && *name != federation.datacenter) {
         return Err(CliError::usage(
             format!("datacenter {} is not federated with a datacenter named {}", federation.datacenter, visible(name)),
             "`carrack federation list` shows the known datacenters",
         ));
     }
+
     if output.format() == Format::Json {
         return output.json(&federation);
     }
-    let rows: Vec<&DatacenterEntry> =
-        federation.datacenters.iter().filter(|other| found.is_none_or(|found| found.name == other.name)).collect();
+
+    let rows: Vec<&DatacenterEntry> = federation
+        .datacenters
+        .iter()
+        .filter(|other| selected.is_none_or(|selected| selected.name == other.name))
+        .collect();
     output.labeled_values([
         ("Datacenter", Some(federation.datacenter.clone())),
         ("Primary", Some(federation.primary.clone())),
@@ -258,9 +267,11 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
     ])?;
     output.line("")?;
     print_datacenters(&federation.datacenter, rows.iter().copied(), output)?;
+
     for other in rows {
         let Some(withheld) = &other.withheld else { continue };
-        let (name, level) = (visible(&other.name), or_dash(other.feature_level.map(|level| level.to_string())));
+        let name = visible(&other.name);
+        let level = or_dash(other.feature_level.map(|level| level.to_string()));
         output.line(&format!(
             "\nDatacenter {name} is at feature level {level}, so {}, {} and {} that \
              require a higher level are not replicated to it. Upgrade its servers, and run `carrack upgrade finish` \
@@ -270,6 +281,7 @@ async fn show(name: Option<&str>, client: &Client, output: &mut Output<'_>) -> R
             counted(withheld.intentions as u64, "intention")
         ))?;
     }
+
     match &federation.secondary {
         Some(secondary) => print_secondary(secondary, output),
         None => Ok(()),
@@ -283,6 +295,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
     if !secondary.halt_staleness_max.is_empty() {
         output.line(&describe_halt_staleness_limit(secondary))?;
     }
+
     output.line("")?;
     let rows = secondary.streams.iter().map(|stream| {
         [
@@ -294,17 +307,13 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
                 stream.revision.to_string()
             },
             or_dash(stream.lag.map(|lag| lag.to_string())),
-            or_dash(
-                stream
-                    .last_contact_seconds_ago
-                    .map(|seconds| format!("{} ago", format_short_duration(Duration::from_secs(seconds))))
-                    .or_else(|| stream.last_contact.clone()),
-            ),
+            or_dash(stream.last_contact_seconds_ago.map(format_seconds_ago).or_else(|| stream.last_contact.clone())),
             or_dash(stream.error.clone()),
         ]
     });
     let headings = ["Replicated table", "Open", "Revision", "Lag", "Last contact", "Error"];
     output.table(headings, rows)?;
+
     if let Some(leader) = &secondary.leader {
         let leader = visible(leader);
         output.line(&format!(
@@ -312,6 +321,7 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
              the replication streams"
         ))?;
     }
+
     for unsigned in &secondary.unsigned_issuers {
         output.line(&format!(
             "\nthe primary datacenter has not signed an issuer certificate for server {}: {}",
@@ -332,8 +342,10 @@ pub fn print_secondary(secondary: &SecondaryEntry, output: &mut Output<'_>) -> R
         output
             .line(&format!("\nfailed to report this datacenter's root rotation progress to the primary: {reason}"))?;
     }
+
     for HiddenTokenEntry { accessor, local } in &secondary.hidden_tokens {
-        let (accessor, local) = (visible(accessor), visible(local));
+        let accessor = visible(accessor);
+        let local = visible(local);
         output.line(&format!(
             "\ntoken {accessor} from the primary is ignored in this datacenter: the local token {local} has the \
              same accessor ID or secret"
@@ -352,6 +364,7 @@ pub fn describe_issuer_validity(secondary: &SecondaryEntry) -> String {
             visible(&secondary.halt_staleness_max)
         );
     }
+
     let seconds = secondary.issues_for_seconds;
     let span = match seconds {
         0 => {
@@ -430,11 +443,12 @@ mod tests {
     }
 
     #[test]
-    fn the_remaining_time_is_said_in_the_unit_that_an_operator_thinks_in() {
+    fn issuer_validity_is_described_in_days_hours_or_minutes() {
         assert_eq!(with_seconds(181 * 86_400 + 5), "this datacenter can issue without the primary dc1 for 181 d");
         assert_eq!(with_seconds(36 * 3600), "this datacenter can issue without the primary dc1 for 36 h");
         assert_eq!(with_seconds(5400), "this datacenter can issue without the primary dc1 for 90 min");
         assert!(with_seconds(0).starts_with("cannot issue certificates: this datacenter has no valid issuer"));
+
         let stopped = "cannot issue certificates: the primary dc1 has been unreachable for longer than \
                        ca.halt_staleness_max (24h), and may have halted issuance";
         assert_eq!(describe_issuer_validity(&secondary(0, true)), stopped);

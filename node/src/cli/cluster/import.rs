@@ -93,8 +93,8 @@ pub struct ConsulArgs {
     consul_variables: BTreeMap<String, String>,
 }
 
-fn failure(what: impl Into<String>, source: impl Into<Box<dyn Error + Send + Sync>>, next: &'static str) -> CliError {
-    CliError::Import { what: what.into(), next: Some(next), source: Some(source.into()) }
+fn failure(what: impl Into<String>, source: impl Into<Box<dyn Error + Send + Sync>>, advice: &'static str) -> CliError {
+    CliError::Import { what: what.into(), next: Some(advice), source: Some(source.into()) }
 }
 
 fn refusal(what: impl ToString) -> CliError {
@@ -113,10 +113,12 @@ impl ImportCommand {
         if let Self::Consul(arguments) = self {
             return arguments.run(client, output).await;
         }
+
         let finished = client.send(FINISH_IMPORT.request()).await?;
         if output.format() == Format::Json {
             return output.json(&finished);
         }
+
         for unreached in &finished.unreached_datacenters {
             output.note(&format!(
                 "cannot read Consul's LeafCertTTL from datacenter {}: {}. If it is longer there, repeat this command \
@@ -124,6 +126,7 @@ impl ImportCommand {
                 unreached.datacenter, unreached.reason
             ));
         }
+
         if !finished.root_trusted {
             return output.line(
                 "The migration is finished. Consul's root is not in the trust bundle, so its certificates are rejected.",
@@ -151,11 +154,13 @@ impl ConsulArgs {
         };
         let export = ConsulExport { options, ..self.read().await? };
         check_target(&export, client).await?;
+
         let body = serde_json::to_vec(&export).map_err(refusal)?;
         drop(export);
         if body.len() > EXPORT_BYTES_MAX {
             return Err(refusal(format!("Consul's objects exceed {EXPORT_BYTES_MAX} bytes; delete its unused tokens")));
         }
+
         let mut report = client.send(PLAN_IMPORT.with_encoded_body(body.clone()).timeout(BACKUP_TIMEOUT)).await?;
         if !self.plan && report.conflicts.is_empty() {
             let applied = client.send(APPLY_IMPORT.with_encoded_body(body).timeout(BACKUP_TIMEOUT)).await;
@@ -163,6 +168,7 @@ impl ConsulArgs {
                 failure("the import did not complete", error, "run the same command again to resume it")
             })?;
         }
+
         report::print(&report, output)?;
         output.flush()?;
         match report.conflicts.len() {
@@ -174,20 +180,23 @@ impl ConsulArgs {
     }
 
     async fn read(&self) -> Result<ConsulExport, CliError> {
-        let saved = self.snapshot.as_deref().map(read_snapshot).transpose()?.unwrap_or_default();
-        let [requests, connections] = [self.default_policy, self.default_intention_policy]
+        let snapshot = self.snapshot.as_deref().map(read_snapshot).transpose()?.unwrap_or_default();
+        let [requests_flag, connections_flag] = [self.default_policy, self.default_intention_policy]
             .map(|policy| policy.map(|policy| policy == DefaultPolicy::Allow));
+
         let Some(address) = &self.from else {
-            let next = "pass --default-policy deny or --default-policy allow, as acl.default_policy in Consul's configuration says";
-            let allows_requests =
-                requests.ok_or_else(|| CliError::usage("a snapshot does not contain Consul's default policy", next))?;
+            let advice = "pass --default-policy deny or --default-policy allow, as acl.default_policy in Consul's configuration says";
+            let allows_requests = requests_flag
+                .ok_or_else(|| CliError::usage("a snapshot does not contain Consul's default policy", advice))?;
             return Ok(ConsulExport {
                 allows_requests,
-                allows_connections: connections.unwrap_or(allows_requests),
-                ..saved
+                allows_connections: connections_flag.unwrap_or(allows_requests),
+                ..snapshot
             });
         };
-        let (token, cacert) = (self.consul_token.clone(), self.consul_cacert.clone());
+
+        let token = self.consul_token.clone();
+        let cacert = self.consul_cacert.clone();
         let flags = ConnectionArgs { http_addr: Some(address.clone()), token, cacert, ..ConnectionArgs::default() };
         let read = async {
             let mut connection = flags.resolve(&self.consul_variables)?;
@@ -196,24 +205,26 @@ impl ConsulArgs {
             }
             consul_api::read(&Client::new(connection)?.unscoped()).await
         };
-        let next = "check --from, --consul-token, --consul-cacert and --consul-client-cert, or use --snapshot alone";
+        let advice = "check --from, --consul-token, --consul-cacert and --consul-client-cert, or use --snapshot alone";
         let live = read.await.map_err(|error| match error {
             // This error already has its own advice.
             CliError::Import { .. } => error,
-            error => failure("cannot read from Consul", error, next),
+            error => failure("cannot read from Consul", error, advice),
         })?;
-        if requests.is_some_and(|it| it != live.allows_requests)
-            || connections.is_some_and(|it| it != live.allows_connections)
+
+        if requests_flag.is_some_and(|allows| allows != live.allows_requests)
+            || connections_flag.is_some_and(|allows| allows != live.allows_connections)
         {
             return Err(CliError::usage(
                 "Consul reports another default policy than the flags",
                 "omit the policy flags with --from",
             ));
         }
-        if self.snapshot.is_some() && saved.active_root() != live.active_root() {
+        if self.snapshot.is_some() && snapshot.active_root() != live.active_root() {
             return Err(refusal("the snapshot has another active root than the running Consul; save a new snapshot"));
         }
-        Ok(ConsulExport { root_key: saved.root_key, ..live })
+
+        Ok(ConsulExport { root_key: snapshot.root_key, ..live })
     }
 
     fn client_certificate(&self) -> Result<Option<CertificateFiles>, CliError> {
@@ -243,10 +254,11 @@ fn read_snapshot(path: &Path) -> Result<ConsulExport, CliError> {
 async fn check_target(export: &ConsulExport, client: &Client) -> Result<(), CliError> {
     // `CONSUL_HTTP_ADDR` and the default port can both lead to Consul itself.
     if let Err(error) = client.send(READ_TOKEN_SECRETS.request()).await {
-        let next =
+        let advice =
             "set CARRACK_HTTP_ADDR to a carrack server of this version, and CARRACK_TOKEN to its management token";
-        return Err(failure(format!("cannot import into {}", client.address()), error, next));
+        return Err(failure(format!("cannot import into {}", client.address()), error, advice));
     }
+
     let datacenter =
         Name::parse("datacenter", &client.send(READ_AGENT_SELF.request()).await?.config.datacenter).map_err(refusal)?;
     let trust_domain = client.send(LIST_ROOTS.request()).await?.trust_domain.parse().map_err(refusal)?;

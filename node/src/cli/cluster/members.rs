@@ -73,6 +73,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
 
 async fn remove(node: &str, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     client.send(REMOVE_MEMBER.request().variable(node)).await?;
+
     if output.format() == Format::Json {
         return output.json(&serde_json::json!({ "Removed": node }));
     }
@@ -100,6 +101,7 @@ pub fn print(members: &[MemberEntry], output: &mut Output<'_>) -> Result<(), Cli
             or_dash(member.key_encryption.clone()),
         ]
     });
+
     let headings = [
         "Node",
         "ID",

@@ -102,18 +102,22 @@ fn unusable(path: &Path) -> impl Fn(BackupError) -> CliError {
 
 async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     // The backup is renamed into place, which would replace a device or a pipe instead of writing to it.
-    let is_special = path == Path::new(files::STANDARD_INPUT) || path.metadata().is_ok_and(|found| !found.is_file());
+    let is_special =
+        path == Path::new(files::STANDARD_INPUT) || path.metadata().is_ok_and(|metadata| !metadata.is_file());
     let name = path.file_name().and_then(|name| name.to_str());
     let Some(name) = name.filter(|name| !is_special && path.to_string_lossy().ends_with(name)) else {
-        let what = format!("{} is not the name of a regular file", path.display());
-        return Err(CliError::usage(what, "name the backup file, for example `carrack snapshot save backup.snap`"));
+        let message = format!("{} is not the name of a regular file", path.display());
+        return Err(CliError::usage(message, "name the backup file, for example `carrack snapshot save backup.snap`"));
     };
+
     let request = SAVE_BACKUP.request().flag("stale", is_stale).timeout(BACKUP_TIMEOUT);
     let archive = client.send_raw(request.response_limit(ARCHIVE_BYTES_MAX)).await?.into_bytes();
     let what = format!("the response of the server at {}", client.address());
     let head = Backup::verify(&archive).map_err(|source| CliError::Backup { what, source: Box::new(source) })?.head;
+
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     files::write_all(directory, &[(name.to_owned(), &archive)])?;
+
     if output.format() == Format::Json {
         return output.json(&json!({
             "File": path.display().to_string(),
@@ -135,27 +139,33 @@ async fn save(path: &Path, is_stale: bool, client: &Client, output: &mut Output<
 async fn restore(path: &Path, is_plan: bool, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let archive = read_archive(path)?;
     Backup::verify(&archive).map_err(unusable(path))?;
+
     let mut response = client.upload_backup(if is_plan { &PLAN_RESTORE } else { &RESTORE_BACKUP }, archive).await;
     if let Err(CliError::Refused { status: 413, text, .. }) = &mut response {
         let leader = client.send(READ_LEADER.request()).await.ok();
-        let host = leader.as_ref().and_then(|leader| leader.rsplit_once(':')).map_or("SERVER", |it| it.0);
+        let host = leader.as_ref().and_then(|leader| leader.rsplit_once(':')).map_or("SERVER", |(host, _)| host);
         text.push_str(&format!(
             ". An agent forwards only small backups, so send this one to a server, for example with `--http-addr \
              https://{host}:8501`"
         ));
     }
     let response = response?;
+
     if output.format() == Format::Json {
         return output.json(&response);
     }
+
     let RestoreResponse { datacenter, taken_at, secondary, created, updated, deleted, skipped, differences, .. } =
         response.value;
     let unlisted = (created + updated + deleted + skipped).saturating_sub(differences.len());
     if !differences.is_empty() {
-        let rows = differences.into_iter().map(|it| [it.action, it.kind, it.name, it.note.unwrap_or_default()]);
+        let rows = differences.into_iter().map(|difference| {
+            [difference.action, difference.kind, difference.name, difference.note.unwrap_or_default()]
+        });
         output.table(["Action", "Kind", "Name", "Note"], rows)?;
         output.line(&if unlisted > 0 { format!("... and {unlisted} more\n") } else { String::new() })?;
     }
+
     let backup = format!("the backup of {datacenter} from {taken_at}");
     output.line(&match (created + updated + deleted, is_plan) {
         (0, _) => format!("There is nothing to restore from {backup}."),

@@ -26,6 +26,7 @@ pub async fn run(client: &Client, output: &mut Output<'_>) -> Result<(), CliErro
 pub async fn problems(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
     let status = client.send(READ_STATUS.request()).await?;
     let problems = &status.problems;
+
     match output.format() {
         Format::Json => output.json(problems)?,
         Format::Table => with_codes(&status).try_for_each(|problem| output.line(&visible(&problem)))?,
@@ -46,17 +47,21 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
     let leader = status.leader.as_ref();
     let leader_id = leader.map(|leader| leader.node_id);
     let leader = leader.map_or("none".into(), |leader| format!("{} (id {})", leader.node_name, leader.node_id));
+
     // Only the leader knows whether a majority of the servers' clocks agree with cluster time.
     let is_leader = leader_id == Some(status.node_id);
     let clock =
         if status.clock_ready || !is_leader { "" } else { " (not yet confirmed by a majority of the servers' clocks)" };
+
     let is_halt_unknown = status.secondary.as_ref().is_some_and(|secondary| secondary.halt_unknown);
     let issuing = match (&status.halted, status.ca.as_ref().is_some_and(|ca| ca.initialized)) {
         (true, _) => "halted",
         (false, true) if is_halt_unknown => {
             "stopped until this datacenter reconnects to the primary, which may have halted issuance"
         }
-        (false, true) if status.problem_details.iter().any(|it| it.code == ProblemCode::RecoveryHold.as_str()) => {
+        (false, true)
+            if status.problem_details.iter().any(|problem| problem.code == ProblemCode::RecoveryHold.as_str()) =>
+        {
             "stopped until the other datacenters have connected after the recovery"
         }
         // A certificate is released only after its record is committed, which requires a leader.
@@ -64,6 +69,7 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
         (false, true) => "on",
         (false, false) => "not started: the CA is not initialized yet",
     };
+
     output.labeled_values([
         ("Datacenter", Some(status.datacenter.clone())),
         ("Trust domain", Some(status.trust_domain.clone())),
@@ -74,7 +80,7 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
             status
                 .secondary
                 .as_ref()
-                .filter(|it| !it.halt_staleness_max.is_empty())
+                .filter(|secondary| !secondary.halt_staleness_max.is_empty())
                 .map(federation::describe_halt_staleness_limit),
         ),
         ("Leader", Some(leader)),
@@ -101,11 +107,13 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
         ),
         ("Issuance log head", Some(status.issuance_head.clone()).filter(|head| !head.is_empty())),
     ])?;
+
     output.line("")?;
     members::print(&status.members, output)?;
     if let Some(ca) = &status.ca {
         print_ca(ca, output)?;
     }
+
     for problem in with_codes(status) {
         output.line("")?;
         output.message(&format!("problem: {problem}"))?;
@@ -114,13 +122,13 @@ fn print(status: &StatusResponse, output: &mut Output<'_>) -> Result<(), CliErro
 }
 
 /// Describes the progress of the snapshot transfers in flight.
-fn transfers(all: &[SnapshotTransfer]) -> String {
-    let texts = all.iter().map(|transfer| {
+fn transfers(transfers: &[SnapshotTransfer]) -> String {
+    let texts = transfers.iter().map(|transfer| {
         let SnapshotTransfer { from_node, to_node, last_index, bytes, bytes_total, seconds } = transfer;
         let total = bytes_total.map(|total| format!(" of {}", mebibytes(total))).unwrap_or_default();
-        let moved = mebibytes(*bytes);
+        let transferred = mebibytes(*bytes);
         format!(
-            "transferring a snapshot from {from_node} to {to_node}: {moved}{total} MiB in {seconds} s, up to log \
+            "transferring a snapshot from {from_node} to {to_node}: {transferred}{total} MiB in {seconds} s, up to log \
              index {last_index}"
         )
     });
@@ -135,16 +143,12 @@ fn mebibytes(bytes: u64) -> String {
 
 /// Describes whether every agent has acknowledged the latest trust bundle, according to the servers' reports.
 fn bundle(bundle: &BundleStatus) -> String {
-    let waits = bundle.servers.iter().filter(|server| server.acknowledged != Some(bundle.revision));
-    let waits: Vec<&str> = waits.map(|server| server.node_name.as_str()).collect();
-    match waits.is_empty() {
-        true => format!("revision {}, every connected agent has it", bundle.revision),
-        false => format!(
-            "revision {}, not yet acknowledged by the agents of these servers: {}",
-            bundle.revision,
-            waits.join(", ")
-        ),
+    let pending = bundle.servers.iter().filter(|server| server.acknowledged != Some(bundle.revision));
+    let pending: Vec<&str> = pending.map(|server| server.node_name.as_str()).collect();
+    if pending.is_empty() {
+        return format!("revision {}, every connected agent has it", bundle.revision);
     }
+    format!("revision {}, not yet acknowledged by the agents of these servers: {}", bundle.revision, pending.join(", "))
 }
 
 fn print_ca(ca: &CaSummary, output: &mut Output<'_>) -> Result<(), CliError> {
@@ -153,10 +157,11 @@ fn print_ca(ca: &CaSummary, output: &mut Output<'_>) -> Result<(), CliError> {
         ["root".into(), root.id.clone(), root.phase.clone(), "-".into(), or_dash(Some(root.not_after.clone()))]
     });
     let issuers = ca.issuers.iter().map(|issuer| {
-        let end = or_dash(Some(issuer.not_after.clone()));
-        ["issuer".into(), issuer.id.clone(), issuer.phase.clone(), issuer.node_name.clone(), end]
+        let not_after = or_dash(Some(issuer.not_after.clone()));
+        ["issuer".into(), issuer.id.clone(), issuer.phase.clone(), issuer.node_name.clone(), not_after]
     });
     output.table(["CA", "ID", "Phase", "Server", "Valid until"], roots.chain(issuers))?;
+
     match &ca.last_error {
         Some(error) if !error.is_empty() => {
             output.line("")?;
@@ -171,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_on_its_way_is_told_with_how_far_it_is() {
+    fn snapshot_transfer_is_described_with_its_progress() {
         let sent = SnapshotTransfer {
             from_node: "a".into(),
             to_node: "b".into(),
@@ -180,6 +185,7 @@ mod tests {
             bytes_total: Some(80 << 20),
             seconds: 30,
         };
+
         assert_eq!(
             transfers(&[sent]),
             "transferring a snapshot from a to b: 1.5 of 80.0 MiB in 30 s, up to log index 4711"
@@ -188,26 +194,29 @@ mod tests {
     }
 
     /// Returns the text printed next to `Snapshot` for a status response with these transfers.
-    fn printed(all: &[serde_json::Value]) -> Option<String> {
+    fn printed(transfers: &[serde_json::Value]) -> Option<String> {
         let response = serde_json::json!({
             "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 2,
-            "SnapshotTransfers": all,
+            "SnapshotTransfers": transfers,
         });
         let status: StatusResponse = serde_json::from_value(response).unwrap();
+
         let mut bytes = Vec::<u8>::new();
         print(&status, &mut Output::new(Format::Table, &mut bytes)).unwrap();
+
         let text = String::from_utf8(bytes).unwrap();
         text.lines().find_map(|line| line.trim().strip_prefix("Snapshot ")).map(|rest| rest.trim().to_owned())
     }
 
     #[test]
-    fn the_transfers_in_a_servers_answer_are_one_line_that_is_absent_without_any() {
+    fn snapshot_line_lists_all_transfers_and_is_omitted_without_any() {
         let sent = serde_json::json!({
             "FromNode": "a", "ToNode": "b", "LastIndex": 9, "Bytes": 1_048_575, "BytesTotal": 1_048_576, "Seconds": 70,
         });
         let received = serde_json::json!({
             "FromNode": "c", "ToNode": "a", "LastIndex": 7, "Bytes": 0, "BytesTotal": null, "Seconds": 0,
         });
+
         let expected = "transferring a snapshot from a to b: 0.9 of 1.0 MiB in 70 s, up to log index 9; \
                         transferring a snapshot from c to a: 0.0 MiB in 0 s, up to log index 7";
         assert_eq!(printed(&[sent, received]).as_deref(), Some(expected));

@@ -71,6 +71,7 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&response);
     }
+
     let rows = response.value.into_iter().map(|token| [token.id, token.kind, token.name, token.expires_at]);
     output.table(["ID", "Kind", "Name", "Valid until"], rows)
 }
@@ -90,10 +91,12 @@ async fn create_token(
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let (endpoint, what, instruction) = match is_for_agent {
-        false => (&CREATE_JOIN_TOKEN, "A join token", "Run this on the new server"),
-        true => (&CREATE_AGENT_TOKEN, "An agent token", "Run this on the agent's host"),
+    let (endpoint, heading, instruction) = if is_for_agent {
+        (&CREATE_AGENT_TOKEN, "An agent token", "Run this on the agent's host")
+    } else {
+        (&CREATE_JOIN_TOKEN, "A join token", "Run this on the new server")
     };
+
     let token =
         client.send(endpoint.with_body(&JoinTokenRequest { node_name: Some(node.into()), ttl: ttl.into() })).await?;
     let file = output.save_secret(token.token.expose())?;
@@ -104,7 +107,7 @@ async fn create_token(
     if let Some(file) = file {
         output.line(&format!("Wrote the token to {file}. Pass it as `--join @FILE` before {}.", token.expires_at))?;
     } else {
-        output.line(&format!("{what} for {}, valid for one use until {}:", token.node_name, token.expires_at))?;
+        output.line(&format!("{heading} for {}, valid for one use until {}:", token.node_name, token.expires_at))?;
         output.line(&format!("\n{}\n", visible(token.token.expose())))?;
         output.line(&format!("{instruction}, with its own data directory:"))?;
         output.line(&format!("\n{}", visible(token.command.expose())))?;

@@ -28,6 +28,7 @@ impl UpgradeCommand {
             Self::Finish => FINISH_UPGRADE.request(),
         };
         let upgrade = client.send(request).await?;
+
         if output.format() == Format::Json {
             return output.json(&upgrade);
         }
@@ -49,11 +50,13 @@ pub fn describe(upgrade: &UpgradeStatus) -> String {
             older.join(", ")
         );
     }
-    match upgrade.can_finish {
-        true => format!(
+
+    if upgrade.can_finish {
+        format!(
             "{level}; every server supports feature level {newest}: `carrack upgrade finish` raises the \
              datacenter to that level, after which servers cannot be downgraded"
-        ),
-        false => format!("{level}; no upgrade is in progress"),
+        )
+    } else {
+        format!("{level}; no upgrade is in progress")
     }
 }

@@ -59,8 +59,10 @@ type Settings = BTreeMap<&'static str, String>;
 
 impl InitArgs {
     pub(super) fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
-        let (out, mut settings) = (absolute_path(&self.out)?, self.shared_settings()?);
+        let out = absolute_path(&self.out)?;
+        let mut settings = self.shared_settings()?;
         default_to_listed_servers(&mut settings)?;
+
         let mut new_files = Vec::new();
         let mut secrets = vec![("join_secret_file", "join-secret", random_secret())];
         if !self.is_secondary() {
@@ -72,33 +74,41 @@ impl InitArgs {
                 new_files.push((out.join(name), secret));
             }
         }
+
         if !settings.contains_key("recovery_recipient") && !settings.contains_key("without_recovery") {
             let (path, key) = self.recovery_key(&out)?;
             settings.insert("recovery_recipient", key.recipient().to_string());
             new_files.push((path, Zeroizing::new(format!("{}\n", key.expose_text()))));
         }
+
         let without_marker = to_toml(&settings);
         settings.entry("bootstrap_marker_file").or_insert_with(|| out.join(MARKER).display().to_string());
+
         // Each server detects its own address, and this host may not be one of them.
         let found = [("advertise.address", "localhost".to_owned())].into();
         let loaded = load(&Layers { flags: settings.clone(), found, ..Layers::default() }, Purpose::Bootstrap)?;
         loaded.warnings.iter().for_each(|warning| output.warning(warning));
-        let (file, text) = (out.join("server.toml"), to_toml(&settings));
+
+        let file = out.join("server.toml");
+        let text = to_toml(&settings);
         if let Some(problem) = trust_domain_problem(&loaded.config).filter(|_| !self.is_secondary() && !file.exists()) {
             return Err(CliError::usage(problem, "correct --trust-domain"));
         }
         // Earlier releases wrote no marker setting.
         if file.exists() && ![&text, &without_marker].contains(&&files::text(&file)?) {
-            let what = format!("{} already exists with other settings", file.display());
-            return Err(CliError::usage(what, "edit that file, or choose another directory with --out"));
+            let message = format!("{} already exists with other settings", file.display());
+            return Err(CliError::usage(message, "edit that file, or choose another directory with --out"));
         }
+
         let wrapping_key = loaded.config.key_encryption.wrapping_key.as_ref().and_then(WrappingKey::file);
         let wrapping_key = wrapping_key.filter(|path| !path.starts_with(SYSTEMD_CREDENTIALS));
         new_files.extend(wrapping_key.map(|path| (path.to_owned(), random_secret())));
         new_files.push((file.clone(), Zeroizing::new(text)));
+
         // server.toml is written last. If it exists, a missing secret was removed on purpose.
         new_files.retain(|(path, _)| !file.exists() && !path.exists());
         new_files.iter().try_for_each(|(path, contents)| write(path, contents, &out))?;
+
         let written = Vec::from_iter(new_files.iter().map(|(path, _)| path.display().to_string()));
         self.report(&file, &written, wrapping_key, output)
     }
@@ -113,9 +123,10 @@ impl InitArgs {
         for key in SERVER.keys {
             let Some(value) = settings.get_mut(key.name) else { continue };
             if key.name == "node_name" || key.name.starts_with("advertise.") {
-                let what = format!("--{} differs between servers, but all servers share server.toml", key.flag);
-                return Err(CliError::usage(what, "pass that flag to `carrack server` instead"));
+                let message = format!("--{} differs between servers, but all servers share server.toml", key.flag);
+                return Err(CliError::usage(message, "pass that flag to `carrack server` instead"));
             }
+
             // Validation reports an empty path and an unexpanded `~`.
             if matches!(key.form, "FILE" | "DIR") && !value.is_empty() && !value.starts_with('~') {
                 *value = absolute_path(Path::new(value))?.display().to_string();
@@ -128,14 +139,17 @@ impl InitArgs {
     fn recovery_key(&self, out: &Path) -> Result<(PathBuf, SealingIdentity), CliError> {
         let path = absolute_path(&self.recovery_key)?;
         if path.starts_with(out) {
-            let what = format!("the recovery key would be in {}, which is copied to every server", out.display());
-            return Err(CliError::usage(what, "choose another location with --recovery-key"));
+            let message = format!("the recovery key would be in {}, which is copied to every server", out.display());
+            return Err(CliError::usage(message, "choose another location with --recovery-key"));
         }
-        let key = match path.exists() {
-            true => read_identities(&AgeSealer, &files::secret_text(&path)?).map(|keys| keys.into_iter().next()),
-            false => AgeSealer.generate().map(Some),
+
+        let key = if path.exists() {
+            read_identities(&AgeSealer, &files::secret_text(&path)?).map(|keys| keys.into_iter().next())
+        } else {
+            AgeSealer.generate().map(Some)
         };
-        let unusable = |why: String| CliError::Certificate { what: path.display().to_string(), why };
+
+        let unusable = |reason: String| CliError::Certificate { what: path.display().to_string(), reason };
         let key = key.map_err(|error| unusable(error.to_string()))?;
         Ok((path.clone(), key.ok_or_else(|| unusable("it contains no age key".into()))?))
     }
@@ -153,6 +167,7 @@ impl InitArgs {
         if written.is_empty() {
             return output.line(&format!("{} already has these settings; nothing was changed.", file.display()));
         }
+
         written.iter().try_for_each(|path| output.line(&format!("wrote {path}")))?;
         if written.contains(&absolute_path(&self.recovery_key)?.display().to_string()) {
             output.line(
@@ -166,7 +181,9 @@ impl InitArgs {
                 path.display()
             ))?;
         }
-        let (out, file) = (self.out.display(), file.display());
+
+        let out = self.out.display();
+        let file = file.display();
         let mut command = format!("carrack server --config {file}");
         if self.is_secondary() {
             let create = "carrack federation token --datacenter NAME --out federation-token";
@@ -180,6 +197,7 @@ impl InitArgs {
 fn default_to_listed_servers(settings: &mut Settings) -> Result<(), CliError> {
     let listed = settings.get("server_address").into_iter().flat_map(|addresses| addresses.split(SEPARATOR));
     let listed = Vec::from_iter(listed.map(str::trim).filter(|address| !address.is_empty()));
+
     match listed.len() {
         count if BTreeSet::from_iter(&listed).len() < count => {
             Err(CliError::usage("--server-address has a duplicate entry", "list each server once"))
@@ -209,19 +227,22 @@ pub(super) fn management_token() -> Zeroizing<String> {
 }
 
 fn to_toml(settings: &Settings) -> String {
-    let (mut text, mut current) = (String::from("# The same file works for every server of the datacenter.\n"), "");
+    let mut text = String::from("# The same file works for every server of the datacenter.\n");
+    let mut current_table = "";
+
     for (key, value) in SERVER.keys.iter().filter_map(|key| Some((key, settings.get(key.name)?))) {
         let (table, name) = key.name.split_once('.').unwrap_or(("", key.name));
-        if table != current {
+        if table != current_table {
             text.push_str(&format!("\n[{table}]\n"));
-            current = table;
+            current_table = table;
         }
-        let value = match value {
-            _ if key.is_list() => format!("[{}]", Vec::from_iter(value.split(SEPARATOR).map(toml_string)).join(", ")),
-            _ if key.is_switch() || value.parse::<u32>().is_ok_and(|number| number.to_string() == *value) => {
-                value.clone()
-            }
-            _ => toml_string(value),
+
+        let value = if key.is_list() {
+            format!("[{}]", Vec::from_iter(value.split(SEPARATOR).map(toml_string)).join(", "))
+        } else if key.is_switch() || value.parse::<u32>().is_ok_and(|number| number.to_string() == *value) {
+            value.clone()
+        } else {
+            toml_string(value)
         };
         text.push_str(&format!("{name} = {value}\n"));
     }
@@ -231,8 +252,10 @@ fn to_toml(settings: &Settings) -> String {
 /// Writes a private file. If `out` has the set-group-ID bit, as the package's directory does, its group can read the
 /// files in it.
 fn write(path: &Path, contents: &str, out: &Path) -> Result<(), CliError> {
-    let (directory, name) = (path.parent().unwrap_or(out), path.file_name().unwrap_or_default());
+    let directory = path.parent().unwrap_or(out);
+    let name = path.file_name().unwrap_or_default();
     files::write_all(directory, &[(name.to_string_lossy().into_owned(), contents.as_bytes())])?;
+
     let failed = |source| CliError::File { action: "set the permissions of", path: path.into(), source };
     if directory == out && fs::metadata(out).map_err(failed)?.permissions().mode() & SET_GROUP_ID != 0 {
         fs::set_permissions(path, Permissions::from_mode(0o640)).map_err(failed)?;

@@ -27,17 +27,21 @@ impl CreateSecretArgs {
     pub(super) async fn run(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         let pod = Pod::from_env();
         if !pod.is_in_cluster() {
-            let what = "this command runs only in a Kubernetes pod, but KUBERNETES_SERVICE_HOST is not set";
-            return Err(CliError::usage(what, "use `carrack config init` to write the secrets to files"));
+            let message = "this command runs only in a Kubernetes pod, but KUBERNETES_SERVICE_HOST is not set";
+            return Err(CliError::usage(message, "use `carrack config init` to write the secrets to files"));
         }
+
         // Generating these also seeds the random number generator before the TLS handshake.
-        let (join_secret, token) = (random_secret(), management_token());
+        let join_secret = random_secret();
+        let token = management_token();
         let mut data = BTreeMap::from([("join-secret", join_secret.trim())]);
         if !self.secondary {
             data.insert("management-token", token.trim());
         }
+
         let created = pod.create_secret(&self.name, &data).await;
         let is_created = created.map_err(|source| CliError::Setup { what: "the Secret", source: source.into() })?;
+
         match output.format() {
             Format::Json => output.json(&json!({ "Secret": self.name, "Created": is_created })),
             Format::Table if is_created => output.line(&format!("Created the Secret {}.", self.name)),

@@ -18,14 +18,17 @@ impl Dev {
         output: &mut (dyn Write + Send),
     ) -> Result<(), DevError> {
         let DevOptions { datacenters, servers, .. } = self.options;
-        let each = |address: &dyn Fn(u8) -> String| {
+        let list_addresses = |address: &dyn Fn(u8) -> String| {
             Vec::from_iter((0..datacenters).map(|position| format!("{} (dc{})", address(position), position + 1)))
                 .join("  ")
         };
-        let (api, agents) = (each(&|position| self.address(position)), each(&|position| self.agent_address(position)));
+        let api = list_addresses(&|position| self.address(position));
+        let agents = list_addresses(&|position| self.agent_address(position));
+
         // The user may have deleted the token, or removed the server.
         let link = SignInLink::create(&self.client(0, Some(token))?).await;
         let link = link.map_or_else(|error| format!("no link: {error}"), |link| link.url);
+
         let demo = if is_first_start {
             format!(
                 "The service {CALLER} in dc{datacenters} has connected to {SERVICE} in dc1 over mTLS. An intention \
@@ -36,6 +39,7 @@ impl Dev {
         };
         let directory = self.absolute()?;
         let environment = shell_quote(&directory.join(ENVIRONMENT).display().to_string());
+
         let text = format!(
             "
 Running {} with {} and an agent{}.
@@ -61,6 +65,7 @@ Ctrl-C stops it.
             if datacenters > 1 { " each" } else { "" },
             directory.display(),
         );
+
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| DevError::File { path: "standard output".into(), source })
     }

@@ -52,43 +52,50 @@ impl Dev {
     ) -> Result<Datacenter, DevError> {
         let name =
             Name::parse("datacenter", &format!("dc{}", position + 1)).expect("generated datacenter names are valid");
+
         let mut servers: Vec<Server> = Vec::new();
-        let (count, mut has_new_server) = (usize::from(self.options.servers), false);
-        for (place, server) in SERVERS.into_iter().take(count).enumerate() {
-            let mut config = self.config(&name, position, place)?;
+        let count = usize::from(self.options.servers);
+        let mut has_new_server = false;
+        for (server_index, server) in SERVERS.into_iter().take(count).enumerate() {
+            let mut config = self.config(&name, position, server_index)?;
             let is_new = !is_initialized(&config.data_dir);
             has_new_server |= is_new;
             if !is_new {
                 // The recorded addresses are outdated if --port-offset has changed.
                 config.server_addresses = self.grpc_addresses(position);
-                config.server_addresses.extend(primary.into_iter().flat_map(|it| self.grpc_addresses(it.position)));
+                config
+                    .server_addresses
+                    .extend(primary.into_iter().flat_map(|primary| self.grpc_addresses(primary.position)));
             }
-            let shown = format!("{name}/{server}");
-            progress.begin(&format!("server {shown}: {}", if is_new { "joining" } else { "starting" }));
+
+            let label = format!("{name}/{server}");
+            progress.begin(&format!("server {label}: {}", if is_new { "joining" } else { "starting" }));
             let start = match (is_new, servers.first(), primary) {
                 (false, _, _) => StartMode::Restart,
                 (true, None, None) => StartMode::Bootstrap,
                 (true, None, Some(primary)) => {
-                    let made =
+                    let created =
                         create_federation_token(primary.servers[0].context(), name.clone(), STARTUP_TIMEOUT).await;
-                    let made = made.map_err(|source| DevError::FederationToken { name: name.clone(), source })?;
-                    StartMode::BootstrapSecondary(made.0)
+                    let created = created.map_err(|source| DevError::FederationToken { name: name.clone(), source })?;
+                    StartMode::BootstrapSecondary(created.0)
                 }
                 (true, Some(first), _) => {
                     // Wait until the first server has its certificate, which it presents to the joining server.
                     let joined = servers.len();
                     wait_until(&name, || is_ready(first, joined), || describe_unready(&servers, joined)).await?;
                     let node = Name::parse("node name", server).expect("the built-in server names are valid");
-                    let made = create_join_token(first.context(), node, STARTUP_TIMEOUT, None, None).await;
-                    StartMode::Join(made.map_err(|source| DevError::JoinToken { name: shown.clone(), source })?.0)
+                    let created = create_join_token(first.context(), node, STARTUP_TIMEOUT, None, None).await;
+                    StartMode::Join(created.map_err(|source| DevError::JoinToken { name: label.clone(), source })?.0)
                 }
             };
+
             let ports = ServerPorts::for_host();
             let ports = ports.map_err(|source| DevError::File { path: self.directory.clone(), source })?;
             let ports = ServerPorts { open_files: self.open_files(), ..ports };
             let started = Server::start(config, start, ports).await;
-            servers.push(started.map_err(|source| DevError::Start { name: shown, source: Box::new(source) })?);
+            servers.push(started.map_err(|source| DevError::Start { name: label, source: Box::new(source) })?);
         }
+
         if has_new_server {
             progress.begin(&format!(
                 "datacenter {name}: waiting until every server ({count}) is a voter and has an issuer certificate"
@@ -97,18 +104,9 @@ impl Dev {
             wait_until(&name, is_formed, || describe_unready(&servers, count)).await?;
         } else {
             progress.begin(&format!("datacenter {name}: waiting for a leader"));
-            let is_settled = |server: &Server| {
-                let context = server.context();
-                let (status, state) = (context.replica.status(), &context.replica.state().state);
-                let can_issue = context.issuance_service.issuer().is_some() || state.cluster().is_halted();
-                let is_current = state
-                    .cluster()
-                    .member(context.identity.node)
-                    .is_some_and(|member| member.addresses == advertised_addresses(server.config()));
-                context.removal_reason().is_some() || (status.reachable_leader.is_some() && can_issue && is_current)
-            };
             wait_briefly(&format!("datacenter {name}"), || servers.iter().all(is_settled), progress).await;
         }
+
         let agent = self.agent(&name, position, &servers[0], progress).await?;
         Ok(Datacenter { name, position, servers, agent })
     }
@@ -124,15 +122,16 @@ impl Dev {
         let data_dir = self.directory.join(datacenter.as_str()).join("agent");
         let is_new = !data_dir.join(AGENT_FILE).exists();
         progress.begin(&format!("the agent of {datacenter}: {}", if is_new { "joining" } else { "starting" }));
+
         let servers = if is_new { Vec::new() } else { self.grpc_addresses(position) };
-        let join = match is_new {
-            false => None,
-            true => {
-                let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
-                let made = create_agent_token(server.context(), host, None, STARTUP_TIMEOUT, None).await;
-                Some(made.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
-            }
+        let join = if is_new {
+            let host = Name::parse("node name", HOST).expect("the built-in node name is valid");
+            let created = create_agent_token(server.context(), host, None, STARTUP_TIMEOUT, None).await;
+            Some(created.map_err(|source| DevError::AgentToken { name: datacenter.clone(), source })?.0)
+        } else {
+            None
         };
+
         let http = self.agent_listen_address(position);
         let options = AgentOptions {
             data_dir,
@@ -148,15 +147,17 @@ impl Dev {
         let started =
             Agent::start(options, AgentPorts { open_files: self.open_files(), ..AgentPorts::for_host() }).await;
         let agent = started.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
+
         let auth_method = Name::parse("auth method", UNIX).expect("the built-in auth method name is valid");
         let socket = SocketSettings::new(self.socket(datacenter.as_str())?, auth_method);
         let served = agent.serve_socket(socket, &AgentPorts::for_host());
         served.map_err(|source| DevError::Agent { name: datacenter.clone(), source: Box::new(source) })?;
         agent.report_traffic();
-        let followed = &agent.api_state().state_cache;
-        let is_serving = || followed.stale_reason().is_none();
+
+        let state_cache = &agent.api_state().state_cache;
+        let is_serving = || state_cache.stale_reason().is_none();
         if is_new {
-            wait_until(datacenter, is_serving, || followed.stale_reason().unwrap_or_default()).await?;
+            wait_until(datacenter, is_serving, || state_cache.stale_reason().unwrap_or_default()).await?;
         } else {
             wait_briefly(&format!("the agent of {datacenter}"), is_serving, progress).await;
         }
@@ -169,30 +170,31 @@ impl Dev {
         OpenFileLimit::for_process().divide_by(count)
     }
 
-    fn port_offset(&self, position: u8, place: usize) -> u16 {
-        let place_step = u16::try_from(place).unwrap_or_default() * PORT_STEP;
-        place_step + u16::from(position) * DATACENTER_STEP + self.options.port_offset
+    fn port_offset(&self, position: u8, server_index: usize) -> u16 {
+        let server_step = u16::try_from(server_index).unwrap_or_default() * PORT_STEP;
+        server_step + u16::from(position) * DATACENTER_STEP + self.options.port_offset
     }
 
     fn grpc_addresses(&self, position: u8) -> Vec<HostPort> {
-        let ports = (0..self.options.servers).map(|place| GRPC_PORT + self.port_offset(position, place.into()));
+        let ports =
+            (0..self.options.servers).map(|server_index| GRPC_PORT + self.port_offset(position, server_index.into()));
         ports.map(|port| HostPort { host: "127.0.0.1".into(), port }).collect()
     }
 
     /// Builds the configuration of one server from the same settings that an operator would pass.
-    fn config(&self, datacenter: &Name, position: u8, place: usize) -> Result<Config, DevError> {
-        let at = |port: u16| format!("127.0.0.1:{}", port + self.port_offset(position, place));
-        let name = SERVERS[place];
+    fn config(&self, datacenter: &Name, position: u8, server_index: usize) -> Result<Config, DevError> {
+        let address = |port: u16| format!("127.0.0.1:{}", port + self.port_offset(position, server_index));
+        let name = SERVERS[server_index];
         let flags = [
             ("data_dir", self.directory.join(datacenter.as_str()).join(name).display().to_string()),
             ("datacenter", datacenter.to_string()),
             ("node_name", name.into()),
             ("recovery_recipient", self.recovery()?),
-            ("listen.raft", at(8300)),
-            ("listen.grpc", at(GRPC_PORT)),
-            ("listen.wan", at(8302)),
-            ("listen.http", at(8500)),
-            ("listen.https", at(8501)),
+            ("listen.raft", address(8300)),
+            ("listen.grpc", address(GRPC_PORT)),
+            ("listen.wan", address(8302)),
+            ("listen.http", address(8500)),
+            ("listen.https", address(8501)),
         ];
 
         // A busy machine may need slower Raft timing. Other variables in the shell are meant for a real server.
@@ -215,12 +217,26 @@ impl Datacenter {
 /// issuer and server certificate.
 fn is_ready(server: &Server, count: usize) -> bool {
     let context = server.context();
-    let issuing = context.replica.state();
-    let issuers = issuing.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
+    let applied = context.replica.state();
+    let issuers = applied.state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).count();
+
     context.replica.status().leadership.membership.voters.len() == count
         && issuers >= count
         && context.issuance_service.issuer().is_some()
-        && issuing.state.cluster().member(context.identity.node).is_some_and(|member| member.certificate.is_some())
+        && applied.state.cluster().member(context.identity.node).is_some_and(|member| member.certificate.is_some())
+}
+
+/// Returns whether a restarted server needs no more waiting: it was removed, or it has a leader, can issue and has
+/// recorded its current addresses.
+fn is_settled(server: &Server) -> bool {
+    let context = server.context();
+    let status = context.replica.status();
+    let state = &context.replica.state().state;
+
+    let can_issue = context.issuance_service.issuer().is_some() || state.cluster().is_halted();
+    let member = state.cluster().member(context.identity.node);
+    let is_current = member.is_some_and(|member| member.addresses == advertised_addresses(server.config()));
+    context.removal_reason().is_some() || (status.reachable_leader.is_some() && can_issue && is_current)
 }
 
 /// Describes the servers that are not ready yet.
@@ -229,34 +245,35 @@ fn describe_unready(servers: &[Server], count: usize) -> String {
     for server in servers.iter().filter(|server| !is_ready(server, count)) {
         let context: &Arc<carrack_server::context::ServerContext> = server.context();
         let status = context.replica.status();
-        let troubles: Vec<String> =
+        let errors: Vec<String> =
             context.task_errors.list().into_iter().map(|(task, text)| format!("{task}: {text}")).collect();
-        let issues = if context.issuance_service.issuer().is_some() {
+        let issuer_status = if context.issuance_service.issuer().is_some() {
             "has an issuer certificate"
         } else {
             "has no issuer certificate"
         };
+
         texts.push(format!(
-            "server {} sees {} voters and {issues}; {}",
+            "server {} sees {} voters and {issuer_status}; {}",
             context.identity.name,
             status.leadership.membership.voters.len(),
-            troubles.join("; ")
+            errors.join("; ")
         ));
     }
     texts.join(" | ")
 }
 
-/// Polls until the condition `is_so` holds. On timeout, returns an error that includes the text from the `state`
+/// Polls until `condition` holds. On timeout, returns an error that includes the text from the `describe_state`
 /// callback.
 pub(super) async fn wait_until(
     name: &Name,
-    is_so: impl Fn() -> bool,
-    state: impl Fn() -> String,
+    condition: impl Fn() -> bool,
+    describe_state: impl Fn() -> String,
 ) -> Result<(), DevError> {
     let deadline = Instant::now() + STARTUP_TIMEOUT;
-    while !is_so() {
+    while !condition() {
         if Instant::now() > deadline {
-            return Err(DevError::NotReady { name: name.clone(), state: state() });
+            return Err(DevError::NotReady { name: name.clone(), state: describe_state() });
         }
         sleep(POLL_INTERVAL).await;
     }

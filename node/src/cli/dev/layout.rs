@@ -58,6 +58,7 @@ impl Dev {
         if existing.peek().is_some() && !self.directory.join(FIRST_START).exists() {
             return Ok(false);
         }
+
         self.write(FIRST_START, b"")?;
         for path in existing {
             fs::remove_dir_all(&path).map_err(|source| DevError::File { path, source })?;
@@ -77,12 +78,14 @@ impl Dev {
             let identities = carrack_base::keys::sealing::read_identities(&sealer, &text);
             return Ok(identities.map_err(DevError::Recovery)?[0].recipient().to_string());
         }
+
         let identity = sealer.generate().map_err(DevError::Recovery)?;
         let text = format!(
             "# This age key decrypts the root keys of this development datacenter.\n{}\n",
             identity.expose_text()
         );
         self.write(RECOVERY, text.as_bytes())?;
+
         tracing::debug!(path = %path.display(), "generated the recovery key");
         Ok(identity.recipient().to_string())
     }
@@ -92,31 +95,27 @@ impl Dev {
         if let Some(token) = self.read(TOKEN)? {
             return Ok(Zeroizing::new(token.trim().to_owned()));
         }
+
         progress.begin("creating a management token");
         let client = self.client(0, None)?;
         let token = client.send(BOOTSTRAP_ACL.with_body(&BootstrapRequest::default())).await?.value;
         let secret = Zeroizing::new(token.secret_id.unwrap_or_default().expose().to_owned());
+
         self.write(TOKEN, format!("{}\n", *secret).as_bytes())?;
         Ok(secret)
     }
 
     /// Writes the `env` file for use in a second terminal.
     pub(super) fn write_environment(&self, token: &str) -> Result<(), DevError> {
+        let server_ca = self.absolute()?.join("dc1").join(SERVERS[self.api_server(0)]).join("server-ca.pem");
         let variables = [
             ("CARRACK_HTTP_ADDR", self.address(0)),
             ("CARRACK_TOKEN", token.to_owned()),
-            (
-                "CARRACK_CACERT",
-                self.absolute()?
-                    .join("dc1")
-                    .join(SERVERS[self.api_server(0)])
-                    .join("server-ca.pem")
-                    .display()
-                    .to_string(),
-            ),
+            ("CARRACK_CACERT", server_ca.display().to_string()),
             ("CARRACK_PROBE", self.targets().iter().map(Target::to_string).collect::<Vec<_>>().join(",")),
             ("SPIFFE_ENDPOINT_SOCKET", format!("unix://{}", self.socket("dc1")?.display())),
         ];
+
         // Values are always quoted, because scripts may parse these lines.
         let export = |(name, value): (&str, String)| format!("export {name}='{}'\n", value.replace('\'', r"'\''"));
         let programs = shell_quote(&self.link_program()?.display().to_string());
@@ -128,6 +127,7 @@ impl Dev {
     fn link_program(&self) -> Result<PathBuf, DevError> {
         let directory = self.absolute()?.join("bin");
         let link = directory.join("carrack");
+
         let create = || {
             fs::create_dir_all(&directory)?;
             if link.is_symlink() {
@@ -142,11 +142,11 @@ impl Dev {
     /// Returns the socket path of a datacenter's agent. Unix socket paths are limited in length, so this falls back to
     /// the system's temporary directory if the data directory's path is too long.
     pub(super) fn socket(&self, datacenter: &str) -> Result<PathBuf, DevError> {
-        let beside = self.absolute()?.join(datacenter).join("agent.sock");
-        Ok(match beside.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
-            true => beside,
-            false => std::env::temp_dir().join(format!("carrack-dev-{}-{datacenter}.sock", std::process::id())),
-        })
+        let preferred = self.absolute()?.join(datacenter).join("agent.sock");
+        if preferred.as_os_str().len() <= SOCKET_PATH_BYTES_MAX {
+            return Ok(preferred);
+        }
+        Ok(std::env::temp_dir().join(format!("carrack-dev-{}-{datacenter}.sock", std::process::id())))
     }
 
     /// Returns the absolute path of the data directory, for use from other working directories.

@@ -41,14 +41,19 @@ impl Dev {
         token: &str,
         progress: &mut dyn Progress,
     ) -> Result<(), DevError> {
-        let (first, last) = (&datacenters[0], &datacenters[datacenters.len() - 1]);
+        let first = &datacenters[0];
+        let last = &datacenters[datacenters.len() - 1];
+
         progress.begin(&format!("requesting a certificate for the service {SERVICE} from the agent of {}", first.name));
         let service = self.leaf(first.position, SERVICE, token).await?;
+
         progress.begin(&format!("requesting a certificate for the service {CALLER} from the agent of {}", last.name));
         wait_for_token_replication(last, token).await?;
         let caller = self.leaf(last.position, CALLER, token).await?;
+
         progress.begin(&format!("connecting {CALLER} in {} to {SERVICE} in {} over mTLS", last.name, first.name));
         self.handshake(&first.servers[0]).await?;
+
         progress.begin(&format!("creating intentions that allow only {CALLER} to connect to {SERVICE}"));
         self.create_intention(CALLER, true, token).await?;
         self.create_intention("*", false, token).await?;
@@ -61,15 +66,17 @@ impl Dev {
         let client = self.agent_client(position, token)?;
         let leaf = client.send(READ_AGENT_LEAF.request().variable(name)).await?.value;
         let roots = client.send_raw(LIST_AGENT_ROOTS.request().flag("pem", true)).await?;
+
         let unusable = |error: pem::PemError| DevError::Handshake(Box::new(error));
-        let served = pem::decode_certificates(&leaf.cert_pem).map_err(unusable)?;
-        let chain = pem::encode_certificates(served.iter().skip(1).collect::<Vec<&Der>>());
+        let certificates = pem::decode_certificates(&leaf.cert_pem).map_err(unusable)?;
+        let chain = pem::encode_certificates(certificates.iter().skip(1).collect::<Vec<&Der>>());
         let files: [(String, &[u8]); 4] = [
             ("roots.pem".into(), roots.bytes()),
             ("chain.pem".into(), chain.as_bytes()),
             (format!("{name}.key"), leaf.private_key_pem.expose().as_bytes()),
             (format!("{name}.pem"), leaf.cert_pem.as_bytes()),
         ];
+
         files::write_all(&self.directory.join(name), &files)?;
         Ok(SampleService { name, uri: leaf.service_uri, serial: leaf.serial_number })
     }
@@ -78,9 +85,11 @@ impl Dev {
     async fn handshake(&self, server: &Server) -> Result<(), DevError> {
         let context = server.context();
         let trust_domain = &context.identity.trust_domain;
-        let (called, caller) = (self.workload(SERVICE, trust_domain)?, self.workload(CALLER, trust_domain)?);
-        let shaken = run_mtls_handshake(&called, &caller, context.replica.cluster_time()).await;
-        shaken.map(drop).map_err(|error| DevError::Handshake(Box::new(error)))
+        let called = self.workload(SERVICE, trust_domain)?;
+        let caller = self.workload(CALLER, trust_domain)?;
+
+        let result = run_mtls_handshake(&called, &caller, context.replica.cluster_time()).await;
+        result.map(drop).map_err(|error| DevError::Handshake(Box::new(error)))
     }
 
     fn workload(&self, service: &str, trust_domain: &TrustDomain) -> Result<Workload, DevError> {
@@ -88,10 +97,12 @@ impl Dev {
             let path = self.directory.join(service).join(name);
             read_text_blocking(&path, files::FILE_BYTES_MAX).map_err(|source| DevError::File { path, source })
         };
+
         let key = AwsLcKeyFactory.import(&file(&format!("{service}.key"))?);
         let key = key.map_err(|error| DevError::Handshake(Box::new(error)))?;
         let chain_pem = file(&format!("{service}.pem"))?.to_string();
         let credential = ServerCredential { key, chain_pem };
+
         let workload = Workload::new(credential, &file("roots.pem")?, trust_domain.clone());
         workload.map_err(|error| DevError::Handshake(Box::new(error)))
     }
@@ -99,31 +110,34 @@ impl Dev {
     /// Creates an intention from `source` to the sample service, by running `carrack intention create`.
     async fn create_intention(&self, source: &str, allow: bool, token: &str) -> Result<(), DevError> {
         let pair = PairArgs { source: source.into(), destination: SERVICE.into() };
-        let created = CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new() };
-        let (client, mut discarded) = (self.client(0, Some(token))?, std::io::sink());
-        Ok(IntentionCommand::Create(created).run(&client, &mut Output::new(Format::Table, &mut discarded)).await?)
+        let arguments = CreateArgs { pair, allow, deny: !allow, permissions: None, description: String::new() };
+
+        let client = self.client(0, Some(token))?;
+        let mut discarded = std::io::sink();
+        Ok(IntentionCommand::Create(arguments).run(&client, &mut Output::new(Format::Table, &mut discarded)).await?)
     }
 
     /// Polls the called service's agent until its authorization decision equals `is_allowed`.
     async fn wait_for_decision(
         &self,
-        of: &Datacenter,
+        datacenter: &Datacenter,
         caller: &SampleService,
         called: &SampleService,
         is_allowed: bool,
         token: &str,
     ) -> Result<(), DevError> {
-        let client = self.agent_client(of.position, token)?;
-        let question = ConnectionRequest {
+        let client = self.agent_client(datacenter.position, token)?;
+        let request = ConnectionRequest {
             target: Some(called.name.into()),
             client_id: Some(caller.uri.clone()),
             client_cert_serial: Some(caller.serial.clone()),
             ..ConnectionRequest::default()
         };
+
         let deadline = Instant::now() + STARTUP_TIMEOUT;
         loop {
             let AuthorizeResponse { authorized, reason } =
-                client.send(AUTHORIZE_CONNECTION.with_body(&question)).await?.value;
+                client.send(AUTHORIZE_CONNECTION.with_body(&request)).await?.value;
             if authorized == is_allowed {
                 return Ok(());
             }
@@ -147,6 +161,7 @@ async fn wait_for_token_replication(datacenter: &Datacenter, token: &str) -> Res
             })
         })
     };
+
     wait_until(&datacenter.name, is_known, || {
         "the management token has not been replicated from the primary yet".into()
     })

@@ -15,16 +15,17 @@ const VARIABLES: [&str; 2] = ["CARRACK_", "CONSUL_"];
 
 /// Replaces each possibly secret argument or environment variable value in `text` with its kind and length.
 pub(crate) fn redact_secrets(text: &str, arguments: &[String], environment: &BTreeMap<String, String>) -> String {
-    let is_read = |name: &str| VARIABLES.iter().any(|beginning| name.starts_with(beginning));
+    let is_read = |name: &str| VARIABLES.iter().any(|prefix| name.starts_with(prefix));
     let variables = environment.iter().filter(|(name, _)| is_read(name)).map(|(_, value)| value);
-    let given = arguments.iter().chain(variables).flat_map(|value| parts(value));
-    let mut secrets: Vec<&str> = given.filter(|part| may_be_secret(part)).collect();
+    let candidates = arguments.iter().chain(variables).flat_map(|value| parts(value));
+    let mut secrets: Vec<&str> = candidates.filter(|part| may_be_secret(part)).collect();
+
     // Replace the longest secrets first, because they may contain shorter ones.
     secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
     secrets.iter().fold(text.to_owned(), |text, secret| {
-        let shown = Redacted::new(secret).to_string();
+        let placeholder = Redacted::new(secret).to_string();
         // A secret in a request path is percent-encoded.
-        text.replace(secret, &shown).replace(&encode_path_segment(secret), &shown)
+        text.replace(secret, &placeholder).replace(&encode_path_segment(secret), &placeholder)
     })
 }
 
@@ -35,12 +36,12 @@ pub(crate) fn redact_secrets(text: &str, arguments: &[String], environment: &BTr
 /// secret, so only their values are returned.
 fn parts(value: &str) -> impl Iterator<Item = &str> {
     let pieces = std::iter::once(value).chain(value.lines()).chain(value.split_whitespace());
-    let cut = pieces.flat_map(|piece| match piece.split_once('=') {
-        Some((name, behind)) if is_ca_config_key(name.trim()) => [None, None, Some(behind)],
-        Some((before, behind)) => [Some(piece), Some(before), Some(behind)],
+    let parts = pieces.flat_map(|piece| match piece.split_once('=') {
+        Some((name, after)) if is_ca_config_key(name.trim()) => [None, None, Some(after)],
+        Some((before, after)) => [Some(piece), Some(before), Some(after)],
         None => [Some(piece), None, None],
     });
-    cut.flatten().filter(|part| !is_ca_config_key(part.trim()))
+    parts.flatten().filter(|part| !is_ca_config_key(part.trim()))
 }
 
 fn may_be_secret(part: &str) -> bool {
@@ -53,8 +54,8 @@ fn may_be_secret(part: &str) -> bool {
 fn is_path(part: &str) -> bool {
     let path = Path::new(part.trim_start_matches('@'));
     // A base64 line of a key can also start with a slash, so a path directly under `/` must exist.
-    let is_named = |parent: &Path| parent != Path::new("/") || path.exists();
-    path.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && parent.is_dir() && is_named(parent))
+    let is_plausible = |parent: &Path| parent != Path::new("/") || path.exists();
+    path.parent().is_some_and(|parent| !parent.as_os_str().is_empty() && parent.is_dir() && is_plausible(parent))
 }
 
 #[cfg(test)]
@@ -64,10 +65,11 @@ mod tests {
     /// Covers a PEM key that is pasted as one line, without its line breaks. clap mistakes it for a flag and quotes it
     /// up to its first `=`.
     #[test]
-    fn a_private_key_is_not_repeated_wherever_it_stands_on_the_command_line() {
+    fn private_key_is_redacted_in_any_argument_position() {
         let body = "MHcCAQEEICNppWDIbO68afunemUzoAoGCCqGSM49AwEHoUQDQgAE/x+9aLq0bA";
         let one_line = format!("-----BEGIN EC PRIVATE KEY-----{body}==-----END EC PRIVATE KEY-----");
         let lines = format!("-----BEGIN EC PRIVATE KEY-----\n{body}\n/kZ81{body}==\n-----END EC PRIVATE KEY-----\n");
+
         for key in [&one_line, &lines, &format!("{body}==")] {
             for command in [
                 &["acl", "token", "create", "--policy", key][..],
@@ -84,9 +86,11 @@ mod tests {
                 &["no-such-command", key],
             ] {
                 let arguments = ["carrack", "--http-addr", "127.0.0.1:1"].iter().chain(command).map(Into::into);
-                let (mut output, mut errors) = (Vec::new(), Vec::new());
+                let mut output = Vec::new();
+                let mut errors = Vec::new();
                 let _ = crate::cli::run(arguments, &BTreeMap::new(), &mut output, &mut errors, false);
-                let errors = String::from_utf8(errors).expect("it is text");
+
+                let errors = String::from_utf8(errors).expect("the error output is UTF-8");
                 assert!(errors.starts_with("error: "), "{errors}");
                 assert!(!errors.contains("MHcC") && !errors.contains("kZ81"), "{command:?}: {errors}");
             }
@@ -94,18 +98,20 @@ mod tests {
     }
 
     #[test]
-    fn names_of_settings_flags_and_commands_are_repeated() {
-        let shown = |text: &str, argument: &str| redact_secrets(text, &[argument.to_owned()], &BTreeMap::new());
-        let known = "unknown field `x`; known are LeafCertTTL, IntermediateCertTTL, write LeafCertTTL=24h";
+    fn names_of_settings_flags_and_commands_are_not_redacted() {
+        let redact = |text: &str, argument: &str| redact_secrets(text, &[argument.to_owned()], &BTreeMap::new());
+        let message = "unknown field `x`; known are LeafCertTTL, IntermediateCertTTL, write LeafCertTTL=24h";
+
         for argument in
             ["LeafCertTTL = 48h", "LeafCertTTL=", "LeafCertTTL", "IntermediateCertTTL=x", "leaf_cert_ttl=1h"]
         {
-            assert_eq!(shown(known, argument), known, "{argument}");
+            assert_eq!(redact(message, argument), message, "{argument}");
         }
         assert_eq!(
-            shown("Token=hvs.CAES", "Token=hvs.CAES"),
+            redact("Token=hvs.CAES", "Token=hvs.CAES"),
             "Token=(a Vault token of 8 characters, not repeated here)"
         );
+
         let mut commands = vec![<crate::cli::Cli as clap::CommandFactory>::command()];
         while let Some(command) = commands.pop() {
             commands.extend(command.get_subcommands().cloned());
@@ -117,20 +123,22 @@ mod tests {
     }
 
     #[test]
-    fn arguments_and_variables_that_may_be_secrets_are_not_repeated() {
+    fn possible_secrets_in_arguments_and_variables_are_redacted() {
         let key = "-----BEGIN PRIVATE KEY-----\nMIGHAgEAMBMGByqGSM49AgEGCCqGSM49\n-----END PRIVATE KEY-----";
         let uuid = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
-        let place = std::env::temp_dir().join("x3Vb9kQ2pLm8.pem").display().to_string();
-        let arguments = [format!("--id={uuid}"), key.to_owned(), place.clone(), "web".to_owned()];
+        let path = std::env::temp_dir().join("x3Vb9kQ2pLm8.pem").display().to_string();
+        let arguments = [format!("--id={uuid}"), key.to_owned(), path.clone(), "web".to_owned()];
         let variables = BTreeMap::from([("CARRACK_TOKEN".to_owned(), "hvs.CAESIJ".to_owned())]);
         let text = format!(
-            "cannot use '{uuid}', {place}, web or hvs.CAESIJ: found {key}; line 2 is MIGHAgEAMBMGByqGSM49AgEGCCqGSM49"
+            "cannot use '{uuid}', {path}, web or hvs.CAESIJ: found {key}; line 2 is MIGHAgEAMBMGByqGSM49AgEGCCqGSM49"
         );
-        let shown = redact_secrets(&text, &arguments, &variables);
+
+        let redacted = redact_secrets(&text, &arguments, &variables);
+
         for secret in [uuid, "MIGH", "CAESIJ"] {
-            assert!(!shown.contains(secret), "{shown}");
+            assert!(!redacted.contains(secret), "{redacted}");
         }
-        assert!(shown.contains(&place) && shown.contains("web"), "{shown}");
-        assert!(shown.contains("cannot use '(a value of 36 characters, not repeated here)'"), "{shown}");
+        assert!(redacted.contains(&path) && redacted.contains("web"), "{redacted}");
+        assert!(redacted.contains("cannot use '(a value of 36 characters, not repeated here)'"), "{redacted}");
     }
 }

@@ -25,8 +25,9 @@ const LISTS: [&str; 4] = ["sources", "permissions", "header", "methods"];
 
 /// Writes every config entry in the files. All files are parsed before the first entry is written.
 pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let read = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
-    let entries: Vec<Value> = read.into_iter().flatten().collect();
+    let entries_by_file = files.iter().map(|file| read(file)).collect::<Result<Vec<_>, _>>()?;
+    let entries: Vec<Value> = entries_by_file.into_iter().flatten().collect();
+
     let mut written = Vec::new();
     for entry in entries {
         let response = client.send(WRITE_CONFIG_ENTRY.with_json(&entry)).await?;
@@ -37,7 +38,7 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
         let name = field(&entry, "name").and_then(Value::as_str).unwrap_or_default().to_owned();
         if output.format() == Format::Table {
             let namespace = field(&entry, "namespace").and_then(Value::as_str).filter(|text| !text.is_empty());
-            let shown = match namespace {
+            let display_name = match namespace {
                 Some(namespace) if !name.contains('/') => {
                     ServiceNameFormat::for_user(client).await.format_in(namespace, &name)
                 }
@@ -45,11 +46,12 @@ pub(crate) async fn apply(files: &[PathBuf], client: &Client, output: &mut Outpu
             };
             output.line(&format!(
                 "Replaced the intentions for the service {} with the intentions from the file.",
-                visible(&shown)
+                visible(&display_name)
             ))?;
         }
         written.push(name);
     }
+
     match output.format() {
         Format::Json => output.json(&json!({ "Applied": written })),
         Format::Table => Ok(()),
@@ -66,6 +68,7 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
              Action",
         )
     };
+
     let entries = match text.trim_start().chars().next() {
         Some('[' | '{') => serde_json::from_str(&text).map_err(|error| unreadable(error.to_string()))?,
         Some(_) => {
@@ -74,6 +77,7 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
         }
         None => return Err(unreadable("the file is empty".into())),
     };
+
     let mut entries = match entries {
         Value::Array(entries) => entries,
         entry => vec![entry],
@@ -96,22 +100,23 @@ fn field<'a>(entry: &'a Value, name: &str) -> Option<&'a Value> {
 /// Converts HCL items to a JSON object. Repeated blocks of a list field are collected into a list; any other duplicate
 /// key is an error.
 pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
-    let mut read = Map::new();
+    let mut fields = Map::new();
     for Item { keys, value } in items {
         let [SpannedText { text: name, line }] = keys.as_slice() else {
             let line = keys.first().map_or(1, |key| key.line);
             return Err(format!("line {line}: HCL block labels are not allowed in a config entry"));
         };
+
         let value = hcl_to_json(value)?;
         let is_list = LISTS.iter().any(|list| name.eq_ignore_ascii_case(list));
-        match read.get_mut(name) {
-            None if is_list && !value.is_array() => drop(read.insert(name.clone(), json!([value]))),
-            None => drop(read.insert(name.clone(), value)),
+        match fields.get_mut(name) {
+            None if is_list && !value.is_array() => drop(fields.insert(name.clone(), json!([value]))),
+            None => drop(fields.insert(name.clone(), value)),
             Some(Value::Array(values)) if is_list => values.push(value),
             Some(_) => return Err(format!("line {line}: duplicate key `{}`", Redacted::new(name))),
         }
     }
-    Ok(Value::Object(read))
+    Ok(Value::Object(fields))
 }
 
 fn hcl_to_json(value: hcl::Value) -> Result<Value, String> {
@@ -133,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_are_read_as_people_write_them_for_consul() {
+    fn hcl_lists_and_repeated_blocks_yield_the_same_entry() {
         let expected = json!({
             "Kind": "service-intentions",
             "Name": "db",
@@ -173,21 +178,22 @@ mod tests {
               Permissions { Action = "deny" HTTP { PathPrefix = "/admin" Header { Name = "x-debug" Present = true } } }
             }
         "#;
+
         for text in [listed, blocks] {
             assert_eq!(entry(text), Ok(expected.clone()));
         }
     }
 
     #[test]
-    fn what_is_not_meant_is_named_with_its_line() {
-        for (text, words) in [
+    fn invalid_hcl_is_reported_with_its_line_number() {
+        for (text, expected) in [
             ("Name = db", "line 1: the value `db` must be quoted"),
             ("Name = \"a\"\nName = \"b\"", "line 2: duplicate key `Name`"),
             ("Sources \"web\" { Action = \"allow\" }", "line 1: HCL block labels are not allowed"),
             ("Name =", "line 1: expected"),
         ] {
             let error = entry(text).unwrap_err();
-            assert!(error.contains(words), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -44,8 +44,8 @@ impl EdgesArgs {
             Some(service) => Some(service.resolve(client).await?),
             None => None,
         };
-        let has = |edge: &TrafficEdge| {
-            let is_end = match &service {
+        let is_selected = |edge: &TrafficEdge| {
+            let matches_service = match &service {
                 // Source names are case-sensitive, but destination names are not.
                 Some(service) => {
                     edge.source == service.as_str() || edge.destination.eq_ignore_ascii_case(service.as_str())
@@ -55,21 +55,25 @@ impl EdgesArgs {
                         || is_in_selected_namespace(&edge.destination, client)
                 }
             };
-            is_end && !(self.denied && edge.last_allowed)
+            matches_service && !(self.denied && edge.last_allowed)
         };
+
         // A qualified service may be outside the selected namespace, and the server would filter it out.
         let scoped = if service.is_some() { client.unscoped() } else { client.clone() };
         let mut edges: Vec<Preserved<TrafficEdge>> = scoped.send_as(LIST_EDGES.request()).await?.value;
-        edges.retain(|edge| has(edge));
+        edges.retain(|edge| is_selected(edge));
+
         if output.format() == Format::Json {
             return output.json(&edges);
         }
-        let spelling = ServiceNameFormat::for_user(client).await;
+
+        let name_format = ServiceNameFormat::for_user(client).await;
         let rows = edges.into_iter().map(|Preserved { value: edge, .. }| {
-            let (allowed, denied) = (edge.allowed.to_string(), edge.denied.to_string());
+            let allowed = edge.allowed.to_string();
+            let denied = edge.denied.to_string();
             [
-                spelling.format(&edge.source),
-                spelling.format(&edge.destination),
+                name_format.format(&edge.source),
+                name_format.format(&edge.destination),
                 allowed,
                 denied,
                 edge.last_seen,
@@ -87,6 +91,7 @@ impl SuggestArgs {
             edge.by_default && (edge.allowed_now || self.denied) && is_in_selected_namespace(&edge.destination, client)
         };
         let needed: Vec<&TrafficEdge> = edges.iter().filter(is_needed).collect();
+
         if self.write {
             let body = IntentionRequest {
                 action: "allow".into(),
@@ -96,12 +101,13 @@ impl SuggestArgs {
             for edge in &needed {
                 // Qualify the names. The server would resolve a bare name in the selected namespace or the token's.
                 let [source, destination] =
-                    [&edge.source, &edge.destination].map(|end| ServiceNameFormat::Qualified.format(end));
+                    [&edge.source, &edge.destination].map(|service| ServiceNameFormat::Qualified.format(service));
                 client
                     .send(WRITE_INTENTION.with_body(&body).query("source", source).query("destination", destination))
                     .await?;
             }
         }
+
         if output.format() == Format::Json {
             let pair = |edge: &&TrafficEdge| json!({ "Source": edge.source, "Destination": edge.destination, "Action": "allow" });
             return output.json(&needed.iter().map(pair).collect::<Vec<_>>());
@@ -115,14 +121,16 @@ impl SuggestArgs {
         if needed.is_empty() {
             return output.line("Every client that was seen has an intention, or is denied by default.");
         }
+
         // A suggested command does not repeat --namespace, so it must not depend on that flag.
-        let spelling = if client.listed_namespace().is_some() {
+        let name_format = if client.listed_namespace().is_some() {
             ServiceNameFormat::Qualified
         } else {
             ServiceNameFormat::for_user(client).await
         };
         for edge in &needed {
-            let [source, destination] = [&edge.source, &edge.destination].map(|end| visible(&spelling.format(end)));
+            let [source, destination] =
+                [&edge.source, &edge.destination].map(|service| visible(&name_format.format(service)));
             output.line(&if self.write {
                 format!("Created the intention {source} => {destination}.")
             } else {

@@ -67,7 +67,9 @@ pub(super) fn render(headings: &[&str], mut rows: Vec<Vec<String>>, is_wide: boo
             shorten(headings, &mut rows);
         }
     }
-    let (mut table, is_truncated) = (build(headings, &rows), !is_wide && !fits(headings, &rows));
+
+    let mut table = build(headings, &rows);
+    let is_truncated = !is_wide && !fits(headings, &rows);
     if is_truncated {
         let widths = table.column_max_content_widths();
         // Without a delimiter, a cell is cut at the column's edge instead of at a space.
@@ -81,7 +83,7 @@ pub(super) fn render(headings: &[&str], mut rows: Vec<Vec<String>>, is_wide: boo
 
 /// Returns the beginning of an ID that has `digits` hexadecimal digits.
 fn prefix(id: &str, digits: usize) -> &str {
-    let last = id.match_indices(|it: char| it.is_ascii_hexdigit()).nth(digits - 1);
+    let last = id.match_indices(|character: char| character.is_ascii_hexdigit()).nth(digits - 1);
     last.map_or(id, |(position, _)| &id[..=position])
 }
 
@@ -89,14 +91,17 @@ fn shorten_ids(headings: &[&str], rows: &mut [Vec<String>]) {
     for column in (0..headings.len()).filter(|column| ID_COLUMNS.contains(&headings[*column])) {
         let ids = BTreeSet::from_iter(rows.iter().flat_map(|row| ID.find_iter(&row[column])).map(|id| id.as_str()));
         let ids = Vec::from_iter(ids.into_iter().map(str::to_owned));
+
         let shorten = |id: &Captures<'_>| {
             // In sorted order, the most similar IDs are the neighbors.
             let position = ids.partition_point(|other| **other < id[0]);
-            let neighbors = [position.checked_sub(1), Some(position + 1)].map(|it| ids.get(it?));
+            let neighbors = [position.checked_sub(1), Some(position + 1)].map(|index| ids.get(index?));
             let prefixes = (PREFIX_DIGITS_MIN..32).step_by(2).map(|digits| prefix(&id[0], digits));
-            let mut unique = prefixes.filter(|prefix| !neighbors.iter().flatten().any(|it| it.starts_with(prefix)));
+            let mut unique =
+                prefixes.filter(|prefix| !neighbors.iter().flatten().any(|neighbor| neighbor.starts_with(prefix)));
             unique.next().unwrap_or(&id[0]).to_owned()
         };
+
         rows.iter_mut().for_each(|row| row[column] = ID.replace_all(&row[column], shorten).into_owned());
     }
 }
@@ -125,9 +130,12 @@ mod tests {
             let rows = ["00:11:22:33:44", "00:11:22:33:55"].map(|start| vec![id(start), description.to_owned()]);
             render(&["ID", "Description"], rows.into(), is_wide)
         };
+
         assert!(table(uuid, false).0.contains(&id("00:11:22:33:44")));
+
         let (text, is_truncated) = table(&[uuid; 2].join(" "), false);
         assert!(text.ends_with(&format!("\n00:11:22:33:55  {uuid} {uuid}")) && !is_truncated, "{text}");
+
         let long = "a word ".repeat(40);
         let (text, is_truncated) = table(&long, false);
         assert!(is_truncated && text.ends_with('…') && text.lines().count() == 3, "{text}");

@@ -36,17 +36,18 @@ impl Target {
     /// Parses a list of targets, skipping empty entries. The result must be empty or have at least two targets.
     pub fn parse_all<'a>(texts: impl IntoIterator<Item = &'a str>) -> Result<Vec<Self>, CliError> {
         let texts = texts.into_iter().map(str::trim).filter(|text| !text.is_empty());
-        let all: Vec<Self> = texts.map(Self::parse).collect::<Result<_, _>>()?;
-        match all.len() {
+        let targets: Vec<Self> = texts.map(Self::parse).collect::<Result<_, _>>()?;
+
+        match targets.len() {
             1 => Err(CliError::usage(
-                format!("probing needs at least two workloads, but only {} was given", all[0]),
+                format!("probing needs at least two workloads, but only {} was given", targets[0]),
                 "pass --probe a second time, or list two comma-separated workloads in CARRACK_PROBE",
             )),
             count if count > WORKLOADS_MAX => Err(CliError::usage(
                 format!("too many probe targets: {count} were given, but the limit is {WORKLOADS_MAX}"),
                 "remove some probe targets; one per datacenter is usually enough",
             )),
-            _ => Ok(all),
+            _ => Ok(targets),
         }
     }
 
@@ -78,15 +79,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_workload_is_a_service_and_the_address_of_its_agent() {
-        for (text, shown) in [
+    fn target_is_parsed_as_a_service_and_an_agent_address() {
+        for (text, expected) in [
             ("web@http://127.0.0.1:8550", "web@http://127.0.0.1:8550"),
             ("web@localhost:8550/", "web@http://localhost:8550"),
             ("api@https://10.0.0.1:8501", "api@https://10.0.0.1:8501"),
         ] {
-            assert_eq!(Target::parse(text).expect("it is valid").to_string(), shown);
+            assert_eq!(Target::parse(text).expect("the target is valid").to_string(), expected);
         }
-        for (text, why) in [
+
+        for (text, expected) in [
             ("web", "has no agent address"),
             ("@http://127.0.0.1:8550", "service"),
             ("we b@http://127.0.0.1:8550", "service"),
@@ -94,14 +96,14 @@ mod tests {
             ("web@http://10.0.0.1:8500", "would send the token in clear"),
             ("web@ftp://127.0.0.1", "has the unsupported scheme `ftp`"),
         ] {
-            let error = Target::parse(text).expect_err("it is refused");
-            assert!(error.exit_code() == 2 && error.to_string().contains(why), "{text}: {error}");
+            let error = Target::parse(text).expect_err("the target should be rejected");
+            assert!(error.exit_code() == 2 && error.to_string().contains(expected), "{text}: {error}");
         }
     }
 
     #[test]
-    fn there_are_none_or_two_and_not_too_many() {
-        let count = |texts: &[&str]| Target::parse_all(texts.iter().copied()).map(|all| all.len()).ok();
+    fn target_count_must_be_zero_or_between_two_and_the_limit() {
+        let count = |texts: &[&str]| Target::parse_all(texts.iter().copied()).map(|targets| targets.len()).ok();
         assert_eq!(count(&[]), Some(0));
         assert_eq!(count(&["", " "]), Some(0));
         assert_eq!(count(&["web@localhost:1"]), None);

@@ -19,12 +19,12 @@ const SAMPLES_MAX: usize = 32;
 /// Builds successive probe reports, and remembers which failures it has already reported.
 #[derive(Debug, Default)]
 pub struct ProbeReporter {
-    looks: VecDeque<(Instant, u64)>,
+    samples: VecDeque<(Instant, u64)>,
     /// The initial counts of successful and failed handshakes, which are subtracted from the totals.
-    before: (u64, u64),
-    failed_told: u64,
-    failure_told: Option<String>,
-    troubles_told: Vec<String>,
+    baseline: (u64, u64),
+    reported_failure_count: u64,
+    reported_failure: Option<String>,
+    reported_errors: Vec<String>,
 }
 
 /// One report of the prober's progress.
@@ -33,69 +33,82 @@ pub struct ProbeReport {
     /// Successful handshakes per second, or `None` in the first report.
     pub per_second: Option<u64>,
     /// The number of successful handshakes.
-    pub shaken: u64,
+    pub succeeded: u64,
     /// The number of failed handshakes.
     pub failed: u64,
     /// Failures and errors that have not been reported before, one per line.
-    pub news: Vec<String>,
+    pub new_errors: Vec<String>,
 }
 
 impl ProbeReporter {
     /// Creates a reporter that counts only the handshakes after this snapshot.
-    pub fn since(seen: &ProbeResults) -> Self {
-        let before = (seen.shaken, seen.failed);
-        Self { before, failed_told: seen.failed, troubles_told: seen.troubles.clone(), ..Self::default() }
+    pub fn since(results: &ProbeResults) -> Self {
+        let baseline = (results.shaken, results.failed);
+        Self {
+            baseline,
+            reported_failure_count: results.failed,
+            reported_errors: results.troubles.clone(),
+            ..Self::default()
+        }
     }
 
     /// Records a sample of the results and returns the next report.
-    pub fn sample(&mut self, seen: &ProbeResults, now: Instant) -> ProbeReport {
-        self.looks.push_back((now, seen.shaken));
-        let is_old = |looks: &VecDeque<(Instant, u64)>| {
-            looks.len() > SAMPLES_MAX || looks.get(1).is_some_and(|(at, _)| now.duration_since(*at) >= RATE_WINDOW)
+    pub fn sample(&mut self, results: &ProbeResults, now: Instant) -> ProbeReport {
+        self.samples.push_back((now, results.shaken));
+        let is_old = |samples: &VecDeque<(Instant, u64)>| {
+            samples.len() > SAMPLES_MAX
+                || samples.get(1).is_some_and(|(sampled_at, _)| now.duration_since(*sampled_at) >= RATE_WINDOW)
         };
-        while is_old(&self.looks) {
-            self.looks.pop_front();
+        while is_old(&self.samples) {
+            self.samples.pop_front();
         }
-        let rate = |&(at, shaken): &(Instant, u64)| {
-            let (millis, more) = (now.duration_since(at).as_millis(), seen.shaken.saturating_sub(shaken));
-            (u128::from(more) * 1000).checked_div(millis)
+
+        let rate = |&(sampled_at, succeeded): &(Instant, u64)| {
+            let millis = now.duration_since(sampled_at).as_millis();
+            let increase = results.shaken.saturating_sub(succeeded);
+            (u128::from(increase) * 1000).checked_div(millis)
         };
-        let per_second = self.looks.front().and_then(rate).map(|rate| u64::try_from(rate).unwrap_or(u64::MAX));
-        let (shaken, failed) = (seen.shaken.saturating_sub(self.before.0), seen.failed.saturating_sub(self.before.1));
-        ProbeReport { per_second, shaken, failed, news: self.unreported_errors(seen) }
+        let per_second = self.samples.front().and_then(rate).map(|rate| u64::try_from(rate).unwrap_or(u64::MAX));
+
+        let succeeded = results.shaken.saturating_sub(self.baseline.0);
+        let failed = results.failed.saturating_sub(self.baseline.1);
+        ProbeReport { per_second, succeeded, failed, new_errors: self.unreported_errors(results) }
     }
 
-    fn unreported_errors(&mut self, seen: &ProbeResults) -> Vec<String> {
-        let mut news = Vec::new();
-        if seen.failed > self.failed_told {
-            self.failed_told = seen.failed;
-            let last = seen.failures.back().cloned();
-            if last != self.failure_told {
-                news.extend(last.iter().map(|why| format!("a handshake failed: {}", visible(why))));
-                self.failure_told = last;
+    fn unreported_errors(&mut self, results: &ProbeResults) -> Vec<String> {
+        let mut new_errors = Vec::new();
+        if results.failed > self.reported_failure_count {
+            self.reported_failure_count = results.failed;
+            let last = results.failures.back().cloned();
+            if last != self.reported_failure {
+                new_errors.extend(last.iter().map(|reason| format!("a handshake failed: {}", visible(reason))));
+                self.reported_failure = last;
             }
         }
-        if seen.troubles != self.troubles_told {
-            news.extend(seen.troubles.iter().map(|trouble| format!("cannot probe {}", visible(trouble))));
-            self.troubles_told.clone_from(&seen.troubles);
+
+        if results.troubles != self.reported_errors {
+            new_errors.extend(results.troubles.iter().map(|error| format!("cannot probe {}", visible(error))));
+            self.reported_errors.clone_from(&results.troubles);
         }
-        news
+        new_errors
     }
 
     /// Returns the final summary: the totals, the failure reasons, and the workloads that could not be probed.
-    pub fn summary(&self, seen: &ProbeResults) -> Vec<String> {
-        let (shaken, failed) = (seen.shaken.saturating_sub(self.before.0), seen.failed.saturating_sub(self.before.1));
+    pub fn summary(&self, results: &ProbeResults) -> Vec<String> {
+        let succeeded = results.shaken.saturating_sub(self.baseline.0);
+        let failed = results.failed.saturating_sub(self.baseline.1);
         let mut lines = vec![format!(
             "handshakes: {} succeeded, {} failed",
-            with_thousands_separators(shaken),
+            with_thousands_separators(succeeded),
             with_thousands_separators(failed)
         )];
+
         if failed > 0 {
-            let count = usize::try_from(failed).unwrap_or(usize::MAX).min(seen.failures.len());
-            let failures: BTreeSet<&String> = seen.failures.iter().rev().take(count).collect();
-            lines.extend(failures.into_iter().map(|why| format!("  failed: {}", visible(why))));
+            let count = usize::try_from(failed).unwrap_or(usize::MAX).min(results.failures.len());
+            let failures: BTreeSet<&String> = results.failures.iter().rev().take(count).collect();
+            lines.extend(failures.into_iter().map(|reason| format!("  failed: {}", visible(reason))));
         }
-        lines.extend(seen.troubles.iter().map(|trouble| format!("  cannot probe {}", visible(trouble))));
+        lines.extend(results.troubles.iter().map(|error| format!("  cannot probe {}", visible(error))));
         lines
     }
 }
@@ -106,16 +119,16 @@ impl ProbeReport {
         let rate = self.per_second.map_or_else(String::new, |rate| format!("{}/s, ", with_thousands_separators(rate)));
         format!(
             "handshakes: {rate}{} succeeded, {} failed",
-            with_thousands_separators(self.shaken),
+            with_thousands_separators(self.succeeded),
             with_thousands_separators(self.failed)
         )
     }
 
     /// Returns the report as JSON, including the most recent failure messages.
-    pub fn json(&self, seen: &ProbeResults) -> Value {
+    pub fn json(&self, results: &ProbeResults) -> Value {
         json!({
-            "PerSecond": self.per_second, "Succeeded": self.shaken, "Failed": self.failed, "Failures": seen.failures,
-            "Troubles": seen.troubles,
+            "PerSecond": self.per_second, "Succeeded": self.succeeded, "Failed": self.failed,
+            "Failures": results.failures, "Troubles": results.troubles,
         })
     }
 }
@@ -138,12 +151,12 @@ fn with_thousands_separators(number: u64) -> String {
 mod tests {
     use super::*;
 
-    fn seen(shaken: u64, failures: &[&str], troubles: &[&str]) -> ProbeResults {
+    fn results(succeeded: u64, failures: &[&str], errors: &[&str]) -> ProbeResults {
         ProbeResults {
-            shaken,
+            shaken: succeeded,
             failed: failures.len() as u64,
             failures: failures.iter().map(|&text| text.into()).collect(),
-            troubles: troubles.iter().map(|&text| text.into()).collect(),
+            troubles: errors.iter().map(|&text| text.into()).collect(),
         }
     }
 
@@ -155,11 +168,13 @@ mod tests {
     }
 
     #[test]
-    fn the_rate_is_that_of_the_last_second() {
-        let (mut view, start) = (ProbeReporter::default(), Instant::now());
-        let mut at = |millis: u64, shaken: u64| {
-            view.sample(&seen(shaken, &[], &[]), start + Duration::from_millis(millis)).line()
+    fn rate_is_computed_over_the_last_second() {
+        let mut reporter = ProbeReporter::default();
+        let start = Instant::now();
+        let mut at = |millis: u64, succeeded: u64| {
+            reporter.sample(&results(succeeded, &[], &[]), start + Duration::from_millis(millis)).line()
         };
+
         assert_eq!(at(0, 12_000), "handshakes: 12,000 succeeded, 0 failed");
         assert_eq!(at(500, 12_100), "handshakes: 200/s, 12,100 succeeded, 0 failed");
         assert_eq!(at(1000, 12_150), "handshakes: 150/s, 12,150 succeeded, 0 failed");
@@ -168,27 +183,36 @@ mod tests {
     }
 
     #[test]
-    fn each_reason_is_told_once_and_all_are_in_the_summary() {
-        let (mut view, now) = (ProbeReporter::default(), Instant::now());
-        let mut news = |seen: &ProbeResults| view.sample(seen, now).news;
-        assert_eq!(news(&seen(1, &[], &[])), Vec::<String>::new());
-        assert_eq!(news(&seen(1, &["a calls b: \u{1b}[31mred"], &[])), ["a handshake failed: a calls b: ?[31mred"]);
-        let twice = ["a calls b: \u{1b}[31mred"; 2];
-        assert_eq!(news(&seen(1, &twice, &[])), Vec::<String>::new());
-        assert_eq!(news(&seen(1, &twice, &["b: refused"])), ["cannot probe b: refused"]);
-        assert_eq!(news(&seen(1, &twice, &["b: refused"])), Vec::<String>::new());
+    fn each_error_is_reported_once_and_included_in_the_summary() {
+        let mut reporter = ProbeReporter::default();
+        let now = Instant::now();
+        let mut new_errors = |results: &ProbeResults| reporter.sample(results, now).new_errors;
+
+        assert_eq!(new_errors(&results(1, &[], &[])), Vec::<String>::new());
         assert_eq!(
-            view.summary(&seen(1, &twice, &["b: refused"])),
+            new_errors(&results(1, &["a calls b: \u{1b}[31mred"], &[])),
+            ["a handshake failed: a calls b: ?[31mred"]
+        );
+
+        let twice = ["a calls b: \u{1b}[31mred"; 2];
+        assert_eq!(new_errors(&results(1, &twice, &[])), Vec::<String>::new());
+        assert_eq!(new_errors(&results(1, &twice, &["b: refused"])), ["cannot probe b: refused"]);
+        assert_eq!(new_errors(&results(1, &twice, &["b: refused"])), Vec::<String>::new());
+
+        assert_eq!(
+            reporter.summary(&results(1, &twice, &["b: refused"])),
             ["handshakes: 1 succeeded, 2 failed", "  failed: a calls b: ?[31mred", "  cannot probe b: refused"]
         );
     }
 
     #[test]
-    fn what_was_there_before_is_not_counted() {
-        let before = seen(1000, &["x"], &[]);
-        let mut view = ProbeReporter::since(&before);
-        let look = view.sample(&seen(1500, &["x"], &[]), Instant::now());
-        assert_eq!((look.shaken, look.failed, look.news), (500, 0, Vec::new()));
-        assert_eq!(view.summary(&seen(1500, &["x"], &[])), ["handshakes: 500 succeeded, 0 failed"]);
+    fn handshakes_before_the_baseline_are_not_counted() {
+        let baseline = results(1000, &["x"], &[]);
+        let mut reporter = ProbeReporter::since(&baseline);
+
+        let report = reporter.sample(&results(1500, &["x"], &[]), Instant::now());
+
+        assert_eq!((report.succeeded, report.failed, report.new_errors), (500, 0, Vec::new()));
+        assert_eq!(reporter.summary(&results(1500, &["x"], &[])), ["handshakes: 500 succeeded, 0 failed"]);
     }
 }

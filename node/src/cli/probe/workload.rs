@@ -50,18 +50,27 @@ impl WatchedWorkload {
     /// Starts watching a workload's certificate and trust bundle through a client for its agent.
     pub(super) fn start(target: Target, client: Client, tasks: &mut JoinSet<()>) -> Arc<Self> {
         let service = target.service().unresolved().local().to_owned();
-        let (leaf, roots) = (move || READ_AGENT_LEAF.request().variable(&service), || LIST_AGENT_ROOTS.request());
+        let leaf_request = move || READ_AGENT_LEAF.request().variable(&service);
+        let roots_request = || LIST_AGENT_ROOTS.request();
+
         // The leaf route takes the namespace from a header, not from the path.
         let client = match target.service().namespace() {
             Some(namespace) => client.in_namespace(namespace),
             None => client,
         };
-        let (followed, client) = (Arc::new(Self { target, state: Mutex::default() }), Arc::new(client));
-        let (of_roots, roots_client) = (followed.clone(), client.clone());
-        tasks.spawn(async move { of_roots.watch_route(&roots_client, roots, WorkloadState::update_roots).await });
-        let of_leaf = followed.clone();
-        tasks.spawn(async move { of_leaf.watch_route(&client, leaf, WorkloadState::update_leaf).await });
-        followed
+        let watched = Arc::new(Self { target, state: Mutex::default() });
+        let client = Arc::new(client);
+
+        let roots_watcher = watched.clone();
+        let roots_client = client.clone();
+        tasks.spawn(async move {
+            roots_watcher.watch_route(&roots_client, roots_request, WorkloadState::update_roots).await
+        });
+
+        let leaf_watcher = watched.clone();
+        tasks.spawn(async move { leaf_watcher.watch_route(&client, leaf_request, WorkloadState::update_leaf).await });
+
+        watched
     }
 
     pub(super) fn target(&self) -> &Target {
@@ -79,33 +88,33 @@ impl WatchedWorkload {
             let errors = [&state.leaf_error, &state.roots_error, &state.unusable];
             errors.into_iter().flatten().next().cloned()
         });
-        error.map(|why| format!("{}: {why}", self.target))
+        error.map(|reason| format!("{}: {reason}", self.target))
     }
 
-    fn with_state<T>(&self, look: impl FnOnce(&mut WorkloadState) -> T) -> T {
-        look(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
+    fn with_state<T>(&self, access: impl FnOnce(&mut WorkloadState) -> T) -> T {
+        access(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     async fn watch_route<T: DeserializeOwned>(
         &self,
         client: &Client,
         request: impl Fn() -> Request<T>,
-        take: fn(&mut WorkloadState, Result<T, String>),
+        update: fn(&mut WorkloadState, Result<T, String>),
     ) {
-        let mut known = None;
+        let mut known_hash = None;
         loop {
-            let pause = match client.read_changed(request(), known.as_deref(), BLOCKING_WAIT).await {
+            let pause = match client.read_changed(request(), known_hash.as_deref(), BLOCKING_WAIT).await {
                 Ok((response, hash)) => {
-                    let is_new = hash.is_some() && hash != known;
-                    self.with_state(|state| take(state, Ok(response)));
-                    known = hash;
+                    let is_new = hash.is_some() && hash != known_hash;
+                    self.with_state(|state| update(state, Ok(response)));
+                    known_hash = hash;
                     if is_new { PAUSE } else { RETRY }
                 }
                 Err(error) => {
                     // Forget the hash so that the next query returns immediately, even with unchanged content, and
                     // clears the error.
-                    known = None;
-                    self.with_state(|state| take(state, Err(format_chain(&error))));
+                    known_hash = None;
+                    self.with_state(|state| update(state, Err(format_chain(&error))));
                     RETRY
                 }
             };
@@ -122,7 +131,7 @@ impl WorkloadState {
                 self.unusable = self.rebuild().err();
                 None
             }
-            Err(why) => Some(why),
+            Err(reason) => Some(reason),
         };
     }
 
@@ -133,19 +142,21 @@ impl WorkloadState {
                 self.unusable = self.rebuild().err();
                 None
             }
-            Err(why) => Some(why),
+            Err(reason) => Some(reason),
         };
     }
 
     /// Rebuilds the TLS configuration. On error, the previous configuration stays in use.
     fn rebuild(&mut self) -> Result<(), String> {
         let (Some(leaf), Some(roots)) = (&self.leaf, &self.roots) else { return Ok(()) };
-        let text = |error: &dyn std::error::Error| format_chain(error);
-        let trust_domain = roots.trust_domain.parse::<TrustDomain>().map_err(|error| text(&error))?;
-        let key = AwsLcKeyFactory.import(leaf.private_key_pem.expose()).map_err(|error| text(&error))?;
+
+        let describe = |error: &dyn std::error::Error| format_chain(error);
+        let trust_domain = roots.trust_domain.parse::<TrustDomain>().map_err(|error| describe(&error))?;
+        let key = AwsLcKeyFactory.import(leaf.private_key_pem.expose()).map_err(|error| describe(&error))?;
         let credential = ServerCredential { key, chain_pem: leaf.cert_pem.clone() };
         let bundle: String = roots.roots.iter().map(|root| format!("{}\n", root.root_cert.trim_end())).collect();
-        let workload = Workload::new(credential, &bundle, trust_domain).map_err(|error| text(&error))?;
+
+        let workload = Workload::new(credential, &bundle, trust_domain).map_err(|error| describe(&error))?;
         self.workload = Some(Arc::new(workload));
         Ok(())
     }

@@ -74,7 +74,7 @@ pub struct BootstrapArgs {
     pub service: ServiceArg,
     /// The proxy's listener, upstreams and agent socket.
     #[command(flatten)]
-    pub place: MeshArgs,
+    pub mesh: MeshArgs,
     /// Protocol of the application behind the proxy
     #[arg(long, value_enum, default_value = "http")]
     pub protocol: Protocol,
@@ -104,8 +104,9 @@ impl EnvoyCommand {
     ) -> Result<(), CliError> {
         let Self::Bootstrap(arguments) = self;
         let configuration = arguments.configuration(selection, environment, || read_trust_domain(connect))?;
-        arguments.place.print_warnings(environment, output);
-        arguments.place.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
+
+        arguments.mesh.print_warnings(environment, output);
+        arguments.mesh.hint_at_bare_upstreams(&arguments.service.resolve_in(selection)?, selection, output);
         if arguments.protocol == Protocol::Tcp && arguments.has_inbound_listener() {
             output.note(if arguments.insecure_server_first { SERVER_FIRST_RISK } else { CLIENT_FIRST_NOTE });
         }
@@ -116,9 +117,10 @@ impl EnvoyCommand {
 fn read_trust_domain(connect: impl FnOnce() -> Result<Client, CliError>) -> Result<TrustDomain, CliError> {
     let roots = block_on(async { connect()?.unscoped().send(LIST_AGENT_ROOTS.request()).await });
     let name = roots.map_err(|error| format_chain(&error)).map(|roots| roots.value.trust_domain.to_string());
+
     name.and_then(|name| name.parse::<TrustDomain>().map_err(|error| error.to_string())).map_err(|reason| {
-        let what = format!("cannot get the trust domain, which is part of an upstream's SNI: {reason}");
-        CliError::usage(what, "pass --trust-domain, or set --http-addr to the address of an agent or a server")
+        let message = format!("cannot get the trust domain, which is part of an upstream's SNI: {reason}");
+        CliError::usage(message, "pass --trust-domain, or set --http-addr to the address of an agent or a server")
     })
 }
 
@@ -158,10 +160,10 @@ fn inbound_validation() -> Value {
     json!({ "default_validation_context": {}, "validation_context_sds_secret_config": secret(ROOTS_BY_DOMAIN) })
 }
 
-fn tls(own: &Name, validation: &Value) -> Value {
+fn tls(service: &Name, validation: &Value) -> Value {
     json!({
         "tls_params": { "tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3" },
-        "tls_certificate_sds_secret_configs": [secret(own.as_str())],
+        "tls_certificate_sds_secret_configs": [secret(service.as_str())],
         "combined_validation_context": validation,
     })
 }
@@ -183,7 +185,7 @@ fn tcp_proxy(name: &str, cluster: &str, attempts: Option<usize>, connects_on_dat
 
 impl BootstrapArgs {
     const fn has_inbound_listener(&self) -> bool {
-        self.place.upstreams.is_empty() || self.place.listen.is_some() || self.place.to.is_some()
+        self.mesh.upstreams.is_empty() || self.mesh.listen.is_some() || self.mesh.to.is_some()
     }
 
     fn configuration(
@@ -193,33 +195,33 @@ impl BootstrapArgs {
         read_trust_domain: impl FnOnce() -> Result<TrustDomain, CliError>,
     ) -> Result<Value, CliError> {
         if self.insecure_server_first && self.protocol != Protocol::Tcp {
-            let what = "--insecure-server-first applies only to TCP";
-            return Err(CliError::usage(what, "add --protocol tcp, or remove --insecure-server-first"));
+            let message = "--insecure-server-first applies only to TCP";
+            return Err(CliError::usage(message, "add --protocol tcp, or remove --insecure-server-first"));
         }
-        let (service, place) = (&self.service.resolve_in(selection)?, &self.place);
-        let upstreams = place.resolve_upstreams(selection)?;
+
+        let service = &self.service.resolve_in(selection)?;
+        let mesh = &self.mesh;
+        let upstreams = mesh.resolve_upstreams(selection)?;
+
         let mut listeners = Vec::new();
-        let mut clusters = vec![agent(&place.socket(environment)?.display().to_string())];
+        let mut clusters = vec![agent(&mesh.socket(environment)?.display().to_string())];
         if self.has_inbound_listener() {
-            let program = Endpoints::for_program(place.to.as_deref().unwrap_or("127.0.0.1:8080"));
-            listeners.push(self.inbound(
-                service,
-                place.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into()),
-                &program,
-            ));
+            let program = Endpoints::for_program(mesh.to.as_deref().unwrap_or("127.0.0.1:8080"));
+            listeners.push(self.inbound(service, mesh.listen.unwrap_or_else(|| ([0, 0, 0, 0], 8443).into()), &program));
             clusters.push(program.cluster(PROGRAM));
             if self.protocol == Protocol::Http {
                 clusters.push(with_http2(program.cluster(GRPC_PROGRAM), json!({})));
             }
         }
+
         let trust_domain = match &self.trust_domain {
             None if upstreams.iter().any(upstreams::needs_trust_domain) => Some(read_trust_domain()?),
             configured => configured.clone(),
         };
         for upstream in &upstreams {
-            let (listener, own_clusters) = upstreams::build(service, upstream, &upstreams, trust_domain.as_ref())?;
+            let (listener, upstream_clusters) = upstreams::build(service, upstream, &upstreams, trust_domain.as_ref())?;
             listeners.push(listener);
-            clusters.extend(own_clusters);
+            clusters.extend(upstream_clusters);
         }
 
         for cluster in &mut clusters {
@@ -231,6 +233,7 @@ impl BootstrapArgs {
         if self.crl {
             metadata[ENFORCES_CRLS] = true.into();
         }
+
         Ok(json!({
             "node": { "id": service.as_str(), "cluster": service.as_str(), "metadata": metadata },
             "admin": { "address": socket_address(self.admin) },
@@ -244,6 +247,7 @@ impl BootstrapArgs {
             // gRPC clients that do their own TLS require ALPN.
             context["alpn_protocols"] = json!(["h2", "http/1.1"]);
         }
+
         // Disable session resumption, because a resumed session skips certificate verification.
         let tls = json!({
             "common_tls_context": context,
@@ -256,17 +260,18 @@ impl BootstrapArgs {
             "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
             tls,
         );
+
         let filters = match self.protocol {
             Protocol::Http => vec![http(program)],
             Protocol::Tcp => {
-                let asked = json!({
+                let authorization = json!({
                     "stat_prefix": "inbound", "grpc_service": agent_grpc_service(), "transport_api_version": "V3", "include_peer_certificate": true,
                 });
                 let kind = "envoy.extensions.filters.network.ext_authz.v3.ExtAuthz";
                 // The `ext_authz` network filter checks a connection only when the client first sends data, and never
                 // holds back data from the application.
                 let proxy = tcp_proxy("inbound", PROGRAM, program.connect_attempts(), !self.insecure_server_first);
-                vec![extension("envoy.filters.network.ext_authz", kind, asked), proxy]
+                vec![extension("envoy.filters.network.ext_authz", kind, authorization), proxy]
             }
         };
 
@@ -294,7 +299,7 @@ fn agent(socket: &str) -> Value {
 
 /// Builds the HTTP connection manager, which normalizes each request's path and authorizes the request with the agent.
 fn http(program: &Endpoints<'_>) -> Value {
-    let asked = json!({
+    let authorization = json!({
         "grpc_service": agent_grpc_service(),
         "transport_api_version": "V3",
         "include_peer_certificate": true,
@@ -304,8 +309,10 @@ fn http(program: &Endpoints<'_>) -> Value {
         "status_on_error": { "code": "ServiceUnavailable" },
         "metadata_context_namespaces": ["envoy.filters.http.jwt_authn"],
     });
-    let asked = extension("envoy.filters.http.ext_authz", "envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", asked);
+    let authorization =
+        extension("envoy.filters.http.ext_authz", "envoy.extensions.filters.http.ext_authz.v3.ExtAuthz", authorization);
     let router = extension("envoy.filters.http.router", "envoy.extensions.filters.http.router.v3.Router", json!({}));
+
     let route = |cluster: &str| {
         let mut route = json!({ "cluster": cluster, "timeout": "0s", "idle_timeout": STREAM_IDLE_TIMEOUT });
         program.add_request_retries(&mut route);
@@ -316,10 +323,11 @@ fn http(program: &Endpoints<'_>) -> Value {
         { "match": { "prefix": "/", "grpc": {} }, "route": route(GRPC_PROGRAM) },
         { "match": { "prefix": "/" }, "route": route(PROGRAM) },
     ]);
+
     let manager = json!({
         "stat_prefix": "inbound",
         "route_config": { "name": "inbound", "virtual_hosts": [{ "name": "all", "domains": ["*"], "routes": routes }] },
-        "http_filters": [asked, router],
+        "http_filters": [authorization, router],
         "upgrade_configs": [{ "upgrade_type": "websocket" }],
         "normalize_path": true,
         "merge_slashes": true,
@@ -340,27 +348,28 @@ mod tests {
     use super::*;
 
     #[derive(Parser)]
-    struct Line {
+    struct CommandLine {
         #[command(flatten)]
         arguments: BootstrapArgs,
     }
 
     fn printed(arguments: &[&str]) -> Value {
-        let line = Line::parse_from([&["bootstrap", "web", "--socket", "/run/a.sock"], arguments].concat());
+        let line = CommandLine::parse_from([&["bootstrap", "web", "--socket", "/run/a.sock"], arguments].concat());
         let trust_domain = || Ok("agent.test".parse().unwrap());
         line.arguments.configuration(&NamespaceSelection::Unnamed, &BTreeMap::new(), trust_domain).unwrap()
     }
 
-    fn names(configuration: &Value, of: &str) -> Vec<String> {
-        let all = configuration["static_resources"][of].as_array().unwrap();
-        all.iter().map(|one| one["name"].as_str().unwrap().to_owned()).collect()
+    fn names(configuration: &Value, kind: &str) -> Vec<String> {
+        let resources = configuration["static_resources"][kind].as_array().unwrap();
+        resources.iter().map(|resource| resource["name"].as_str().unwrap().to_owned()).collect()
     }
 
     #[test]
-    fn each_upstream_has_a_name_of_its_own() {
+    fn upstream_names_are_unique() {
         let upstreams =
             ["b=127.0.0.1:1@h:1", "b=127.0.0.1:2@h:2", "n/c=[::1]:3@h:3", "n_c=127.0.0.1:4@h:4", "d=127.0.0.1:5@h:5"];
         let arguments: Vec<&str> = upstreams.iter().flat_map(|upstream| ["--upstream", upstream]).collect();
+
         let expected = [
             "upstream_b@127-0-0-1:1",
             "upstream_b@127-0-0-1:2",
@@ -368,6 +377,7 @@ mod tests {
             "upstream_n_c@127-0-0-1:4",
             "upstream_d",
         ];
+
         assert_eq!(names(&printed(&arguments), "listeners"), expected);
         assert_eq!(names(&printed(&arguments), "clusters")[1..], expected);
     }
@@ -385,6 +395,7 @@ mod tests {
             [(&[][..], "b.n.dc2.internal.agent.test"), (&["--trust-domain=x"], "b.n.dc2.internal.x")]
         {
             let configuration = printed(&[&upstreams, flags].concat());
+
             let clusters = &configuration["static_resources"]["clusters"];
             let sni = [1, 2, 3].map(|index| clusters[index]["transport_socket"]["typed_config"]["sni"].as_str());
             assert_eq!(sni, [None, Some(expected), Some("other.test")]);
@@ -410,17 +421,19 @@ mod tests {
     }
 
     #[test]
-    fn who_names_upstreams_alone_is_no_server() {
+    fn inbound_listener_is_omitted_if_only_upstreams_are_configured() {
         let upstream = ["--upstream", "db=127.0.0.1:5433@h:8443"];
         assert_eq!(names(&printed(&upstream), "listeners"), ["upstream_db"]);
-        for place in [&["--listen", "127.0.0.1:1"][..], &["--to", "127.0.0.1:1"]] {
-            assert_eq!(names(&printed(&[place, &upstream].concat()), "listeners"), ["inbound", "upstream_db"]);
+        for inbound_flags in [&["--listen", "127.0.0.1:1"][..], &["--to", "127.0.0.1:1"]] {
+            assert_eq!(names(&printed(&[inbound_flags, &upstream].concat()), "listeners"), ["inbound", "upstream_db"]);
         }
-        let alone = printed(&[]);
-        assert_eq!(names(&alone, "listeners"), ["inbound"]);
-        let address = &alone["static_resources"]["listeners"][0]["address"]["socket_address"];
+
+        let without_flags = printed(&[]);
+        assert_eq!(names(&without_flags, "listeners"), ["inbound"]);
+        let address = &without_flags["static_resources"]["listeners"][0]["address"]["socket_address"];
         assert_eq!((&address["address"], &address["port_value"]), (&json!("0.0.0.0"), &json!(8443)));
-        let help = Line::command().render_help().to_string();
+
+        let help = CommandLine::command().render_help().to_string();
         assert!(help.contains("0.0.0.0:8443") && help.contains("127.0.0.1:8080"), "{help}");
     }
 }

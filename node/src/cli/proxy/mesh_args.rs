@@ -119,6 +119,7 @@ impl MeshArgs {
         if *selection != NamespaceSelection::Unnamed || namespace == DEFAULT_NAMESPACE {
             return;
         }
+
         let names = self.upstreams.iter().filter_map(|typed| typed.service.as_ref());
         for name in names.filter(|name| name.namespace().is_none()) {
             output.note(&format!(
@@ -132,13 +133,15 @@ impl MeshArgs {
     /// Returns the path of the agent's socket. Also accepts SPIFFE's URI form, such as
     /// `unix:///run/carrack/agent.sock`.
     pub(crate) fn socket(&self, environment: &BTreeMap<String, String>) -> Result<PathBuf, CliError> {
-        let given = self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
-        let text = given.map_or(SOCKET, String::as_str);
+        let configured =
+            self.socket.as_ref().or_else(|| environment.get(SOCKET_VARIABLE)).filter(|text| !text.is_empty());
+        let text = configured.map_or(SOCKET, String::as_str);
+
         let path = socket_path(text);
         if !path.is_absolute() {
-            let what = format!("the agent's socket `{text}` is not an absolute path");
+            let message = format!("the agent's socket `{text}` is not an absolute path");
             return Err(CliError::usage(
-                what,
+                message,
                 "use an absolute path such as /run/carrack/agent.sock, or a URI such as unix:///run/carrack/agent.sock",
             ));
         }
@@ -151,20 +154,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_socket_is_a_path_or_an_address_as_spiffe_has_it() {
-        let place = |socket: Option<&str>| MeshArgs {
+    fn socket_is_a_path_or_a_spiffe_unix_uri() {
+        let arguments = |socket: Option<&str>| MeshArgs {
             listen: None,
             to: None,
             upstreams: Vec::new(),
             socket: socket.map(str::to_owned),
         };
         let environment = BTreeMap::from([(SOCKET_VARIABLE.to_owned(), "unix:///srv/a.sock".to_owned())]);
-        let found = |given: Option<&str>, environment| place(given).socket(environment).unwrap().display().to_string();
-        let nothing = BTreeMap::new();
-        assert_eq!(found(None, &nothing), SOCKET);
-        assert_eq!(found(None, &environment), "/srv/a.sock");
-        assert_eq!(found(Some("/srv/b.sock"), &environment), "/srv/b.sock");
-        assert_eq!(found(Some("unix:/srv/b.sock"), &environment), "/srv/b.sock");
-        assert!(place(Some("tcp://127.0.0.1:1")).socket(&environment).is_err());
+        let resolve =
+            |flag: Option<&str>, environment| arguments(flag).socket(environment).unwrap().display().to_string();
+        let empty = BTreeMap::new();
+
+        assert_eq!(resolve(None, &empty), SOCKET);
+        assert_eq!(resolve(None, &environment), "/srv/a.sock");
+        assert_eq!(resolve(Some("/srv/b.sock"), &environment), "/srv/b.sock");
+        assert_eq!(resolve(Some("unix:/srv/b.sock"), &environment), "/srv/b.sock");
+        assert!(arguments(Some("tcp://127.0.0.1:1")).socket(&environment).is_err());
     }
 }

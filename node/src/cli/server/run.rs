@@ -45,44 +45,51 @@ pub(crate) fn server(arguments: &ServerArgs, output: &mut (dyn Write + Send)) ->
     let (loaded, start) = arguments.resolve()?;
     let arguments = arguments.clone();
     let read = Arc::new(move || arguments.reload());
-    let reloaded = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
+    let reloader = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
+
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
     }
     harden_process();
     OpenFileLimit::raise();
+
     runtime()?.block_on(async {
-        let hang_ups = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
         // As process 1 of a container, a server without handlers would ignore SIGTERM while it waits for its peers.
-        let mut ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+        let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         systemd::start_watchdog();
-        let is_first = matches!(start, StartMode::Bootstrap);
+
+        let is_first_server = matches!(start, StartMode::Bootstrap);
         let ports = ServerPorts::for_host().map_err(|source| setup("the signing threads", source))?;
         // Persist an address that was derived from the join token, because later starts may not have the token.
-        let found = (loaded.source("advertise.address") == Source::JoinToken)
+        let derived_address = (loaded.source("advertise.address") == Source::JoinToken)
             .then(|| loaded.config.advertise.raft.host.clone());
         let creates_datacenter = matches!(start, StartMode::Bootstrap | StartMode::BootstrapSecondary(_))
             || loaded.config.formation.expected_servers.is_some();
-        let started = start_server(loaded.config.clone(), start, ports, &mut ends).await?;
+        let started = start_server(loaded.config.clone(), start, ports, &mut shutdown).await?;
         let Some(server) = started else { return Ok(()) };
+
         let data = &server.context().data;
-        match found {
+        match derived_address {
             Some(address) => data.remember_address(&address).map_err(StartError::Data)?,
             None if loaded.is_explicitly_set("advertise.address") => data.forget_address().map_err(StartError::Data)?,
             None => {}
         }
+
         let warnings = tokio::spawn(ignored_settings::warn(loaded, server.context().clone(), creates_datacenter));
-        if is_first {
+        if is_first_server {
             wait_for_bootstrap(&server).await;
         }
-        announce(&server, is_first, output)?;
+        announce(&server, is_first_server, output)?;
+
         let reload_https = async || {
             if let Some(https) = &server.context().https_certificate {
                 https.reload().await;
             }
         };
-        hang_ups.reload_until_shutdown(ends, &reloaded, reload_https).await;
+        reloads.reload_until_shutdown(shutdown, &reloader, reload_https).await;
+
         tracing::info!("stopping");
         warnings.abort();
         transfer_before_shutdown(&server.context().replica).await;
@@ -96,7 +103,7 @@ async fn start_server(
     config: Config,
     mode: StartMode,
     ports: ServerPorts,
-    ends: &mut ShutdownSignals,
+    shutdown: &mut ShutdownSignals,
 ) -> Result<Option<Server>, StartError> {
     let (mut starting, mut progress) = Server::start_with_progress(config, mode, ports);
     loop {
@@ -105,7 +112,7 @@ async fn start_server(
             // A server that waits for its peers counts as started. Otherwise `systemctl start` would block on the first
             // machine until the operator has started the others.
             Ok(()) = progress.changed() => systemd::ready(&progress.borrow_and_update()),
-            () = ends.recv() => {
+            () = shutdown.recv() => {
                 systemd::stopping();
                 tracing::info!("stopping before the server has started");
                 return Ok(None);
@@ -123,7 +130,8 @@ pub(in crate::cli) fn agent(
     let (loaded, options) = arguments.resolve(login.map(|login| &login.token))?;
     let config_arguments = arguments.config.clone();
     let read = Arc::new(move || config_arguments.load());
-    let reloaded = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
+    let reloader = ConfigReloader { started: loaded.clone(), read, log: |config| &config.log };
+
     start_logs(&loaded.config.log)?;
     for warning in &loaded.warnings {
         tracing::warn!("{warning}");
@@ -133,13 +141,15 @@ pub(in crate::cli) fn agent(
     }
     harden_process();
     OpenFileLimit::raise();
+
     runtime()?.block_on(async {
-        let hang_ups = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
+        let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
         let ports = AgentPorts::for_host();
         systemd::start_watchdog();
         let agent = Agent::start(options, ports.clone()).await?;
         // The agent already serves its API, so a SIGTERM must now stop it cleanly.
-        let ends = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+        let shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
+
         if let Some(address) = loaded.config.metrics {
             agent.serve_metrics(address, &ports).await?;
         }
@@ -148,24 +158,26 @@ pub(in crate::cli) fn agent(
         if let Some(socket) = loaded.config.socket.clone() {
             agent.serve_socket(socket, &ports)?;
         }
-        let (identity, http) = (agent.identity(), loaded.config.http);
+
+        let identity = agent.identity();
+        let http = loaded.config.http;
+        let https_line = loaded.config.https.map(|https| format!("HTTPS API on https://{https}\n"));
+        let socket_line =
+            loaded.config.socket.as_ref().map(|socket| format!("socket {}\n", visible(&socket.path.to_string_lossy())));
         let text = format!(
             "agent of {} in datacenter {}, trust domain {}\nHTTP API on http://{http}\n{}{}",
             identity.node,
             identity.datacenter,
             identity.trust_domain,
-            loaded.config.https.map(|https| format!("HTTPS API on https://{https}\n")).unwrap_or_default(),
-            loaded
-                .config
-                .socket
-                .iter()
-                .map(|socket| format!("socket {}\n", visible(&socket.path.to_string_lossy())))
-                .collect::<String>(),
+            https_line.unwrap_or_default(),
+            socket_line.unwrap_or_default(),
         );
         let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         written.map_err(|source| setup("standard output", source))?;
         systemd::ready(text.lines().next().unwrap_or_default());
-        hang_ups.reload_until_shutdown(ends, &reloaded, async || ()).await;
+
+        reloads.reload_until_shutdown(shutdown, &reloader, async || ()).await;
+
         tracing::info!("stopping");
         agent.stop().await;
         if arguments.leave_on_stop {
@@ -224,17 +236,21 @@ pub(crate) fn gateway(
 ) -> Result<(), CliError> {
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     OpenFileLimit::raise();
+
     runtime()?.block_on(async {
         let reloads = ReloadSignal::new().map_err(|source| setup("the signal handlers", source))?;
         let mut shutdown = ShutdownSignals::new().map_err(|source| setup("the signal handlers", source))?;
         systemd::start_watchdog();
+
         let gateway = tokio::select! {
             started = RunningGateway::start(options) => started?,
             () = shutdown.recv() => return Ok(()),
         };
+
         let text = format!("gateway on {}", options.listen);
         writeln!(output, "{text}").and_then(|()| output.flush()).map_err(|source| setup("standard output", source))?;
         systemd::ready(&text);
+
         reloads.call_until_shutdown(shutdown, async || gateway.reload()).await;
         tracing::info!("stopping");
         gateway.stop(drain_timeout).await;
@@ -248,6 +264,7 @@ pub(crate) fn dev(arguments: &DevArgs, output: &mut (dyn Write + Send)) -> Resul
     start_logs(&LogSettings { format: LogFormat::Auto, level: "error,openraft=off".into() })?;
     harden_process();
     OpenFileLimit::raise();
+
     let options = DevOptions {
         data_dir: arguments.data_dir.clone(),
         port_offset: arguments.port_offset,
@@ -277,37 +294,41 @@ fn setup(what: &'static str, source: std::io::Error) -> CliError {
 
 async fn wait_for_bootstrap(server: &Server) {
     let context = server.context();
-    let begun = async {
+    let has_issuer = async {
         while context.issuance_service.issuer().is_none() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    if timeout(BOOTSTRAP_TIMEOUT, begun).await.is_err() {
-        for (task, trouble) in context.task_errors.list() {
-            tracing::error!(task, trouble, "the datacenter has not finished initializing");
+
+    if timeout(BOOTSTRAP_TIMEOUT, has_issuer).await.is_err() {
+        for (task, error) in context.task_errors.list() {
+            tracing::error!(task, trouble = error, "the datacenter has not finished initializing");
         }
     }
 }
 
 /// Prints the server's identity and HTTP address. For a datacenter's first server, also prints the operator's next
 /// steps.
-fn announce(server: &Server, is_first: bool, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
-    let (identity, config) = (&server.context().identity, server.config());
+fn announce(server: &Server, is_first_server: bool, output: &mut (dyn Write + Send)) -> Result<(), CliError> {
+    let identity = &server.context().identity;
+    let config = server.config();
     let mut text = format!(
         "server {} (node id {}) of datacenter {}, trust domain {}\n",
         identity.name, identity.node, identity.datacenter, identity.trust_domain
     );
     systemd::ready(text.trim_end());
+
     if let Some(http) = config.listen.http {
         text.push_str(&format!("HTTP API on http://{http}\n"));
     }
-    if is_first && config.formation.management_token_file.is_none() {
+    if is_first_server && config.formation.management_token_file.is_none() {
         text.push_str(
             "\nThe datacenter has been created. Next, run on this host:\n  carrack acl bootstrap                 # \
              prints the management token once; export it as CARRACK_TOKEN\n  carrack token join --node <name>      # \
              then, on each additional server: carrack server --join <token>\n",
         );
     }
+
     let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
     written.map_err(|source| setup("standard output", source))
 }

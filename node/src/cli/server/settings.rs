@@ -105,10 +105,12 @@ fn augment(command: Command, keys: impl Iterator<Item = (&'static Schema, &'stat
             .long(key.flag)
             .help(format!("{} [env: {}{default}]", key.help, schema.variable(key)))
             .help_heading("Settings");
+
         let action = if key.is_list() { ArgAction::Append } else { ArgAction::Set };
-        command.arg(match key.is_switch() {
-            true => argument.action(ArgAction::SetTrue),
-            false => argument.value_name(key.form).action(action),
+        command.arg(if key.is_switch() {
+            argument.action(ArgAction::SetTrue)
+        } else {
+            argument.value_name(key.form).action(action)
         })
     })
 }
@@ -117,12 +119,12 @@ fn values_from_matches(
     matches: &ArgMatches,
     keys: impl Iterator<Item = (&'static Schema, &'static Key)>,
 ) -> BTreeMap<&'static str, String> {
-    let value = |key: &'static Key| match key.is_switch() {
-        true => matches.get_flag(key.name).then(|| "true".to_owned()),
-        false => {
-            let given: Vec<String> = matches.get_many(key.name)?.cloned().collect();
-            Some(given.join(SEPARATOR))
+    let value = |key: &'static Key| {
+        if key.is_switch() {
+            return matches.get_flag(key.name).then(|| "true".to_owned());
         }
+        let values: Vec<String> = matches.get_many(key.name)?.cloned().collect();
+        Some(values.join(SEPARATOR))
     };
     keys.filter_map(|(_, key)| Some((key.name, value(key)?))).collect()
 }

@@ -56,11 +56,11 @@ impl<C: Send + 'static> ConfigReloader<C> {
                 }
             },
         }
-        let later = self.started.changed(&loaded);
-        let later: Vec<&str> = later.into_iter().filter(|name| *name != RELOADABLE_SETTING).collect();
-        if !later.is_empty() {
+        let changed = self.started.changed(&loaded);
+        let need_restart: Vec<&str> = changed.into_iter().filter(|name| *name != RELOADABLE_SETTING).collect();
+        if !need_restart.is_empty() {
             tracing::warn!(
-                settings = later.join(", "),
+                settings = need_restart.join(", "),
                 "these settings have changed, but take effect only after a restart"
             );
         }
@@ -104,15 +104,15 @@ impl ReloadSignal {
     /// Reloads the configuration and calls `reload_files` on each SIGHUP, until SIGINT or SIGTERM arrives.
     pub(crate) async fn reload_until_shutdown<C: Send + 'static>(
         self,
-        ends: ShutdownSignals,
-        reloaded: &ConfigReloader<C>,
+        shutdown: ShutdownSignals,
+        reloader: &ConfigReloader<C>,
         reload_files: impl AsyncFn(),
     ) {
         let reload = async || {
-            reloaded.reload().await;
+            reloader.reload().await;
             reload_files().await;
         };
-        self.call_until_shutdown(ends, reload).await;
+        self.call_until_shutdown(shutdown, reload).await;
     }
 
     /// Calls `reload` on each SIGHUP, until SIGINT or SIGTERM arrives.

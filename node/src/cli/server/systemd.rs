@@ -32,6 +32,7 @@ pub(crate) fn start_watchdog() {
     let is_for_this_process = env::var("WATCHDOG_PID").map_or(true, |pid| pid == std::process::id().to_string());
     let timeout = env::var("WATCHDOG_USEC").ok().and_then(|text| text.parse().ok()).map(Duration::from_micros);
     let Some(timeout) = timeout.filter(|timeout| is_for_this_process && !timeout.is_zero()) else { return };
+
     tokio::spawn(async move {
         loop {
             notify("WATCHDOG=1");

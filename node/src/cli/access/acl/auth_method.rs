@@ -173,9 +173,10 @@ async fn read(name: &str, client: &Client) -> Result<Response<MethodEntry>, CliE
 fn read_settings(path: &Path) -> Result<Value, CliError> {
     let text = files::text(path)?;
     let settings = serde_json::from_str::<serde_json::Map<_, _>>(&text).map_err(|error| {
-        let what = format!("the settings in {} are not a JSON object: {error}", path.display());
-        CliError::usage(what, "use Consul's format for auth method settings, such as {\"JWKSURL\": \"https://...\"}")
+        let message = format!("the settings in {} are not a JSON object: {error}", path.display());
+        CliError::usage(message, "use Consul's format for auth method settings, such as {\"JWKSURL\": \"https://...\"}")
     })?;
+
     // No setting may contain a private key. Check lists (public keys) as well as strings (CA certificates).
     let texts = settings.values().flat_map(|value| value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice));
     texts.filter_map(Value::as_str).try_for_each(|text| files::check_public(path, text))?;
@@ -188,9 +189,9 @@ fn public_keys(files: &[PathBuf]) -> Result<Vec<String>, CliError> {
     let mut keys = Vec::new();
     for file in files {
         let text = files::public_text(file)?;
-        let former = keys.len();
+        let count_before = keys.len();
         keys.extend(blocks(&text).map(|block| format!("{block}\n")));
-        if keys.len() == former {
+        if keys.len() == count_before {
             keys.push(text);
         }
     }
@@ -212,8 +213,11 @@ impl MethodCommand {
                 if output.format() == Format::Json {
                     return output.json(&response);
                 }
-                let rows =
-                    response.value.into_iter().map(|it| [it.name, it.kind, or_dash(it.max_token_ttl), it.description]);
+
+                let rows = response
+                    .value
+                    .into_iter()
+                    .map(|method| [method.name, method.kind, or_dash(method.max_token_ttl), method.description]);
                 output.table(["Name", "Type", "MaxTokenTTL", "Description"], rows)
             }
             Self::Delete { name } => {
@@ -242,20 +246,23 @@ async fn create(
         namespace_rules: settings.namespace_rule.clone(),
         ..AuthMethodRequest::default()
     };
-    let former = match read(name, client).await {
-        Ok(former) => Some(former.value),
+
+    let existing = match read(name, client).await {
+        Ok(existing) => Some(existing.value),
         // If the name or the token is invalid, the write below also fails and reports the more relevant error.
         Err(CliError::Refused { status: 400 | 403 | 404, .. }) => None,
         Err(error) => return Err(error),
     };
-    if let Some(former) =
-        former.as_ref().filter(|former| !former.namespace_rules.is_empty() && !settings.sets_namespace_rules())
+    if let Some(existing) =
+        existing.as_ref().filter(|existing| !existing.namespace_rules.is_empty() && !settings.sets_namespace_rules())
     {
-        body.namespace_rules.clone_from(&former.namespace_rules);
+        body.namespace_rules.clone_from(&existing.namespace_rules);
         output.note("keeping the namespace rules of the existing auth method; --no-namespace-rules removes them");
     }
+
     let written = client.send(WRITE_AUTH_METHOD.with_body(&body)).await?;
-    let dropped = former.as_ref().map(|former| dropped_settings(former, settings, &body.config)).unwrap_or_default();
+    let dropped =
+        existing.as_ref().map(|existing| dropped_settings(existing, settings, &body.config)).unwrap_or_default();
     if !dropped.is_empty() {
         output.note(&format!(
             "replacing the auth method dropped these settings: {}; use `carrack acl auth-method update` to keep the \
@@ -263,8 +270,9 @@ async fn create(
             dropped.join(", ")
         ));
     }
+
     print_method(&written, output)?;
-    if kind == KUBERNETES && former.is_none() && output.format() == Format::Table {
+    if kind == KUBERNETES && existing.is_none() && output.format() == Format::Table {
         suggest_binding_rule(name, output)
     } else {
         Ok(())
@@ -272,10 +280,12 @@ async fn create(
 }
 
 async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let (config, MethodArgs { description, max_token_ttl, .. }) = (settings.config()?, settings);
+    let config = settings.config()?;
+    let MethodArgs { description, max_token_ttl, .. } = settings;
     require_change(
         config != json!({}) || description.is_some() || max_token_ttl.is_some() || settings.sets_namespace_rules(),
     )?;
+
     let body = read(name, client).await?.edited(|method| {
         method.config = Some(merge_config(&method.config.take().unwrap_or_default(), &config));
         replace_if_set(&mut method.description, description.as_ref());
@@ -284,6 +294,7 @@ async fn update(name: &str, settings: &MethodArgs, client: &Client, output: &mut
             method.namespace_rules.clone_from(&settings.namespace_rule);
         }
     });
+
     print_method(&client.send(UPDATE_AUTH_METHOD.with_json(&body).variable(name)).await?, output)
 }
 
@@ -300,25 +311,27 @@ fn is_set(value: &Value) -> bool {
     ![Value::Null, json!(""), json!(false), json!(0), json!([]), json!({})].contains(value)
 }
 
-/// Merges `changes` into an auth method's existing settings, `former`, by key. A null removes its key. Setting one of
+/// Merges `changes` into an auth method's `existing` settings by key. A null removes its key. Setting one of
 /// the two mutually exclusive keys for the Kubernetes TokenReview token ([`REVIEWER_TOKEN_KEYS`]) removes the other.
-fn merge_config(former: &Value, changes: &Value) -> Value {
+fn merge_config(existing: &Value, changes: &Value) -> Value {
     let is_token_key = |key: &str| REVIEWER_TOKEN_KEYS.iter().any(|name| json_body::is_name(key, name));
     let sets_token = entries(changes).any(|(key, value)| is_token_key(key) && is_set(value));
     let is_replaced = |key: &str| has_key(changes, key) || (sets_token && is_token_key(key));
-    let kept = entries(former).filter(|(key, _)| !is_replaced(key));
-    let merged = kept.chain(entries(changes).filter(|(_, value)| !value.is_null()));
+
+    let retained = entries(existing).filter(|(key, _)| !is_replaced(key));
+    let merged = retained.chain(entries(changes).filter(|(_, value)| !value.is_null()));
     Value::Object(merged.map(|(key, value)| (key.clone(), value.clone())).collect::<Map<_, _>>())
 }
 
-/// Returns the names of the settings that are lost when the auth method `former` is replaced.
-fn dropped_settings<'a>(former: &'a MethodEntry, flags: &MethodArgs, config: &Value) -> Vec<&'a str> {
+/// Returns the names of the settings that are lost when the auth method `existing` is replaced.
+fn dropped_settings<'a>(existing: &'a MethodEntry, flags: &MethodArgs, config: &Value) -> Vec<&'a str> {
     let fields = [
-        (!former.display_name.is_empty()).then_some("DisplayName"),
-        (!former.description.is_empty() && flags.description.is_none()).then_some("Description"),
-        (former.max_token_ttl.is_some() && flags.max_token_ttl.is_none()).then_some("MaxTokenTTL"),
+        (!existing.display_name.is_empty()).then_some("DisplayName"),
+        (!existing.description.is_empty() && flags.description.is_none()).then_some("Description"),
+        (existing.max_token_ttl.is_some() && flags.max_token_ttl.is_none()).then_some("MaxTokenTTL"),
     ];
-    let dropped = former.config.iter().flat_map(entries).filter(|(key, value)| is_set(value) && !has_key(config, key));
+    let dropped =
+        existing.config.iter().flat_map(entries).filter(|(key, value)| is_set(value) && !has_key(config, key));
     fields.into_iter().flatten().chain(dropped.map(|(key, _)| key.as_str())).collect()
 }
 
@@ -327,16 +340,19 @@ fn print_method(method: &Response<MethodEntry>, output: &mut Output<'_>) -> Resu
         method.warning.iter().flat_map(|text| text.lines()).for_each(|warning| output.note(warning));
         return output.json(method);
     }
+
     let settings = method.config.iter().flat_map(entries);
     // The reviewer token is hidden because it is a secret. Certificates and keys are hidden because they are long.
-    let shown = |name: &str, value: &Value| match value.to_string() {
+    let format_setting = |name: &str, value: &Value| match value.to_string() {
         text if text.len() > SETTING_BYTES_SHOWN || name == "ServiceAccountJWT" => {
             format!("{} characters hidden (use `--format json` to show the value)", text.len())
         }
         text => text,
     };
-    let settings: Vec<String> = settings.map(|(name, value)| format!("{name}: {}", shown(name, value))).collect();
+    let settings: Vec<String> =
+        settings.map(|(name, value)| format!("{name}: {}", format_setting(name, value))).collect();
     let rules: Vec<String> = method.namespace_rules.iter().map(describe_namespace_rule).collect();
+
     output.labeled_values([
         LabeledValue::text("Name", &method.name),
         LabeledValue::text("Type", &method.kind),
@@ -369,19 +385,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_merges_the_config_by_key() {
-        let former = json!({ "Host": "a", "bound_audiences": ["x"], "Timeout": "2s", "ServiceAccountJWT": "<hidden>" });
-        let merged = merge_config(&former, &json!({ "BoundAudiences": ["y"], "timeout": null }));
+    fn update_merges_the_config_by_key() {
+        let existing =
+            json!({ "Host": "a", "bound_audiences": ["x"], "Timeout": "2s", "ServiceAccountJWT": "<hidden>" });
+
+        let merged = merge_config(&existing, &json!({ "BoundAudiences": ["y"], "timeout": null }));
         assert_eq!(merged, json!({ "Host": "a", "BoundAudiences": ["y"], "ServiceAccountJWT": "<hidden>" }));
+
         let merged = merge_config(&merged, &json!({ "ServiceAccountJWTFile": "/token" }));
         assert_eq!(merged, json!({ "Host": "a", "BoundAudiences": ["y"], "ServiceAccountJWTFile": "/token" }));
     }
 
     #[test]
-    fn a_namespace_rule_needs_a_namespace() {
+    fn namespace_rule_requires_a_namespace() {
         let parse = |text| parse_namespace_rule(text).map(|rule| describe_namespace_rule(&rule));
+
         assert_eq!(parse("a=value.x == b").unwrap(), "a for value.x == b");
         assert_eq!(parse("${value.team}").unwrap(), "${value.team} for all logins");
+
         for text in ["", "=value.x == b", "value.x == b", "value.x != b", "b in list.x"] {
             assert!(parse(text).is_err(), "{text}");
         }

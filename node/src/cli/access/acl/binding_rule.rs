@@ -107,9 +107,11 @@ impl TestArgs {
         if self.attributes.is_empty() {
             return Ok(BindingTestRequest { bearer_token: self.credential.body()?.bearer_token, ..request });
         }
+
         let mut attributes = Map::new();
         for (name, text) in &self.attributes {
-            match attributes.entry(name).or_insert_with(|| json!(name.starts_with("list.").then_some([""; 0]))) {
+            let initial_value = if name.starts_with("list.") { json!([]) } else { Value::Null };
+            match attributes.entry(name).or_insert(initial_value) {
                 // A list attribute is repeated once for each element.
                 Value::Array(texts) => texts.push(json!(text)),
                 value => *value = json!(text),
@@ -150,6 +152,7 @@ impl RuleArgs {
                 "pass --namespace default",
             ));
         }
+
         Ok(match &self.bind_name {
             Some(name) if !is_node && !name.is_empty() && !name.contains('/') => {
                 // In the `default` namespace the name stays unqualified, because the auth method may map each login to
@@ -182,18 +185,18 @@ async fn check_rule(id: &str, client: &Client) -> Result<Response<RuleEntry>, Cl
 
 /// Names the tokens that keep what a changed rule granted them. The change has succeeded, so a failure is only noted.
 async fn note_unchecked_logins(rule: &RuleEntry, client: &Client, output: &mut Output<'_>) {
-    let found = match client.send(LIST_UNCHECKED_LOGINS.request().variable(&rule.auth_method)).await {
-        Ok(found) if found.count == 0 => return,
-        Ok(found) => found,
+    let logins = match client.send(LIST_UNCHECKED_LOGINS.request().variable(&rule.auth_method)).await {
+        Ok(logins) if logins.count == 0 => return,
+        Ok(logins) => logins,
         Err(error) => return output.note(&format!("cannot list the tokens that keep this rule's grants: {error}")),
     };
 
     output.note(&format!(
         "the binding rules are not evaluated again for {} of this auth method, because the logins' attributes are not \
          recorded. Each renewal extends them. Delete those that must lose access with `carrack acl token delete`:",
-        counted(found.count as u64, "token")
+        counted(logins.count as u64, "token")
     ));
-    for token in &found.tokens {
+    for token in &logins.tokens {
         output.note(&format!("{} {}", token.accessor_id, token.description));
     }
 }
@@ -201,7 +204,9 @@ async fn note_unchecked_logins(rule: &RuleEntry, client: &Client, output: &mut O
 impl RuleCommand {
     pub(crate) async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         // The binding-rule routes reject requests that specify a namespace.
-        let (selection, client) = (client.selection(), &client.unscoped());
+        let selection = client.selection();
+        let client = &client.unscoped();
+
         match self {
             Self::Create { method, rule } => {
                 let body = BindingRuleRequest {
@@ -218,16 +223,19 @@ impl RuleCommand {
                 let name = flags.qualified_name(&selection)?;
                 let changes_binding = flags.bind_type.is_some() || name.is_some();
                 require_change(changes_binding || flags.selector.is_some() || flags.description.is_some())?;
-                let former = check_rule(id, client).await?;
-                let body = former.edited(|rule| {
+
+                let current = check_rule(id, client).await?;
+                let body = current.edited(|rule| {
                     if changes_binding {
-                        let (former_type, former_name) = former.binding();
-                        rule.bind_type = flags.bind_type.clone().unwrap_or_else(|| former_type.into());
-                        (rule.bind_name, rule.bind_vars) = (name.unwrap_or_else(|| former_name.into()), None);
+                        let (current_type, current_name) = current.binding();
+                        rule.bind_type = flags.bind_type.clone().unwrap_or_else(|| current_type.into());
+                        rule.bind_name = name.unwrap_or_else(|| current_name.into());
+                        rule.bind_vars = None;
                     }
                     replace_if_set(&mut rule.selector, flags.selector.as_ref());
                     replace_if_set(&mut rule.description, flags.description.as_ref());
                 });
+
                 let rule = client.send(UPDATE_BINDING_RULE.with_json(&body).variable(id)).await?;
                 note_unchecked_logins(&rule, client, output).await;
                 print_rule(&rule, output)
@@ -245,6 +253,7 @@ impl RuleCommand {
                 if output.format() == Format::Json {
                     return output.json(&rules);
                 }
+
                 let rows = rules.into_iter().map(|Preserved { value: rule, .. }| {
                     let binding = describe_binding(&rule);
                     [rule.id, rule.auth_method, or_dash(Some(rule.selector)), binding, rule.description]
@@ -286,13 +295,16 @@ async fn test(arguments: &TestArgs, client: &Client, output: &mut Output<'_>) ->
     if output.format() == Format::Json {
         return output.json(&response);
     }
-    let (tested, mut lines) = (response.value, Vec::new());
-    for (kind, fields) in tested.attributes.as_object().into_iter().flatten() {
+
+    let result = response.value;
+    let mut lines = Vec::new();
+    for (kind, fields) in result.attributes.as_object().into_iter().flatten() {
         let fields = fields.as_object().into_iter().flatten();
         lines.extend(fields.map(|(name, value)| format!("{kind}.{name} = {value}")));
     }
-    output.labeled_values([LabeledValue::list("Attributes", lines), LabeledValue::new("Note", tested.note)])?;
+    output.labeled_values([LabeledValue::list("Attributes", lines), LabeledValue::new("Note", result.note)])?;
+
     output.line("")?;
-    let rows = tested.rules.into_iter().map(|rule| [rule.id, or_dash(rule.grant), or_dash(rule.why_not)]);
+    let rows = result.rules.into_iter().map(|rule| [rule.id, or_dash(rule.grant), or_dash(rule.why_not)]);
     output.table(["Rule", "Binds", "Reason not applied"], rows)
 }

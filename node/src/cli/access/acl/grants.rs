@@ -35,7 +35,7 @@ pub(super) fn service_identity(text: &str) -> Result<ServiceIdentityEntry, Spiff
 
 pub(super) fn node_identity(text: &str) -> Result<NodeIdentityEntry, String> {
     let (node, datacenter) = text.split_once(':').ok_or("expected NAME:DC, a node name and its datacenter")?;
-    let name = |what, text| Name::parse(what, text).map(|name| name.to_string()).map_err(|error| error.to_string());
+    let name = |kind, text| Name::parse(kind, text).map(|name| name.to_string()).map_err(|error| error.to_string());
     Ok(NodeIdentityEntry { node_name: name("node", node)?, datacenter: name("datacenter", datacenter)? })
 }
 
@@ -47,7 +47,9 @@ pub(crate) fn replace_unless_empty<T>(list: &mut Vec<T>, replacement: Vec<T>) {
 
 /// Replaces a field if the user has passed its flag.
 pub(crate) fn replace_if_set(field: &mut String, flag: Option<&String>) {
-    flag.into_iter().for_each(|text| field.clone_from(text));
+    if let Some(text) = flag {
+        field.clone_from(text);
+    }
 }
 
 /// Builds links that refer to policies or roles by name.
@@ -70,21 +72,18 @@ pub(crate) fn link_names(links: &[Link]) -> Vec<String> {
 pub(crate) fn format_service_identities(
     identities: &IdentityFields,
     owner: &TenancyFields,
-    spelling: ServiceNameFormat,
+    name_format: ServiceNameFormat,
 ) -> Vec<String> {
-    let text = |ServiceIdentityEntry { service_name, datacenters }| {
-        let service = spelling.format_in(owner.namespace.as_deref().unwrap_or_default(), &service_name);
+    let format_identity = |ServiceIdentityEntry { service_name, datacenters }| {
+        let service = name_format.format_in(owner.namespace.as_deref().unwrap_or_default(), &service_name);
         if datacenters.is_empty() { service } else { format!("{service} in {}", datacenters.join(", ")) }
     };
-    identities.expanded().0.into_iter().map(text).collect()
+    let (services, _) = identities.expanded();
+    services.into_iter().map(format_identity).collect()
 }
 
 /// Formats the node identities of a token or role.
 pub(crate) fn format_node_identities(identities: &IdentityFields) -> Vec<String> {
-    identities
-        .expanded()
-        .1
-        .iter()
-        .map(|identity| format!("{} in {}", identity.node_name, identity.datacenter))
-        .collect()
+    let (_, nodes) = identities.expanded();
+    nodes.iter().map(|identity| format!("{} in {}", identity.node_name, identity.datacenter)).collect()
 }

@@ -84,22 +84,22 @@ impl RoleCommand {
             }
             Self::Read { role } => print(&read(role, client).await?, client, output).await,
             Self::Update { role, name, description, grants } => {
-                let found = read(role, client).await?;
+                let current = read(role, client).await?;
                 require_change(name.is_some() || description.is_some() || !grants.is_empty())?;
 
-                let mut changed = found.value.clone();
+                let mut changed = current.value.clone();
                 replace_if_set(&mut changed.name, name.as_ref());
                 replace_if_set(&mut changed.description, description.as_ref());
-                grants.apply_to(&mut changed.policies, &mut changed.identities, &found.tenancy)?;
+                grants.apply_to(&mut changed.policies, &mut changed.identities, &current.tenancy)?;
 
-                let body = found.edited(|role| *role = changed);
-                let expected_hash = grants.is_incremental().then_some(&found.hash);
+                let body = current.edited(|role| *role = changed);
+                let expected_hash = grants.is_incremental().then_some(&current.hash);
                 let request =
-                    UPDATE_ROLE.with_json(&body).variable(&found.id).optional(EXPECTED_HASH.name, expected_hash);
+                    UPDATE_ROLE.with_json(&body).variable(&current.id).optional(EXPECTED_HASH.name, expected_hash);
                 let updated = client.send(request).await?;
 
-                note_removed("policy", &found.policies, &updated.policies, output);
-                note_removed_identities(&found.identities, &updated.identities, output);
+                note_removed("policy", &current.policies, &updated.policies, output);
+                note_removed_identities(&current.identities, &updated.identities, output);
                 print(&updated, client, output).await
             }
             Self::List => list(client, output).await,
@@ -121,13 +121,14 @@ async fn print(role: &Response<RoleEntry>, client: &Client, output: &mut Output<
     if output.format() == Format::Json {
         return output.json(role);
     }
-    let spelling = ServiceNameFormat::for_user(client).await;
+
+    let name_format = ServiceNameFormat::for_user(client).await;
     output.labeled_values([
         LabeledValue::text("ID", &role.id),
         LabeledValue::text("Name", &role.name),
         LabeledValue::text("Description", &role.description),
         LabeledValue::list("Policies", link_names(&role.policies)),
-        LabeledValue::list("Services", format_service_identities(&role.identities, &role.tenancy, spelling)),
+        LabeledValue::list("Services", format_service_identities(&role.identities, &role.tenancy, name_format)),
         LabeledValue::list("Nodes", format_node_identities(&role.identities)),
     ])
 }
@@ -137,10 +138,12 @@ async fn list(client: &Client, output: &mut Output<'_>) -> Result<(), CliError> 
     if output.format() == Format::Json {
         return output.json(&roles);
     }
-    let spelling = ServiceNameFormat::for_selection(&client.selection());
+
+    let name_format = ServiceNameFormat::for_selection(&client.selection());
     let rows = roles.value.into_iter().map(|role| {
         let policies = or_dash(Some(link_names(&role.policies).join(", ")));
-        let services = or_dash(Some(format_service_identities(&role.identities, &role.tenancy, spelling).join(", ")));
+        let services =
+            or_dash(Some(format_service_identities(&role.identities, &role.tenancy, name_format).join(", ")));
         (role.tenancy.namespace, [role.id, role.name, policies, services, role.description])
     });
     print_list(["ID", "Name", "Policies", "Services", "Description"], rows, client, output)

@@ -28,14 +28,11 @@ impl TokenSecretsCommand {
         let setting = match self {
             Self::Status => client.send(READ_TOKEN_SECRETS.request()).await?,
             Self::Enable | Self::Disable => {
-                client
-                    .send(
-                        WRITE_TOKEN_SECRETS
-                            .with_body(&TokenSecretsSetting { readable: Some(matches!(self, Self::Enable)) }),
-                    )
-                    .await?
+                let body = TokenSecretsSetting { readable: Some(matches!(self, Self::Enable)) };
+                client.send(WRITE_TOKEN_SECRETS.with_body(&body)).await?
             }
         };
+
         if output.format() == Format::Json {
             return output.json(&setting);
         }

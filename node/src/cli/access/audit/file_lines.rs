@@ -28,16 +28,19 @@ pub(super) struct FileLines {
 impl FileLines {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
         let mut file = BufReader::new(File::open(path)?);
-        let mut reader: Box<dyn BufRead + Send> = match file.fill_buf()?.starts_with(&GZIP_MAGIC) {
-            true => Box::new(BufReader::new(MultiGzDecoder::new(file))),
-            false => Box::new(file),
+        let mut reader: Box<dyn BufRead + Send> = if file.fill_buf()?.starts_with(&GZIP_MAGIC) {
+            Box::new(BufReader::new(MultiGzDecoder::new(file)))
+        } else {
+            Box::new(file)
         };
+
         // Without a BOM, the zero byte of an initial ASCII character identifies UTF-16 and its byte order.
         let utf16: Option<fn([u8; 2]) -> u16> = match reader.fill_buf()? {
             [0xff, 0xfe, ..] | [1..=u8::MAX, 0, ..] => Some(u16::from_le_bytes),
             [0xfe, 0xff, ..] | [0, 1..=u8::MAX, ..] => Some(u16::from_be_bytes),
             _ => None,
         };
+
         Ok(Self { reader, utf16, line_number: 0 })
     }
 
@@ -47,7 +50,7 @@ impl FileLines {
         let mut joined = String::new();
         while let Some(line) = self.read_line()? {
             let line = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
-            let (text, is_complete) = unwrap(line).unwrap_or_else(|| (line.to_owned(), true));
+            let (text, is_complete) = extract_logged_text(line).unwrap_or_else(|| (line.to_owned(), true));
             joined.push_str(text.trim_end_matches(['\r', '\n']));
             if is_complete || joined.len() >= LINE_BYTES_MAX {
                 return Ok(Some(joined));
@@ -65,7 +68,8 @@ impl FileLines {
                 String::from_utf8_lossy(&bytes).into_owned()
             }
             Some(decode) => {
-                let (mut units, mut pair) = (Vec::new(), [0; 2]);
+                let mut units = Vec::new();
+                let mut pair = [0; 2];
                 while units.last() != Some(&u16::from(b'\n')) && !reader.fill_buf()?.is_empty() {
                     reader.read_exact(&mut pair)?;
                     units.push(decode(pair));
@@ -73,6 +77,7 @@ impl FileLines {
                 String::from_utf16_lossy(&units)
             }
         };
+
         self.line_number += u64::from(!line.is_empty());
         Ok(Some(line).filter(|line| !line.is_empty()))
     }
@@ -80,13 +85,18 @@ impl FileLines {
 
 /// Returns the text in one entry of a container's or journald's log, and whether it ends a line. Standard error is
 /// omitted, because its lines can lie between the parts of a record.
-fn unwrap(line: &str) -> Option<(String, bool)> {
+fn extract_logged_text(line: &str) -> Option<(String, bool)> {
     // The CRI format is `TIME STREAM P|F TEXT`.
     if let [_, stream @ ("stdout" | "stderr"), tag @ ("P" | "F"), text] = Vec::from_iter(line.splitn(4, ' '))[..] {
         return Some(if stream == "stdout" { (text.into(), tag == "F") } else { (String::new(), false) });
     }
+
     let is_wrapped = line.starts_with('{') && (line.contains("\"log\"") || line.contains("\"MESSAGE\""));
-    let entry: Value = is_wrapped.then(|| serde_json::from_str(line).ok())??;
+    if !is_wrapped {
+        return None;
+    }
+
+    let entry: Value = serde_json::from_str(line).ok()?;
     match (entry["log"].as_str(), entry["MESSAGE"].as_str()) {
         (Some(_), _) if entry["stream"] == "stderr" => Some((String::new(), false)),
         // Only Docker marks the end of a line. Collectors such as Fluent Bit store whole lines without a line break.

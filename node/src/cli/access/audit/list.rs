@@ -105,7 +105,9 @@ impl ListArgs {
         let sources = logs.into_iter();
         let mut inputs =
             Vec::from_iter(sources.map(|source| Input { source, next: None, is_failing: false, has_damage: false }));
-        let (mut seen, mut is_empty) = (BTreeSet::new(), true);
+
+        let mut printed_changes = BTreeSet::new();
+        let mut is_empty = true;
         loop {
             for input in &mut inputs {
                 self.advance(input, &filter, output).await?;
@@ -113,20 +115,22 @@ impl ListArgs {
             if !self.follow && inputs.iter().all(|input| input.is_failing) {
                 return Err(CliError::Pending { text: "none of the selected audit logs can be read".into() });
             }
+
             let time_of = |input: &&mut Input<'_>| input.next.as_ref().map(|(record, _)| record.time);
             while let Some(input) = inputs.iter_mut().filter(|input| input.next.is_some()).min_by_key(time_of) {
                 let is_new = |(record, _): &(Record, String)| {
-                    record.change_id().is_none_or(|id| seen.insert((id, record.datacenter.clone())))
+                    record.change_id().is_none_or(|id| printed_changes.insert((id, record.datacenter.clone())))
                 };
                 if let Some((record, line)) = input.next.take().filter(is_new) {
                     print(&record, &line, std::mem::take(&mut is_empty), output)?;
                 }
-                if seen.len() > REMEMBERED_MAX {
-                    seen.pop_first();
+                if printed_changes.len() > REMEMBERED_MAX {
+                    printed_changes.pop_first();
                 }
                 self.advance(input, &filter, output).await?;
             }
             output.flush()?;
+
             if !self.follow {
                 break;
             }
@@ -134,6 +138,7 @@ impl ListArgs {
             inputs.retain(|input| !input.source.is_archive() || self.selection.log == Some(LogName::Archive));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         if is_empty {
             let hint = self.action.as_ref().map(|_| "; the manual's audit log page lists the valid actions");
             output.note(&format!("no audit record matches{}", hint.unwrap_or_default()));
@@ -147,6 +152,7 @@ impl ListArgs {
             let line = input.source.next_line().await;
             input.source.take_files_without_records().iter().for_each(|file| output.note(&file.message));
             let was_failing = std::mem::replace(&mut input.is_failing, line.is_err());
+
             let line = match line {
                 Ok(Some(line)) => line,
                 Ok(None) => break,
@@ -161,6 +167,7 @@ impl ListArgs {
                     break;
                 }
             };
+
             match Record::parse_verified(&line) {
                 Some((record, _)) if filter.matches(&record) && self.selection.includes(&record.server, record.log) => {
                     input.next = Some((record, line));
@@ -187,6 +194,7 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
     if output.format() == Format::Json {
         return output.stored_json_line(line);
     }
+
     // The columns have fixed widths, because the rows are printed as they arrive.
     let is_wide = output.table_width() == TableWidth::Wide;
     let is_complete = output.table_width() != TableWidth::Shortened;
@@ -200,30 +208,44 @@ fn print(record: &Record, line: &str, is_first: bool, output: &mut Output<'_>) -
         let line = format!("{time:20}  {action:20}  {outcome:9}  {:16}  {target}", truncate(actor, 16));
         truncate(&visible(&line), WIDTH_MAX.into())
     };
+
     if is_first {
         output.line(&row(["Time", "Action", "Outcome", "Actor", "Address", "Target"]))?;
     }
+    let name = &format_actor(record, output.table_width());
+    let other_changes = record.changes.len().saturating_sub(1) + record.changes_omitted.unwrap_or(0);
+    let details = [
+        Some(record.target.clone()).filter(|target| !target.is_empty()),
+        record.summarize_update().map(|fields| format!("({fields})")),
+        (other_changes > 0).then(|| format!("(and {other_changes} more)")),
+        record.count.filter(|count| *count > 1).map(|count| format!("({count} times)")),
+        record.reason.as_ref().map(|reason| format!("- {reason}")),
+    ];
+
+    let time = record.time.floor_to_second().to_string();
+    let target = Vec::from_iter(details.into_iter().flatten()).join(" ");
+    output.line(&row([&time, &record.action, &record.outcome, name, record.address.as_deref().unwrap_or("-"), &target]))
+}
+
+/// Formats the actor of a record as `[NAMESPACE/]NAME[@INDEX]`.
+fn format_actor(record: &Record, width: TableWidth) -> String {
     let actor = &record.actor;
+    let is_complete = width != TableWidth::Shortened;
+
     let name = actor.name.as_ref().map(|name| format!("{}/{name}", actor.kind));
     let accessor = actor
         .accessor_id
         .as_ref()
         .map(|id| id.chars().take(if is_complete { id.len() } else { PREFIX_DIGITS_MIN }).collect());
     let name = actor.identity.as_ref().or(accessor.as_ref()).or(name.as_ref()).unwrap_or(&actor.kind);
+
     // A namespace's administrator can choose a token's accessor ID, but not its namespace or creation index.
-    let namespace = actor.namespace.as_ref().filter(|namespace| *namespace != DEFAULT_NAMESPACE);
-    let namespace = namespace.map(|it| format!("{}/", if is_complete { it.clone() } else { truncate(it, 7) }));
-    let index = actor.create_index.filter(|_| is_wide).map(|index| format!("@{index}"));
-    let name = &format!("{}{name}{}", namespace.unwrap_or_default(), index.unwrap_or_default());
-    let others = record.changes.len().saturating_sub(1) + record.changes_omitted.unwrap_or(0);
-    let details = [
-        Some(record.target.clone()).filter(|target| !target.is_empty()),
-        record.summarize_update().map(|fields| format!("({fields})")),
-        (others > 0).then(|| format!("(and {others} more)")),
-        record.count.filter(|count| *count > 1).map(|count| format!("({count} times)")),
-        record.reason.as_ref().map(|reason| format!("- {reason}")),
-    ];
-    let (time, target) =
-        (record.time.floor_to_second().to_string(), Vec::from_iter(details.into_iter().flatten()).join(" "));
-    output.line(&row([&time, &record.action, &record.outcome, name, record.address.as_deref().unwrap_or("-"), &target]))
+    let prefix = match actor.namespace.as_deref() {
+        None | Some(DEFAULT_NAMESPACE) => String::new(),
+        Some(namespace) if is_complete => format!("{namespace}/"),
+        Some(namespace) => format!("{}/", truncate(namespace, 7)),
+    };
+    let index = actor.create_index.filter(|_| width == TableWidth::Wide).map(|index| format!("@{index}"));
+
+    format!("{prefix}{name}{}", index.unwrap_or_default())
 }

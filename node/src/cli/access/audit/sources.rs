@@ -69,23 +69,27 @@ pub(super) async fn open<'a>(
     filter: &Filter,
     client: Option<&'a Client>,
 ) -> Result<Sources<'a>, CliError> {
-    let is_selected = |log: &LogName| selection.log.is_none_or(|only| only.includes(*log));
-    let (mut logs, mut unread) = (Vec::from_iter(LogName::ALL.into_iter().filter(is_selected)), Vec::new());
+    let is_selected = |log: &LogName| selection.log.is_none_or(|selected| selected.includes(*log));
+    let mut logs = Vec::from_iter(LogName::ALL.into_iter().filter(is_selected));
+    let mut unread = Vec::new();
+
     let Some(client) = client else {
         let files =
             selection.path.iter().map(|path| find_files(path, &logs, &mut unread)).collect::<Result<Vec<_>, _>>()?;
         let logs = files.into_iter().flatten().map(LocalFiles::new).map(Source::Local).collect();
         return Ok(Sources { logs, members: None, unread });
     };
+
     let AuditServers { datacenter, mut servers, node_ids } = client.send(LIST_AUDIT_SERVERS.request()).await?.value;
     logs.retain(|log| *log != LogName::Archive || node_ids.is_some());
-    if let Some(only) = &selection.server {
-        if !servers.contains(only) {
-            let next = format!("name one of {}, or read a former server's files with --path", servers.join(", "));
-            return Err(CliError::usage(format!("datacenter {datacenter} has no server `{only}`"), next));
+    if let Some(selected) = &selection.server {
+        if !servers.contains(selected) {
+            let advice = format!("name one of {}, or read a former server's files with --path", servers.join(", "));
+            return Err(CliError::usage(format!("datacenter {datacenter} has no server `{selected}`"), advice));
         }
-        servers.retain(|server| server == only);
+        servers.retain(|server| server == selected);
     }
+
     let Filter { since, until, actor, action, target, request_id } = filter.clone();
     let [since, until] = [since, until].map(|time| time.map(|time| time.to_string()));
     let query = [
@@ -97,9 +101,17 @@ pub(super) async fn open<'a>(
         ("request-id", request_id),
     ];
     let query = Vec::from_iter(query.into_iter().filter_map(|(name, value)| Some((name, value?))));
+
     let source = |server: &String, log| {
-        let (server, query, lines) = (server.clone(), query.clone(), VecDeque::new());
-        Source::Remote(RemoteLog { client, server, log, query, cursor: None, lines, has_more: true })
+        Source::Remote(RemoteLog {
+            client,
+            server: server.clone(),
+            log,
+            query: query.clone(),
+            cursor: None,
+            lines: VecDeque::new(),
+            has_more: true,
+        })
     };
     let logs = servers.iter().flat_map(|server| logs.iter().map(|log| source(server, *log))).collect();
     Ok(Sources { logs, members: node_ids.map(|node_ids| (datacenter, node_ids)), unread })
@@ -110,20 +122,25 @@ fn find_files(path: &Path, logs: &[LogName], unread: &mut Vec<String>) -> Result
     if !path.is_dir() {
         return Ok(vec![[path.to_owned()].into()]);
     }
+
     let directory = Some(path.join(AUDIT)).filter(|inner| inner.is_dir()).unwrap_or_else(|| path.to_owned());
     let names = directory.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     let mut names: Vec<_> = names.map_err(|source| read_error(&directory, source))?;
     names.sort();
-    let others = names.iter().filter(|name| log_of(name.as_ref()).is_none()).map(|name| directory.join(name));
-    unread.extend(others.map(|it| format!("{} was not read; if it has records, pass it with --path", it.display())));
+
+    let unknown_files = names.iter().filter(|name| log_of(name.as_ref()).is_none()).map(|name| directory.join(name));
+    unread.extend(
+        unknown_files.map(|file| format!("{} was not read; if it has records, pass it with --path", file.display())),
+    );
+
     let files_of = |log: &LogName| {
-        let own = names.iter().filter(|name| log_of(name.as_ref()) == Some(*log));
-        own.map(|name| directory.join(name)).collect::<VecDeque<_>>()
+        let log_files = names.iter().filter(|name| log_of(name.as_ref()) == Some(*log));
+        log_files.map(|name| directory.join(name)).collect::<VecDeque<_>>()
     };
     // Every server records at least its own join.
     if logs.contains(&LogName::Changes) && files_of(&LogName::Changes).is_empty() {
-        let next = format!("pass a server's data directory, its `{AUDIT}` subdirectory, or a file of audit records");
-        return Err(CliError::usage(format!("{} has no `changes-*.jsonl` file", path.display()), next));
+        let advice = format!("pass a server's data directory, its `{AUDIT}` subdirectory, or a file of audit records");
+        return Err(CliError::usage(format!("{} has no `changes-*.jsonl` file", path.display()), advice));
     }
     Ok(logs.iter().map(files_of).collect())
 }
@@ -183,13 +200,16 @@ impl RemoteLog<'_> {
             if !std::mem::replace(&mut self.has_more, true) {
                 return Ok(None);
             }
+
             let mut request = READ_AUDIT_LOG.request().variable(&self.server);
             request.query.clone_from(&self.query);
             let page =
                 self.client.send(request.query("log", self.log).optional("cursor", self.cursor.as_ref())).await?.value;
+
             // A page without progress ends the log, so that a faulty server cannot cause an infinite loop.
             self.has_more = page.has_more && self.cursor.as_ref() != Some(&page.cursor);
-            (self.cursor, self.lines) = (Some(page.cursor), page.lines.into());
+            self.cursor = Some(page.cursor);
+            self.lines = page.lines.into();
         }
         Ok(self.lines.pop_front())
     }
@@ -207,23 +227,32 @@ impl LocalFiles {
             let Some((path, lines)) = &mut self.current else {
                 let Some(path) = self.remaining.pop_front() else { return Ok(None) };
                 let lines = FileLines::open(&path).map_err(|source| read_error(&path, source))?;
-                (self.current, self.has_text, self.has_record) = (Some((path, lines)), false, false);
+                self.current = Some((path, lines));
+                self.has_text = false;
+                self.has_record = false;
                 continue;
             };
+
             let Some(line) = lines.next_line().map_err(|source| read_error(path, source))? else {
                 let advice =
                     if self.has_text { ", or is in an unsupported format; convert it to plain text" } else { "" };
                 let name = [path.display().to_string()];
                 let message =
                     redact_secrets(&format!("{} has no audit record{advice}", name[0]), &name, &BTreeMap::new());
-                self.without_records
-                    .extend((!self.has_record).then_some(FileWithoutRecords { message, is_blank: !self.has_text }));
+                if !self.has_record {
+                    self.without_records.push(FileWithoutRecords { message, is_blank: !self.has_text });
+                }
                 self.current = None;
                 continue;
             };
-            let (is_blank, record) = (line.trim().is_empty(), line.find(RECORD_START));
-            (self.has_text, self.has_record) = (self.has_text || !is_blank, self.has_record || record.is_some());
-            if let Some(start) = if self.is_copy { record } else { (!is_blank).then_some(0) } {
+
+            let is_blank = line.trim().is_empty();
+            let record_start = line.find(RECORD_START);
+            self.has_text |= !is_blank;
+            self.has_record |= record_start.is_some();
+
+            let start = if self.is_copy { record_start } else { (!is_blank).then_some(0) };
+            if let Some(start) = start {
                 return Ok(Some(line[start..].to_owned()));
             }
         }

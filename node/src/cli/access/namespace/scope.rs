@@ -112,6 +112,7 @@ async fn token_namespace(client: &Client) -> Result<Name, CliError> {
     if !client.has_token() {
         return Ok(Name::default_namespace());
     }
+
     match client.send(READ_OWN_TOKEN.request()).await {
         Ok(token) => {
             let namespace = token.tenancy.namespace.as_deref().and_then(|name| Name::parse_namespace(name).ok());
@@ -140,6 +141,7 @@ impl ServiceNameFormat {
         if selection != NamespaceSelection::Unnamed {
             return Self::for_selection(&selection);
         }
+
         match token_namespace(client).await {
             Ok(namespace) if namespace.is_default() => Self::Bare,
             // A qualified name is correct in every namespace, so a failed lookup does not need to fail the command.
@@ -175,8 +177,8 @@ impl ServiceNameFormat {
 /// Returns whether a canonical service name is in the selected namespace. Always true if no single namespace is
 /// selected.
 pub(crate) fn is_in_selected_namespace(service: &str, client: &Client) -> bool {
-    let own = service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace);
-    client.listed_namespace().is_none_or(|namespace| namespace.as_str() == own)
+    let service_namespace = service.split_once('/').map_or(DEFAULT_NAMESPACE, |(namespace, _)| namespace);
+    client.listed_namespace().is_none_or(|namespace| namespace.as_str() == service_namespace)
 }
 
 /// Like [`is_in_selected_namespace`], for the identity in a certificate. Identities that are not services count as

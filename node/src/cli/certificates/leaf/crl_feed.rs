@@ -47,29 +47,40 @@ async fn send_report(report: SubscriberReport, arguments: &LeafGetArgs, client: 
         acknowledged: report.acknowledged.0,
         expires_at: report.expires_at.to_string(),
     };
+
     let service = arguments.service.resolve(client).await?;
     let request = SUBSCRIBE_TO_CRLS.with_body(&body).variable(service.local());
     Ok(Revision(client.in_namespace(service.namespace()).send(request).await?.revision))
 }
 
 async fn watch(crls: &CrlSubscriptions, client: &Client) {
-    let (mut known, mut backoff, mut logged) = (0, RETRY_BACKOFF, None);
+    let mut index = 0;
+    let mut backoff = RETRY_BACKOFF;
+    let mut logged_error = None;
+
     loop {
-        let response = client.send(READ_CRL_CHANGES.request().query("index", known).wait(BLOCKING_WAIT)).await;
+        let response = client.send(READ_CRL_CHANGES.request().query("index", index).wait(BLOCKING_WAIT)).await;
         let applied = response.and_then(|changes| {
-            let why = "the response has an invalid field".into();
-            apply(crls, &changes).ok_or(CliError::Certificate { what: "the CRLs from the server".into(), why })
+            let reason = "the response has an invalid field".into();
+            apply(crls, &changes).ok_or(CliError::Certificate { what: "the CRLs from the server".into(), reason })
         });
+
         match applied {
             // An index of zero would not block.
-            Ok(revision) => (known, backoff, logged) = (revision.max(1), RETRY_BACKOFF, None),
+            Ok(revision) => {
+                index = revision.max(1);
+                backoff = RETRY_BACKOFF;
+                logged_error = None;
+            }
             Err(error) => {
                 let error = format_chain(&error);
-                if logged.as_ref() != Some(&error) {
+                if logged_error.as_ref() != Some(&error) {
                     tracing::warn!(%error, "cannot fetch the CRLs; retrying");
                 }
+
                 // The servers may have been restored in the meantime, so fetch the whole set.
-                (known, logged) = (0, Some(error));
+                index = 0;
+                logged_error = Some(error);
                 sleep(backoff.next_delay()).await;
             }
         }
@@ -78,23 +89,28 @@ async fn watch(crls: &CrlSubscriptions, client: &Client) {
 
 /// Applies a response, and returns its revision. Returns `None` if the response is invalid.
 fn apply(crls: &CrlSubscriptions, changes: &CrlChanges) -> Option<u64> {
-    let id = |text: &String| key_id("ID", text).ok();
-    let time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok().map(Timestamp::from_date_time);
-    let crl = |entry: &CrlEntry| {
+    let parse_id = |text: &String| key_id("ID", text).ok();
+    let parse_time = |text: &str| OffsetDateTime::parse(text, &Rfc3339).ok().map(Timestamp::from_date_time);
+    let parse_crl = |entry: &CrlEntry| {
         Some(Crl {
-            signer: id(&entry.signer)?,
-            root: id(&entry.root)?,
+            signer: parse_id(&entry.signer)?,
+            root: parse_id(&entry.root)?,
             number: entry.number,
-            this_update: time(&entry.this_update)?,
-            not_after: time(&entry.not_after)?,
+            this_update: parse_time(&entry.this_update)?,
+            not_after: parse_time(&entry.not_after)?,
             der: pem::decode_one(&entry.pem, pem::CRL, pem::PEM_BYTES_MAX).ok()?,
         })
     };
+
     let trusted = TrustedSigners {
-        roots: changes.roots.iter().map(id).collect::<Option<_>>()?,
-        revoked_issuers: changes.revoked_issuers.iter().map(id).collect::<Option<_>>()?,
-        expiry_cutoff: time(&changes.expiry_cutoff)?,
+        roots: changes.roots.iter().map(parse_id).collect::<Option<_>>()?,
+        revoked_issuers: changes.revoked_issuers.iter().map(parse_id).collect::<Option<_>>()?,
+        expiry_cutoff: parse_time(&changes.expiry_cutoff)?,
     };
-    crls.update(Revision(changes.revision), changes.changed.iter().map(crl).collect::<Option<Vec<_>>>()?, &trusted);
+    crls.update(
+        Revision(changes.revision),
+        changes.changed.iter().map(parse_crl).collect::<Option<Vec<_>>>()?,
+        &trusted,
+    );
     Some(changes.revision)
 }

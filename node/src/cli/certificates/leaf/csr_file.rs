@@ -11,13 +11,15 @@ use x509_parser::{
 /// Extracts the CSR's PEM block from a file. Nothing else is sent to the server, because many tools write the private
 /// key to the same file.
 pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
-    let is_boundary = |line: &str, which: &str| {
+    let is_boundary = |line: &str, keyword: &str| {
         let label = line.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
         let label = label.strip_prefix("-----").and_then(|label| label.strip_suffix("-----"));
-        let label = label.and_then(|label| label.strip_prefix(which));
+        let label = label.and_then(|label| label.strip_prefix(keyword));
         label.is_some_and(|label| label_matches(label, CERTIFICATE_REQUEST))
     };
-    let (mut found, mut block) = (None, String::new());
+
+    let mut csr = None;
+    let mut block = String::new();
     for line in text.lines() {
         if block.is_empty() && !is_boundary(line, "BEGIN ") {
             continue;
@@ -26,7 +28,7 @@ pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
         block.push('\n');
         if is_boundary(line, "END ") {
             let block = std::mem::take(&mut block);
-            if found.get_or_insert_with(|| block.clone()) != &block {
+            if csr.get_or_insert_with(|| block.clone()) != &block {
                 return Err(
                     "the file contains several CSRs, but only one can be signed at a time: put each CSR in its own \
                  file",
@@ -34,13 +36,15 @@ pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
             }
         }
     }
-    found.ok_or("the file contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
+
+    csr.ok_or("the file contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
 }
 
 /// Returns whether the CSR is well-formed and has no URI SAN.
 pub(crate) fn lacks_uri(request: &str) -> bool {
     let Ok(der) = decode_one(request, CERTIFICATE_REQUEST, PEM_BYTES_MAX) else { return false };
     let Ok((_, request)) = X509CertificationRequest::from_der(der.as_bytes()) else { return false };
+
     !request.requested_extensions().into_iter().flatten().any(|extension| {
         matches!(extension, ParsedExtension::SubjectAlternativeName(names)
             if names.general_names.iter().any(|name| matches!(name, GeneralName::URI(_))))
@@ -50,7 +54,7 @@ pub(crate) fn lacks_uri(request: &str) -> bool {
 /// Returns the key usages that the CSR requests but the certificate lacks.
 pub(crate) fn omitted_key_usages(request: &str, leaf: &str) -> Vec<String> {
     let names = |usage: &KeyUsage| usage.to_string().split(", ").map(str::to_owned).collect::<Vec<_>>();
-    let asked = || {
+    let requested = || {
         let der = decode_one(request, CERTIFICATE_REQUEST, PEM_BYTES_MAX).ok()?;
         let (_, request) = X509CertificationRequest::from_der(der.as_bytes()).ok()?;
         request.requested_extensions()?.find_map(|extension| match extension {
@@ -58,13 +62,14 @@ pub(crate) fn omitted_key_usages(request: &str, leaf: &str) -> Vec<String> {
             _ => None,
         })
     };
-    let given = || {
+    let granted = || {
         let der = CertificateDer::from_pem_slice(leaf.as_bytes()).ok()?;
         let (_, leaf) = X509Certificate::from_der(&der).ok()?;
         leaf.key_usage().ok()?.map(|usage| names(usage.value))
     };
-    let given = given().unwrap_or_default();
-    asked().into_iter().flatten().filter(|usage| !usage.is_empty() && !given.contains(usage)).collect()
+
+    let granted = granted().unwrap_or_default();
+    requested().into_iter().flatten().filter(|usage| !usage.is_empty() && !granted.contains(usage)).collect()
 }
 
 #[cfg(test)]
@@ -80,24 +85,27 @@ mod tests {
     }
 
     #[test]
-    fn what_a_leaf_does_not_have_is_named() {
-        let key = KeyPair::generate().expect("a key");
-        let asked = params(&[KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::ContentCommitment]);
-        let request = asked.serialize_request(&key).and_then(|request| request.pem()).expect("a request");
-        let leaf = |usages| params(usages).self_signed(&key).expect("a certificate").pem();
+    fn requested_key_usages_missing_from_the_leaf_are_listed() {
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let requested = params(&[KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::ContentCommitment]);
+        let request =
+            requested.serialize_request(&key).and_then(|request| request.pem()).expect("failed to create the CSR");
+        let leaf = |usages| params(usages).self_signed(&key).expect("failed to sign the certificate").pem();
+
         assert_eq!(omitted_key_usages(&request, &leaf(&[KeyUsagePurpose::DigitalSignature])), ["Non Repudiation"]);
-        assert_eq!(omitted_key_usages(&request, &leaf(&asked.key_usages)), [""; 0]);
+        assert_eq!(omitted_key_usages(&request, &leaf(&requested.key_usages)), [""; 0]);
         assert_eq!(omitted_key_usages("none", "none"), [""; 0]);
     }
 
     #[test]
-    fn one_request_is_taken_from_a_file_and_nothing_beside_it() {
+    fn only_a_single_csr_block_is_extracted() {
         let block =
             |body: &str| format!("-----BEGIN CERTIFICATE REQUEST-----\n{body}\n-----END CERTIFICATE REQUEST-----\n");
         let text = format!("-----BEGIN PRIVATE KEY-----\nkey\n-----END PRIVATE KEY-----\n  {}", block("a"));
+
         assert_eq!(extract_csr(&text), Ok(block("a")));
-        assert_eq!(extract_csr(&block("a").repeat(2)), Ok(block("a")), "the same twice");
-        assert!(extract_csr(&format!("{text}{}", block("b"))).is_err_and(|why| why.contains("several CSRs")));
-        assert!(extract_csr("").is_err_and(|why| why.contains("no CERTIFICATE REQUEST block")));
+        assert_eq!(extract_csr(&block("a").repeat(2)), Ok(block("a")), "identical CSRs should count as one");
+        assert!(extract_csr(&format!("{text}{}", block("b"))).is_err_and(|reason| reason.contains("several CSRs")));
+        assert!(extract_csr("").is_err_and(|reason| reason.contains("no CERTIFICATE REQUEST block")));
     }
 }

@@ -43,22 +43,29 @@ impl Enforcement {
         client: &Client,
         output: &mut Output<'_>,
     ) -> Self {
-        let (started, mut shown) = (Instant::now(), None);
+        let started = Instant::now();
+        let mut printed_counts = None;
         let mut has_withdrawn = false;
+
         loop {
-            let all = Self { watched_for: watch, ..Self::read(&serials, has_withdrawn, client).await };
-            let is_listed = all.datacenters.iter().all(|it| it.unlisted.is_empty());
-            let is_done = all.is_complete() || (is_listed && watch.is_none());
+            let enforcement = Self { watched_for: watch, ..Self::read(&serials, has_withdrawn, client).await };
+            let is_listed = enforcement.datacenters.iter().all(|datacenter| datacenter.unlisted.is_empty());
+            let is_done = enforcement.is_complete() || (is_listed && watch.is_none());
             if is_done || started.elapsed() >= watch.unwrap_or(SIGNING_WAIT) {
-                return all;
+                return enforcement;
             }
-            if watch.is_some() && output.format() != Format::Json && shown.replace(all.counts()) != Some(all.counts()) {
-                output.note(&all.summary());
+
+            if watch.is_some()
+                && output.format() != Format::Json
+                && printed_counts.replace(enforcement.counts()) != Some(enforcement.counts())
+            {
+                output.note(&enforcement.summary());
             }
+
             // Other datacenters would wait forever for an entry of a certificate whose issuer is revoked.
-            let withdrawn =
-                BTreeSet::from_iter(all.datacenters.iter().flat_map(|it| &it.withdrawn).map(|it| digits(it)));
-            serials.retain(|serial| !withdrawn.contains(&digits(serial)));
+            let withdrawn = enforcement.datacenters.iter().flat_map(|datacenter| &datacenter.withdrawn);
+            let withdrawn = BTreeSet::from_iter(withdrawn.map(|serial| normalize_serial(serial)));
+            serials.retain(|serial| !withdrawn.contains(&normalize_serial(serial)));
             has_withdrawn |= !withdrawn.is_empty();
             sleep(POLL_INTERVAL).await;
         }
@@ -68,24 +75,26 @@ impl Enforcement {
         // An empty list selects the current set of CRLs, which lacks those that are withdrawn.
         let batches = serials.chunks(ENFORCEMENT_SERIALS_MAX).map(|batch| batch.join(","));
         let batches = Vec::from_iter(batches.chain(has_withdrawn.then(String::new)));
-        let mut all = Self::default();
+
+        let mut enforcement = Self::default();
         match read_datacenter(&batches, None, client).await {
-            Ok(local) if local.has_subscribers() => all.datacenters.push(local),
+            Ok(local) if local.has_subscribers() => enforcement.datacenters.push(local),
             // An older release has no subscribers.
             Ok(_) | Err(CliError::Refused { status: 404, .. }) => {}
-            Err(error) => all.add_unreached("this datacenter", &error),
+            Err(error) => enforcement.add_unreached("this datacenter", &error),
         }
-        let others = all.datacenters.first().map(|local| local.other_datacenters.clone()).unwrap_or_default();
+
+        let others = enforcement.datacenters.first().map(|local| local.other_datacenters.clone()).unwrap_or_default();
         let responses = join_all(others.iter().map(|other| read_datacenter(&batches, Some(&other.name), client))).await;
         for (other, response) in others.iter().zip(responses) {
             match response {
-                Ok(found) => all.datacenters.push(found),
-                Err(error) if other.has_subscribers => all.add_unreached(&other.name, &error),
+                Ok(response) => enforcement.datacenters.push(response),
+                Err(error) if other.has_subscribers => enforcement.add_unreached(&other.name, &error),
                 // That datacenter could only have explained a missing entry.
                 Err(_) => {}
             }
         }
-        all
+        enforcement
     }
 
     fn add_unreached(&mut self, name: &str, error: &CliError) {
@@ -94,16 +103,19 @@ impl Enforcement {
 
     /// Returns the number of subscribers that enforce the revocation, and the number of all subscribers.
     fn counts(&self) -> (u64, u64) {
-        self.datacenters.iter().fold((0, 0), |(enforcing, all), it| (enforcing + it.enforcing, all + it.subscribers))
+        let enforcing = self.datacenters.iter().map(|datacenter| datacenter.enforcing).sum();
+        let total = self.datacenters.iter().map(|datacenter| datacenter.subscribers).sum();
+        (enforcing, total)
     }
 
     fn is_complete(&self) -> bool {
-        self.unreached_datacenters.is_empty() && self.datacenters.iter().all(|it| it.enforcing == it.subscribers)
+        self.unreached_datacenters.is_empty()
+            && self.datacenters.iter().all(|datacenter| datacenter.enforcing == datacenter.subscribers)
     }
 
     fn summary(&self) -> String {
-        let (enforcing, all) = self.counts();
-        format!("The revocation is enforced by {enforcing} of {}.", counted(all, "CRL subscriber"))
+        let (enforcing, total) = self.counts();
+        format!("The revocation is enforced by {enforcing} of {}.", counted(total, "CRL subscriber"))
     }
 
     /// Adds `CRLEnforcement` to a JSON object, if there are subscribers or the user has requested it.
@@ -115,34 +127,42 @@ impl Enforcement {
     pub(super) fn print(&self, output: &mut Output<'_>) -> Result<(), CliError> {
         if self.watched_for.is_some() {
             output.line(&self.summary())?;
-            for it in self.datacenters.iter().filter(|it| it.enforcing < it.subscribers) {
-                let more = (it.subscribers - it.enforcing).saturating_sub(it.pending.len() as u64);
+            for datacenter in self.datacenters.iter().filter(|datacenter| datacenter.enforcing < datacenter.subscribers)
+            {
+                let more =
+                    (datacenter.subscribers - datacenter.enforcing).saturating_sub(datacenter.pending.len() as u64);
                 let more = if more > 0 { format!(" and {more} more") } else { String::new() };
                 output.line(&visible(&format!(
                     "Not enforced in {}: {}{more}",
-                    it.datacenter,
-                    it.pending.join(", ")
+                    datacenter.datacenter,
+                    datacenter.pending.join(", ")
                 )))?;
             }
         } else if !self.is_complete() {
             output.line("Run this command with --watch to wait until the CRL subscribers enforce the revocation.")?;
         }
-        for it in &self.unreached_datacenters {
-            output
-                .line(&visible(&format!("Warning: cannot check the CRL subscribers in {}: {}", it.name, it.reason)))?;
+
+        for datacenter in &self.unreached_datacenters {
+            output.line(&visible(&format!(
+                "Warning: cannot check the CRL subscribers in {}: {}",
+                datacenter.name, datacenter.reason
+            )))?;
         }
-        let mut unlisted = Vec::from_iter(self.datacenters.iter().flat_map(|it| &it.unlisted));
+        // Print one certificate per reason. An entry without a reason is dropped if another entry explains it.
+        let mut unlisted = Vec::from_iter(self.datacenters.iter().flat_map(|datacenter| &datacenter.unlisted));
         let explained =
-            BTreeSet::from_iter(unlisted.iter().filter(|it| it.reason.is_some()).map(|it| &it.serial_number));
+            BTreeSet::from_iter(unlisted.iter().filter(|leaf| leaf.reason.is_some()).map(|leaf| &leaf.serial_number));
         let mut reasons = BTreeSet::new();
-        unlisted
-            .retain(|it| (it.reason.is_some() || !explained.contains(&it.serial_number)) && reasons.insert(&it.reason));
-        unlisted.iter().try_for_each(|it| {
-            let reason = it.reason.as_deref().unwrap_or(
+        unlisted.retain(|leaf| {
+            (leaf.reason.is_some() || !explained.contains(&leaf.serial_number)) && reasons.insert(&leaf.reason)
+        });
+
+        unlisted.iter().try_for_each(|leaf| {
+            let reason = leaf.reason.as_deref().unwrap_or(
                 "its datacenter has not delivered a new CRL, or has no record of the certificate. If that persists, \
                  `carrack status` shows the remedy",
             );
-            output.line(&visible(&format!("Warning: the CRL lacks the certificate {}: {reason}.", it.serial_number)))
+            output.line(&visible(&format!("Warning: the CRL lacks the certificate {}: {reason}.", leaf.serial_number)))
         })
     }
 
@@ -159,26 +179,27 @@ impl Enforcement {
 
 /// Combines the responses for all batches. Subscribers load the sets in order, so the lowest count applies to all.
 async fn read_datacenter(batches: &[String], name: Option<&str>, client: &Client) -> Result<CrlEnforcement, CliError> {
-    let mut all: Option<CrlEnforcement> = None;
+    let mut combined: Option<CrlEnforcement> = None;
     for batch in batches {
         let request = READ_CRL_ENFORCEMENT.request().query("serials", batch).optional("dc", name);
-        let mut next = client.send(request.timeout(REQUEST_TIMEOUT)).await?.value;
-        if !next.has_subscribers() {
-            return Ok(next);
+        let mut response = client.send(request.timeout(REQUEST_TIMEOUT)).await?.value;
+        if !response.has_subscribers() {
+            return Ok(response);
         }
-        if let Some(mut earlier) = all {
-            if earlier.enforcing < next.enforcing {
-                std::mem::swap(&mut earlier, &mut next);
+
+        if let Some(mut earlier) = combined {
+            if earlier.enforcing < response.enforcing {
+                std::mem::swap(&mut earlier, &mut response);
             }
-            next.unlisted.append(&mut earlier.unlisted);
-            next.withdrawn.append(&mut earlier.withdrawn);
+            response.unlisted.append(&mut earlier.unlisted);
+            response.withdrawn.append(&mut earlier.withdrawn);
         }
-        all = Some(next);
+        combined = Some(response);
     }
-    Ok(all.unwrap_or_default())
+    Ok(combined.unwrap_or_default())
 }
 
 /// Normalizes a serial number, which users also write in uppercase or without colons.
-fn digits(serial: &str) -> String {
+fn normalize_serial(serial: &str) -> String {
     serial.replace(':', "").trim_start_matches('0').to_ascii_lowercase()
 }

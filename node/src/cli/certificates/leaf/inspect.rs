@@ -50,18 +50,19 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Parses every certificate in a PEM text. `what` names the source in error messages.
-    pub fn read_all(what: &str, pem: &[u8]) -> Result<Vec<Self>, CliError> {
-        let unusable = |why: String| CliError::Certificate { what: what.into(), why };
+    /// Parses every certificate in a PEM text. `source` names the input in error messages.
+    pub fn read_all(source: &str, pem: &[u8]) -> Result<Vec<Self>, CliError> {
+        let unusable = |reason: String| CliError::Certificate { what: source.into(), reason };
+
         let mut certificates = Vec::new();
         for der in CertificateDer::pem_slice_iter(pem) {
             let der = der.map_err(|_| unusable(NOT_PEM.into()))?;
             certificates.push(Self::read(&der).map_err(&unusable)?);
         }
-        match certificates.is_empty() {
-            true => Err(unusable("it contains no certificate in PEM format".into())),
-            false => Ok(certificates),
+        if certificates.is_empty() {
+            return Err(unusable("it contains no certificate in PEM format".into()));
         }
+        Ok(certificates)
     }
 
     /// Parses one DER certificate.
@@ -71,6 +72,7 @@ impl Certificate {
         if !rest.is_empty() {
             return Err(format!("the certificate is followed by {} bytes of trailing data", rest.len()));
         }
+
         let mut certificate = Self {
             subject: name(&parsed.subject().to_string()),
             issuer: name(&parsed.issuer().to_string()),
@@ -117,6 +119,7 @@ impl Certificate {
             (true, Some(length)) => format!("CA, path length {length}"),
             (false, _) => "leaf".into(),
         };
+
         output.labeled_values([
             LabeledValue::new("Subject", Some(self.subject.clone())),
             LabeledValue::list("Names", self.names.clone()),
@@ -185,21 +188,25 @@ mod tests {
     use super::*;
 
     fn self_signed() -> rcgen::Certificate {
-        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("failed to generate a key");
+
         let mut params = rcgen::CertificateParams::default();
         params.distinguished_name = rcgen::DistinguishedName::new();
         params.distinguished_name.push(rcgen::DnType::CommonName, "carrack root");
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(1));
         params.key_usages = vec![rcgen::KeyUsagePurpose::KeyCertSign, rcgen::KeyUsagePurpose::CrlSign];
-        let uri = "spiffe://example.org".try_into().expect("ASCII");
+        let uri = "spiffe://example.org".try_into().expect("the URI is ASCII");
         params.subject_alt_names = vec![rcgen::SanType::URI(uri)];
-        params.self_signed(&key).expect("a certificate")
+
+        params.self_signed(&key).expect("failed to sign the certificate")
     }
 
     #[test]
-    fn a_certificate_is_said_in_words() {
-        let found = Certificate::read_all("test", self_signed().pem().as_bytes()).expect("it is read");
-        let [certificate] = found.as_slice() else { panic!("one certificate") };
+    fn certificate_fields_are_formatted_for_display() {
+        let certificates =
+            Certificate::read_all("test", self_signed().pem().as_bytes()).expect("failed to parse the certificate");
+
+        let [certificate] = certificates.as_slice() else { panic!("expected exactly one certificate") };
         assert_eq!(certificate.subject, "CN=carrack root");
         assert_eq!(certificate.names, ["URI:spiffe://example.org"]);
         assert_eq!((certificate.is_ca, certificate.path_length), (true, Some(1)));
@@ -208,10 +215,11 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_is_named() {
-        let cut = self_signed().der()[..100].to_vec();
-        assert!(Certificate::read(&cut).is_err());
-        let error = Certificate::read_all("a.pem", b"nothing").expect_err("no certificate");
+    fn invalid_input_is_rejected_and_the_error_names_its_source() {
+        let truncated = self_signed().der()[..100].to_vec();
+        assert!(Certificate::read(&truncated).is_err());
+
+        let error = Certificate::read_all("a.pem", b"nothing").expect_err("the input has no certificate");
         assert!(matches!(&error, CliError::Certificate { what, .. } if what == "a.pem"), "{error}");
     }
 }

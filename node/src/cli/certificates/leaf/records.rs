@@ -92,8 +92,8 @@ fn accessor(text: &str) -> Result<String, uuid::Error> {
 }
 
 /// Prints the unexpired certificates, newest first.
-pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
-    let service = match &wanted.service {
+pub(crate) async fn list(filters: &LeafListArgs, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
+    let service = match &filters.service {
         Some(service) => Some(service.resolve(client).await?.to_string()),
         None => None,
     };
@@ -101,11 +101,12 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
     let query = [
         ("service", &service),
         ("namespace", &namespace),
-        ("accessor", &wanted.accessor),
-        ("issuer", &wanted.issuer),
-        ("root", &wanted.root),
-        ("dc", &wanted.datacenter),
+        ("accessor", &filters.accessor),
+        ("issuer", &filters.issuer),
+        ("root", &filters.root),
+        ("dc", &filters.datacenter),
     ];
+
     let request = |before: Option<&String>| {
         let filtered =
             query.iter().fold(LIST_LEAVES.request(), |request, (name, value)| request.optional(name, value.as_ref()));
@@ -115,11 +116,13 @@ pub(crate) async fn list(wanted: &LeafListArgs, client: &Client, output: &mut Ou
         let before = page.leaves.last().filter(|_| page.is_truncated).map(|last| last.sequence.to_string());
         (page.leaves, before)
     };
+
     // The query already selects the service or namespace. A qualified service may be outside the selected namespace.
     let leaves = client.unscoped().read_pages(request, split, output).await?;
     if output.format() == Format::Json {
         return output.json(&leaves);
     }
+
     let rows = leaves.into_iter().map(|Preserved { value: leaf, .. }| {
         let status = match (leaf.revoked, leaf.superseded) {
             (true, _) => "revoked",
@@ -152,14 +155,15 @@ pub(crate) async fn revoke(
         }
         (None, None, accessor) => {
             let grant = format!("token {}", accessor.as_deref().unwrap_or_default());
-            let fits = |record: &IssuanceEntry| {
+            let is_match = |record: &IssuanceEntry| {
                 record.grant == grant && is_identity_in_selected_namespace(&record.identity, client)
             };
             if let Some(namespace) = client.listed_namespace() {
                 output.note(&format!("this command revokes only certificates in the namespace `{namespace}`"));
             }
+
             let body = BulkRevocationRequest { accessor_id: accessor.clone(), ..BulkRevocationRequest::default() };
-            revoke_all(body, fits, arguments, client, output).await
+            revoke_all(body, is_match, arguments, client, output).await
         }
     }
 }
@@ -192,15 +196,18 @@ async fn revoke_one(
         }
         (Some(_), _) | (None, None) => {}
     }
+
     let until = arguments.until.clone().or_else(|| leaf.map(|leaf| leaf.not_after));
     write_revocation(serial, until.as_deref(), &arguments.reason, client).await?;
     let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
+
     let serials = vec![serial.to_owned()];
     if output.format() == Format::Json {
         let enforcement = arguments.enforcement(serials, client, output).await;
         output.json(&enforcement.added_to(confirmation.added_to(json!({ "Revoked": serial }))))?;
         return enforcement.into_result();
     }
+
     let serial = visible(serial);
     output.line(&format!(
         "The certificate {serial} is revoked. The `authorize` endpoint rejects it {}.",
@@ -212,6 +219,7 @@ async fn revoke_one(
          expires. An agent or `carrack leaf get --renew` replaces the certificate within a minute, unless you delete \
          the token that requested it. An ACME client may keep it until you make the client renew.",
     )?;
+
     let enforcement = arguments.enforcement(serials, client, output).await;
     enforcement.print(output)?;
     enforcement.into_result()
@@ -226,35 +234,38 @@ async fn write_revocation(serial: &str, until: Option<&str>, reason: &str, clien
     client.send(REVOKE_LEAF.with_body(&body)).await.map(drop)
 }
 
-/// Revokes one by one the certificates in this datacenter's issuance log that satisfy `fits`. This works below feature
-/// level 4. After an error, the result has the certificates that were revoked before it.
+/// Revokes one by one the certificates in this datacenter's issuance log that satisfy `is_match`. This works below
+/// feature level 4. After an error, the result has the certificates that were revoked before it.
 async fn revoke_each(
-    fits: impl Fn(&IssuanceEntry) -> bool,
+    is_match: impl Fn(&IssuanceEntry) -> bool,
     reason: &str,
     client: &Client,
     result: &mut LeafRevocations,
 ) -> Result<(), CliError> {
-    let found = issuance::find(fits, REVOKED_AT_ONCE_MAX, client).await?;
-    result.is_truncated = found.len() == REVOKED_AT_ONCE_MAX;
-    for IssuanceEntry { serial, identity, not_after, .. } in found {
+    let records = issuance::find(is_match, REVOKED_AT_ONCE_MAX, client).await?;
+    result.is_truncated = records.len() == REVOKED_AT_ONCE_MAX;
+
+    for IssuanceEntry { serial, identity, not_after, .. } in records {
         write_revocation(&serial, Some(&not_after), reason, client).await?;
         result.revoked.push(RevokedLeaf { serial_number: serial, identity, not_after });
     }
     Ok(())
 }
 
-/// Revokes the unexpired certificates of the identity or token in `body`. `fits` selects the same certificates, for
+/// Revokes the unexpired certificates of the identity or token in `body`. `is_match` selects the same certificates, for
 /// servers that cannot do that.
 async fn revoke_all(
     mut body: BulkRevocationRequest,
-    fits: impl Fn(&IssuanceEntry) -> bool,
+    is_match: impl Fn(&IssuanceEntry) -> bool,
     arguments: &LeafRevokeArgs,
     client: &Client,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
     body.reason.clone_from(&arguments.reason);
     body.namespace = client.listed_namespace().map(|namespace| namespace.to_string());
-    let (mut result, mut outcome) = (LeafRevocations::default(), Ok(()));
+
+    let mut result = LeafRevocations::default();
+    let mut outcome = Ok(());
     match client.send(REVOKE_LEAVES.with_body(&body)).await {
         Ok(response) => result = response.value,
         // Revoking the certificates one by one would use up the table's reserve.
@@ -267,26 +278,27 @@ async fn revoke_all(
             output.note(&format!(
                 "searching only this datacenter ({text}); run this command in the other datacenters too"
             ));
-            outcome = revoke_each(fits, &arguments.reason, client, &mut result).await;
+            outcome = revoke_each(is_match, &arguments.reason, client, &mut result).await;
         }
         Err(error) => return Err(error),
     }
+
     for other in &result.unreached_datacenters {
         output.note(&format!(
             "datacenter {} was not searched, so its certificates are NOT revoked: {}",
             other.name, other.reason
         ));
     }
+
     if result.revoked.is_empty() {
         outcome?;
-        let within = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
+        let scope = client.listed_namespace().map(|name| format!(" for the namespace `{name}`")).unwrap_or_default();
         return Err(CliError::usage(
-            format!(
-                "the searched issuance logs have no unexpired leaf certificate with that identity or token{within}"
-            ),
+            format!("the searched issuance logs have no unexpired leaf certificate with that identity or token{scope}"),
             "check with `carrack leaf list`",
         ));
     }
+
     let confirmation = Confirmation::wait(Change::LeafRevocation, client).await;
     let serials = result.revoked.iter().map(|leaf| leaf.serial_number.clone()).collect();
     if output.format() == Format::Json {
@@ -294,6 +306,7 @@ async fn revoke_all(
         output.json(&enforcement.added_to(confirmation.added_to(&result)))?;
         return outcome.and(enforcement.into_result());
     }
+
     let row = |leaf: RevokedLeaf| [leaf.serial_number, leaf.identity, leaf.not_after];
     output.table(["Revoked", "Identity", "Valid until"], result.revoked.into_iter().map(row))?;
     confirmation.print(output)?;
@@ -304,12 +317,14 @@ async fn revoke_all(
         );
         return Err(CliError::Pending { text });
     }
+
     output.line(
         "\nAgents and `leaf get --renew` replace their revoked certificates within a minute. Anyone who has the \
          ACL token can request new certificates, so delete the token to stop access. A workload that logs in gets a \
          new token, so also delete its pod or change its binding rule. TLS peers that neither \
          enforce CRLs nor call the `authorize` endpoint trust the revoked certificates until they expire.",
     )?;
+
     let enforcement = arguments.enforcement(serials, client, output).await;
     enforcement.print(output)?;
     outcome.and(enforcement.into_result())
@@ -322,7 +337,9 @@ pub(crate) async fn revoked(client: &Client, output: &mut Output<'_>) -> Result<
     if output.format() == Format::Json {
         return output.json(&revoked);
     }
-    let rows =
-        revoked.into_iter().map(|Preserved { value: it, .. }| [it.serial_number, it.revoked_at, it.until, it.reason]);
+
+    let rows = revoked
+        .into_iter()
+        .map(|Preserved { value: entry, .. }| [entry.serial_number, entry.revoked_at, entry.until, entry.reason]);
     output.table(["Serial", "Revoked", "Expires", "Reason"], rows)
 }

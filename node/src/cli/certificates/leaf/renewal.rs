@@ -73,22 +73,25 @@ pub struct RenewalArgs {
 /// Renews the certificate files until SIGINT or SIGTERM. Returns an error if the files are out of date at that point,
 /// or if the reload hook has failed.
 pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), CliError> {
-    let setup = |source: std::io::Error| CliError::Setup { what: "the signal handlers", source: source.into() };
+    let setup_error = |source: std::io::Error| CliError::Setup { what: "the signal handlers", source: source.into() };
     start_logs(&LogSettings { format: LogFormat::Auto, level: "info".into() })?;
     harden_process();
-    let wanted = &arguments.renewal;
-    let command = wanted.exec.clone().map(ReloadHook::Run);
+
+    let renewal = &arguments.renewal;
+    let command = renewal.exec.clone().map(ReloadHook::Run);
     let settings = LeafFileSettings {
         service: arguments.service.unresolved().clone(),
         directory: arguments.out.clone(),
         access: arguments.access(),
-        reload_hook: command.or_else(|| wanted.signal.clone().map(ReloadHook::Signal)),
+        reload_hook: command.or_else(|| renewal.signal.clone().map(ReloadHook::Signal)),
         pkcs12_password_file: arguments.pkcs12_password_file.clone(),
-        writes_crls: wanted.crl,
+        writes_crls: renewal.crl,
     };
+
     let problems = Arc::<LeafFileProblems>::default();
-    let (clock, entropy) = (Arc::new(SystemClock), Arc::new(SystemEntropy));
-    let kept = LeafFileWriter {
+    let clock = Arc::new(SystemClock);
+    let entropy = Arc::new(SystemEntropy);
+    let writer = LeafFileWriter {
         settings,
         problems: problems.clone(),
         crls: CrlSubscriptions::default(),
@@ -100,19 +103,21 @@ pub(crate) async fn run(arguments: &LeafGetArgs, client: &Client) -> Result<(), 
         client,
         arguments,
         identity: None,
-        held: None,
-        active: String::new(),
+        current: None,
+        active_root: String::new(),
         roots: Vec::new(),
-        known: None,
+        known_hash: None,
     };
-    let mut terminate = signal(SignalKind::terminate()).map_err(setup)?;
+
+    let mut terminate = signal(SignalKind::terminate()).map_err(setup_error)?;
     tokio::select! {
-        error = kept.run(&mut feed) => return Err(convert_renewal_error(error)),
-        () = crl_feed::run(&kept, arguments, client), if wanted.crl => {}
-        () = trust_report::run(&kept, arguments, client) => {}
-        result = tokio::signal::ctrl_c() => result.map_err(setup)?,
+        error = writer.run(&mut feed) => return Err(convert_renewal_error(error)),
+        () = crl_feed::run(&writer, arguments, client), if renewal.crl => {}
+        () = trust_report::run(&writer, arguments, client) => {}
+        result = tokio::signal::ctrl_c() => result.map_err(setup_error)?,
         _ = terminate.recv() => {}
     }
+
     problems.text().map_or(Ok(()), |problem| Err(CliError::Renewal(problem)))
 }
 
@@ -128,13 +133,13 @@ struct ServerFeed<'a> {
     client: &'a Client,
     arguments: &'a LeafGetArgs,
     identity: Option<SpiffeId>,
-    held: Option<CurrentLeaf>,
+    current: Option<CurrentLeaf>,
     /// The key ID of the most recently seen active root.
-    active: String,
+    active_root: String,
     /// The root certificates last returned for writing to the files, kept to detect when the roots change.
     roots: Vec<Der>,
     /// The content hash of the last roots response.
-    known: Option<String>,
+    known_hash: Option<String>,
 }
 
 /// The current certificate and its private key.
@@ -152,8 +157,12 @@ struct CurrentLeaf {
 
 impl CurrentLeaf {
     /// Returns the time at which renewal is due, given the key ID of the active root.
-    fn due_at(&self, active: &str) -> Timestamp {
-        if self.root == active { self.renew_at } else { self.renew_at.min(self.signed_at.plus(STALE_ROOT_RETRY_DELAY)) }
+    fn due_at(&self, active_root: &str) -> Timestamp {
+        if self.root == active_root {
+            self.renew_at
+        } else {
+            self.renew_at.min(self.signed_at.plus(STALE_ROOT_RETRY_DELAY))
+        }
     }
 }
 
@@ -163,17 +172,20 @@ impl ServerFeed<'_> {
             Some(identity) => identity.clone(),
             None => self.identity.insert(self.arguments.identity(self.client).await?).clone(),
         };
-        let (key, _, served) = self.arguments.sign(&identity, self.client).await?;
-        let unusable = |why: String| CliError::Certificate { what: "the server's response".into(), why };
-        let served = pem::decode_certificates(&served).map_err(|error| unusable(error.to_string()))?;
+        let (key, _, full_chain) = self.arguments.sign(&identity, self.client).await?;
+
+        let unusable = |reason: String| CliError::Certificate { what: "the server's response".into(), reason };
+        let full_chain = pem::decode_certificates(&full_chain).map_err(|error| unusable(error.to_string()))?;
         let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(|error| unusable(error.to_string()));
-        let [leaf, chain @ ..] = served.as_slice() else {
+        let [leaf, chain @ ..] = full_chain.as_slice() else {
             return Err(unusable("the response contains no leaf certificate".into()));
         };
         let issuer = chain
             .first()
             .ok_or_else(|| unusable("the chain has no issuer certificate after the leaf certificate".into()))?;
-        let (facts, root) = (read(leaf)?, read(issuer)?.authority_key_id);
+        let facts = read(leaf)?;
+        let root = read(issuer)?.authority_key_id;
+
         let now = SystemClock.now();
         Ok(CurrentLeaf {
             key,
@@ -190,16 +202,16 @@ impl ServerFeed<'_> {
     /// Returns whether the server reports the current certificate as revoked or due. An error counts as `false`: older
     /// servers lack the route, and an unreachable server is queried again later.
     async fn must_be_replaced(&self) -> bool {
-        let Some(held) = &self.held else { return false };
-        let response = self.client.send(READ_REVOCATION.request().query("serial", held.serial)).await;
+        let Some(current) = &self.current else { return false };
+        let response = self.client.send(READ_REVOCATION.request().query("serial", current.serial)).await;
         response.is_ok_and(|response| response.revoked || response.renewal_due)
     }
 
     /// Fetches the roots with a blocking query, which returns when they change or when renewal is due.
     async fn roots(&self) -> Result<(RootsResponse, Option<String>), CliError> {
-        let due = self.held.as_ref().map(|held| held.due_at(&self.active).since(SystemClock.now()));
+        let due = self.current.as_ref().map(|current| current.due_at(&self.active_root).since(SystemClock.now()));
         let wait = due.unwrap_or(BLOCKING_WAIT).clamp(POLL_INTERVAL_MIN, BLOCKING_WAIT);
-        self.client.read_changed(LIST_AGENT_ROOTS.request(), self.known.as_deref(), wait).await
+        self.client.read_changed(LIST_AGENT_ROOTS.request(), self.known_hash.as_deref(), wait).await
     }
 }
 
@@ -208,7 +220,7 @@ fn decode_roots(bundle: &RootsResponse) -> Result<Vec<Der>, CliError> {
 
     roots
         .map(|roots| roots.concat())
-        .map_err(|error| CliError::Certificate { what: "a root certificate".into(), why: error.to_string() })
+        .map_err(|error| CliError::Certificate { what: "a root certificate".into(), reason: error.to_string() })
 }
 
 impl LeafFeed for ServerFeed<'_> {
@@ -217,40 +229,49 @@ impl LeafFeed for ServerFeed<'_> {
     async fn next(&mut self) -> Result<LeafFileContents, CliError> {
         loop {
             let (bundle, hash) = self.roots().await?;
-            self.active.clone_from(&bundle.active_root_id);
-            let is_due = self.held.as_ref().is_none_or(|held| held.due_at(&self.active) <= SystemClock.now());
+            self.active_root.clone_from(&bundle.active_root_id);
+
+            let is_due =
+                self.current.as_ref().is_none_or(|current| current.due_at(&self.active_root) <= SystemClock.now());
             let is_due = is_due || self.must_be_replaced().await;
-            if !is_due && hash == self.known {
+            if !is_due && hash == self.known_hash {
                 continue;
             }
+
             if is_due {
-                self.held = Some(self.sign().await?);
+                self.current = Some(self.sign().await?);
             }
             let roots = decode_roots(&bundle)?;
-            self.known = hash;
+            self.known_hash = hash;
+
             // A new cross-signed certificate changes the response but not the files.
-            let Some(held) = self.held.as_ref().filter(|_| is_due || roots != self.roots) else { continue };
-            let (key, leaf, chain) = (clone_key(&held.key), held.leaf.clone(), held.chain.clone());
+            let Some(current) = self.current.as_ref().filter(|_| is_due || roots != self.roots) else { continue };
             self.roots.clone_from(&roots);
-            return Ok(LeafFileContents { key, leaf, chain, roots, not_after: held.not_after });
+            return Ok(LeafFileContents {
+                key: clone_key(&current.key),
+                leaf: current.leaf.clone(),
+                chain: current.chain.clone(),
+                roots,
+                not_after: current.not_after,
+            });
         }
     }
 
     async fn next_roots(&mut self, written: &WrittenRoots) -> Result<Vec<Der>, CliError> {
-        let mut known = None;
+        let mut known_hash = None;
 
         loop {
             let request = LIST_AGENT_ROOTS.request();
-            let (bundle, hash) = self.client.read_changed(request, known.as_deref(), BLOCKING_WAIT).await?;
+            let (bundle, hash) = self.client.read_changed(request, known_hash.as_deref(), BLOCKING_WAIT).await?;
 
             let roots = decode_roots(&bundle)?;
             if written.is_replaced_by(&bundle.trust_domain, &roots) {
-                self.known = None;
+                self.known_hash = None;
                 self.roots.clear();
                 return Ok(roots);
             }
 
-            known = hash;
+            known_hash = hash;
         }
     }
 
@@ -293,13 +314,14 @@ mod tests {
     use crate::cli::client::connection::Connection;
 
     /// Returns the error for a connection to a server that has just stopped.
-    async fn refusal(token: Option<&str>) -> CliError {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = format!("http://{}", listener.local_addr().expect("an address"));
+    async fn connection_error(token: Option<&str>) -> CliError {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
+        let address = format!("http://{}", listener.local_addr().expect("the listener has an address"));
         drop(listener);
+
         let connection = Connection { address, token: token.map(str::to_owned), ..Connection::default() };
         Client::new(connection)
-            .expect("a client")
+            .expect("failed to create the client")
             .send(LIST_AGENT_ROOTS.request())
             .await
             .map(drop)
@@ -307,11 +329,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_setting_ends_the_command_and_a_server_that_is_away_does_not() {
-        assert!(!ServerFeed::is_transient(&refusal(Some("a\nb")).await), "no header has a line end");
-        assert!(ServerFeed::is_transient(&refusal(Some("a")).await));
+    async fn configuration_errors_are_fatal_and_an_unreachable_server_is_transient() {
+        assert!(
+            !ServerFeed::is_transient(&connection_error(Some("a\nb")).await),
+            "a token with a line break is never a valid header"
+        );
+        assert!(ServerFeed::is_transient(&connection_error(Some("a")).await));
+
         let tls = |error: rustls::Error| io::Error::other(io::Error::new(io::ErrorKind::InvalidData, error));
-        for (error, is_wrong) in [
+        for (error, expected) in [
             (tls(CertificateError::UnknownIssuer.into()), true),
             (tls(CertificateError::NotValidForName.into()), true),
             (tls(CertificateError::Expired.into()), false),
@@ -320,7 +346,7 @@ mod tests {
             (io::Error::other("invalid HTTP version parsed"), true),
             (io::ErrorKind::ConnectionRefused.into(), false),
         ] {
-            assert_eq!(is_configuration_error(&error), is_wrong, "{error}");
+            assert_eq!(is_configuration_error(&error), expected, "{error}");
         }
     }
 }

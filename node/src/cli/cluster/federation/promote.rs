@@ -54,14 +54,18 @@ impl PromoteArguments {
     pub async fn run(&self, client: &Client, output: &mut Output<'_>) -> Result<(), CliError> {
         let mut response = read_promotion(client, self.without_fencing).await?;
         let plan = response.value.clone();
+
         let backup = self.snapshot.as_deref().zip(self.recovery_key.as_deref());
         let primary_id = Some(plan.former_primary_cluster_id.as_str()).filter(|id| !id.is_empty());
         let backup = backup.map(|(path, recovery_key)| unlock(path, recovery_key, primary_id, output)).transpose()?;
-        let is_of_primary = |backup: &UnlockedBackup| backup.head.cluster.to_string() == plan.former_primary_cluster_id;
-        if self.auth_methods && !backup.as_ref().is_some_and(is_of_primary) {
-            let what = format!("the backup is not of the former primary `{}` of this federation", plan.former_primary);
-            return Err(CliError::usage(what, "use a backup of that datacenter, or remove --auth-methods"));
+        let is_from_former_primary =
+            |backup: &UnlockedBackup| backup.head.cluster.to_string() == plan.former_primary_cluster_id;
+        if self.auth_methods && !backup.as_ref().is_some_and(is_from_former_primary) {
+            let message =
+                format!("the backup is not of the former primary `{}` of this federation", plan.former_primary);
+            return Err(CliError::usage(message, "use a backup of that datacenter, or remove --auth-methods"));
         }
+
         if !plan.promoted {
             let key = backup.as_ref().map(|backup| root_key(backup, &plan.root_id)).transpose()?;
             let request = PromotionRequest {
@@ -72,6 +76,7 @@ impl PromoteArguments {
             };
             response = client.send(PROMOTE_DATACENTER.with_body(&request)).await?;
         }
+
         if let Some(backup) = &backup {
             if !response.has_root_key && !self.plan {
                 response = restore_key(client, backup, &response, output).await?;
@@ -79,15 +84,18 @@ impl PromoteArguments {
             // A plan does not test the CA provider's settings in the backup.
             let has_root_key = self.plan && restore_key::request(backup, &response.root_id).is_some();
             response.value.has_root_key |= has_root_key;
-            if is_of_primary(backup) {
+
+            if is_from_former_primary(backup) {
                 self.copy_auth_methods(client, backup, output).await?;
             }
         }
+
         if output.format() == Format::Json {
             let mut printed = json!(response);
             printed["HasRootKey"] = response.has_root_key.into();
             return output.json(&printed);
         }
+
         print(&response, &plan, output)?;
         if self.plan {
             return if response.promoted { output.line("Nothing was changed.") } else { Ok(()) };
@@ -102,13 +110,15 @@ impl PromoteArguments {
         output: &mut Output<'_>,
     ) -> Result<(), CliError> {
         let unreadable = |error: ServiceError| CliError::usage(error.to_string(), "create the auth methods by hand");
-        let (methods, client) = (export_auth_methods(backup).map_err(unreadable)?, client.unscoped());
+        let methods = export_auth_methods(backup).map_err(unreadable)?;
+        let client = client.unscoped();
         if methods.is_empty() {
             return Ok(());
         }
+
         let existing = client.send(LIST_AUTH_METHODS.request()).await?;
         for ExportedMethod { name, method, rules } in methods {
-            if existing.iter().any(|it| it.name == name.as_str()) {
+            if existing.iter().any(|entry| entry.name == name.as_str()) {
                 output.note(&format!("the auth method {name} already exists here, so the backup's is not copied"));
             } else if !self.auth_methods {
                 output.note(&format!("the backup has the auth method {name}; add --auth-methods to copy it"));
@@ -155,11 +165,13 @@ async fn restore_key(
     if !restored? {
         return Err(missing_key(backup, &promotion.root_id));
     }
+
     read_promotion(client, false).await
 }
 
 fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
-    let (datacenter, cluster) = (&backup.head.datacenter, backup.head.cluster);
+    let datacenter = &backup.head.datacenter;
+    let cluster = backup.head.cluster;
     CliError::usage(
         format!(
             "the backup of datacenter {datacenter} (cluster {cluster}) does not contain the key of the active root {id}"
@@ -171,10 +183,13 @@ fn missing_key(backup: &UnlockedBackup, id: &str) -> CliError {
 fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Output<'_>) -> Result<(), CliError> {
     let PromotionResponse { datacenter, former_primary, promoted, root_id, has_root_key, rotation, reattach, .. } =
         response;
-    output.line(&match promoted {
-        true => format!("Datacenter {datacenter} is now the primary, and has replaced {former_primary}."),
-        false => format!("Datacenter {datacenter} would replace {former_primary} as the primary. Nothing was changed."),
+
+    output.line(&if *promoted {
+        format!("Datacenter {datacenter} is now the primary, and has replaced {former_primary}.")
+    } else {
+        format!("Datacenter {datacenter} would replace {former_primary} as the primary. Nothing was changed.")
     })?;
+
     if response.primary_reachable {
         output.line(&format!("- {former_primary} is reachable. Stop its servers before the promotion."))?;
     }
@@ -184,6 +199,7 @@ fn print(response: &PromotionResponse, plan: &PromotionResponse, output: &mut Ou
     if let Some(time) = &plan.replicated_until {
         output.line(&format!("- Changes in {former_primary} after {time} may be missing."))?;
     }
+
     output.line(&match (has_root_key, rotation) {
         (true, _) => format!("- The root {root_id} stays active, and {datacenter} has its key."),
         (false, Some(rotation)) => format!(

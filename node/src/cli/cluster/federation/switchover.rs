@@ -63,8 +63,8 @@ impl SwitchoverArguments {
             return abandon(client, &status, output).await;
         };
         if !to.eq_ignore_ascii_case(&status.datacenter) {
-            let what = format!("the server at {} is in `{}`, not in `{to}`", client.address(), status.datacenter);
-            return Err(CliError::usage(what, "pass the address of a server of the new primary with --http-addr"));
+            let message = format!("the server at {} is in `{}`, not in `{to}`", client.address(), status.datacenter);
+            return Err(CliError::usage(message, "pass the address of a server of the new primary with --http-addr"));
         }
 
         let mut plan = SwitchoverStepResponse::default();
@@ -105,8 +105,8 @@ impl SwitchoverArguments {
         };
 
         if cluster_id.is_some_and(|id| id != backup.head.cluster.to_string()) {
-            let what = format!("the backup is of `{}` (cluster {})", backup.head.datacenter, backup.head.cluster);
-            return Err(CliError::usage(what, format!("use a backup of `{from}`")));
+            let message = format!("the backup is of `{}` (cluster {})", backup.head.datacenter, backup.head.cluster);
+            return Err(CliError::usage(message, format!("use a backup of `{from}`")));
         }
         Ok(backup)
     }
@@ -230,16 +230,16 @@ fn old_primary(status: &SwitchoverStatus) -> Result<Option<&str>, CliError> {
     let is_in = |phase: SwitchoverPhase| status.phase.as_deref() == Some(phase.as_str());
 
     if is_in(SwitchoverPhase::Frozen) || is_in(SwitchoverPhase::Fenced) {
-        let what = format!("a switchover from `{}` to another datacenter is in progress", status.datacenter);
-        return Err(CliError::usage(what, "`carrack status` shows how to complete or abandon it"));
+        let message = format!("a switchover from `{}` to another datacenter is in progress", status.datacenter);
+        return Err(CliError::usage(message, "`carrack status` shows how to complete or abandon it"));
     }
     if status.primary != status.datacenter {
         return Ok(Some(&status.primary));
     }
 
     if status.phase.is_none() {
-        let what = format!("`{}` is already the primary, and no switchover to it is in progress", status.datacenter);
-        return Err(CliError::usage(what, "if it was promoted by hand, follow docs/runbooks/reattach.md"));
+        let message = format!("`{}` is already the primary, and no switchover to it is in progress", status.datacenter);
+        return Err(CliError::usage(message, "if it was promoted by hand, follow docs/runbooks/reattach.md"));
     }
 
     Ok(status.from.as_deref().filter(|_| is_in(SwitchoverPhase::Promoted)))
@@ -250,8 +250,8 @@ async fn fetch_backup(client: &Client, from: &str) -> Result<Vec<u8>, CliError> 
 
     match client.send_raw(request).await {
         Err(CliError::Refused { status: 507, .. }) => {
-            let next = format!("run `carrack snapshot save` in {from}, and pass that file with --snapshot");
-            Err(CliError::usage(format!("the backup of `{from}` is too large to be forwarded"), next))
+            let advice = format!("run `carrack snapshot save` in {from}, and pass that file with --snapshot");
+            Err(CliError::usage(format!("the backup of `{from}` is too large to be forwarded"), advice))
         }
         response => Ok(response?.into_bytes()),
     }

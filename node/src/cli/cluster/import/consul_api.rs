@@ -26,18 +26,21 @@ const CONCURRENT_READS: usize = 8;
 pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
     let agent = read_json(client, READ_AGENT_SELF.request()).await?;
     let settings = &agent["DebugConfig"];
+
     // A client agent's settings say nothing about its servers.
     let from_client_agent = agent["Config"]["Server"] != true;
     let has_acls = settings["ACLsEnabled"] != false;
     if from_client_agent && !has_acls {
         require_servers_without_acls(client).await?;
     }
+
     // Consul 1.11 moved this setting.
     let policy = settings["ACLDefaultPolicy"].as_str().or(settings["ACLResolverSettings"]["ACLDefaultPolicy"].as_str());
     let policy =
         policy.ok_or_else(|| refusal("the server does not report a default ACL policy, so it may not be Consul"))?;
     let allows_requests = !has_acls || policy == "allow";
     let intention_policy = text(settings, "DefaultIntentionPolicy");
+
     let mut export = ConsulExport {
         datacenter: parse("datacenter", &agent["Config"]["Datacenter"])?,
         from_client_agent,
@@ -45,6 +48,7 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
         allows_connections: if intention_policy.is_empty() { allows_requests } else { intention_policy == "allow" },
         ..ConsulExport::default()
     };
+
     let mut reader = Reader { client, has_namespaces: false, index: 0 };
     export.namespaces = match reader.list(&LIST_NAMESPACES).await {
         // Consul Community Edition has no such route.
@@ -52,6 +56,7 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
         namespaces => namespaces?,
     };
     reader.has_namespaces = !export.namespaces.is_empty();
+
     if has_acls {
         require_management(client).await?;
         // Each object is read before the objects that it links, so a link that cannot be resolved is a deleted one.
@@ -61,6 +66,7 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
         export.roles = reader.list(&LIST_ROLES).await?;
         export.policies = reader.details(&LIST_POLICIES, &READ_POLICY, "ID").await?;
     }
+
     let roots = match read_json(client, LIST_ROOTS.request()).await {
         Err(CliError::Refused { text, .. }) if text.contains("Connect must be enabled") => None,
         roots => Some(roots?),
@@ -73,11 +79,13 @@ pub(crate) async fn read(client: &Client) -> Result<ConsulExport, CliError> {
         if export.service_intentions.is_empty() {
             export.legacy_intentions = reader.list(&LIST_INTENTIONS).await?;
         }
+
         export.ca_config = read_json(client, READ_CA_CONFIG.request()).await?;
         export.trust_domain = parse("trust domain", &roots["TrustDomain"])?;
         export.roots = list(&roots, "Roots").into();
         export.unsupported = count_gateways(&reader).await;
     }
+
     Ok(ConsulExport { index: reader.index, ..export })
 }
 
@@ -88,6 +96,7 @@ async fn count_gateways(reader: &Reader<'_>) -> BTreeMap<String, u64> {
     let Ok(services) = read_json(reader.client, request).await else {
         return [(UNREAD_CATALOG.into(), 1)].into();
     };
+
     let mut counts = BTreeMap::new();
     for service in services.as_array().into_iter().flatten().filter(|service| text(service, "PeerName").is_empty()) {
         if let Some(key) = gateway_key(text(service, "Kind")) {
@@ -104,8 +113,8 @@ async fn read_json<R>(client: &Client, request: Request<R>) -> Result<Value, Cli
     Ok(client.send_as(request).await?.value)
 }
 
-fn parse<T: DeserializeOwned>(what: &str, value: &Value) -> Result<T, CliError> {
-    T::deserialize(value).map_err(|error| refusal(format!("Consul reports an invalid {what}: {error}")))
+fn parse<T: DeserializeOwned>(field: &str, value: &Value) -> Result<T, CliError> {
+    T::deserialize(value).map_err(|error| refusal(format!("Consul reports an invalid {field}: {error}")))
 }
 
 /// A client agent without `acl.enabled` serves no ACL route, but its servers still filter every list by the token. Only
@@ -146,24 +155,27 @@ impl Reader<'_> {
     async fn list<R>(&mut self, endpoint: &'static Endpoint<(), R>) -> Result<Vec<Value>, CliError> {
         let objects: Response<Option<_>> =
             self.client.send_as(self.request(endpoint, "*").response_limit(EXPORT_BYTES_MAX)).await?;
-        self.index =
-            self.index.max(objects.header(header::INDEX).and_then(|index| index.parse().ok()).unwrap_or_default());
+        let index = objects.header(header::INDEX).and_then(|index| index.parse().ok()).unwrap_or_default();
+        self.index = self.index.max(index);
         Ok(objects.value.unwrap_or_default())
     }
 
     /// Reads each object of a list, because lists omit rules and settings, and before Consul 1.10.1 also secrets.
     async fn details<L, R>(
         &mut self,
-        all: &'static Endpoint<(), L>,
-        one: &'static Endpoint<(), R>,
+        list_endpoint: &'static Endpoint<(), L>,
+        read_endpoint: &'static Endpoint<(), R>,
         key: &str,
     ) -> Result<Vec<Value>, CliError> {
-        let (summaries, reader) = (self.list(all).await?, &*self);
+        let summaries = self.list(list_endpoint).await?;
+        let reader = &*self;
+
         let reads = summaries.into_iter().map(|summary| async move {
             if text(&summary, key).is_empty() || (!summary["SecretID"].is_null() && summary["Legacy"] != true) {
                 return Ok((summary, true));
             }
-            let request = reader.request(one, text(&summary, "Namespace")).variable(text(&summary, key));
+
+            let request = reader.request(read_endpoint, text(&summary, "Namespace")).variable(text(&summary, key));
             match read_json(reader.client, request).await {
                 Err(CliError::Refused { text, .. }) if key == "AccessorID" && text.contains("ACL not found") => {
                     Ok((summary, false))
@@ -173,9 +185,12 @@ impl Reader<'_> {
         });
         let objects: Vec<_> = stream::iter(reads).buffered(CONCURRENT_READS).try_collect().await?;
         let (found, missing): (Vec<_>, Vec<_>) = objects.into_iter().partition(|(_, is_found)| *is_found);
+
         // A token can be deleted after the list was read. Only a second list proves that.
         let missing = BTreeSet::from_iter(missing.iter().map(|(summary, _)| text(summary, key)));
-        if !missing.is_empty() && self.list(all).await?.iter().any(|summary| missing.contains(text(summary, key))) {
+        if !missing.is_empty()
+            && self.list(list_endpoint).await?.iter().any(|summary| missing.contains(text(summary, key)))
+        {
             return Err(refusal("Consul lists a token that it does not return; run the command again"));
         }
         Ok(found.into_iter().map(|(object, _)| object).collect())

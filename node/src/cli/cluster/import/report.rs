@@ -11,14 +11,17 @@ pub(super) fn print(report: &ImportReport, output: &mut Output<'_>) -> Result<()
     if output.format() == Format::Json {
         return output.json(report);
     }
-    let rows = report.counts.iter().map(|(kind, it)| {
+
+    let rows = report.counts.iter().map(|(kind, counts)| {
         let [create, update, delete, unchanged, skip] =
-            [it.create, it.update, it.delete, it.unchanged, it.skip].map(|count| count.to_string());
+            [counts.create, counts.update, counts.delete, counts.unchanged, counts.skip].map(|count| count.to_string());
         [kind.clone(), create, update, delete, unchanged, skip]
     });
     output.table(["Kind", "Create", "Update", "Delete", "Unchanged", "Skip"], rows)?;
-    let [changes, losses, conflicts] = [&report.changes, &report.losses, &report.conflicts]
-        .map(|findings| Vec::from_iter(findings.iter().map(|it| format!("{} {}: {}", it.kind, it.name, it.reason))));
+
+    let [changes, losses, conflicts] = [&report.changes, &report.losses, &report.conflicts].map(|findings| {
+        Vec::from_iter(findings.iter().map(|finding| format!("{} {}: {}", finding.kind, finding.name, finding.reason)))
+    });
     for (heading, lines) in
         [("Changes", &changes), ("Losses", &losses), ("Warnings", &report.warnings), ("Conflicts", &conflicts)]
     {
@@ -27,6 +30,7 @@ pub(super) fn print(report: &ImportReport, output: &mut Output<'_>) -> Result<()
             lines.iter().try_for_each(|line| output.line(&format!("  {}", visible(line))))?;
         }
     }
+
     output.line("")?;
     if !conflicts.is_empty() {
         return Ok(());

@@ -86,8 +86,8 @@ impl InspectArguments {
 
 pub(super) fn read_recovery_key(path: &Path) -> Result<Vec<SealingIdentity>, CliError> {
     read_identities(&AgeSealer, &files::secret_text(path)?).map_err(|error| {
-        let what = format!("the recovery key {} cannot be used: {error}", path.display());
-        CliError::usage(what, "pass the file that `age-keygen` wrote; decrypt it first if it has a passphrase")
+        let message = format!("the recovery key {} cannot be used: {error}", path.display());
+        CliError::usage(message, "pass the file that `age-keygen` wrote; decrypt it first if it has a passphrase")
     })
 }
 
@@ -101,13 +101,15 @@ pub(super) fn succession_warning(state: &State) -> Option<String> {
 }
 
 fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSecrets>) -> Summary {
-    let (head, acl) = (&backup.head, state.access().acl());
+    let head = &backup.head;
+    let acl = state.access().acl();
     let roots = state.roots().mesh().bundle().into_iter().map(|root| RootSummary {
         id: root.material.id.to_string(),
         phase: root.phase.as_str(),
         provider: root.material.provider.clone(),
         not_after: root.material.not_after.to_string(),
     });
+    let service_names = state.issuance().named_services().all().flat_map(|record| &record.names);
     let counts = [
         ("Servers", state.cluster().members().count()),
         ("Agents", state.cluster().agents().count()),
@@ -121,18 +123,11 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         ("Intentions", state.access().intentions().count()),
         ("AuthMethods", state.access().logins().methods().count()),
         ("BindingRules", state.access().logins().rules().count()),
-        (
-            "DNSNames",
-            state
-                .issuance()
-                .named_services()
-                .all()
-                .flat_map(|record| &record.names)
-                .filter_map(|name| name.as_dns())
-                .count(),
-        ),
+        ("DNSNames", service_names.filter_map(|name| name.as_dns()).count()),
     ];
-    let lost_tokens = recovered.iter().flat_map(|it| &it.reviewer_tokens).filter(|(_, token)| token.is_none());
+
+    let lost_tokens =
+        recovered.iter().flat_map(|secrets| &secrets.reviewer_tokens).filter(|(_, token)| token.is_none());
     let mut warnings: Vec<String> = lost_tokens
         .map(|(method, _)| format!("the reviewer token of the auth method `{}` cannot be recovered", method.name))
         .collect();
@@ -144,6 +139,7 @@ fn summarize(backup: &Backup<'_>, state: &State, recovered: Option<&RecoveredSec
         );
     }
     warnings.extend(succession_warning(state));
+
     Summary {
         datacenter: head.datacenter.to_string(),
         primary_datacenter: state.cluster().primary().map(ToString::to_string),
@@ -174,19 +170,20 @@ fn print(summary: Summary, output: &mut Output<'_>) -> Result<(), CliError> {
     } else {
         "not checked; pass --recovery-key FILE"
     };
-    let one = |name, value: String| LabeledValue::new(name, Some(value));
+
+    let labeled = |name, value: String| LabeledValue::new(name, Some(value));
     output.labeled_values([
-        one("Datacenter", format!("{} ({role})", summary.datacenter)),
-        one("Trust domain", summary.trust_domain),
-        one("Cluster ID", summary.cluster_id),
-        one("Taken", format!("{} ({age} ago) by server {}", summary.taken_at, summary.server)),
-        one("Raft index", summary.index.to_string()),
-        one("Feature level", summary.feature_level.to_string()),
-        one("Signed by", format!("server CA root {}", summary.server_ca_root_id)),
+        labeled("Datacenter", format!("{} ({role})", summary.datacenter)),
+        labeled("Trust domain", summary.trust_domain),
+        labeled("Cluster ID", summary.cluster_id),
+        labeled("Taken", format!("{} ({age} ago) by server {}", summary.taken_at, summary.server)),
+        labeled("Raft index", summary.index.to_string()),
+        labeled("Feature level", summary.feature_level.to_string()),
+        labeled("Signed by", format!("server CA root {}", summary.server_ca_root_id)),
         LabeledValue::list("Roots", roots.collect()),
         LabeledValue::list("Records", summary.counts.iter().map(|(kind, count)| format!("{kind}: {count}")).collect()),
         LabeledValue::list("Recovery recipients", summary.recovery_recipients),
-        one("Recovery key", key.into()),
+        labeled("Recovery key", key.into()),
         LabeledValue::list("Warnings", summary.warnings),
     ])
 }

@@ -102,13 +102,16 @@ impl RecoverArguments {
                 Format::Table => output.line("The data directory was already recovered; nothing was changed."),
             };
         }
+
         let backup = unlock(&self.file, &self.recovery_key, None, output)?;
         let later_roots =
             self.trust_root.as_deref().map(|path| read_roots(path, &backup)).transpose()?.unwrap_or_default();
+
         let setup = |what| move |source: std::io::Error| CliError::Setup { what, source: source.into() };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(setup("the async runtime"))?;
         let ports = ServerPorts::for_host().map_err(setup("the signing threads"))?;
+
         if self.drill {
             runtime.block_on(run_drill(&backup, later_roots, &ports, output))?;
         } else {
@@ -128,12 +131,14 @@ impl RecoverArguments {
         let datacenter = &backup.head.datacenter;
         let loaded = self.config.load(Purpose::Start, [("datacenter", datacenter.to_string())].into())?;
         loaded.warnings.iter().for_each(|warning| output.note(warning));
+
         let config = loaded.config;
         if config.datacenter != *datacenter {
-            let what =
+            let message =
                 format!("the backup is of datacenter `{datacenter}`, but the settings name `{}`", config.datacenter);
-            return Err(CliError::usage(what, "correct the setting `datacenter`, or use another backup"));
+            return Err(CliError::usage(message, "correct the setting `datacenter`, or use another backup"));
         }
+
         Ok(RecoverOptions {
             addresses: advertised_addresses(&config),
             other_addresses: config.server_addresses.iter().map(ToString::to_string).collect(),
@@ -151,10 +156,12 @@ fn failed(error: RecoverError) -> CliError {
 
 fn read_roots(path: &Path, backup: &UnlockedBackup) -> Result<Vec<NewRoot>, CliError> {
     if let Some(primary) = backup.state.cluster().primary() {
-        let what = format!("--trust-root does not apply to a secondary, which replicates its roots from `{primary}`");
-        return Err(CliError::usage(what, "remove the flag"));
+        let message =
+            format!("--trust-root does not apply to a secondary, which replicates its roots from `{primary}`");
+        return Err(CliError::usage(message, "remove the flag"));
     }
-    let invalid = |why: String| CliError::Certificate { what: path.display().to_string(), why };
+
+    let invalid = |reason: String| CliError::Certificate { what: path.display().to_string(), reason };
     let certificates =
         pem::decode_certificates(&files::certificates(path)?).map_err(|error| invalid(error.to_string()))?;
     let roots = certificates.into_iter().map(|certificate| {
@@ -196,10 +203,12 @@ async fn run_drill(
     let mut random = [0; 16];
     ports.entropy.fill(&mut random);
     let scratch = std::env::temp_dir().join(format!("carrack-drill-{:032x}", u128::from_le_bytes(random)));
+
     let issued = drill(backup, &scratch, later_roots, ports).await;
     let deleted = fs::remove_dir_all(&scratch);
     let certificate = issued.map_err(failed)?;
     deleted.map_err(|source| CliError::File { action: "delete", path: scratch, source })?;
+
     if output.format() == Format::Json {
         return output.json(&json!({
             "Datacenter": backup.head.datacenter.as_str(),
@@ -210,6 +219,7 @@ async fn run_drill(
             "Warnings": warnings(backup),
         }));
     }
+
     warnings(backup).iter().for_each(|warning| output.note(warning));
     if !certificate.is_leaf {
         output.note("no leaf was issued, because the primary datacenter or an external CA provider holds the root key");
@@ -229,7 +239,9 @@ fn print_recovery(
     options: &RecoverOptions,
     output: &mut Output<'_>,
 ) -> Result<(), CliError> {
-    let (state, identity, taken_at) = (&backup.state, &recovered.identity, backup.head.taken_at.floor_to_second());
+    let state = &backup.state;
+    let identity = &recovered.identity;
+    let taken_at = backup.head.taken_at.floor_to_second();
     let age = SystemClock.now().since(taken_at).as_secs();
     let root = state.roots().mesh().active().map(|root| root.material.id.to_string());
     let lost = losses(backup);
@@ -265,6 +277,7 @@ fn print_recovery(
         identity.name,
         options.data_dir.display()
     ))?;
+
     let age = format_short_duration(Duration::from_secs(age));
     output.line(&format!("\nThe backup is from {taken_at}, {age} ago. Since then:"))?;
     lost.iter().try_for_each(|loss| output.line(&format!("- {loss}")))?;
@@ -290,12 +303,14 @@ fn losses(backup: &UnlockedBackup) -> Vec<String> {
              ({secondaries}) connects."
         ),
     };
+
     let records = match state.cluster().primary() {
         Some(_) => "Changes to local tokens, auth methods and binding rules are lost.",
         None => {
             "New tokens are lost, and so are changes to policies, roles, intentions, auth methods and local tokens."
         }
     };
+
     let length = state.issuance().log().length();
     let issuances = format!("Certificates after number {length} are missing from the issuance log. They stay valid.");
     let agents = "Agents and datacenters that joined after the backup need a new token. Those removed after it are admitted again.";

@@ -89,6 +89,7 @@ impl<'a> Endpoints<'a> {
             ),
         };
         let endpoints: Vec<Value> = endpoints.iter().map(|endpoint| json!({ "endpoint": endpoint })).collect();
+
         let keepalive = json!({
             "keepalive_time": KEEPALIVE_IDLE, "keepalive_interval": KEEPALIVE_INTERVAL, "keepalive_probes": KEEPALIVE_PROBES,
         });
@@ -99,6 +100,7 @@ impl<'a> Endpoints<'a> {
             "upstream_connection_options": { "tcp_keepalive": keepalive },
             "load_assignment": { "cluster_name": name, "endpoints": [{ "lb_endpoints": endpoints }] },
         });
+
         if has_names {
             // By default Envoy ignores the IPv4 addresses of a name that also has an IPv6 address.
             cluster["dns_lookup_family"] = "ALL".into();
@@ -198,12 +200,14 @@ pub(super) fn with_http2(mut cluster: Value, options: Value) -> Value {
 /// numbers are specific to Linux. Raw options are used because older versions of Envoy reject a listener's
 /// `tcp_keepalive` field.
 pub(super) fn keepalive_socket_options() -> Value {
-    let (socket, tcp) = (1, 6);
+    let socket_level = 1;
+    let tcp_level = 6;
     let option = |description: &str, level: u32, name: u32, value: u32| json!({ "description": description, "level": level, "name": name, "int_value": value });
+
     json!([
-        option("SO_KEEPALIVE", socket, 9, 1),
-        option("TCP_KEEPIDLE", tcp, 4, KEEPALIVE_IDLE),
-        option("TCP_KEEPINTVL", tcp, 5, KEEPALIVE_INTERVAL),
-        option("TCP_KEEPCNT", tcp, 6, KEEPALIVE_PROBES),
+        option("SO_KEEPALIVE", socket_level, 9, 1),
+        option("TCP_KEEPIDLE", tcp_level, 4, KEEPALIVE_IDLE),
+        option("TCP_KEEPINTVL", tcp_level, 5, KEEPALIVE_INTERVAL),
+        option("TCP_KEEPCNT", tcp_level, 6, KEEPALIVE_PROBES),
     ])
 }

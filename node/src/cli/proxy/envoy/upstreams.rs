@@ -21,10 +21,10 @@ pub(super) fn needs_trust_domain(upstream: &Upstream) -> bool {
 pub(super) fn build(
     service: &Name,
     upstream: &Upstream,
-    all: &[Upstream],
+    all_upstreams: &[Upstream],
     trust_domain: Option<&TrustDomain>,
 ) -> Result<(Value, Vec<Value>), CliError> {
-    let name = upstream_name(upstream, all);
+    let name = upstream_name(upstream, all_upstreams);
     let mut clusters = Vec::new();
     for group in &upstream.groups {
         let endpoints = Endpoints::for_upstream(&group.addresses);
@@ -32,16 +32,19 @@ pub(super) fn build(
             Some(datacenter) => endpoints.failover_member(&format!("{name}@{datacenter}")),
             None => endpoints.cluster(&name),
         };
+
         let validation = upstream_validation(&upstream.target, group.datacenter.as_ref());
         let mut context = json!({ "common_tls_context": tls(service, &validation) });
         let sni = trust_domain.map_or_else(|| Ok(group.sni.clone()), |domain| upstream.sni(group, domain));
         if let Some(sni) = sni.map_err(sni_error)? {
             context["sni"] = sni.as_str().into();
         }
+
         let kind = "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext";
         cluster["transport_socket"] = extension("envoy.transport_sockets.tls", kind, context);
         clusters.push(cluster);
     }
+
     if clusters.len() > 1 {
         clusters.push(failover_cluster(&name, &clusters));
     }
@@ -62,18 +65,19 @@ fn connect_attempts(upstream: &Upstream) -> Option<usize> {
 
 /// Returns an upstream's name in Envoy's configuration and metrics. The name is based on the service, plus the listen
 /// address if several upstreams would otherwise share it.
-fn upstream_name(upstream: &Upstream, all: &[Upstream]) -> String {
+fn upstream_name(upstream: &Upstream, all_upstreams: &[Upstream]) -> String {
     let name = |upstream: &Upstream| match &upstream.target {
         UpstreamTarget::Service(service) => format!("upstream_{}", service.as_str().replace('/', "_")),
         UpstreamTarget::Id(id) => {
             format!("upstream_{}{}", id.trust_domain(), id.path()).replace('/', "_").replace('.', "-")
         }
     };
-    let own = name(upstream);
-    match all.iter().filter(|other| name(other) == own).count() {
+
+    let base_name = name(upstream);
+    match all_upstreams.iter().filter(|other| name(other) == base_name).count() {
         // Replace dots, which Envoy treats as separators in metric names.
-        2.. => format!("{own}@{}", upstream.listen.to_string().replace('.', "-")),
-        _ => own,
+        2.. => format!("{base_name}@{}", upstream.listen.to_string().replace('.', "-")),
+        _ => base_name,
     }
 }
 
@@ -84,13 +88,15 @@ fn upstream_name(upstream: &Upstream, all: &[Upstream]) -> String {
 fn upstream_validation(target: &UpstreamTarget, datacenter: Option<&Name>) -> Value {
     let (matcher, roots) = match target {
         UpstreamTarget::Service(service) => {
-            let (namespace, service) = (regex::escape(service.namespace()), regex::escape(service.local()));
+            let namespace = regex::escape(service.namespace());
+            let service = regex::escape(service.local());
             let datacenter = datacenter.map_or_else(|| "[^/]+".into(), |name| regex::escape(name.as_str()));
             let regex = format!("spiffe://[^/]+/ns/{namespace}/dc/{datacenter}/svc/{service}");
             (json!({ "safe_regex": { "regex": regex } }), ROOTS.to_owned())
         }
         UpstreamTarget::Id(id) => (json!({ "exact": id.as_str() }), format!("spiffe://{}", id.trust_domain())),
     };
+
     json!({
         "default_validation_context": { "match_typed_subject_alt_names": [{ "san_type": "URI", "matcher": matcher }] },
         "validation_context_sds_secret_config": secret(&roots),

@@ -38,29 +38,32 @@ pub(super) async fn warn(loaded: LoadedConfig, context: Arc<ServerContext>, crea
 
 fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, creates_datacenter: bool) -> Vec<String> {
     let mut warnings = Vec::new();
-    let mut ignore = |names: &[&str], why: &str| {
-        warnings.extend(names.iter().filter_map(|name| loaded.no_effect_warning(name, why)))
+    let mut ignore = |names: &[&str], reason: &str| {
+        warnings.extend(names.iter().filter_map(|name| loaded.no_effect_warning(name, reason)))
     };
+
     if let Some(configured) = loaded.config.trust_domain.as_ref().filter(|name| **name != cluster.trust_domain) {
-        let why = format!(
+        let reason = format!(
             "the configured value is `{configured}`, but the trust domain was set to `{}` at bootstrap and cannot \
              change",
             cluster.trust_domain
         );
-        ignore(&["trust_domain"], &why);
+        ignore(&["trust_domain"], &reason);
     }
+
     let recovery = format!(
         "this setting applies only at bootstrap, and the datacenter's recovery recipients are: {}; replace them with \
          `carrack ca recovery-key`",
         cluster.recovery.as_deref().unwrap_or("none")
     );
     match &loaded.config.recovery {
-        Some(Recovery::Recipient(own)) if cluster.recovery.as_ref() != Some(own) => {
+        Some(Recovery::Recipient(configured)) if cluster.recovery.as_ref() != Some(configured) => {
             ignore(&["recovery_recipient"], &recovery)
         }
         Some(Recovery::Without) if cluster.recovery.is_some() => ignore(&["without_recovery"], &recovery),
         _ => {}
     }
+
     if is_secondary {
         ignore(&["acl.initial_management_token_file"], "a secondary datacenter uses the primary's management tokens");
         ignore(
@@ -75,8 +78,9 @@ fn warnings(loaded: &LoadedConfig, cluster: &Cluster, is_secondary: bool, create
                 "this setting applies only at bootstrap; show or change the current value with `carrack ca config`",
             );
         }
-        let why = "this setting applies only in a secondary datacenter, and this datacenter is the primary";
-        ignore(&["ca.halt_staleness_max", "acl.token_staleness_max"], why);
+        let reason = "this setting applies only in a secondary datacenter, and this datacenter is the primary";
+        ignore(&["ca.halt_staleness_max", "acl.token_staleness_max"], reason);
     }
+
     warnings
 }
