@@ -43,6 +43,7 @@ mod tests {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(5));
         assert_eq!([(); 5].map(|()| backoff.next_delay().as_secs()), [1, 2, 4, 5, 5]);
         assert_eq!([0, 1, 2, 3, u32::MAX].map(|failures| backoff.delay_after(failures).as_secs()), [1, 2, 4, 5, 5]);
+
         backoff.reset();
         assert_eq!(backoff.next_delay().as_secs(), 1);
     }

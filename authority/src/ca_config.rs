@@ -131,6 +131,7 @@ impl CaConfig {
     /// Checks that every setting is in range, and returns the first error.
     pub fn validate(&self) -> Result<(), BadCaConfig> {
         self.validate_ttls()?;
+
         for (key, value) in
             [("CSRMaxPerSecond", self.csr_max_per_second), ("CSRMaxConcurrent", self.csr_max_concurrent)]
         {
@@ -142,19 +143,24 @@ impl CaConfig {
     }
 
     fn validate_ttls(&self) -> Result<(), BadCaConfig> {
-        let (leaf, intermediate, root) = (self.leaf_ttl, self.intermediate_ttl, self.root_ttl);
+        let leaf = self.leaf_ttl;
+        let intermediate = self.intermediate_ttl;
+        let root = self.root_ttl;
+
         if leaf < LEAF_TTL_MIN {
             return Err(BadCaConfig::LeafTooShort(leaf));
         }
         if leaf > LEAF_TTL_MAX {
             return Err(BadCaConfig::LeafTooLong(leaf));
         }
+
         if intermediate < INTERMEDIATE_TTL_MIN {
             return Err(BadCaConfig::IntermediateTooShort(intermediate));
         }
         if intermediate < leaf * 3 {
             return Err(BadCaConfig::IntermediateBelowLeaves { leaf, intermediate });
         }
+
         if root < intermediate {
             return Err(BadCaConfig::RootBelowIntermediate { intermediate, root });
         }
@@ -195,7 +201,7 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
-    fn with(leaf: Duration, intermediate: Duration, root: Duration) -> Result<(), String> {
+    fn validate_ttls(leaf: Duration, intermediate: Duration, root: Duration) -> Result<(), String> {
         let config = CaConfig { leaf_ttl: leaf, intermediate_ttl: intermediate, root_ttl: root, ..CaConfig::default() };
         config.validate().map_err(|error| error.to_string())
     }
@@ -206,38 +212,41 @@ mod tests {
     }
 
     #[test]
-    fn each_bound_holds_at_its_edge() {
+    fn each_ttl_limit_is_inclusive() {
         let nanosecond = Duration::from_nanos(1);
-        assert_eq!(with(LEAF_TTL_MIN, INTERMEDIATE_TTL_MIN, INTERMEDIATE_TTL_MIN), Ok(()));
-        assert_eq!(with(LEAF_TTL_MAX, LEAF_TTL_MAX * 3, ROOT_TTL_MAX), Ok(()));
-        assert!(with(LEAF_TTL_MIN - nanosecond, HOUR * 9, HOUR * 9).is_err());
-        assert!(with(LEAF_TTL_MAX + nanosecond, ROOT_TTL_MAX, ROOT_TTL_MAX).is_err());
-        assert!(with(HOUR, INTERMEDIATE_TTL_MIN - nanosecond, HOUR * 9).is_err());
-        assert!(with(HOUR * 2, HOUR * 6 - nanosecond, HOUR * 9).is_err());
-        assert!(with(HOUR, HOUR * 3, HOUR * 3 - nanosecond).is_err());
-        assert!(with(HOUR, HOUR * 3, ROOT_TTL_MAX + nanosecond).is_err());
+        assert_eq!(validate_ttls(LEAF_TTL_MIN, INTERMEDIATE_TTL_MIN, INTERMEDIATE_TTL_MIN), Ok(()));
+        assert_eq!(validate_ttls(LEAF_TTL_MAX, LEAF_TTL_MAX * 3, ROOT_TTL_MAX), Ok(()));
+
+        assert!(validate_ttls(LEAF_TTL_MIN - nanosecond, HOUR * 9, HOUR * 9).is_err());
+        assert!(validate_ttls(LEAF_TTL_MAX + nanosecond, ROOT_TTL_MAX, ROOT_TTL_MAX).is_err());
+        assert!(validate_ttls(HOUR, INTERMEDIATE_TTL_MIN - nanosecond, HOUR * 9).is_err());
+        assert!(validate_ttls(HOUR * 2, HOUR * 6 - nanosecond, HOUR * 9).is_err());
+        assert!(validate_ttls(HOUR, HOUR * 3, HOUR * 3 - nanosecond).is_err());
+        assert!(validate_ttls(HOUR, HOUR * 3, ROOT_TTL_MAX + nanosecond).is_err());
     }
 
     #[test]
-    fn any_values_are_refused_without_a_panic() {
+    fn extreme_ttls_are_rejected_without_a_panic() {
         for leaf in [Duration::ZERO, HOUR, LEAF_TTL_MAX, Duration::MAX] {
             for intermediate in [Duration::ZERO, HOUR * 3, Duration::MAX] {
                 for root in [Duration::ZERO, HOUR * 3, Duration::MAX] {
                     assert_eq!(
-                        with(leaf, intermediate, root).is_ok(),
+                        validate_ttls(leaf, intermediate, root).is_ok(),
                         leaf == HOUR && intermediate == root && root == HOUR * 3
                     );
                 }
             }
         }
+
         let bad = BadCaConfig::IntermediateBelowLeaves { leaf: Duration::MAX, intermediate: Duration::ZERO };
         assert!(bad.to_string().contains("3 * LeafCertTTL"));
     }
 
     #[test]
-    fn texts_begin_as_consuls_do() {
-        let text = with(HOUR * 24, HOUR * 24, HOUR * 24).unwrap_err();
+    fn error_messages_start_like_those_of_consul() {
+        let text = validate_ttls(HOUR * 24, HOUR * 24, HOUR * 24).unwrap_err();
         assert_eq!(text, "Intermediate Cert TTL must be greater or equal than 3 * LeafCertTTL (>=72h), got 24h");
+
         let config = CaConfig { csr_max_concurrent: CSR_LIMIT_MAX + 1, ..CaConfig::default() };
         let text = config.validate().map_err(|error| error.to_string());
         let expected = "CSRMaxConcurrent must be at most 1000000, got 1000001; set it to 0 to derive the limit from the available CPU";

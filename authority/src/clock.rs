@@ -110,12 +110,13 @@ impl ClusterClock {
     /// Returns the length of each jump in cluster time within the last hour. Time skipped by later jumps does not count
     /// toward the hour, because clocks cannot be corrected while the datacenter is down.
     fn recent_jumps(&self, now: Timestamp) -> impl Iterator<Item = Duration> {
-        let slept_since = |jump: &TimeJump| -> Duration {
+        let skipped_since = |jump: &TimeJump| -> Duration {
             let later = self.jumps.iter().filter(|later| later.from >= jump.to);
             later.map(|later| later.to.since(later.from)).sum()
         };
         let grace = Parameters::current().clock_jump_grace;
-        let is_recent = move |jump: &&TimeJump| now.since(jump.to).saturating_sub(slept_since(jump)) <= grace;
+        let is_recent = move |jump: &&TimeJump| now.since(jump.to).saturating_sub(skipped_since(jump)) <= grace;
+
         // Ignore the initial jump from the epoch when the datacenter is bootstrapped. No records existed before it.
         let recent = self.jumps.iter().filter(|jump| jump.from > Timestamp::EPOCH).filter(is_recent);
         recent.map(|jump| jump.to.since(jump.from))
@@ -124,6 +125,7 @@ impl ClusterClock {
     /// Records that cluster time jumped forward by more than a minute.
     pub(crate) fn record_jump(&mut self, from: Timestamp, to: Timestamp) {
         self.jumps.push(TimeJump { from, to });
+
         let length = |(_, jump): &(usize, &TimeJump)| jump.to.since(jump.from);
         if self.jumps.len() > JUMPS_MAX
             && let Some((shortest, _)) = self.jumps.iter().enumerate().min_by_key(length)
@@ -161,7 +163,7 @@ pub fn matches_recorded_skew(clock: &ClusterClock, now: Timestamp, clocks: Times
 mod tests {
     use super::*;
 
-    const DOUBT: Duration = Parameters::DEFAULT.clock_jump_grace;
+    const GRACE: Duration = Parameters::DEFAULT.clock_jump_grace;
     const DAY: Duration = Duration::from_secs(86_400);
     const START: Timestamp = Timestamp(1_000_000_000_000);
 
@@ -174,21 +176,24 @@ mod tests {
     }
 
     #[test]
-    fn time_is_set_back_to_the_clocks_but_not_below_where_it_jumped() {
+    fn set_back_target_is_never_before_the_start_of_the_jump() {
         let clock = jumped();
         assert_eq!(clock.set_back_target(START.plus(DAY * 366)), Some(START.plus(DAY * 366)));
         assert_eq!(clock.set_back_target(START.plus(DAY * 300)), Some(START.plus(DAY * 365)));
         assert_eq!(clock.set_back_target(START.plus(DAY * 4015)), None);
+
         // The datacenter was bootstrapped with clocks that were ahead.
         assert_eq!(clock.set_back_target(START.minus(DAY)), Some(START.minus(DAY)));
     }
 
     #[test]
-    fn stamps_go_on_after_time_was_set_back() {
+    fn entry_timestamps_stay_continuous_after_a_set_back() {
         let mut clock = jumped();
-        let (from, to) = (START.plus(DAY * 4015), START.plus(DAY * 366));
+        let from = START.plus(DAY * 4015);
+        let to = START.plus(DAY * 366);
         clock.ahead = from.since(to);
         assert!(clock.is_too_far_ahead() && clock.is_unreliable(from));
+
         clock.set_back(from, to);
         assert_eq!((clock.to_cluster_time(from), clock.to_entry_stamp(to), clock.ahead), (to, from, Duration::ZERO));
         assert!(!clock.is_unreliable(to));
@@ -196,57 +201,66 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_judged_without_a_jump_that_the_clocks_have_taken_back() {
+    fn certificate_validation_ignores_a_jump_that_the_clocks_have_undone() {
         let mut clock = jumped();
         let now = START.plus(DAY * 4015);
-        assert_eq!(clock.without_wrong_jumps(now), now, "a datacenter that was off for ten years");
+        assert_eq!(clock.without_wrong_jumps(now), now, "the datacenter was down for ten years");
+
         clock.ahead = DAY * 3650;
         assert_eq!(clock.without_wrong_jumps(now), START.plus(DAY * 365));
+
         clock.jumps.clear();
-        assert_eq!(clock.without_wrong_jumps(now), now, "the clocks went back, the log's time had not jumped");
+        assert_eq!(clock.without_wrong_jumps(now), now, "the clocks moved backward without a jump in cluster time");
     }
 
     #[test]
-    fn a_ca_certificate_begins_by_the_clocks_and_ends_by_the_log_s_time() {
-        let (mut clock, hour) = (ClusterClock::default(), Duration::from_secs(3600));
+    fn ca_certificate_starts_by_wall_time_and_expires_by_cluster_time() {
+        let mut clock = ClusterClock::default();
+        let hour = Duration::from_secs(3600);
         assert_eq!(clock.ca_validity(START, hour), (START, hour));
+
         clock.ahead = hour * 20;
         assert_eq!(clock.ca_validity(START, hour), (START.minus(hour * 20), hour * 21));
+
         clock.ahead = DAY * 365;
-        assert_eq!(
-            clock.ca_validity(START, hour),
-            (START, hour),
-            "it is not valid for a year when the time is set back"
-        );
+        assert_eq!(clock.ca_validity(START, hour), (START, hour), "a skew of a year must not extend the TTL");
     }
 
     #[test]
-    fn nothing_ends_for_an_hour_after_a_long_jump() {
+    fn cluster_time_is_unreliable_for_an_hour_after_a_long_jump() {
         let clock = jumped();
         let at = START.plus(DAY * 4015);
-        assert!(clock.is_unreliable(at.plus(DOUBT)));
-        assert!(!clock.is_unreliable(at.plus(DOUBT + Duration::from_millis(1))));
-        let mut asleep = jumped();
-        asleep.record_jump(at.plus(DOUBT / 2), at.plus(DOUBT * 3));
-        assert!(asleep.is_unreliable(at.plus(DOUBT * 3)), "nobody has looked at the clocks in a sleep");
-        assert!(!asleep.is_unreliable(at.plus(DOUBT * 4)));
-        let mut young = ClusterClock::default();
-        young.record_jump(Timestamp::EPOCH, START);
-        assert!(!young.is_unreliable(START));
+        assert!(clock.is_unreliable(at.plus(GRACE)));
+        assert!(!clock.is_unreliable(at.plus(GRACE + Duration::from_millis(1))));
+
+        let mut suspended = jumped();
+        suspended.record_jump(at.plus(GRACE / 2), at.plus(GRACE * 3));
+        assert!(
+            suspended.is_unreliable(at.plus(GRACE * 3)),
+            "time skipped by a later jump does not count toward the grace period"
+        );
+        assert!(!suspended.is_unreliable(at.plus(GRACE * 4)));
+
+        let mut bootstrapped = ClusterClock::default();
+        bootstrapped.record_jump(Timestamp::EPOCH, START);
+        assert!(!bootstrapped.is_unreliable(START));
     }
 
     #[test]
-    fn what_a_short_jump_ends_has_not_ended_for_sure_before_an_hour_is_over() {
+    fn expiry_cutoff_excludes_a_short_jump_for_an_hour() {
         let mut clock = ClusterClock::default();
         clock.record_jump(Timestamp::EPOCH, START);
-        let (before, hours) = (START.plus(DAY), Duration::from_secs(20 * 3600));
+        let before = START.plus(DAY);
+        let hours = Duration::from_secs(20 * 3600);
         let at = before.plus(hours);
         assert_eq!(clock.expiry_cutoff(before), before);
+
         clock.record_jump(before, at);
-        assert_eq!(clock.expiry_cutoff(at.plus(DOUBT)), before.plus(DOUBT));
-        assert_eq!(clock.expiry_cutoff(at.plus(DOUBT * 2)), at.plus(DOUBT * 2), "it was a sleep");
+        assert_eq!(clock.expiry_cutoff(at.plus(GRACE)), before.plus(GRACE));
+        assert_eq!(clock.expiry_cutoff(at.plus(GRACE * 2)), at.plus(GRACE * 2), "the clocks confirm the jump");
+
         clock.ahead = hours;
-        assert_eq!(clock.expiry_cutoff(at.plus(DOUBT * 2)), before.plus(DOUBT * 2), "the clocks say that it was none");
+        assert_eq!(clock.expiry_cutoff(at.plus(GRACE * 2)), before.plus(GRACE * 2), "the clocks contradict the jump");
     }
 
     #[test]
@@ -255,7 +269,12 @@ mod tests {
         (0..100).for_each(|day| clock.record_jump(START.plus(DAY * day), START.plus(DAY * (day + 1))));
         assert_eq!(clock.jumps.len(), JUMPS_MAX);
         assert_eq!(clock.set_back_target(START), Some(START.plus(DAY * 84)));
-        clock.record_jump(START.plus(DAY * 100), START.plus(DAY * 100 + DOUBT));
-        assert_eq!(clock.set_back_target(START), Some(START.plus(DAY * 84)), "a short one takes no place of theirs");
+
+        clock.record_jump(START.plus(DAY * 100), START.plus(DAY * 100 + GRACE));
+        assert_eq!(
+            clock.set_back_target(START),
+            Some(START.plus(DAY * 84)),
+            "a short jump must not evict a longer one"
+        );
     }
 }

@@ -80,16 +80,19 @@ pub struct CrlRecord {
 impl CrlRecord {
     /// Verifies that the CRL was signed by `root`, or by an `issuer` that `root` has signed.
     pub fn verify(root: &NewRoot, issuer: Option<Der>, der: Der) -> Result<Self, CrlError> {
-        let (mut ca, mut signer) = (CertificateFacts::read(root.certificate.as_bytes())?, root.id);
+        let mut ca = CertificateFacts::read(root.certificate.as_bytes())?;
+        let mut signer = root.id;
         if let Some(issuer) = &issuer {
             let root_key = ca.public_key;
             ca = CertificateFacts::read_signed_by(issuer.as_bytes(), &root_key)?;
+
             // A cross-signed certificate must not bring back the CRL of a root that has left the trust bundle.
             if !ca.is_ca || ca.path_length != Some(0) || ca.public_key == root_key {
                 return Err(CrlError::Unexpected("signer"));
             }
             signer = ca.public_key.id;
         }
+
         let CrlContents { number, this_update, entries } = CrlContents::read_signed_by(der.as_bytes(), &ca)?;
         let crl = Crl { signer, root: root.id, number, this_update, not_after: ca.not_after, der };
         let serials = entries.into_keys().map(|serial| (serial, Revision::default())).collect();
@@ -233,7 +236,10 @@ impl Crls {
     pub fn late_subscribers(&self, now: Timestamp) -> SubscriberList {
         let cutoff = now.minus(LATE_AFTER);
         let due = self.delivery.changes.range(..=cutoff).next_back().map(|(_, revision)| *revision);
-        self.subscribers.behind(due.unwrap_or_default()).filter(|it| it.subscribed_at <= cutoff).collect()
+        self.subscribers
+            .behind(due.unwrap_or_default())
+            .filter(|subscriber| subscriber.subscribed_at <= cutoff)
+            .collect()
     }
 
     pub(crate) fn to_records(&self) -> impl Iterator<Item = CrlStateRecord> + '_ {
@@ -242,7 +248,8 @@ impl Crls {
         let subscribers = self.subscribers.after(None).cloned().map(CrlStateRecord::Subscriber);
         let tokens =
             self.subscribers.tokens.iter().map(|(id, token)| CrlStateRecord::SubscriberToken(id.clone(), *token));
-        let delivery = Some(self.delivery.clone()).filter(|it| **it != CrlDelivery::default());
+        let delivery = Some(self.delivery.clone()).filter(|delivery| **delivery != CrlDelivery::default());
+
         crls.chain(reports).chain(subscribers).chain(tokens).chain(delivery.map(CrlStateRecord::Delivery))
     }
 
@@ -250,7 +257,9 @@ impl Crls {
     pub(crate) fn restore(&mut self, record: CrlStateRecord) -> bool {
         match record {
             CrlStateRecord::Crl(record) => self.by_signer.insert(record.crl.signer, record).is_some(),
-            CrlStateRecord::Report(it, at) => self.reports.insert(it.datacenter.clone(), (it, at)).is_some(),
+            CrlStateRecord::Report(report, at) => {
+                self.reports.insert(report.datacenter.clone(), (report, at)).is_some()
+            }
             CrlStateRecord::Subscriber(subscriber) => self.subscribers.put(subscriber, None).is_some(),
             CrlStateRecord::SubscriberToken(id, token) => {
                 let subscriber = self.subscribers.find(&id).filter(|_| !self.subscribers.tokens.contains_key(&id));

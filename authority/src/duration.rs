@@ -36,7 +36,11 @@ pub fn parse(text: &str) -> Result<Duration, ParseDurationError> {
 
 /// Parses a duration in a request. As in Consul, it must fit Go's `time.Duration`, whose maximum is about 292 years.
 pub fn parse_request(text: &str) -> Option<Duration> {
-    let duration = (text.len() <= REQUEST_BYTES_MAX).then(|| parse(text).ok())??;
+    if text.len() > REQUEST_BYTES_MAX {
+        return None;
+    }
+
+    let duration = parse(text).ok()?;
     i64::try_from(duration.as_nanos()).is_ok().then_some(duration)
 }
 
@@ -44,10 +48,12 @@ fn nanoseconds(text: &str) -> Option<u128> {
     if text == "0" {
         return Some(0);
     }
+
     let (mut total, mut rest) = parse_part(text)?;
     while !rest.is_empty() {
         let (part, after) = parse_part(rest)?;
-        (total, rest) = (total.checked_add(part)?, after);
+        total = total.checked_add(part)?;
+        rest = after;
     }
     Some(total)
 }
@@ -57,10 +63,12 @@ fn parse_part(text: &str) -> Option<(u128, &str)> {
     let end = text.find(|character: char| !character.is_ascii_digit() && character != '.')?;
     let (number, rest) = text.split_at(end);
     let &(unit, mut scale) = UNITS.iter().chain(&[DAY]).find(|(unit, _)| rest.starts_with(unit))?;
+
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
     }
+
     let whole: u64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let mut total = u128::from(whole) * scale;
     for digit in fraction.bytes() {
@@ -72,13 +80,15 @@ fn parse_part(text: &str) -> Option<(u128, &str)> {
 
 /// Formats whole milliseconds and omits zero parts: `1h30m`, `150ms`.
 pub fn format(duration: Duration) -> String {
-    let (mut rest, mut text) = (duration.as_nanos(), String::new());
+    let mut rest = duration.as_nanos();
+    let mut text = String::new();
     for (unit, scale) in UNITS.iter().rev().take_while(|(_, scale)| *scale >= 1_000_000) {
         if rest >= *scale {
             text.push_str(&format!("{}{unit}", rest / scale));
         }
         rest %= scale;
     }
+
     if text.is_empty() { "0s".into() } else { text }
 }
 
@@ -97,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_and_requests_accept_gos_syntax() {
+    fn settings_and_requests_accept_go_syntax() {
         for (text, milliseconds) in [
             ("72h", 259_200_000),
             ("8760h0m0s", 31_536_000_000),
@@ -126,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn only_requests_have_gos_limits() {
+    fn go_limits_apply_only_to_requests() {
         for text in ["9999999h", &"1h".repeat(REQUEST_BYTES_MAX)] {
             assert!(parse(text).is_ok() && parse_request(text).is_none(), "{text}");
         }

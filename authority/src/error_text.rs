@@ -26,7 +26,8 @@ pub fn path_error(error: &webpki::Error) -> String {
 
 /// Converts the name of an enum variant to lowercase words and drops its fields: `UnknownCA` becomes `unknown ca`.
 pub fn variant_words(variant: &dyn Debug) -> String {
-    let (mut words, mut follows_lowercase) = (String::new(), false);
+    let mut words = String::new();
+    let mut follows_lowercase = false;
     for character in format!("{variant:?}").chars().take_while(char::is_ascii_alphanumeric) {
         if follows_lowercase && character.is_ascii_uppercase() {
             words.push(' ');

@@ -1,5 +1,9 @@
 //! Multi-datacenter federation: the records of the other datacenters in the trust domain, and the messages with which
 //! secondaries replicate the primary's tables.
+//!
+//! A secondary keeps a [`Cursor`] for each [`Table`]. The primary computes the next [`Change`] after that cursor in
+//! [`next_update`], which is the place to start reading. The secondary's leader commits the change together with the
+//! new cursor, as a [`ReplicationUpdate`].
 
 mod history;
 mod read;
@@ -355,6 +359,7 @@ impl Change {
         if roles.is_empty() && names.is_empty() && keys.is_empty() && bundles.is_empty() {
             return Self::Policies { page, put, deleted };
         }
+
         match names.iter().map(AssignedNames::only_dns_names).collect() {
             Some(names) => Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, deleted },
             None => Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted },
@@ -381,9 +386,10 @@ impl Change {
 
     /// Returns a batch of the revocations table, in the form that every release can read if it has no tombstones.
     pub fn revocations(page: Option<Page>, put: Vec<Revocation>, tombstones: Vec<Tombstone>) -> Self {
-        match tombstones.is_empty() {
-            true => Self::Revocations { page, put },
-            false => Self::RevocationsAndTombstones { page, put, tombstones },
+        if tombstones.is_empty() {
+            Self::Revocations { page, put }
+        } else {
+            Self::RevocationsAndTombstones { page, put, tombstones }
         }
     }
 }

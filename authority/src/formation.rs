@@ -104,6 +104,7 @@ pub fn plan(
     if !members.is_empty() {
         return FormationStep::Join(members);
     }
+
     let servers = all_empty_servers(own, expected, reports);
     servers.and_then(|servers| agree_on_founder(own, commitment, &servers)).unwrap_or_else(FormationStep::Wait)
 }
@@ -114,7 +115,8 @@ fn all_empty_servers<'a>(
     expected: Option<usize>,
     reports: &'a BTreeMap<String, Report>,
 ) -> Result<BTreeMap<StoreId, &'a EmptyServer>, FormationBlocker> {
-    let (mut servers, mut failures) = (BTreeMap::new(), Vec::new());
+    let mut servers = BTreeMap::new();
+    let mut failures = Vec::new();
     for (address, report) in reports {
         match report {
             Report::Empty(server) => drop(servers.insert(server.store, server)),
@@ -126,6 +128,7 @@ fn all_empty_servers<'a>(
     if !failures.is_empty() {
         return Err(FormationBlocker::Unreachable(failures.join("; ")));
     }
+
     let mut names = BTreeSet::new();
     for server in servers.values() {
         let name = server.name.clone();
@@ -133,18 +136,21 @@ fn all_empty_servers<'a>(
             return Err(FormationBlocker::Refused { server: name, reason });
         }
         if server.settings != own.settings {
-            let (theirs, ours) = (server.settings.clone(), own.settings.clone());
+            let theirs = server.settings.clone();
+            let ours = own.settings.clone();
             return Err(FormationBlocker::DifferentSettings { server: name, theirs, ours });
         }
         if !names.insert(server.name.as_str()) {
             return Err(FormationBlocker::DuplicateName(name));
         }
     }
+
     let expected = expected.unwrap_or_default();
     if servers.len() != expected {
         let names = Vec::from_iter(names).join(", ");
         return Err(FormationBlocker::WrongCount { found: servers.len(), names, expected });
     }
+
     Ok(servers)
 }
 
@@ -160,19 +166,24 @@ fn agree_on_founder(
             return Ok(FormationStep::Release);
         }
     }
+
     let is_orphan = |server: &&&EmptyServer| server.founder.is_some_and(|founder| !servers.contains_key(&founder));
     if let Some(orphan) = servers.values().find(is_orphan) {
         return Err(FormationBlocker::FounderLost(orphan.name.clone()));
     }
+
     let Some(commitment) = commitment else {
         let chosen = servers.values().find_map(|server| server.founder);
         let first = servers.values().min_by_key(|server| &server.name).map_or(own.store, |server| server.store);
-        let (founder, servers) = (chosen.unwrap_or(first), servers.keys().copied().collect());
+        let founder = chosen.unwrap_or(first);
+        let servers = servers.keys().copied().collect();
         return Ok(FormationStep::Commit(Commitment { founder, servers }));
     };
+
     if let Some(other) = servers.values().find(|server| server.founder != Some(commitment.founder)) {
         return Err(FormationBlocker::Uncommitted(other.name.clone()));
     }
+
     match servers.get(&commitment.founder).filter(|founder| founder.store != own.store) {
         Some(founder) => Err(FormationBlocker::Founding(founder.name.clone())),
         None => Ok(FormationStep::Found),
@@ -197,18 +208,24 @@ mod tests {
     fn a_server_with_two_addresses_counts_once() {
         let step = step_of_a(&[server("a", 1), server("b", 2), server("b", 2)]);
         assert!(matches!(step, FormationStep::Wait(FormationBlocker::WrongCount { found: 2, .. })), "{step:?}");
+
         let step = step_of_a(&[server("b", 2), server("b", 2), server("c", 3)]);
-        assert!(matches!(&step, FormationStep::Commit(it) if it.founder == StoreId([1; 16])), "{step:?}");
+        assert!(
+            matches!(&step, FormationStep::Commit(commitment) if commitment.founder == StoreId([1; 16])),
+            "{step:?}"
+        );
     }
 
     #[test]
-    fn servers_that_disagree_form_nothing() {
+    fn conflicting_settings_names_or_counts_block_formation() {
         let blocker = |peers: &[EmptyServer]| match step_of_a(peers) {
             FormationStep::Wait(blocker) => blocker,
             step => panic!("{step:?}"),
         };
-        let (b, c) = (server("b", 2), server("c", 3));
+        let b = server("b", 2);
+        let c = server("c", 3);
         let other = EmptyServer { settings: "dc2".into(), ..c.clone() };
+
         assert!(matches!(blocker(&[b.clone(), other]), FormationBlocker::DifferentSettings { .. }));
         assert!(matches!(blocker(&[b.clone(), server("b", 3)]), FormationBlocker::DuplicateName(_)));
         assert!(matches!(blocker(&[b, c, server("d", 4)]), FormationBlocker::WrongCount { found: 4, .. }));

@@ -100,7 +100,9 @@ impl KeyId {
     /// octets of a SHA-256 digest.
     pub fn from_identifier(identifier: &[u8]) -> Self {
         let mut octets = [0; 20];
-        octets.iter_mut().zip(identifier).for_each(|(octet, given)| *octet = *given);
+        for (octet, source) in octets.iter_mut().zip(identifier) {
+            *octet = *source;
+        }
         Self(octets)
     }
 }
@@ -131,14 +133,15 @@ pub struct BadId {
 
 fn parse_hex<const LENGTH: usize>(text: &str) -> Option<[u8; LENGTH]> {
     let has_colons = text.len() == LENGTH * 3 - 1;
-    let is_colon = |(place, byte): (usize, u8)| (byte == b':') == (has_colons && place % 3 == 2);
+    let fits_colon_layout = |(position, byte): (usize, u8)| (byte == b':') == (has_colons && position % 3 == 2);
     let digits: Vec<u8> = text.bytes().filter(|byte| *byte != b':').collect();
     if digits.len() != LENGTH * 2
         || !digits.iter().all(u8::is_ascii_hexdigit)
-        || !text.bytes().enumerate().all(is_colon)
+        || !text.bytes().enumerate().all(fits_colon_layout)
     {
         return None;
     }
+
     let mut bytes = [0; LENGTH];
     for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
         let pair = std::str::from_utf8(pair).ok()?;
@@ -152,19 +155,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_as_they_are_printed() {
+    fn ids_round_trip_through_text() {
         let key = KeyId([0xab; 20]);
         assert_eq!(key.to_string(), ["ab"; 20].join(":"));
         assert_eq!(key.to_string().parse(), Ok(key));
         assert_eq!(["ab"; 20].concat().parse(), Ok(key));
         assert_eq!(["AB"; 20].concat().parse(), Ok(key));
+
         let digest = Digest([0x0f; 32]);
         assert_eq!(digest.to_string().parse(), Ok(digest));
         assert_eq!(format!("{digest:?}"), format!("Digest({})", "0f".repeat(32)));
     }
 
     #[test]
-    fn what_is_no_hexadecimal_id_is_refused() {
+    fn malformed_hexadecimal_ids_are_rejected() {
         let good = ["ab"; 20].join(":");
         let signed = format!("+a{}", &good[2..]);
         let spaced = good.replacen(':', " ", 1);
@@ -172,17 +176,20 @@ mod tests {
         let short = &good[3..];
         let trailing = format!("{good}:");
         let wide = good.replacen("ab", "\u{e4}", 1);
+
         for bad in ["", ":", &signed, &spaced, &shifted, short, &trailing, &wide, &"g".repeat(40), &"ab".repeat(21)] {
             assert_eq!(bad.parse::<KeyId>(), Err(BadId { text: bad.into(), bytes: 20 }), "{bad:?}");
         }
     }
 
     #[test]
-    fn a_serial_is_positive_whatever_is_drawn() {
+    fn serial_is_positive_for_any_random_input() {
         assert_eq!(Serial::from_random([0xff; 20]).0[0], 0x7f);
+
         let mut one = [0; 20];
         one[19] = 1;
         assert_eq!(Serial::from_random([0; 20]), Serial(one));
+
         let mut top = [0; 20];
         top[0] = 0x80;
         assert_eq!(Serial::from_random(top), Serial(one));

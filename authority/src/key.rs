@@ -142,8 +142,8 @@ impl FromStr for KeyKind {
     /// type and bits, as in `ec-256`.
     fn from_str(text: &str) -> Result<Self, UnknownKeyName> {
         let is_named = |kind: &Self| kind.as_str() == text || kind.consul_name() == text;
-        let shown = || Redacted::new(text).to_string();
-        Self::ALL.into_iter().find(is_named).ok_or_else(|| UnknownKeyName { name: shown() })
+        let redacted = || Redacted::new(text).to_string();
+        Self::ALL.into_iter().find(is_named).ok_or_else(|| UnknownKeyName { name: redacted() })
     }
 }
 
@@ -232,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kinds_are_read_as_they_are_printed_and_as_consul_names_them() {
+    fn key_kinds_round_trip_through_carrack_and_consul_names() {
         for kind in KeyKind::ALL {
             assert_eq!(kind.to_string().parse(), Ok(kind));
             assert_eq!(kind.consul_name().parse(), Ok(kind));
@@ -242,27 +242,29 @@ mod tests {
 
     /// Consul offers EC 224 and 521, but neither the Web PKI nor the SPIFFE profile includes them.
     #[test]
-    fn other_kinds_are_refused_with_the_list() {
+    fn unsupported_key_kinds_are_rejected_with_the_supported_list() {
         for (key_type, bits) in
             [("ec", 224), ("ec", 521), ("rsa", 1024), ("rsa", 8192), ("dsa", 256), ("", 0), ("EC", 256)]
         {
             let error = KeyKind::from_consul(key_type, bits).unwrap_err().to_string();
             assert!(error.contains("use one of ec 256, ec 384, ed25519 256, rsa 2048"), "{error}");
         }
+
         let accepted =
             "use one of ec-p256, ec-p384, ed25519, rsa-2048, rsa-3072, rsa-4096, ml-dsa-44, ml-dsa-65, ml-dsa-87";
         for name in ["ec-p224", "ec-p521", "ec-224", "ec-521", "rsa-1024", "rsa-8192", "EC-P256", "p256", "rsa", ""] {
             let error = name.parse::<KeyKind>().unwrap_err().to_string();
             assert_eq!(error, format!("`{name}` is not a supported key type; {accepted}"));
         }
+
         let error = format!("\n{}", "x".repeat(1000)).parse::<KeyKind>().unwrap_err();
         assert_eq!(error.name, "(a value of 1001 characters, not repeated here)");
     }
 
     #[test]
-    fn an_encoded_value_shows_its_digest_and_not_its_bytes() {
-        let shown = format!("{:?}", Der::from(&b"abc"[..]));
+    fn der_debug_output_has_the_digest_instead_of_the_bytes() {
+        let output = format!("{:?}", Der::from(&b"abc"[..]));
         let digest = "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad";
-        assert_eq!(shown, format!("Der(3 bytes, sha256 {digest})"));
+        assert_eq!(output, format!("Der(3 bytes, sha256 {digest})"));
     }
 }

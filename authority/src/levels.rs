@@ -507,8 +507,7 @@ impl Outcome {
     pub fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Rejected(rejection) if nested::level_among(LATER_REFUSALS, &rejection) > level => {
-                let (what, reason) = ("the request".into(), rejection.to_string());
-                Self::Rejected(Rejection::Invalid { what, reason })
+                Self::Rejected(Rejection::Invalid { what: "the request".into(), reason: rejection.to_string() })
             }
             outcome => outcome,
         }

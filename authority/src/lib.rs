@@ -1,5 +1,22 @@
 //! The replicated state machine of a datacenter and the types that it operates on. The crate is pure: it reads no
 //! clock, uses no randomness and performs no I/O.
+//!
+//! # How it works
+//!
+//! A server validates a request and proposes a [`Command`]. Raft commits several commands as one [`Entry`], and every
+//! server passes that entry to [`State::apply`]. The result is the same on every server: an [`Outcome`] for each
+//! command, and a [`WatchKey`] for each table that changed. A [`Rejection`] is a normal outcome, and changes nothing.
+//!
+//! Background work, such as rotating a root, is decided by the functions in [`plan`]. They read the state and return
+//! the next step, which the caller carries out.
+//!
+//! # Where to start reading
+//!
+//! - [`command`] lists every possible change, and [`state`] applies them.
+//! - [`root`], [`issuer`] and [`leaf`] are the three tiers of certificates. [`issuance`] records every leaf.
+//! - [`acl`] evaluates the permissions of tokens, and [`intention`] authorizes connections between services.
+//! - [`federation`] replicates the primary datacenter's tables to the secondaries.
+//! - [`levels`] has the compatibility rules. Read it before changing anything that is stored or sent.
 
 pub mod acl;
 pub mod acme;

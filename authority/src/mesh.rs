@@ -82,9 +82,9 @@ pub struct ProxyCount {
 
 impl FromIterator<Self> for ProxyCount {
     fn from_iter<I: IntoIterator<Item = Self>>(counts: I) -> Self {
-        counts.into_iter().fold(Self::default(), |sum, it| Self {
-            count: sum.count.saturating_add(it.count),
-            until: sum.until.max(it.until),
+        counts.into_iter().fold(Self::default(), |sum, proxies| Self {
+            count: sum.count.saturating_add(proxies.count),
+            until: sum.until.max(proxies.until),
         })
     }
 }
@@ -125,7 +125,7 @@ pub struct RootProxies {
 
 impl ProxyReport {
     pub fn for_root(&self, root: &KeyId) -> Option<&RootProxies> {
-        self.roots.iter().find(|it| it.root == *root)
+        self.roots.iter().find(|proxies| proxies.root == *root)
     }
 }
 

@@ -314,15 +314,17 @@ pub enum Rejection {
 /// Lists the datacenters and agent hosts that need a newer release, for an error message.
 fn describe_outdated_readers(datacenters: &[Name], agents: &[Name], more: u64) -> String {
     let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
-    let mut places = Vec::new();
+
+    let mut locations = Vec::new();
     if !datacenters.is_empty() {
-        places.push(format!("in the datacenters {} and run `carrack upgrade finish` there", list(datacenters)));
+        locations.push(format!("in the datacenters {} and run `carrack upgrade finish` there", list(datacenters)));
     }
     if !agents.is_empty() {
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        places.push(format!("on the hosts of the agents {}{more}", list(agents)));
+        locations.push(format!("on the hosts of the agents {}{more}", list(agents)));
     }
-    places.join(", and ")
+
+    locations.join(", and ")
 }
 
 /// Returns the part of the upgrade advice that precedes `carrack upgrade finish`.
@@ -330,6 +332,7 @@ fn upgrade_advice(older: &[Name]) -> String {
     if older.is_empty() {
         return "run ".into();
     }
+
     let names: Vec<&str> = older.iter().map(Name::as_str).collect();
     format!("install a newer carrack on {}, run ", names.join(", "))
 }

@@ -39,14 +39,15 @@ impl<'a> Redacted<'a> {
 
     /// Returns a description of the input if it may be a secret, or `None` if it is safe to display.
     pub fn secret_kind(self) -> Option<&'static str> {
-        let capitals = self.0.to_ascii_uppercase();
-        let marked = MARKS.iter().find(|(mark, _)| capitals.contains(mark)).map(|(_, kind)| *kind);
-        let is_secret = || {
-            self.0.chars().count() > REPEATED_CHARACTERS_MAX
-                || Uuid::try_parse(self.0.trim()).is_ok()
-                || self.0.split(|character: char| !is_key_char(character)).any(looks_random)
-        };
-        marked.or_else(|| is_secret().then_some(UNMARKED))
+        let uppercase = self.0.to_ascii_uppercase();
+        if let Some((_, kind)) = MARKS.iter().find(|(mark, _)| uppercase.contains(mark)) {
+            return Some(kind);
+        }
+
+        let is_secret = self.0.chars().count() > REPEATED_CHARACTERS_MAX
+            || Uuid::try_parse(self.0.trim()).is_ok()
+            || self.0.split(|character: char| !is_key_char(character)).any(looks_random);
+        is_secret.then_some(UNMARKED)
     }
 }
 
@@ -68,15 +69,16 @@ const fn is_key_char(character: char) -> bool {
 /// Returns whether a run of key characters looks random rather than like a word. Random text switches often between
 /// lowercase letters, uppercase letters and digits.
 fn looks_random(run: &str) -> bool {
-    let kind = |byte: u8| match byte {
+    let class = |byte: u8| match byte {
         b'a'..=b'z' => 0,
         b'A'..=b'Z' => 1,
         b'0'..=b'9' => 2,
         _ => 3,
     };
-    let kinds: Vec<u8> = run.bytes().map(kind).collect();
+    let classes: Vec<u8> = run.bytes().map(class).collect();
+
     // A change from uppercase to lowercase does not count, because it is the start of a capitalized word.
-    let changes = kinds.windows(2).filter(|pair| pair[0] != pair[1] && *pair != [1, 0]).count();
+    let changes = classes.windows(2).filter(|pair| pair[0] != pair[1] && *pair != [1, 0]).count();
     (run.len() >= RUN_CHARACTERS_MIN && changes >= 2) || (run.len() >= LONG_RUN_CHARACTERS && changes >= 1)
 }
 
@@ -85,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_and_what_is_wrong_with_them_are_repeated() {
+    fn valid_and_invalid_names_are_not_redacted() {
         for text in [
             "web",
             "d c",
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_a_secret_is_said_by_its_kind_and_length_alone() {
+    fn possible_secrets_are_described_only_by_kind_and_length() {
         for (text, kind) in [
             ("3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6", "a value of 36"),
             ("3fae8f1c-5c4d-4c39", "a value of 18"),
@@ -113,9 +115,10 @@ mod tests {
             ("MHcCAQEEICNppWDIbO68afunemUz", "a value of 28"),
             ("x3Vb9kQ2", "a value of 8"),
         ] {
-            let shown = Redacted::new(text).to_string();
-            assert_eq!(shown, format!("({kind} characters, not repeated here)"), "{text}");
+            let output = Redacted::new(text).to_string();
+            assert_eq!(output, format!("({kind} characters, not repeated here)"), "{text}");
         }
+
         let long = "long ".repeat(30);
         assert!(!Redacted::new(&long).to_string().contains("long"));
     }

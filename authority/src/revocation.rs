@@ -41,6 +41,7 @@ impl RevocationKey {
     pub fn new(serial: &Serial) -> Self {
         let digest: [u8; 32] =
             Sha256::new().chain_update(b"carrack revocation v1\0").chain_update(serial.0).finalize().into();
+
         let mut half = [0; 16];
         half.copy_from_slice(&digest[..16]);
         Self(Uuid::from_bytes(half))
@@ -64,8 +65,14 @@ pub struct Revocation {
 impl Revocation {
     /// Creates a revocation to propose. The state machine sets its time and revisions.
     pub fn new(serial: Serial, until: Timestamp, reason: &str) -> Self {
-        let (created, modified) = Default::default();
-        Self { serial, until, reason: reason.to_owned(), revoked_at: Timestamp::EPOCH, created, modified }
+        Self {
+            serial,
+            until,
+            reason: reason.to_owned(),
+            revoked_at: Timestamp::EPOCH,
+            created: Revision::default(),
+            modified: Revision::default(),
+        }
     }
 
     pub fn key(&self) -> RevocationKey {
@@ -98,12 +105,13 @@ impl RevokedIssuers {
     }
 
     /// Removes the revocations that match a predicate. Returns whether any were removed.
-    pub(crate) fn remove_where(&mut self, is_meant: impl Fn(&RevokedIssuer) -> bool) -> bool {
-        let gone: Vec<KeyId> = self.0.values().filter(|it| is_meant(it)).map(|it| it.issuer).collect();
-        for issuer in &gone {
+    pub(crate) fn remove_where(&mut self, predicate: impl Fn(&RevokedIssuer) -> bool) -> bool {
+        let removed: Vec<KeyId> =
+            self.0.values().filter(|revoked| predicate(revoked)).map(|revoked| revoked.issuer).collect();
+        for issuer in &removed {
             self.0.remove(issuer);
         }
-        !gone.is_empty()
+        !removed.is_empty()
     }
 
     pub fn find(&self, issuer: &KeyId) -> Option<&Arc<RevokedIssuer>> {
@@ -121,8 +129,8 @@ impl RevokedIssuers {
 }
 
 impl FromIterator<RevokedIssuer> for RevokedIssuers {
-    fn from_iter<T: IntoIterator<Item = RevokedIssuer>>(all: T) -> Self {
-        Self(all.into_iter().map(|it| (it.issuer, Arc::new(it))).collect())
+    fn from_iter<T: IntoIterator<Item = RevokedIssuer>>(issuers: T) -> Self {
+        Self(issuers.into_iter().map(|revoked| (revoked.issuer, Arc::new(revoked))).collect())
     }
 }
 
@@ -131,32 +139,33 @@ impl FromIterator<RevokedIssuer> for RevokedIssuers {
 pub struct Revocations {
     by_key: OrdMap<RevocationKey, Arc<Revocation>>,
     pub(crate) by_serial: OrdMap<Serial, Arc<Revocation>>,
-    by_end: OrdSet<(Timestamp, RevocationKey)>,
+    by_expiry: OrdSet<(Timestamp, RevocationKey)>,
 }
 
 impl Revocations {
     pub(crate) fn put(&mut self, revocation: Arc<Revocation>) {
         let key = revocation.key();
         self.delete(key);
-        self.by_end.insert((revocation.until, key));
+
+        self.by_expiry.insert((revocation.until, key));
         self.by_serial.insert(revocation.serial, revocation.clone());
         self.by_key.insert(key, revocation);
     }
 
     pub(crate) fn delete(&mut self, key: RevocationKey) -> Option<Arc<Revocation>> {
-        let gone = self.by_key.remove(&key)?;
-        self.by_serial.remove(&gone.serial);
-        self.by_end.remove(&(gone.until, key));
-        Some(gone)
+        let removed = self.by_key.remove(&key)?;
+        self.by_serial.remove(&removed.serial);
+        self.by_expiry.remove(&(removed.until, key));
+        Some(removed)
     }
 
     /// Removes the revocations that expired before `now`, and returns their serial numbers.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<Serial> {
-        let mut ended = Vec::new();
-        while let Some((_, key)) = self.by_end.get_min().copied().filter(|(until, _)| *until < now) {
-            ended.extend(self.delete(key).map(|gone| gone.serial));
+        let mut expired = Vec::new();
+        while let Some((_, key)) = self.by_expiry.get_min().copied().filter(|(until, _)| *until < now) {
+            expired.extend(self.delete(key).map(|removed| removed.serial));
         }
-        ended
+        expired
     }
 
     pub fn find_by_serial(&self, serial: &Serial) -> Option<&Arc<Revocation>> {

@@ -101,7 +101,7 @@ impl RootSource {
     pub fn key_kind(&self) -> KeyKind {
         match self {
             Self::Generated { key_kind, .. } => *key_kind,
-            Self::Supplied(made) => made.key_kind,
+            Self::Supplied(root) => root.key_kind,
         }
     }
 }
@@ -249,18 +249,20 @@ pub struct RotationProgress {
 impl RotationProgress {
     /// Returns the datacenter's progress with `root`, or `None` if it does not have that root.
     pub fn for_root(&self, root: &KeyId) -> Option<&RootProgress> {
-        self.roots.iter().find(|standing| standing.root == *root)
+        self.roots.iter().find(|progress| progress.root == *root)
     }
 
     /// Returns whether two reports differ in a condition that others wait for, and not merely in their leaf counts.
     pub fn differs_significantly(&self, other: &Self) -> bool {
-        let kind = |standing: &Self| {
-            let roots = standing.roots.iter();
-            let roots =
-                roots.map(|it| (it.root, it.is_acknowledged, it.has_issuers, it.current == 0, it.unexpired == 0));
-            (standing.activation, standing.is_halted, standing.absent, roots.collect::<Vec<_>>())
+        let conditions = |progress: &Self| {
+            let roots = progress.roots.iter();
+            let roots = roots.map(|root| {
+                (root.root, root.is_acknowledged, root.has_issuers, root.current == 0, root.unexpired == 0)
+            });
+            (progress.activation, progress.is_halted, progress.absent, roots.collect::<Vec<_>>())
         };
-        kind(self) != kind(other)
+
+        conditions(self) != conditions(other)
     }
 }
 

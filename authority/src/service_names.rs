@@ -53,6 +53,7 @@ impl ServiceNamesKey {
     pub fn new(service: &Name) -> Self {
         let digest: [u8; 32] =
             Sha256::new().chain_update(b"carrack names v1\0").chain_update(service.as_str()).finalize().into();
+
         let mut half = [0; 16];
         half.copy_from_slice(&digest[..16]);
         Self(Uuid::from_bytes(half))
@@ -164,6 +165,7 @@ impl NamedServices {
     pub(crate) fn put(&mut self, record: Arc<AssignedNames>) {
         let key = record.key();
         self.delete(key);
+
         for name in record.names.iter().filter(|name| name.is_exclusive()) {
             self.owners.insert(name.host().into(), key);
         }
@@ -172,15 +174,17 @@ impl NamedServices {
     }
 
     pub(crate) fn delete(&mut self, key: ServiceNamesKey) -> Option<Arc<AssignedNames>> {
-        let gone = self.by_key.remove(&key)?;
-        for name in &gone.names {
+        let removed = self.by_key.remove(&key)?;
+
+        for name in &removed.names {
             // During a full sync, another service may already own the name.
             if self.owners.get(name.host()) == Some(&key) {
                 self.owners.remove(name.host());
             }
         }
-        self.by_change.remove(&(gone.modified, key));
-        Some(gone)
+        self.by_change.remove(&(removed.modified, key));
+
+        Some(removed)
     }
 
     pub fn for_service(&self, service: &Name) -> Option<&Arc<AssignedNames>> {

@@ -123,12 +123,15 @@ impl Name {
     pub fn parse_namespace(text: &str) -> Result<Self, SpiffeError> {
         const WHAT: &str = "namespace";
         const ALLOWED: &str = "a-z 0-9, and - except at the start or end";
+
         let allowed = |character: char| matches!(character, 'a'..='z' | '0'..='9' | '-');
         check(WHAT, text, NAMESPACE_BYTES_MAX, allowed, ALLOWED)?;
         if text.starts_with('-') || text.ends_with('-') {
-            let (what, allowed) = (WHAT.into(), ALLOWED.into());
+            let what = WHAT.into();
+            let allowed = ALLOWED.into();
             return Err(SpiffeError::BadCharacter { what, text: text.into(), character: '-', allowed });
         }
+
         Ok(Self(text.into()))
     }
 
@@ -254,6 +257,7 @@ impl SpiffeId {
         if self.trust_domain == other.trust_domain {
             self.trust_domain = other.trust_domain.clone();
         }
+
         if self.datacenter() == other.datacenter()
             && let Some(shared) = other.datacenter()
         {
@@ -279,7 +283,7 @@ impl SpiffeId {
 
 impl fmt::Display for SpiffeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (before, of, datacenter, between, name) = match &self.path {
+        let (prefix, scope, datacenter, separator, name) = match &self.path {
             SpiffePath::Service { datacenter, service } => {
                 ("/ns/", service.namespace(), datacenter, "/svc/", service.local())
             }
@@ -289,7 +293,9 @@ impl fmt::Display for SpiffeId {
                 return write!(f, "spiffe://{}/ns/{namespace}/sa/{account}", self.trust_domain);
             }
         };
-        let parts = ["spiffe://", self.trust_domain.as_str(), before, of, "/dc/", datacenter.as_str(), between, name];
+
+        let parts =
+            ["spiffe://", self.trust_domain.as_str(), prefix, scope, "/dc/", datacenter.as_str(), separator, name];
         parts.into_iter().try_for_each(|part| f.write_str(part))
     }
 }
@@ -302,10 +308,12 @@ impl FromStr for SpiffeId {
             let what = "SPIFFE ID".into();
             return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max: SPIFFE_ID_BYTES_MAX });
         }
-        let shown = || Redacted::new(text).to_string();
-        let rest = text.strip_prefix("spiffe://").ok_or_else(|| SpiffeError::BadScheme(shown()))?;
-        let (trust_domain, path) = rest.split_once('/').ok_or_else(|| SpiffeError::UnknownPath(shown()))?;
+
+        let redacted = || Redacted::new(text).to_string();
+        let rest = text.strip_prefix("spiffe://").ok_or_else(|| SpiffeError::BadScheme(redacted()))?;
+        let (trust_domain, path) = rest.split_once('/').ok_or_else(|| SpiffeError::UnknownPath(redacted()))?;
         let trust_domain = trust_domain.parse()?;
+
         let segments: Vec<&str> = path.split('/').collect();
         let path = match segments.as_slice() {
             ["ns", namespace, "dc", datacenter, "svc", service] => SpiffePath::Service {
@@ -323,8 +331,9 @@ impl FromStr for SpiffeId {
             ["agent", "server", "dc", datacenter] => {
                 SpiffePath::Server { datacenter: Name::parse("datacenter", datacenter)? }
             }
-            _ => return Err(SpiffeError::UnknownPath(shown())),
+            _ => return Err(SpiffeError::UnknownPath(redacted())),
         };
+
         Ok(Self { trust_domain, path })
     }
 }
@@ -362,6 +371,7 @@ fn check(
     if text.len() > bytes_max {
         return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max });
     }
+
     match text.chars().find(|character| !is_allowed(*character)) {
         Some(character) => Err(SpiffeError::BadCharacter {
             what,
@@ -380,7 +390,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_three_forms_are_read_as_they_are_printed() {
+    fn supported_id_formats_round_trip() {
         for text in [
             "spiffe://example.org/ns/default/dc/dc1/svc/web",
             "spiffe://example.org/ns/team-a/dc/dc1/svc/web",
@@ -390,14 +400,15 @@ mod tests {
             let id: SpiffeId = text.parse().unwrap();
             assert_eq!((id.to_string().as_str(), id.datacenter().map(Name::as_str)), (text, Some("dc1")));
         }
-        let of_istio = "spiffe://cluster.local/ns/shop/sa/web";
-        let id: SpiffeId = of_istio.parse().unwrap();
-        assert_eq!((id.to_string().as_str(), id.datacenter()), (of_istio, None));
+
+        let istio_id = "spiffe://cluster.local/ns/shop/sa/web";
+        let id: SpiffeId = istio_id.parse().unwrap();
+        assert_eq!((id.to_string().as_str(), id.datacenter()), (istio_id, None));
     }
 
     /// Covers SPIFFE-ID section 2, and Consul's CVE-2021-41803, in which unvalidated names were inserted into an ID.
     #[test]
-    fn everything_else_is_refused() {
+    fn malformed_and_unsupported_ids_are_rejected() {
         let service = |name: &str| format!("spiffe://example.org/ns/default/dc/dc1/svc/{name}");
         let mut bad: Vec<String> =
             ["", ".", "..", "a/b", "a%2fb", "a b", "a\"", "a' or '1'='1", "a\n", "a\0", "w\u{435}b", "*"]
@@ -430,26 +441,30 @@ mod tests {
         ] {
             bad.push(text.into());
         }
+
         for text in bad {
             assert!(text.parse::<SpiffeId>().is_err(), "{text:?}");
         }
     }
 
     #[test]
-    fn a_service_of_a_namespace_is_another_than_that_of_default() {
-        let read = |text: &str| Name::parse_service("service", text).unwrap();
-        let (web, of_team) = (read("web"), read("team-a/web"));
-        assert_eq!((of_team.namespace(), of_team.local(), of_team.as_str()), ("team-a", "web", "team-a/web"));
-        assert_eq!((web.namespace(), web.local(), read("default/web")), ("default", "web", web.clone()));
-        assert_ne!(web, of_team);
+    fn namespaced_service_differs_from_the_same_name_in_default() {
+        let parse = |text: &str| Name::parse_service("service", text).unwrap();
+        let web = parse("web");
+        let team_web = parse("team-a/web");
+
+        assert_eq!((team_web.namespace(), team_web.local(), team_web.as_str()), ("team-a", "web", "team-a/web"));
+        assert_eq!((web.namespace(), web.local(), parse("default/web")), ("default", "web", web.clone()));
+        assert_ne!(web, team_web);
+
         for bad in ["a/b/c", "/web", "team-a/", "Team/web", "team_a/web", &format!("{}/web", "a".repeat(64))] {
             assert!(Name::parse_service("service", bad).is_err(), "{bad}");
         }
-        assert!(Name::parse("node", "team-a/web").is_err(), "nothing but a service has a namespace");
+        assert!(Name::parse("node", "team-a/web").is_err(), "only a service name can have a namespace");
     }
 
     #[test]
-    fn an_error_never_prints_what_it_was_given_as_it_is() {
+    fn errors_escape_control_characters_in_the_input() {
         let error = Name::parse("service", "a\u{1b}[2J\nb").unwrap_err().to_string();
         assert!(!error.contains('\u{1b}') && !error.contains('\n'), "{error:?}");
         assert_eq!(Name::parse("service", "").unwrap_err().to_string(), "service is empty");
@@ -465,7 +480,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_read_prints_the_same_and_nothing_panics(text in "(spiffe://[a-z.]{1,3}(/[a-z./]{0,4}){0,7}|\\PC{0,40})") {
+        fn arbitrary_text_round_trips_or_is_rejected(text in "(spiffe://[a-z.]{1,3}(/[a-z./]{0,4}){0,7}|\\PC{0,40})") {
             if let Ok(id) = text.parse::<SpiffeId>() {
                 prop_assert_eq!(id.to_string(), text);
             }

@@ -71,12 +71,15 @@ fn read_only_rules() -> impl Iterator<Item = Rule> {
         Acl, Agent, Event, Identity, IdentityIntention, Intention, Key, Keyring, Mesh, Node, Operator, Peering, Query,
         Service, Session,
     };
-    let every = || NamePattern::Prefix(String::new());
+
+    let any_name = || NamePattern::Prefix(String::new());
     let unnamed = [Acl, Keyring, Mesh, Operator, Peering].map(|resource| (resource, Scope::All));
     let named = [Agent, Event, Identity, IdentityIntention, Intention, Key, Node, Query, Service, Session];
     let named = named.map(|resource| (resource, Scope::Prefix(String::new())));
+
     let namespaced = [Acl, Identity, IdentityIntention, Intention, Key, Service, Session];
-    let namespaced = namespaced.map(|resource| (resource, Scope::In { namespaces: every(), names: every() }));
+    let namespaced = namespaced.map(|resource| (resource, Scope::In { namespaces: any_name(), names: any_name() }));
+
     let all = unnamed.into_iter().chain(named).chain(namespaced);
     all.map(|(resource, scope)| Rule { resource, scope, access: Access::Read })
 }
@@ -87,8 +90,9 @@ mod tests {
     use crate::acl::parse_rules;
 
     #[test]
-    fn the_shown_rules_are_valid_and_match_the_effective_rules() {
+    fn displayed_rules_are_valid_and_match_the_effective_rules() {
         assert!(parse_rules(&global_management().source).unwrap().ignored.is_empty());
+
         let mut effective = global_read_only().rules.to_vec();
         effective.sort();
         assert_eq!(parse_rules(&global_read_only().source).unwrap().rules, effective);

@@ -70,6 +70,7 @@ pub fn parse(text: &str) -> Result<Vec<Item>, SyntaxError> {
     } else {
         parser.items(0, TokenKind::End)?
     };
+
     let last = parser.next()?;
     if is_json && last.kind != TokenKind::End {
         return Err(last.unexpected("the end of the input"));
@@ -135,6 +136,7 @@ impl Parser<'_> {
             items.push(self.item(depth)?);
             self.skip(',')?;
         }
+
         if end != TokenKind::End {
             self.next()?;
         }
@@ -156,6 +158,7 @@ impl Parser<'_> {
                 _ => return Err(token.unexpected("`=` or `{`")),
             }
         }
+
         Ok(Item { keys, value: self.value(depth + 1)? })
     }
 
@@ -164,6 +167,7 @@ impl Parser<'_> {
         if depth > DEPTH_MAX {
             return Err(SyntaxError::TooDeep { line: token.line });
         }
+
         match token.kind {
             TokenKind::Text(text) => Ok(Value::Text(SpannedText { text, line: token.line })),
             TokenKind::Word(text) => Ok(Value::Word(SpannedText { text, line: token.line })),
@@ -194,6 +198,7 @@ impl<'a> Lexer<'a> {
 
     fn next(&mut self) -> Result<Token, SyntaxError> {
         self.skip_space()?;
+
         let line = self.line;
         let kind = match self.characters.peek().copied() {
             None => TokenKind::End,
@@ -239,17 +244,18 @@ impl<'a> Lexer<'a> {
     fn skip_comment(&mut self) -> Result<(), SyntaxError> {
         let line = self.line;
         self.characters.next();
+
         match self.characters.next() {
             Some('/') => self.skip_line(),
             Some('*') => {
-                let mut is_star = false;
+                let mut follows_star = false;
                 loop {
                     match self.characters.next() {
-                        Some('/') if is_star => break,
+                        Some('/') if follows_star => break,
                         None => return Err(unexpected(line, "the end of the comment", None)),
                         character => {
                             self.line += usize::from(character == Some('\n'));
-                            is_star = character == Some('*');
+                            follows_star = character == Some('*');
                         }
                     }
                 }
@@ -262,6 +268,7 @@ impl<'a> Lexer<'a> {
     fn quoted(&mut self) -> Result<String, SyntaxError> {
         let line = self.line;
         self.characters.next();
+
         let mut text = String::new();
         loop {
             match self.characters.next() {
@@ -279,21 +286,25 @@ impl<'a> Lexer<'a> {
     /// Parses a heredoc: `<<EOF`, the content, and a line that contains only the delimiter. After `<<-`, the delimiter
     /// may be indented.
     fn here_document(&mut self) -> Result<String, SyntaxError> {
-        let begin = self.line;
-        let first = self.line();
-        let word = first.strip_prefix("<<").map(|word| word.strip_prefix('-').unwrap_or(word).trim());
-        let word = word.filter(|word| !word.is_empty() && word.chars().all(is_word_char));
-        let word = word.ok_or_else(|| unexpected(begin, "a quoted string or `{`", Some('<')))?.to_owned();
+        let start_line = self.line;
+        let header = self.line();
+        let delimiter =
+            header.strip_prefix("<<").map(|delimiter| delimiter.strip_prefix('-').unwrap_or(delimiter).trim());
+        let delimiter = delimiter.filter(|delimiter| !delimiter.is_empty() && delimiter.chars().all(is_word_char));
+        let delimiter =
+            delimiter.ok_or_else(|| unexpected(start_line, "a quoted string or `{`", Some('<')))?.to_owned();
+
         let mut text = String::new();
         while self.characters.peek().is_some() {
             let line = self.line();
-            if line.trim() == word {
+            if line.trim() == delimiter {
                 return Ok(text);
             }
             text.push_str(&line);
             text.push('\n');
         }
-        Err(unexpected(begin, "the end of the here-document", None))
+
+        Err(unexpected(start_line, "the end of the here-document", None))
     }
 
     /// Consumes and returns the rest of the current line.

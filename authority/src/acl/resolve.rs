@@ -97,10 +97,10 @@ impl Authorizer {
 
     /// Returns whether the token has at least one permission.
     pub fn allows_something(&self) -> bool {
-        let is_anybody = !self.services.is_empty() || !self.nodes.is_empty();
+        let has_identity = !self.services.is_empty() || !self.nodes.is_empty();
         let allows = |rule: &Rule| rule.access != Access::Deny;
         self.is_management
-            || is_anybody
+            || has_identity
             || self.rules().any(allows)
             || self.defaults().is_some_and(Self::allows_something)
     }
@@ -154,7 +154,7 @@ impl Authorizer {
 
     /// Checks that the token may obtain a certificate for `identity`.
     pub fn check_identity<'a>(&self, identity: &'a SpiffePath) -> Result<(), MissingPermission<'a>> {
-        let (permission, on, is_given) = match identity {
+        let (permission, on, is_allowed) = match identity {
             SpiffePath::Service { service, .. } => ("service:write", service, self.service_write(service)),
             SpiffePath::Agent { node, .. } => ("node:write", node, self.node_write(node)),
             SpiffePath::Server { datacenter } => {
@@ -163,9 +163,10 @@ impl Authorizer {
             // Only a Kubernetes token review can prove this identity. No ACL token grants it.
             SpiffePath::Account { account, .. } => ("kubernetes:review", account, false),
         };
-        if is_given {
+        if is_allowed {
             return Ok(());
         }
+
         let is_service = matches!(identity, SpiffePath::Service { .. });
         Err(MissingPermission { permission, on, qualifier: if is_service { self.qualifier(on.as_str()) } else { "" } })
     }
@@ -217,11 +218,11 @@ impl Authorizer {
     /// Returns whether the token may read a namespace. As in Consul, read access to anything in the namespace is
     /// enough.
     pub fn namespace_read(&self, namespace: &Name) -> bool {
-        let region = || NamespaceScope::Single(namespace.as_str());
-        let seen = [Resource::Acl, Resource::Service, Resource::Intention, Resource::Key, Resource::Session];
+        let scope = || NamespaceScope::Single(namespace.as_str());
+        let resources = [Resource::Acl, Resource::Service, Resource::Intention, Resource::Key, Resource::Session];
         self.operator_read()
             || self.allows_in_default_namespace(Resource::Namespace, namespace.as_str(), Access::Read)
-            || seen.into_iter().any(|resource| self.allows_any(resource, region(), Access::Read))
+            || resources.into_iter().any(|resource| self.allows_any(resource, scope(), Access::Read))
     }
 
     /// Returns whether the token may create, update and delete a namespace.
@@ -248,47 +249,51 @@ impl Authorizer {
     /// Returns whether the access level named by `access` is allowed on a resource. Returns `None` unless `access` is
     /// `read`, `list` or `write`.
     pub fn allows_named(&self, resource: Resource, namespace: &Name, name: &str, access: &str) -> Option<bool> {
-        let wanted = [Access::Read, Access::List, Access::Write].into_iter().find(|it| it.to_string() == access)?;
+        let required =
+            [Access::Read, Access::List, Access::Write].into_iter().find(|level| level.to_string() == access)?;
         let namespace = if resource.is_datacenter_wide() { DEFAULT_NAMESPACE } else { namespace.as_str() };
-        Some(self.allows(resource, namespace, name, wanted))
+        Some(self.allows(resource, namespace, name, required))
     }
 
     /// Checks access to a resource that exists only in the `default` namespace.
-    fn allows_in_default_namespace(&self, resource: Resource, name: &str, wanted: Access) -> bool {
-        self.allows(resource, DEFAULT_NAMESPACE, name, wanted)
+    fn allows_in_default_namespace(&self, resource: Resource, name: &str, required: Access) -> bool {
+        self.allows(resource, DEFAULT_NAMESPACE, name, required)
     }
 
-    /// Returns whether `wanted` access is allowed on the named resource. `name` is empty for resource types that have
+    /// Returns whether `required` access is allowed on the named resource. `name` is empty for resource types that have
     /// no names.
-    fn allows(&self, resource: Resource, namespace: &str, name: &str, wanted: Access) -> bool {
-        self.decide(resource, namespace, name).is_some_and(|access| access.allows(wanted))
+    fn allows(&self, resource: Resource, namespace: &str, name: &str, required: Access) -> bool {
+        self.decide(resource, namespace, name).is_some_and(|access| access.allows(required))
     }
 
-    /// Returns whether any ACL rule grants `wanted` access on at least one resource in the namespaces that `region`
+    /// Returns whether any ACL rule grants `required` access on at least one resource in the namespaces that `scope`
     /// selects.
-    fn allows_any(&self, resource: Resource, region: NamespaceScope<'_>, wanted: Access) -> bool {
-        let rules = self.rules_by_target(resource, region);
-        let is_about_all = rules.keys().any(|place| place.covers_all(region));
-        let of_defaults = || self.defaults.as_ref().is_some_and(|it| it.allows_any(resource, region, wanted));
-        rules.values().any(|access| access.allows(wanted)) || (!is_about_all && of_defaults())
+    fn allows_any(&self, resource: Resource, scope: NamespaceScope<'_>, required: Access) -> bool {
+        let rules = self.rules_by_target(resource, scope);
+        let has_catch_all = rules.keys().any(|target| target.covers_all(scope));
+        let defaults_allow =
+            || self.defaults.as_ref().is_some_and(|defaults| defaults.allows_any(resource, scope, required));
+        rules.values().any(|access| access.allows(required)) || (!has_catch_all && defaults_allow())
     }
 
-    /// Returns whether `wanted` access is allowed on every resource in the namespaces that `region` selects. A
+    /// Returns whether `required` access is allowed on every resource in the namespaces that `scope` selects. A
     /// catch-all rule must grant it, and no rule of higher precedence may restrict it.
-    fn allows_all(&self, resource: Resource, region: NamespaceScope<'_>, wanted: Access) -> bool {
-        let rules = self.rules_by_target(resource, region);
+    fn allows_all(&self, resource: Resource, scope: NamespaceScope<'_>, required: Access) -> bool {
+        let rules = self.rules_by_target(resource, scope);
         if rules.is_empty() {
-            return self.defaults.as_ref().is_some_and(|defaults| defaults.allows_all(resource, region, wanted));
+            return self.defaults.as_ref().is_some_and(|defaults| defaults.allows_all(resource, scope, required));
         }
-        let whole =
-            rules.keys().filter(|place| place.covers_all(region)).map(|place| place.namespaces.specificity()).max();
-        let mut deciding = rules.iter().filter(|(place, _)| Some(place.namespaces.specificity()) >= whole);
+
+        let catch_alls = rules.keys().filter(|target| target.covers_all(scope));
+        let Some(specificity) = catch_alls.map(|target| target.namespaces.specificity()).max() else { return false };
+        let mut deciding = rules.iter().filter(|(target, _)| target.namespaces.specificity() >= specificity);
+
         // A weaker catch-all rule, other than deny, does not restrict `global-management`. This matches the check for a
         // single name.
-        let is_overruled = |place: &RuleTarget<'_>, access: Access| {
-            self.is_management && place.names.is_all() && access != Access::Deny
+        let is_overruled = |target: &RuleTarget<'_>, access: Access| {
+            self.is_management && target.names.is_all() && access != Access::Deny
         };
-        whole.is_some() && deciding.all(|(place, access)| access.allows(wanted) || is_overruled(place, *access))
+        deciding.all(|(target, access)| access.allows(required) || is_overruled(target, *access))
     }
 
     /// Returns the access level of the winning rule, or `None` if no rule matches.
@@ -299,14 +304,15 @@ impl Authorizer {
 
     fn decide_by_own_rules(&self, resource: Resource, namespace: &str, name: &str) -> Option<Access> {
         let mut best: Option<(RuleTarget<'_>, Access)> = None;
-        self.for_each_rule(resource, |place, access| {
+        self.for_each_rule(resource, |target, access| {
             let is_better = |former: &(RuleTarget<'_>, Access)| {
-                (place.specificity(), strength(access)) > (former.0.specificity(), strength(former.1))
+                (target.specificity(), strength(access)) > (former.0.specificity(), strength(former.1))
             };
-            if place.covers(resource, namespace, name) && best.as_ref().is_none_or(is_better) {
-                best = Some((place, access));
+            if target.covers(resource, namespace, name) && best.as_ref().is_none_or(is_better) {
+                best = Some((target, access));
             }
         });
+
         match best {
             // As in Consul, `mesh` and `peering` fall back to the `operator` rule if they have no rule of their own.
             None if matches!(resource, Resource::Mesh | Resource::Peering) => {
@@ -316,21 +322,22 @@ impl Authorizer {
         }
     }
 
-    /// Returns the ACL rules for `resource` that apply in any namespace that `region` selects. Rules that match the
+    /// Returns the ACL rules for `resource` that apply in any namespace that `scope` selects. Rules that match the
     /// same namespaces and names are merged into the strongest one.
     fn rules_by_target<'a>(
         &'a self,
         resource: Resource,
-        region: NamespaceScope<'_>,
+        scope: NamespaceScope<'_>,
     ) -> BTreeMap<RuleTarget<'a>, Access> {
         let mut merged = BTreeMap::new();
-        self.for_each_rule(resource, |place, access| {
-            if !place.overlaps(region) {
+        self.for_each_rule(resource, |target, access| {
+            if !target.overlaps(scope) {
                 return;
             }
-            let kept = merged.entry(place).or_insert(access);
-            if strength(access) > strength(*kept) {
-                *kept = access;
+
+            let strongest = merged.entry(target).or_insert(access);
+            if strength(access) > strength(*strongest) {
+                *strongest = access;
             }
         });
         merged
@@ -340,28 +347,32 @@ impl Authorizer {
         if self.is_management {
             visit(RuleTarget { namespaces: NameMatcher::Every, names: NameMatcher::Prefix("") }, Access::Write);
         }
+
         for rule in self.rules().filter(|rule| rule.resource == resource) {
             visit(RuleTarget::from_scope(&rule.scope), rule.access);
         }
+
         for service in &self.services {
-            let (namespaces, name) = (NameMatcher::Exact(service.namespace()), service.local());
-            let at = |names| RuleTarget { namespaces, names };
+            let namespaces = NameMatcher::Exact(service.namespace());
+            let name = service.local();
+            let target = |names| RuleTarget { namespaces, names };
             match resource {
                 Resource::Service => {
-                    visit(at(NameMatcher::Exact(name)), Access::Write);
-                    visit(at(NameMatcher::Sidecar(name)), Access::Write);
-                    visit(at(NameMatcher::Prefix("")), Access::Read);
+                    visit(target(NameMatcher::Exact(name)), Access::Write);
+                    visit(target(NameMatcher::Sidecar(name)), Access::Write);
+                    visit(target(NameMatcher::Prefix("")), Access::Read);
                 }
                 Resource::Intention => {
-                    visit(at(NameMatcher::Exact(name)), Access::Read);
-                    visit(at(NameMatcher::Sidecar(name)), Access::Read);
-                    visit(at(NameMatcher::Prefix("")), Access::Read);
+                    visit(target(NameMatcher::Exact(name)), Access::Read);
+                    visit(target(NameMatcher::Sidecar(name)), Access::Read);
+                    visit(target(NameMatcher::Prefix("")), Access::Read);
                 }
                 // Nodes are not namespaced.
                 Resource::Node => visit(RuleTarget::in_default_namespace(NameMatcher::Prefix("")), Access::Read),
                 _ => {}
             }
         }
+
         for node in self.nodes.iter().map(Name::as_str) {
             match resource {
                 Resource::Node => visit(RuleTarget::in_default_namespace(NameMatcher::Exact(node)), Access::Write),
@@ -436,17 +447,17 @@ impl<'a> RuleTarget<'a> {
         is_named && self.namespaces.covers(namespace)
     }
 
-    /// Returns whether this ACL rule target applies in at least one namespace that `region` selects.
-    fn overlaps(self, region: NamespaceScope<'_>) -> bool {
-        match region {
+    /// Returns whether this ACL rule target applies in at least one namespace that `scope` selects.
+    fn overlaps(self, scope: NamespaceScope<'_>) -> bool {
+        match scope {
             NamespaceScope::Single(namespace) => self.namespaces.covers(namespace),
             NamespaceScope::Every => true,
         }
     }
 
-    /// Returns whether this ACL rule target matches every name in every namespace that `region` selects.
-    fn covers_all(self, region: NamespaceScope<'_>) -> bool {
-        self.names.is_all() && (matches!(region, NamespaceScope::Single(_)) || self.namespaces.is_all())
+    /// Returns whether this ACL rule target matches every name in every namespace that `scope` selects.
+    fn covers_all(self, scope: NamespaceScope<'_>) -> bool {
+        self.names.is_all() && (matches!(scope, NamespaceScope::Single(_)) || self.namespaces.is_all())
     }
 
     const fn specificity(self) -> (usize, usize) {
@@ -499,7 +510,7 @@ impl<'a> NameMatcher<'a> {
 
 /// Returns whether `name` starts with `prefix`, ignoring ASCII case.
 fn starts_with_ignore_case(name: &str, prefix: &str) -> bool {
-    name.as_bytes().get(..prefix.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(prefix.as_bytes()))
+    name.as_bytes().get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix.as_bytes()))
 }
 
 /// Ranks access levels. Of two rules with the same scope, the one with the higher rank wins.

@@ -173,9 +173,9 @@ pub enum Access {
 }
 
 impl Access {
-    /// Returns whether this access level includes `wanted`.
-    pub fn allows(self, wanted: Self) -> bool {
-        self >= wanted && self != Self::Deny
+    /// Returns whether this access level includes `required`.
+    pub fn allows(self, required: Self) -> bool {
+        self >= required && self != Self::Deny
     }
 
     /// Parses an access level. Like Consul, it ignores case.
@@ -303,14 +303,16 @@ fn read_rules(source: &str, within: Option<NamePattern>) -> Result<ParsedRules, 
     if source.len() > RULES_BYTES_MAX {
         return Err(RulesError::TooLarge { bytes: source.len() });
     }
-    let mut rules = RulesParser { within, ..RulesParser::default() };
+
+    let mut parser = RulesParser { within, ..RulesParser::default() };
     for item in parse(source)? {
-        rules.parse_item(&item)?;
+        parser.parse_item(&item)?;
     }
+
     Ok(ParsedRules {
-        rules: rules.found.into_iter().collect(),
-        ignored: rules.ignored,
-        unmatchable: limit_warnings(rules.unmatchable),
+        rules: parser.found.into_iter().collect(),
+        ignored: parser.ignored,
+        unmatchable: limit_warnings(parser.unmatchable),
     })
 }
 
@@ -329,9 +331,9 @@ struct RulesParser {
 impl RulesParser {
     /// Records a warning about an ignored setting. The key `//` is exempt, because it is a common way to write comments
     /// in JSON.
-    fn ignore(&mut self, key: &SpannedText, why: &str) {
+    fn ignore(&mut self, key: &SpannedText, reason: &str) {
         if key.text != "//" && self.ignored.len() < IGNORED_MAX {
-            self.ignored.push(format!("line {}: `{}` has no effect: {why}", key.line, Redacted::new(&key.text)));
+            self.ignored.push(format!("line {}: `{}` has no effect: {reason}", key.line, Redacted::new(&key.text)));
         }
     }
 
@@ -341,9 +343,11 @@ impl RulesParser {
         let find = |name: &str, known: &[(&str, Resource)]| {
             known.iter().find(|(known, _)| *known == name).map(|(_, resource)| *resource)
         };
+
         if let Some(global) = find(&resource.text, &Resource::GLOBAL) {
             let (Value::Text(access), []) = (&item.value, names) else { return Err(wrong_form(resource, GLOBAL_FORM)) };
             self.check_namespace(resource, global)?;
+
             // If a setting is repeated, the last value wins, as in any HCL or JSON object.
             let scope = self.scoped(Scope::All);
             self.found.retain(|rule| rule.resource != global || rule.scope != scope);
@@ -352,6 +356,7 @@ impl RulesParser {
             }
             return self.add(global, Scope::All, Access::parse(access, false)?);
         }
+
         let (name, scope): (&str, fn(String) -> Scope) = match resource.text.strip_suffix("_prefix") {
             Some(name) => (name, Scope::Prefix),
             None => (&resource.text, Scope::Exact),
@@ -363,14 +368,16 @@ impl RulesParser {
             }
             _ => {}
         }
+
         let Some(named) = find(name, &Resource::NAMED) else {
-            let why = match resource.text.as_str() {
+            let reason = match resource.text.as_str() {
                 "partition" | "partition_prefix" => "carrack has only one partition, `default`".into(),
                 _ => format!("the known resource types are {}", known_resources()),
             };
-            self.ignore(key, &why);
+            self.ignore(key, &reason);
             return Ok(());
         };
+
         self.check_namespace(resource, named)?;
         let kind = BlockKind { resource: named, key: resource, scope };
         match names {
@@ -384,7 +391,7 @@ impl RulesParser {
     fn parse_namespace_blocks(
         &mut self,
         key: &SpannedText,
-        of: fn(String) -> NamePattern,
+        to_pattern: fn(String) -> NamePattern,
         names: &[SpannedText],
         value: &Value,
     ) -> Result<(), RulesError> {
@@ -393,21 +400,22 @@ impl RulesParser {
                  namespace; put these rules in a policy in `default`";
             return Err(RulesError::NotInNamespace { line: key.line, resource: key.text.clone(), why });
         }
+
         match (names, value) {
             ([name], Value::Object(items)) => {
                 self.unmatchable.extend(pattern_warnings::for_rule(&key.text, name));
 
                 let name = name.text.to_ascii_lowercase();
-                self.within = Some(of(name));
-                let taken = items.iter().try_for_each(|item| self.parse_namespace_item(item));
+                self.within = Some(to_pattern(name));
+                let result = items.iter().try_for_each(|item| self.parse_namespace_item(item));
                 self.within = None;
-                taken
+                result
             }
             (_, Value::List(values)) => {
-                values.iter().try_for_each(|value| self.parse_namespace_blocks(key, of, names, value))
+                values.iter().try_for_each(|value| self.parse_namespace_blocks(key, to_pattern, names, value))
             }
             ([], Value::Object(items)) => {
-                items.iter().try_for_each(|item| self.parse_namespace_blocks(key, of, &item.keys, &item.value))
+                items.iter().try_for_each(|item| self.parse_namespace_blocks(key, to_pattern, &item.keys, &item.value))
             }
             _ => Err(wrong_form(key, NAMESPACE_FORM)),
         }
@@ -420,6 +428,7 @@ impl RulesParser {
         if !key.text.eq_ignore_ascii_case("policy") || access.text.is_empty() {
             return self.parse_item(item);
         }
+
         let access = Access::parse(access, false)?;
         let scope = match &self.within {
             Some(NamePattern::Exact(name)) => Scope::Exact(name.clone()),
@@ -433,6 +442,7 @@ impl RulesParser {
         if self.within.is_none() || !OPERATOR_RESOURCES.contains(&resource) {
             return Ok(());
         }
+
         let why = "is an operator permission, which cannot be granted in a namespace; put the rule in a policy in \
              `default`, outside any `namespace` block";
         Err(RulesError::NotInNamespace { line: key.line, resource: key.text.clone(), why })
@@ -473,7 +483,10 @@ impl RulesParser {
             }
             _ => return Err(wrong_form(kind.key, NAMED_FORM)),
         };
-        let (mut policy, mut intentions, mut unknown) = (None, None, None);
+
+        let mut policy = None;
+        let mut intentions = None;
+        let mut unknown = None;
         for item in items {
             let setting = item.keys.first().expect("the parser gives each item a key");
             let slot = match setting.text.to_ascii_lowercase().as_str() {
@@ -494,21 +507,28 @@ impl RulesParser {
                 _ => Some(Access::parse(access, kind.resource == Resource::Key)?),
             };
         }
+
         let Some(policy) = policy else {
             return Err(RulesError::NoPolicy { line: kind.key.line, resource: kind.key.text.clone(), unknown });
         };
-        let is_ours = matches!(kind.resource, Resource::Service | Resource::Node | Resource::Agent);
-        if is_ours && name.contains(char::is_whitespace) {
-            let (line, resource) = (kind.key.line, kind.key.text.clone());
+
+        let has_validated_names = matches!(kind.resource, Resource::Service | Resource::Node | Resource::Agent);
+        if has_validated_names && name.contains(char::is_whitespace) {
+            let line = kind.key.line;
+            let resource = kind.key.text.clone();
             return Err(RulesError::SpaceInName { line, resource, name: name.to_owned() });
         }
+
         if self.within.is_some() && kind.resource == Resource::Node && policy == Access::Write {
             let why = "cannot have write access in a namespace, because nodes are datacenter-wide; put the rule in a \
                  policy in `default`, outside any `namespace` block";
-            let (line, resource) = (kind.key.line, kind.key.text.clone());
+            let line = kind.key.line;
+            let resource = kind.key.text.clone();
             return Err(RulesError::NotInNamespace { line, resource, why });
         }
+
         self.add(kind.resource, (kind.scope)(name.to_owned()), policy)?;
+
         let Some(resource) = kind.resource.intentions() else { return Ok(()) };
         // As in Consul, any access to a service implies read-only access to its intentions by default.
         let default = if policy == Access::Deny { Access::Deny } else { Access::Read };

@@ -36,7 +36,7 @@ pub struct Acl {
     /// The login tokens whose extension waits for the leader to evaluate the binding rules.
     pub(crate) due_logins: OrdSet<AccessorId>,
     by_secret: OrdMap<Digest, AccessorId>,
-    by_end: OrdSet<(Timestamp, AccessorId)>,
+    by_expiry: OrdSet<(Timestamp, AccessorId)>,
     /// Tokens that were created by a login, indexed by auth method.
     logins: OrdMap<Name, OrdSet<AccessorId>>,
     /// Tokens indexed by each of their roles. A namespace counts as a role.
@@ -58,9 +58,10 @@ pub struct Acl {
 impl Acl {
     pub(crate) fn put_token(&mut self, token: Arc<Token>) {
         self.remove_token_record(token.accessor);
+
         self.by_secret.insert(token.secret, token.accessor);
-        if let Some(end) = token.expires_at {
-            self.by_end.insert((end, token.accessor));
+        if let Some(expires_at) = token.expires_at {
+            self.by_expiry.insert((expires_at, token.accessor));
         }
         if let Some(method) = &token.auth_method {
             self.logins.entry(method.clone()).or_default().insert(token.accessor);
@@ -68,6 +69,7 @@ impl Acl {
         for role in &token.roles {
             self.by_role.entry(*role).or_default().insert(token.accessor);
         }
+
         self.tokens.insert(token.accessor, token);
     }
 
@@ -89,15 +91,17 @@ impl Acl {
         self.due_logins.remove(&accessor);
         self.acme.delete_credential(accessor);
         self.annotations.remove(&AclObjectId::Token(accessor));
+
         self.remove_token_record(accessor)
     }
 
     fn remove_token_record(&mut self, accessor: AccessorId) -> Option<Arc<Token>> {
         let token = self.tokens.remove(&accessor)?;
         self.by_secret.remove(&token.secret);
-        if let Some(end) = token.expires_at {
-            self.by_end.remove(&(end, accessor));
+        if let Some(expires_at) = token.expires_at {
+            self.by_expiry.remove(&(expires_at, accessor));
         }
+
         if let Some(method) = &token.auth_method
             && let Some(logins) = self.logins.get_mut(method)
         {
@@ -106,6 +110,7 @@ impl Acl {
                 self.logins.remove(method);
             }
         }
+
         for role in &token.roles {
             if let Some(tokens) = self.by_role.get_mut(role) {
                 tokens.remove(&accessor);
@@ -114,6 +119,7 @@ impl Acl {
                 }
             }
         }
+
         Some(token)
     }
 
@@ -163,12 +169,13 @@ impl Acl {
 
     /// Removes expired tokens and returns their accessor IDs.
     pub(crate) fn expire(&mut self, now: Timestamp) -> Vec<AccessorId> {
-        let ended: Vec<_> = self.by_end.iter().take_while(|(end, _)| *end <= now).take(EXPIRED_PER_ENTRY_MAX).collect();
-        let ended: Vec<AccessorId> = ended.into_iter().map(|(_, accessor)| *accessor).collect();
-        for accessor in &ended {
+        let due = self.by_expiry.iter().take_while(|(expires_at, _)| *expires_at <= now);
+        let expired: Vec<AccessorId> = due.take(EXPIRED_PER_ENTRY_MAX).map(|(_, accessor)| *accessor).collect();
+
+        for accessor in &expired {
             self.delete_token(*accessor);
         }
-        ended
+        expired
     }
 
     /// Returns the token with this secret digest, unless it has expired.
@@ -178,7 +185,7 @@ impl Acl {
 
     /// Returns the token with this accessor ID, unless it has expired.
     pub fn token(&self, accessor: AccessorId, now: Timestamp) -> Option<&Arc<Token>> {
-        self.tokens.get(&accessor).filter(|token| token.expires_at.is_none_or(|end| end > now))
+        self.tokens.get(&accessor).filter(|token| token.expires_at.is_none_or(|expires_at| expires_at > now))
     }
 
     /// Returns the verified identity of the login that created a token.

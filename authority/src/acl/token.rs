@@ -159,7 +159,7 @@ impl Token {
     /// Returns whether this is the anonymous token with its required accessor ID, secret, locality and expiry.
     pub fn is_anonymous(&self) -> bool {
         let anonymous = Self::anonymous();
-        let form = |token: &Self| (token.accessor, token.secret, token.is_local, token.expires_at);
-        form(self) == form(&anonymous)
+        let fixed_fields = |token: &Self| (token.accessor, token.secret, token.is_local, token.expires_at);
+        fixed_fields(self) == fixed_fields(&anonymous)
     }
 }

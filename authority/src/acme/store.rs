@@ -110,7 +110,11 @@ impl Acme {
 
     /// Returns the services that have a revocation for a compromised key.
     pub fn services_with_compromised_keys(&self) -> BTreeSet<&Name> {
-        self.revocations.values().filter(|it| it.compromised_key.is_some()).map(|it| &it.service).collect()
+        self.revocations
+            .values()
+            .filter(|revocation| revocation.compromised_key.is_some())
+            .map(|revocation| &revocation.service)
+            .collect()
     }
 
     pub fn account(&self, id: Uuid) -> Option<&Arc<AcmeAccount>> {
@@ -203,18 +207,26 @@ impl Acme {
             let rejection = Rejection::LimitReached { what: format!("{noun} {scope}"), limit: limit as u64 };
             Err(Box::new(ExceededLimit { rejection, credentials }))
         };
+
         if self.usage.get(owner).map_or(0, amount) + added > own_max {
             return exceeded("of this credential", own_max, vec![owner.credential]);
         }
+
         let total = amount(&self.total) + added;
         if owner.namespace != DEFAULT_NAMESPACE && total > share(total_max) {
             let first = Owner { credential: AccessorId(Uuid::nil()), ..owner.clone() };
-            let namespace = || self.usage.range(first.clone()..).take_while(|(it, _)| it.namespace == owner.namespace);
-            if namespace().map(|(_, usage)| amount(usage)).sum::<usize>() + added > share(total_max) {
+            let namespace_usage =
+                || self.usage.range(first.clone()..).take_while(|(other, _)| other.namespace == owner.namespace);
+            if namespace_usage().map(|(_, usage)| amount(usage)).sum::<usize>() + added > share(total_max) {
                 let scope = format!("in the namespace `{}`", owner.namespace);
-                return exceeded(&scope, share(total_max), namespace().map(|(it, _)| it.credential).collect());
+                return exceeded(
+                    &scope,
+                    share(total_max),
+                    namespace_usage().map(|(other, _)| other.credential).collect(),
+                );
             }
         }
+
         if total > total_max {
             return exceeded("in this datacenter", total_max, self.credentials.keys().copied().collect());
         }
@@ -224,15 +236,20 @@ impl Acme {
     /// Returns the longest-idle account under `limit` that has neither an unexpired leaf nor an unexpired order.
     pub(crate) fn evictable_account(&self, limit: &ExceededLimit, now: Timestamp) -> Option<Uuid> {
         let candidates = limit.credentials.iter().filter_map(|credential| self.accounts_of(*credential).next());
-        candidates.filter(|it| it.busy_until < now).min_by_key(|it| it.busy_until).map(|it| it.id)
+        candidates
+            .filter(|account| account.busy_until < now)
+            .min_by_key(|account| account.busy_until)
+            .map(|account| account.id)
     }
 
     fn charge(&mut self, owner: Option<Owner>, resource: Resource, added: usize, removed: usize) {
         let Some(owner) = owner else { return };
+
         let usage = self.usage.entry(owner.clone()).or_default();
         for usage in [&mut *usage, &mut self.total] {
             usage[resource as usize] = (usage[resource as usize] + added).saturating_sub(removed);
         }
+
         if *usage == Usage::default() {
             self.usage.remove(&owner);
         }
@@ -248,11 +265,21 @@ impl Acme {
     /// Deletes a credential with its accounts and orders. Its revocations stay.
     pub(crate) fn delete_credential(&mut self, id: AccessorId) {
         let Some(owner) = self.owner(id) else { return };
-        let busy_until = self.accounts_of(id).map(|it| it.busy_until).max();
-        Vec::from_iter(self.accounts_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_account(it));
+
+        let busy_until = self.accounts_of(id).map(|account| account.busy_until).max();
+        let accounts: Vec<_> = self.accounts_of(id).map(|account| account.id).collect();
+        for account in accounts {
+            self.delete_account(account);
+        }
+
         self.charge(Some(owner), Resource::Credentials, 0, 1);
         self.extensions.remove(&id.0);
-        if let Some((until, credential)) = busy_until.zip(self.credentials.remove(&id).filter(|it| it.is_exposed)) {
+        let removed = self.credentials.remove(&id);
+
+        if let Some(credential) = removed
+            && credential.is_exposed
+            && let Some(until) = busy_until
+        {
             self.deleted_credentials.insert((until, id), credential);
         }
         if self.deleted_credentials.len() > CREDENTIALS_MAX {
@@ -269,7 +296,11 @@ impl Acme {
     }
 
     pub(crate) fn delete_account(&mut self, id: Uuid) {
-        Vec::from_iter(self.orders_of(id).map(|it| it.id)).into_iter().for_each(|it| self.delete_order(it));
+        let orders: Vec<_> = self.orders_of(id).map(|order| order.id).collect();
+        for order in orders {
+            self.delete_order(order);
+        }
+
         self.remove_account_record(id);
         self.extensions.remove(&id);
     }
@@ -317,6 +348,7 @@ impl Acme {
         {
             self.delete_revocation(*first);
         }
+
         self.charge(Some(Owner::new(revocation.credential, &revocation.service)), Resource::Revocations, 1, 0);
         self.compromised_keys.extend(revocation.compromised_key.map(|digest| (digest, revocation.serial)));
         self.revocations.insert(key, revocation);
@@ -325,14 +357,22 @@ impl Acme {
     fn delete_revocation(&mut self, key: (Timestamp, Serial)) {
         let Some(revocation) = self.revocations.remove(&key) else { return };
         self.charge(Some(Owner::new(revocation.credential, &revocation.service)), Resource::Revocations, 0, 1);
-        revocation.compromised_key.map(|digest| self.compromised_keys.remove(&(digest, revocation.serial)));
+        if let Some(digest) = revocation.compromised_key {
+            self.compromised_keys.remove(&(digest, revocation.serial));
+        }
     }
 
     pub(crate) fn expire(&mut self, now: Timestamp) {
         let orders = self.orders_by_expiry.iter().take_while(|(at, _)| *at <= now).take(EXPIRED_PER_ENTRY_MAX);
-        Vec::from_iter(orders.map(|(_, id)| *id)).into_iter().for_each(|id| self.delete_order(id));
+        for id in Vec::from_iter(orders.map(|(_, id)| *id)) {
+            self.delete_order(id);
+        }
+
         let revocations = self.revocations.keys().take_while(|(at, _)| *at < now).take(EXPIRED_PER_ENTRY_MAX);
-        Vec::from_iter(revocations.copied()).into_iter().for_each(|key| self.delete_revocation(key));
+        for key in Vec::from_iter(revocations.copied()) {
+            self.delete_revocation(key);
+        }
+
         while self.deleted_credentials.get_min().is_some_and(|((until, _), _)| *until < now) {
             self.deleted_credentials = self.deleted_credentials.without_min().1;
         }
@@ -344,7 +384,11 @@ impl Acme {
             .chain(self.accounts.values().cloned().map(AcmeRecord::Account))
             .chain(self.orders.values().cloned().map(AcmeRecord::Order))
             .chain(self.revocations.values().cloned().map(AcmeRecord::Revocation))
-            .chain(self.deleted_credentials.iter().map(|(key, it)| AcmeRecord::DeletedCredential(key.0, it.clone())))
+            .chain(
+                self.deleted_credentials
+                    .iter()
+                    .map(|(key, credential)| AcmeRecord::DeletedCredential(key.0, credential.clone())),
+            )
             .chain(self.extensions.iter().map(|(id, extension)| AcmeRecord::Extension(*id, extension.clone())))
     }
 
@@ -352,23 +396,25 @@ impl Acme {
     pub(crate) fn restore(&mut self, record: AcmeRecord) -> bool {
         match record {
             AcmeRecord::Key(key) if self.key.is_none() => self.key = Some(key),
-            AcmeRecord::Credential(it) if self.key.is_some() && self.credential(it.id).is_none() => {
-                self.put_credential(it)
+            AcmeRecord::Credential(credential) if self.key.is_some() && self.credential(credential.id).is_none() => {
+                self.put_credential(credential)
             }
-            AcmeRecord::Account(it)
-                if self.credential(it.credential).is_some()
-                    && self.account(it.id).or(self.account_by_key(&it.key)).is_none() =>
+            AcmeRecord::Account(account)
+                if self.credential(account.credential).is_some()
+                    && self.account(account.id).or(self.account_by_key(&account.key)).is_none() =>
             {
-                self.put_account(it)
+                self.put_account(account)
             }
-            AcmeRecord::Order(it) if self.account(it.account).is_some() && self.order(it.id).is_none() => {
-                self.put_order(it)
+            AcmeRecord::Order(order) if self.account(order.account).is_some() && self.order(order.id).is_none() => {
+                self.put_order(order)
             }
-            AcmeRecord::Revocation(it) if !self.revocations.contains_key(&(it.until, it.serial)) => {
-                self.put_revocation(it)
+            AcmeRecord::Revocation(revocation)
+                if !self.revocations.contains_key(&(revocation.until, revocation.serial)) =>
+            {
+                self.put_revocation(revocation)
             }
-            AcmeRecord::DeletedCredential(until, it) => {
-                return self.deleted_credentials.insert((until, it.id), it).is_none();
+            AcmeRecord::DeletedCredential(until, credential) => {
+                return self.deleted_credentials.insert((until, credential.id), credential).is_none();
             }
             AcmeRecord::Extension(id, extension)
                 if self.extension(id).is_none() && self.owner_of_extension(id, &extension).is_some() =>

@@ -95,10 +95,11 @@ pub struct SubscriberList {
 }
 
 impl<'a> FromIterator<&'a Subscriber> for SubscriberList {
-    fn from_iter<I: IntoIterator<Item = &'a Subscriber>>(all: I) -> Self {
-        let mut all = all.into_iter().fuse();
-        let named = Vec::from_iter(all.by_ref().take(LAGGING_NAMED_MAX).map(|subscriber| subscriber.id.clone()));
-        Self { count: (named.len() + all.count()) as u64, named }
+    fn from_iter<I: IntoIterator<Item = &'a Subscriber>>(subscribers: I) -> Self {
+        let mut subscribers = subscribers.into_iter().fuse();
+        let named =
+            Vec::from_iter(subscribers.by_ref().take(LAGGING_NAMED_MAX).map(|subscriber| subscriber.id.clone()));
+        Self { count: (named.len() + subscribers.count()) as u64, named }
     }
 }
 
@@ -133,7 +134,9 @@ impl Subscribers {
 
     /// Returns the subscribers whose IDs sort after `id`, in order.
     pub fn after(&self, id: Option<SubscriberId>) -> impl Iterator<Item = &Subscriber> {
-        self.by_id.range((id.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded)).map(|(_, it)| it)
+        self.by_id
+            .range((id.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))
+            .map(|(_, subscriber)| subscriber)
     }
 
     /// Returns the subscribers that have not loaded `revision`, starting with the most outdated one.

@@ -42,11 +42,11 @@ impl CrlItem {
         let command = match self {
             Self::Report(report) => Some(CrlCommand::Report(report)),
             Self::Crl { root, issuer, der } => {
-                let root = state.roots().mesh().find(&root);
-                let record = root.map(|root| CrlRecord::verify(&root.material, issuer, der)).transpose()?;
-                record
-                    .filter(|record| state.revocation().accepts_crl(state.cluster(), state.roots(), &record.crl))
-                    .map(|record| CrlCommand::Publish(record.into()))
+                let Some(root) = state.roots().mesh().find(&root) else { return Ok(None) };
+                let record = CrlRecord::verify(&root.material, issuer, der)?;
+
+                let is_accepted = state.revocation().accepts_crl(state.cluster(), state.roots(), &record.crl);
+                is_accepted.then(|| CrlCommand::Publish(record.into()))
             }
         };
         Ok(command.map(Command::Crl))

@@ -23,6 +23,7 @@ impl ChangeHistory {
             self.by_revision.remove(&(former, key));
         }
         self.by_revision.insert((revision, key));
+
         if self.by_revision.len() > Parameters::current().remembered_changes
             && let Some((oldest, key)) = self.by_revision.get_min().copied()
         {
@@ -40,10 +41,11 @@ impl ChangeHistory {
         after: Option<Uuid>,
     ) -> Option<impl Iterator<Item = (Revision, Uuid)> + '_> {
         let start = Bound::Excluded((revision, after.unwrap_or(Uuid::max())));
+
         // The last evicted revision may be only partly evicted, so a reader can resume there only if it has all of that
         // revision.
-        let is_here = self.forgotten < revision || (self.forgotten == revision && after.is_none());
-        is_here.then(|| self.by_revision.range((start, Bound::Unbounded)).copied())
+        let is_retained = self.forgotten < revision || (self.forgotten == revision && after.is_none());
+        is_retained.then(|| self.by_revision.range((start, Bound::Unbounded)).copied())
     }
 
     /// Returns the revision of the latest change, or zero if none is known.
@@ -85,28 +87,30 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_there_once_with_its_last_change() {
+    fn only_the_latest_change_of_each_record_is_retained() {
         let mut history = ChangeHistory::default();
         for (revision, record) in [(1, 7), (2, 8), (2, 9), (3, 7)] {
             history.record(Revision(revision), key(record));
         }
+
         assert_eq!(since(&history, 0, None), Some(vec![(2, 8), (2, 9), (3, 7)]));
-        assert_eq!(since(&history, 2, None), Some(vec![(3, 7)]), "all of the revision");
-        assert_eq!(since(&history, 2, Some(8)), Some(vec![(2, 9), (3, 7)]), "a part of the revision");
+        assert_eq!(since(&history, 2, None), Some(vec![(3, 7)]), "the reader has all of revision 2");
+        assert_eq!(since(&history, 2, Some(8)), Some(vec![(2, 9), (3, 7)]), "the reader has part of revision 2");
         assert_eq!(since(&history, 3, None), Some(vec![]));
     }
 
     #[test]
-    fn who_was_away_for_longer_than_it_reaches_is_told_so() {
+    fn reader_behind_the_evicted_changes_cannot_resume() {
         let mut history = ChangeHistory::default();
         let remembered = Parameters::DEFAULT.remembered_changes;
         let count = remembered as u64 + 10;
         for revision in 1..=count {
             history.record(Revision(revision), key(revision.into()));
         }
+
         assert_eq!(history.forgotten(), Revision(10));
         assert_eq!(since(&history, 9, None), None);
-        assert_eq!(since(&history, 10, Some(0)), None, "a part of a revision of which something is forgotten");
+        assert_eq!(since(&history, 10, Some(0)), None, "the reader has only part of an evicted revision");
         assert_eq!(since(&history, 10, None).map(|changes| changes.len()), Some(remembered));
     }
 }

@@ -63,12 +63,13 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
         Table::Ca => whole_table_update(state, table, from, || {
             let roots = state.roots().mesh().bundle().iter().map(|root| without_key(root)).collect();
             let activation = state.roots().mesh().activation();
-            let (trust_domain, config) = (cluster.trust_domain.clone(), state.roots().ca_config().config);
+            let trust_domain = cluster.trust_domain.clone();
+            let config = state.roots().ca_config().config;
             let tainted = state.roots().tainted_roots().cloned().collect();
-            let switches = EmergencyControls { is_halted: cluster.is_halted, tainted };
+            let controls = EmergencyControls { is_halted: cluster.is_halted, tainted };
             let settings = state.roots().rotation_settings(state.cluster());
 
-            Change::ca(CaTable { trust_domain, config, roots, activation }, switches, settings)
+            Change::ca(CaTable { trust_domain, config, roots, activation }, controls, settings)
         }),
         Table::Datacenters => whole_table_update(state, table, from, || {
             let own = state.own_datacenter().map(|datacenter| (datacenter, Some(state.cluster().own_servers())));
@@ -76,6 +77,7 @@ pub fn next_update(state: &State, table: Table, from: &Cursor) -> Option<TableUp
                 .federation()
                 .datacenters()
                 .map(|other| (Datacenter::clone(other), state.federation().servers_of(&other.name).cloned()));
+
             let all = own.into_iter().chain(others);
             Change::datacenters(
                 all.map(|(datacenter, servers)| KnownDatacenter { datacenter, servers }).collect(),
@@ -122,7 +124,8 @@ trait Record: Clone {
 fn record_table_update<R: Record>(state: &State, from: &Cursor) -> Option<TableUpdate> {
     let history = R::history(state);
     let now = Revision(state.index());
-    let Some(began) = from.reading else {
+
+    let Some(sync_revision) = from.reading else {
         // A new secondary needs a full sync, because the history may not reach back to the first change.
         let is_new = from.revision.0 == 0;
         return match history.since(from.revision, from.after).filter(|_| !is_new) {
@@ -130,21 +133,26 @@ fn record_table_update<R: Record>(state: &State, from: &Cursor) -> Option<TableU
             Some(changes) => incremental_update::<R>(state, from, changes),
         };
     };
+
     // Restart the full sync if the history overflowed during it, or if one entry changed too much to send at once.
-    let again = || Some(full_sync_page::<R>(state, Cursor { reading: Some(now), after: None, ..*from }));
-    let Some(changes) = history.since(began, None) else { return again() };
+    let restart = || Some(full_sync_page::<R>(state, Cursor { reading: Some(now), after: None, ..*from }));
+    let Some(changes) = history.since(sync_revision, None) else { return restart() };
+
     // Send changes to already synced records right away instead of waiting for the full sync to finish.
-    let mut behind = changes.filter(|(_, key)| from.after.is_some_and(|after| *key <= after)).peekable();
-    if behind.peek().is_some() {
-        return changes_during_full_sync::<R>(state, from, behind).or_else(again);
+    let mut missed = changes.filter(|(_, key)| from.after.is_some_and(|after| *key <= after)).peekable();
+    if missed.peek().is_some() {
+        return changes_during_full_sync::<R>(state, from, missed).or_else(restart);
     }
+
     Some(full_sync_page::<R>(state, Cursor { reading: Some(now), ..*from }))
 }
 
 /// Builds the next page of a full sync. Every change up to the revision at which the sync started (`from.reading`) is
 /// either in the earlier pages or will be in the remaining ones.
 fn full_sync_page<R: Record>(state: &State, from: Cursor) -> TableUpdate {
-    let (mut put, mut bytes, mut upto) = (Vec::new(), 0, None);
+    let mut put = Vec::new();
+    let mut bytes = 0;
+    let mut upto = None;
     for (key, record) in R::after(state, from.after) {
         if put.len() >= records_max() || bytes >= BYTES_MAX {
             // More records remain, so this page's range ends at its last record.
@@ -152,10 +160,12 @@ fn full_sync_page<R: Record>(state: &State, from: Cursor) -> TableUpdate {
             let to = Cursor { after: upto, ..from };
             return TableUpdate { change: R::change(Some(page), put, Vec::new()), to, is_all: false };
         }
+
         bytes += record.bytes();
         upto = Some(key);
         put.push(record);
     }
+
     let page = Page { after: from.after, upto: None };
     let to = Cursor { revision: from.reading.unwrap_or_default(), reading: None, after: None };
     TableUpdate { change: R::change(Some(page), put, Vec::new()), to, is_all: true }
@@ -207,19 +217,21 @@ fn incremental_update<R: Record>(
     from: &Cursor,
     changes: impl Iterator<Item = (Revision, Uuid)>,
 ) -> Option<TableUpdate> {
-    let mut sent = ChangeBatch::<R>::new();
+    let mut batch = ChangeBatch::<R>::new();
     let mut to = *from;
     for (revision, key) in changes {
-        if sent.is_full() {
-            return Some(TableUpdate { change: sent.into_change(), to, is_all: false });
+        if batch.is_full() {
+            return Some(TableUpdate { change: batch.into_change(), to, is_all: false });
         }
+
         to = Cursor { revision, reading: None, after: Some(key) };
-        sent.add_record(state, key);
+        batch.add_record(state, key);
     }
+
     // All changes of the last revision are included.
     to.after = None;
-    let is_new = !sent.put.is_empty() || !sent.deleted.is_empty();
-    is_new.then(|| TableUpdate { change: sent.into_change(), to, is_all: true })
+    let has_changes = !batch.put.is_empty() || !batch.deleted.is_empty();
+    has_changes.then(|| TableUpdate { change: batch.into_change(), to, is_all: true })
 }
 
 /// Builds a batch of changes to records that a running full sync has already sent. The batch contains only whole
@@ -229,19 +241,24 @@ fn changes_during_full_sync<R: Record>(
     from: &Cursor,
     changes: impl Iterator<Item = (Revision, Uuid)>,
 ) -> Option<TableUpdate> {
-    let (mut sent, mut last, mut changes) = (ChangeBatch::<R>::new(), None, changes.peekable());
-    let next = |sent: ChangeBatch<R>, reading: Revision| {
+    let mut batch = ChangeBatch::<R>::new();
+    let mut last_revision = None;
+    let mut changes = changes.peekable();
+
+    let to_update = |batch: ChangeBatch<R>, reading: Revision| {
         let to = Cursor { reading: Some(reading), ..*from };
-        TableUpdate { change: sent.into_change(), to, is_all: false }
+        TableUpdate { change: batch.into_change(), to, is_all: false }
     };
+
     while let Some((revision, _)) = changes.peek().copied() {
-        let entry = if sent.is_full() { None } else { collect_revision(state, revision, &mut changes) };
+        let entry = if batch.is_full() { None } else { collect_revision(state, revision, &mut changes) };
         // Changes that do not fit go in the next batch. A revision that can never fit restarts the full sync.
-        let Some(entry) = entry else { return last.map(|last| next(sent, last)) };
-        sent.append(entry);
-        last = Some(revision);
+        let Some(entry) = entry else { return last_revision.map(|last_revision| to_update(batch, last_revision)) };
+        batch.append(entry);
+        last_revision = Some(revision);
     }
-    Some(next(sent, Revision(state.index())))
+
+    Some(to_update(batch, Revision(state.index())))
 }
 
 /// Collects the changes of one revision. Returns `None` if they are too large for one update.
@@ -250,14 +267,14 @@ fn collect_revision<R: Record>(
     revision: Revision,
     changes: &mut Peekable<impl Iterator<Item = (Revision, Uuid)>>,
 ) -> Option<ChangeBatch<R>> {
-    let mut sent = ChangeBatch::new();
+    let mut batch = ChangeBatch::new();
     while let Some((_, key)) = changes.next_if(|(other, _)| *other == revision) {
-        sent.add_record(state, key);
-        if sent.bytes > ENTRY_BYTES_MAX {
+        batch.add_record(state, key);
+        if batch.bytes > ENTRY_BYTES_MAX {
             return None;
         }
     }
-    Some(sent)
+    Some(batch)
 }
 
 /// Estimated size of a record's fixed fields: IDs, timestamps and lengths.
@@ -266,8 +283,8 @@ const FIXED_BYTES: usize = 128;
 const LENGTH_BYTES: usize = 8;
 const UUID_BYTES: usize = 16 + LENGTH_BYTES;
 
-fn names_bytes(all: &[Name]) -> usize {
-    all.iter().map(|name| LENGTH_BYTES + name.as_str().len()).sum()
+fn names_bytes(names: &[Name]) -> usize {
+    names.iter().map(|name| LENGTH_BYTES + name.as_str().len()).sum()
 }
 
 /// A record of the policies table. All variants share one key space, ordered by ID. They are replicated together
@@ -294,13 +311,18 @@ impl Record for PolicyRecord {
                 .issuance()
                 .named_services()
                 .find_by_key(ServiceNamesKey(key))
-                .map(|it| Self::Names(AssignedNames::clone(it)))
+                .map(|names| Self::Names(AssignedNames::clone(names)))
         };
-        let key_of_jwts = || state.issuance().jwt_keys_by_key().get(&key).map(|it| Self::Key(JwtKey::clone(it)));
+        let jwt_key = || state.issuance().jwt_keys_by_key().get(&key).map(|record| Self::Key(JwtKey::clone(record)));
         let bundle = || {
-            state.federation().federated_bundles_by_key().get(&key).map(|it| Self::Bundle(FederatedBundle::clone(it)))
+            state
+                .federation()
+                .federated_bundles_by_key()
+                .get(&key)
+                .map(|record| Self::Bundle(FederatedBundle::clone(record)))
         };
-        policy.or_else(role).or_else(names).or_else(key_of_jwts).or_else(bundle)
+
+        policy.or_else(role).or_else(names).or_else(jwt_key).or_else(bundle)
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
@@ -309,12 +331,14 @@ impl Record for PolicyRecord {
         let roles =
             state.access().acl().roles_after(key.map(RoleId)).map(|role| (role.id.0, Self::Role(Role::clone(role))));
         let names = state.issuance().named_services().after(key.map(ServiceNamesKey));
-        let names = names.map(|it| (it.key().0, Self::Names(AssignedNames::clone(it))));
+        let names = names.map(|record| (record.key().0, Self::Names(AssignedNames::clone(record))));
+
         let start = key.map_or(Bound::Unbounded, Bound::Excluded);
         let keys = state.issuance().jwt_keys_by_key().range((start, Bound::Unbounded));
-        let keys = keys.map(|(key, it)| (*key, Self::Key(JwtKey::clone(it))));
+        let keys = keys.map(|(key, record)| (*key, Self::Key(JwtKey::clone(record))));
         let bundles = state.federation().federated_bundles_by_key().range((start, Bound::Unbounded));
-        let bundles = bundles.map(|(key, it)| (*key, Self::Bundle(FederatedBundle::clone(it))));
+        let bundles = bundles.map(|(key, record)| (*key, Self::Bundle(FederatedBundle::clone(record))));
+
         merge_sorted(merge_sorted(merge_sorted(policies, roles), names), merge_sorted(keys, bundles))
     }
 
@@ -345,8 +369,11 @@ impl Record for PolicyRecord {
     }
 
     fn change(page: Option<Page>, put: Vec<Self>, deleted: Vec<Uuid>) -> Change {
-        let (mut policies, mut roles, mut names) = (Vec::new(), Vec::new(), Vec::new());
-        let (mut keys, mut bundles) = (Vec::new(), Vec::new());
+        let mut policies = Vec::new();
+        let mut roles = Vec::new();
+        let mut names = Vec::new();
+        let mut keys = Vec::new();
+        let mut bundles = Vec::new();
         for record in put {
             match record {
                 Self::Policy(policy) => policies.push(policy),
@@ -356,21 +383,25 @@ impl Record for PolicyRecord {
                 Self::Bundle(bundle) => bundles.push(bundle),
             }
         }
-        let (put, deleted) = (policies, deleted.into_iter().map(PolicyId).collect());
+
+        let put = policies;
+        let deleted = deleted.into_iter().map(PolicyId).collect();
         Change::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted }.into_oldest_form()
     }
 }
 
 /// Merges two iterators that are each sorted by key.
 fn merge_sorted<T>(
-    one: impl Iterator<Item = (Uuid, T)>,
-    other: impl Iterator<Item = (Uuid, T)>,
+    left: impl Iterator<Item = (Uuid, T)>,
+    right: impl Iterator<Item = (Uuid, T)>,
 ) -> impl Iterator<Item = (Uuid, T)> {
-    let (mut one, mut other) = (one.peekable(), other.peekable());
-    std::iter::from_fn(move || match (one.peek(), other.peek()) {
-        (Some((first, _)), Some((second, _))) if second < first => other.next(),
-        (None, _) => other.next(),
-        _ => one.next(),
+    let mut left = left.peekable();
+    let mut right = right.peekable();
+
+    std::iter::from_fn(move || match (left.peek(), right.peek()) {
+        (Some((first, _)), Some((second, _))) if second < first => right.next(),
+        (None, _) => right.next(),
+        _ => left.next(),
     })
 }
 
@@ -454,17 +485,28 @@ impl Record for RevocationRecord {
             .revocation()
             .revoked_leaves()
             .find_by_key(RevocationKey(key))
-            .map(|it| Self::Leaf(Revocation::clone(it)));
+            .map(|revocation| Self::Leaf(Revocation::clone(revocation)));
         leaf.or_else(|| {
-            state.revocation().tombstones().by_key.get(&key).map(|it| Self::Tombstone(Tombstone::clone(it)))
+            state
+                .revocation()
+                .tombstones()
+                .by_key
+                .get(&key)
+                .map(|tombstone| Self::Tombstone(Tombstone::clone(tombstone)))
         })
     }
 
     fn after(state: &State, key: Option<Uuid>) -> impl Iterator<Item = (Uuid, Self)> {
         let leaves = state.revocation().revoked_leaves().after(key.map(RevocationKey));
-        let tombstones =
-            state.revocation().tombstones().after(key).map(|(key, it)| (*key, Self::Tombstone(Tombstone::clone(it))));
-        merge_sorted(leaves.map(|it| (it.key().0, Self::Leaf(Revocation::clone(it)))), tombstones)
+        let tombstones = state
+            .revocation()
+            .tombstones()
+            .after(key)
+            .map(|(key, tombstone)| (*key, Self::Tombstone(Tombstone::clone(tombstone))));
+        merge_sorted(
+            leaves.map(|revocation| (revocation.key().0, Self::Leaf(Revocation::clone(revocation)))),
+            tombstones,
+        )
     }
 
     fn bytes(&self) -> usize {
@@ -480,13 +522,15 @@ impl Record for RevocationRecord {
     /// Ignores deletions. These records disappear only when they expire, and secondaries do not need to be notified of
     /// that.
     fn change(page: Option<Page>, records: Vec<Self>, _deleted: Vec<Uuid>) -> Change {
-        let (mut put, mut tombstones) = (Vec::new(), Vec::new());
+        let mut put = Vec::new();
+        let mut tombstones = Vec::new();
         for record in records {
             match record {
                 Self::Leaf(revocation) => put.push(revocation),
                 Self::Tombstone(tombstone) => tombstones.push(tombstone),
             }
         }
+
         Change::revocations(page, put, tombstones)
     }
 }

@@ -28,10 +28,10 @@ impl KnownServers {
     }
 
     /// Merges another report into this one. A removed server stays removed, regardless of the order of the two reports.
-    pub fn merged_with(&self, heard: &Self) -> Self {
-        let all: BTreeSet<NodeId> = self.present.iter().chain(&heard.present).copied().collect();
-        let present = all.into_iter().filter(|node| !self.is_removed(*node) && !heard.is_removed(*node));
-        Self { present: present.collect(), next: self.next.max(heard.next) }
+    pub fn merged_with(&self, report: &Self) -> Self {
+        let all: BTreeSet<NodeId> = self.present.iter().chain(&report.present).copied().collect();
+        let present = all.into_iter().filter(|node| !self.is_removed(*node) && !report.is_removed(*node));
+        Self { present: present.collect(), next: self.next.max(report.next) }
     }
 
     /// Returns whether this report is from a datacenter that was recovered since the report `earlier`. A recovery
@@ -50,6 +50,7 @@ impl KnownServers {
         if !self.present.is_sorted_by(|one, next| one < next) {
             return Some("the server IDs are not in ascending order".into());
         }
+
         let last = self.present.last().copied().unwrap_or_default();
         let next = self.next;
         (last >= next || next.0 > NEXT_MAX).then(|| {
@@ -78,39 +79,41 @@ mod tests {
     }
 
     #[test]
-    fn every_id_that_was_given_and_is_not_there_was_removed() {
+    fn assigned_id_that_is_not_present_counts_as_removed() {
         let known = servers(&[2, 4], 6);
         let removed: Vec<u64> = (0..9).filter(|node| known.is_removed(NodeId(*node))).collect();
         assert_eq!(removed, [0, 1, 3, 5]);
     }
 
     #[test]
-    fn who_was_removed_once_stays_so_whichever_was_said_first() {
-        let said = [servers(&[1, 2, 3], 4), servers(&[1, 3], 4), servers(&[3, 4, 5], 6), servers(&[5], 9)];
-        for one in &said {
-            for other in &said {
-                let both = one.merged_with(other);
-                assert_eq!(both, other.merged_with(one));
-                assert_eq!(both.validation_error(), None);
+    fn removed_server_stays_removed_in_either_merge_order() {
+        let reports = [servers(&[1, 2, 3], 4), servers(&[1, 3], 4), servers(&[3, 4, 5], 6), servers(&[5], 9)];
+
+        for one in &reports {
+            for other in &reports {
+                let merged = one.merged_with(other);
+                assert_eq!(merged, other.merged_with(one));
+                assert_eq!(merged.validation_error(), None);
                 for node in (0..12).map(NodeId) {
-                    assert_eq!(both.is_removed(node), one.is_removed(node) || other.is_removed(node), "{node}");
+                    assert_eq!(merged.is_removed(node), one.is_removed(node) || other.is_removed(node), "{node}");
                 }
             }
         }
     }
 
     #[test]
-    fn what_no_datacenter_can_have_is_named() {
+    fn invalid_server_lists_are_rejected_with_a_reason() {
         assert_eq!(servers(&[], 1).validation_error(), None);
+
         let many: Vec<u64> = (1..=MEMBERS_MAX as u64 + 1).collect();
-        for (wrong, reason) in [
+        for (invalid, reason) in [
             (servers(&many, 100), "at most 11"),
             (servers(&[2, 1], 3), "ascending"),
             (servers(&[1, 1], 3), "ascending"),
             (servers(&[1, 3], 3), "is not above the highest listed server ID 3"),
             (servers(&[], u64::MAX), "is out of range"),
         ] {
-            assert!(wrong.validation_error().is_some_and(|fault| fault.contains(reason)), "{wrong:?}");
+            assert!(invalid.validation_error().is_some_and(|error| error.contains(reason)), "{invalid:?}");
         }
     }
 }

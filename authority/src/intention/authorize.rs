@@ -123,28 +123,30 @@ pub struct AuthorizationResult {
 /// target, in any order.
 pub fn authorize<'a>(
     intentions: impl IntoIterator<Item = &'a Intention>,
-    asked: &Connection<'_>,
-    known: &AuthorizationContext<'_>,
+    connection: &Connection<'_>,
+    context: &AuthorizationContext<'_>,
 ) -> AuthorizationResult {
-    if let Some((ground, reason)) = denial_before_intentions(asked, known) {
-        return AuthorizationResult { is_allowed: false, basis: ground, reason };
+    if let Some((basis, reason)) = denial_before_intentions(connection, context) {
+        return AuthorizationResult { is_allowed: false, basis, reason };
     }
-    let Some(source) = asked.client.source() else { return unnamed_client(asked.client) };
-    let decision = decide(intentions, &source, asked.target, asked.request, known.default);
+
+    let Some(source) = connection.client.source() else { return unnamed_client(connection.client) };
+    let decision = decide(intentions, &source, connection.target, connection.request, context.default);
     if matches!((&source, &decision.decider), (Source::FullId(_), Decider::Default(_))) {
-        return unnamed_client(asked.client);
+        return unnamed_client(connection.client);
     }
-    let ground = match decision.decider {
+
+    let basis = match decision.decider {
         Decider::L4(_) => DecisionBasis::L4Intention,
         Decider::L7(..) => DecisionBasis::L7Intention,
         Decider::Default(_) => DecisionBasis::Default,
     };
-    AuthorizationResult { is_allowed: decision.is_allowed, basis: ground, reason: decision.decider.to_string() }
+    AuthorizationResult { is_allowed: decision.is_allowed, basis, reason: decision.decider.to_string() }
 }
 
 /// Denies a client that is not a local service and that no intention names.
 fn unnamed_client(client: &ClientId) -> AuthorizationResult {
-    let (ground, reason) = match client {
+    let (basis, reason) = match client {
         ClientId::Local(id) => (DecisionBasis::NoService, no_service(id)),
         ClientId::Foreign(id) => (
             DecisionBasis::TrustDomain,
@@ -154,7 +156,7 @@ fn unnamed_client(client: &ClientId) -> AuthorizationResult {
             ),
         ),
     };
-    AuthorizationResult { is_allowed: false, basis: ground, reason }
+    AuthorizationResult { is_allowed: false, basis, reason }
 }
 
 /// Returns the reason for denying a client whose trust domain has no trusted roots.
@@ -168,46 +170,50 @@ pub fn not_federated(client: &SpiffeUri, ours: &TrustDomain) -> String {
 
 fn no_service(client: &SpiffeId) -> String {
     let is_account = matches!(client.path, SpiffePath::Account { .. });
-    let more = if is_account {
+    let hint = if is_account {
         "; a service account can connect only if an intention with its full SPIFFE ID allows it"
     } else {
         ""
     };
-    format!("the identity in the client's certificate is not a service: {client}{more}")
+    format!("the identity in the client's certificate is not a service: {client}{hint}")
 }
 
 /// Returns the reason to deny the client regardless of intentions, if there is one.
 fn denial_before_intentions(
-    asked: &Connection<'_>,
-    known: &AuthorizationContext<'_>,
+    connection: &Connection<'_>,
+    context: &AuthorizationContext<'_>,
 ) -> Option<(DecisionBasis, String)> {
-    if let ClientId::Foreign(id) = asked.client
-        && known.roots.is_empty()
+    if let ClientId::Foreign(id) = connection.client
+        && context.roots.is_empty()
     {
-        return Some((DecisionBasis::TrustDomain, not_federated(id, known.trust_domain)));
+        return Some((DecisionBasis::TrustDomain, not_federated(id, context.trust_domain)));
     }
-    if let Some(namespace) = known.deleted_namespace {
+
+    if let Some(namespace) = context.deleted_namespace {
         return Some((DecisionBasis::Namespace, format!("the namespace `{namespace}` has been deleted")));
     }
+
     // Serial numbers are unique only within the local trust domain.
-    if let (Some(revocation), ClientId::Local(_)) = (known.revocation, asked.client) {
-        let why = reason_suffix(&revocation.reason);
-        let reason = format!("the client's certificate {} is revoked{why}", revocation.serial);
+    if let (Some(revocation), ClientId::Local(_)) = (context.revocation, connection.client) {
+        let suffix = reason_suffix(&revocation.reason);
+        let reason = format!("the client's certificate {} is revoked{suffix}", revocation.serial);
         return Some((DecisionBasis::Revoked, reason));
     }
+
     // This applies to foreign clients too: the key of a revoked issuer can sign a certificate with any name.
-    let Some(shown) = asked.certificate else {
-        let how = "without ClientCert, carrack cannot verify that a different issuer signed the client's certificate";
-        return known
-            .revoked_issuers
-            .all()
-            .next()
-            .map(|first| (DecisionBasis::RevokedIssuer, revoked_issuer_message(first, how)));
+    let Some(presented) = connection.certificate else {
+        let detail =
+            "without ClientCert, carrack cannot verify that a different issuer signed the client's certificate";
+        let issuer = context.revoked_issuers.all().next()?;
+        return Some((DecisionBasis::RevokedIssuer, revoked_issuer_message(issuer, detail)));
     };
-    let wrong = certificate_error(asked, &shown.facts, known.now).map(|reason| (DecisionBasis::Certificate, reason));
-    wrong
-        .or_else(|| withdrawn_issuer_error(asked.client, shown, known))
-        .or_else(|| chain_error(asked.client, shown, known))
+
+    if let Some(reason) = certificate_error(connection, &presented.facts, context.now) {
+        return Some((DecisionBasis::Certificate, reason));
+    }
+
+    withdrawn_issuer_error(connection.client, presented, context)
+        .or_else(|| chain_error(connection.client, presented, context))
 }
 
 /// The key of a withdrawn issuer is not compromised, so the leaf's authority key identifier is reliable.
@@ -228,8 +234,8 @@ fn reason_suffix(reason: &str) -> String {
     if reason.is_empty() { String::new() } else { format!(": {reason}") }
 }
 
-fn revoked_issuer_message(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, how: &str) -> String {
-    format!("the issuer {issuer} is revoked{}; {how}", reason_suffix(reason))
+fn revoked_issuer_message(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, detail: &str) -> String {
+    format!("the issuer {issuer} is revoked{}; {detail}", reason_suffix(reason))
 }
 
 /// Verifies the presented chain, and returns the reason if it is not acceptable. A leaf without a chain is verified
@@ -239,25 +245,25 @@ fn revoked_issuer_message(RevokedIssuer { issuer, reason, .. }: &RevokedIssuer, 
 /// issuer's key can forge them.
 fn chain_error(
     client: &ClientId,
-    shown: &PresentedCertificate,
-    known: &AuthorizationContext<'_>,
+    presented: &PresentedCertificate,
+    context: &AuthorizationContext<'_>,
 ) -> Option<(DecisionBasis, String)> {
     let is_local = matches!(client, ClientId::Local(_));
-    let first_revoked_issuer = known.revoked_issuers.all().next();
+    let first_revoked_issuer = context.revoked_issuers.all().next();
 
     // A federated trust domain's root may sign leaves directly. Local leaves are always signed by an issuer.
-    let has_chain = !shown.intermediates.is_empty() || (shown.is_whole_chain && !is_local);
-    let is_checked = has_chain || first_revoked_issuer.is_some() || (is_local && known.requires_known_issuer);
+    let has_chain = !presented.intermediates.is_empty() || (presented.is_whole_chain && !is_local);
+    let is_checked = has_chain || first_revoked_issuer.is_some() || (is_local && context.requires_known_issuer);
     if !is_checked {
         return None;
     }
 
-    let all: Vec<&Der> = shown.intermediates.iter().chain(known.issuers).collect();
-    let unrevoked: Vec<&Der> = all.iter().copied().filter(|ca| revoked_ca_error(ca, known).is_none()).collect();
-    let error = verify_client_chain(client, shown, &unrevoked, known).err()?;
+    let all: Vec<&Der> = presented.intermediates.iter().chain(context.issuers).collect();
+    let unrevoked: Vec<&Der> = all.iter().copied().filter(|ca| revoked_ca_error(ca, context).is_none()).collect();
+    let error = verify_client_chain(client, presented, &unrevoked, context).err()?;
 
-    let revoked = all.iter().find_map(|ca| revoked_ca_error(ca, known));
-    if revoked.is_some() && verify_client_chain(client, shown, &all, known).is_ok() {
+    let revoked = all.iter().find_map(|ca| revoked_ca_error(ca, context));
+    if revoked.is_some() && verify_client_chain(client, presented, &all, context).is_ok() {
         return revoked;
     }
 
@@ -275,15 +281,15 @@ fn chain_error(
 }
 
 /// Returns the reason to reject a path through this CA certificate, if it certifies a revoked issuer or root.
-fn revoked_ca_error(ca: &Der, known: &AuthorizationContext<'_>) -> Option<(DecisionBasis, String)> {
+fn revoked_ca_error(ca: &Der, context: &AuthorizationContext<'_>) -> Option<(DecisionBasis, String)> {
     let facts = CertificateFacts::read(ca.as_bytes()).ok()?;
 
-    if let Some(issuer) = known.revoked_issuers.find(&facts.public_key.id) {
+    if let Some(issuer) = context.revoked_issuers.find(&facts.public_key.id) {
         let reason = revoked_issuer_message(issuer, "the revoked issuer signed the client's certificate");
         return Some((DecisionBasis::RevokedIssuer, reason));
     }
 
-    let root = Some(certified_root_id(&facts)).filter(|root| known.revoked_keys.contains_key(root))?;
+    let root = Some(certified_root_id(&facts)).filter(|root| context.revoked_keys.contains_key(root))?;
     Some((
         DecisionBasis::Certificate,
         format!("the root {root} is revoked; the client's certificate was issued under it"),
@@ -292,36 +298,43 @@ fn revoked_ca_error(ca: &Der, known: &AuthorizationContext<'_>) -> Option<(Decis
 
 fn verify_client_chain(
     client: &ClientId,
-    shown: &PresentedCertificate,
-    above: &[&Der],
-    known: &AuthorizationContext<'_>,
+    presented: &PresentedCertificate,
+    intermediates: &[&Der],
+    context: &AuthorizationContext<'_>,
 ) -> Result<(), SvidError> {
     if matches!(client, ClientId::Foreign(_)) {
-        let chain = [&[&shown.der], above].concat();
-        return verify_svid(&chain, |_| known.roots.to_vec(), known.now, Usage::Client).map(drop);
+        let chain = [&[&presented.der], intermediates].concat();
+        return verify_svid(&chain, |_| context.roots.to_vec(), context.now, Usage::Client).map(drop);
     }
-    let above: Vec<&[u8]> = above.iter().map(|der| der.as_bytes()).collect();
-    let roots: Vec<&[u8]> = known.roots.iter().map(Der::as_bytes).collect();
-    verify_path(shown.der.as_bytes(), &above, &roots, known.now, Usage::Client).map(drop).map_err(SvidError::from)
+
+    let intermediates: Vec<&[u8]> = intermediates.iter().map(|der| der.as_bytes()).collect();
+    let roots: Vec<&[u8]> = context.roots.iter().map(Der::as_bytes).collect();
+    verify_path(presented.der.as_bytes(), &intermediates, &roots, context.now, Usage::Client)
+        .map(drop)
+        .map_err(SvidError::from)
 }
 
 /// Checks the presented certificate's identity, serial number and validity period. Returns the reason if one of them is
 /// wrong.
-fn certificate_error(asked: &Connection<'_>, facts: &CertificateFacts, now: Timestamp) -> Option<String> {
-    let client = asked.client;
+fn certificate_error(connection: &Connection<'_>, facts: &CertificateFacts, now: Timestamp) -> Option<String> {
+    let client = connection.client;
     if facts.uris != [client.to_string()] {
         return Some(format!("ClientCert does not have {client} as its only URI SAN"));
     }
-    if asked.serial.is_some_and(|serial| serial != facts.serial) {
+
+    if connection.serial.is_some_and(|serial| serial != facts.serial) {
         return Some(format!(
             "ClientCert has the serial number {}, which does not match ClientCertSerial",
             facts.serial
         ));
     }
+
     if now < facts.not_before || now > facts.not_after {
-        let (from, to) = (facts.not_before, facts.not_after);
+        let from = facts.not_before;
+        let to = facts.not_after;
         return Some(format!("the client's certificate is valid from {from} to {to}, but the current time is {now}"));
     }
+
     None
 }
 
@@ -365,13 +378,16 @@ mod tests {
         }
     }
 
-    fn ask(client: &str, revocation: Option<&Revocation>) -> AuthorizationResult {
-        let (target, client) = (name("db"), ClientId::parse(client, &trust_domain()).unwrap());
-        let asked = Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
+    fn authorize_client(client: &str, revocation: Option<&Revocation>) -> AuthorizationResult {
+        let target = name("db");
+        let client = ClientId::parse(client, &trust_domain()).unwrap();
+        let connection =
+            Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
+
         let trust_domain = "example.org".parse().unwrap();
         let default = DefaultPolicy::Acl(Action::Deny);
         let revoked_issuers = RevokedIssuers::default();
-        let known = AuthorizationContext {
+        let context = AuthorizationContext {
             trust_domain: &trust_domain,
             default,
             revocation,
@@ -383,24 +399,26 @@ mod tests {
             issuers: &[],
             now: NOW,
         };
-        authorize([&allow("web", "db")], &asked, &known)
+
+        authorize([&allow("web", "db")], &connection, &context)
     }
 
     /// A mesh with one revoked issuer and one valid issuer.
-    struct Issued {
+    struct TestMesh {
         root: SignedCertificate,
         good: (SignedCertificate, Arc<TestSigner>),
         revoked: (SignedCertificate, Arc<TestSigner>),
     }
 
-    impl Issued {
+    impl TestMesh {
         fn new() -> Self {
             let signers = [1, 2, 3].map(|seed| Arc::new(TestSigner::seeded(seed)));
-            let [of_root, good, revoked] = signers;
-            let root = make_root(&*of_root);
-            let ca = authority(&root, of_root);
-            let (of_good, of_revoked) = (make_issuer(&ca, &*good), make_issuer(&ca, &*revoked));
-            Self { root, good: (of_good, good), revoked: (of_revoked, revoked) }
+            let [root_signer, good, revoked] = signers;
+            let root = make_root(&*root_signer);
+            let ca = authority(&root, root_signer);
+            let good_issuer = make_issuer(&ca, &*good);
+            let revoked_issuer = make_issuer(&ca, &*revoked);
+            Self { root, good: (good_issuer, good), revoked: (revoked_issuer, revoked) }
         }
 
         fn leaf(&self, (issuer, signer): &(SignedCertificate, Arc<TestSigner>)) -> Der {
@@ -411,32 +429,42 @@ mod tests {
         fn forged(&self) -> Der {
             let mut der = self.leaf(&self.revoked).as_bytes().to_vec();
             let id = |(issuer, _): &(SignedCertificate, Arc<TestSigner>)| issuer.facts.public_key.id.0;
-            let (from, to) = (id(&self.revoked), id(&self.good));
+            let from = id(&self.revoked);
+            let to = id(&self.good);
             let at = der.windows(20).position(|bytes| bytes == from).unwrap();
             der[at..at + 20].copy_from_slice(&to);
+
             // An Ed25519 certificate ends with 7 bytes of algorithm identifier, 3 bytes of signature header and a
             // 64-byte signature.
-            let (begins, ends) = (4, der.len() - 74);
-            let signature = self.revoked.1.sign(&der[begins..ends]).unwrap();
-            der.truncate(ends + 10);
+            let tbs_start = 4;
+            let tbs_end = der.len() - 74;
+            let signature = self.revoked.1.sign(&der[tbs_start..tbs_end]).unwrap();
+            der.truncate(tbs_end + 10);
             der.extend(signature);
             Der::from(der)
         }
 
         /// Authorizes a client that presents the given certificates, and returns the basis of the decision.
-        fn ask(
+        fn authorize_client(
             &self,
             leaf: Der,
-            above: &[&SignedCertificate],
+            intermediates: &[&SignedCertificate],
             is_revoked: bool,
             issuers: &[Der],
         ) -> (bool, DecisionBasis) {
             let facts = CertificateFacts::read(leaf.as_bytes()).unwrap();
-            let above = above.iter().map(|certificate| certificate.der.clone()).collect();
-            let (target, client) = (name("db"), ClientId::parse(&facts.uris[0], &trust_domain()).unwrap());
-            let shown = PresentedCertificate { der: leaf, facts, intermediates: above, is_whole_chain: false };
-            let asked =
-                Connection { target: &target, client: &client, serial: None, certificate: Some(&shown), request: None };
+            let intermediates = intermediates.iter().map(|certificate| certificate.der.clone()).collect();
+            let target = name("db");
+            let client = ClientId::parse(&facts.uris[0], &trust_domain()).unwrap();
+            let presented = PresentedCertificate { der: leaf, facts, intermediates, is_whole_chain: false };
+            let connection = Connection {
+                target: &target,
+                client: &client,
+                serial: None,
+                certificate: Some(&presented),
+                request: None,
+            };
+
             let revoked = is_revoked.then(|| RevokedIssuer {
                 issuer: self.revoked.0.facts.public_key.id,
                 root: self.root.facts.public_key.id,
@@ -444,7 +472,7 @@ mod tests {
                 reason: "lost machine".into(),
                 revoked_at: testing::NOW,
             });
-            let known = AuthorizationContext {
+            let context = AuthorizationContext {
                 trust_domain: &trust_domain(),
                 default: DefaultPolicy::Acl(Action::Deny),
                 revocation: None,
@@ -456,64 +484,80 @@ mod tests {
                 issuers,
                 now: testing::NOW,
             };
-            let answered = authorize([&allow("web", "db")], &asked, &known);
-            (answered.is_allowed, answered.basis)
+
+            let result = authorize([&allow("web", "db")], &connection, &context);
+            (result.is_allowed, result.basis)
         }
     }
 
     #[test]
-    fn the_signatures_show_who_issued_a_leaf_and_not_what_it_says() {
-        let mesh = Issued::new();
-        let (good, revoked) = (&mesh.good.0, &mesh.revoked.0);
-        let (allowed, refused) = ((true, DecisionBasis::L4Intention), (false, DecisionBasis::RevokedIssuer));
-        assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[good], true, &[]), allowed);
-        assert_eq!(mesh.ask(mesh.leaf(&mesh.revoked), &[revoked], true, &[]), refused);
-        assert_eq!(mesh.ask(mesh.forged(), &[revoked], true, &[]), refused);
-        assert_eq!(mesh.ask(mesh.forged(), &[good, revoked], true, &[]), refused);
-        assert_eq!(mesh.ask(mesh.leaf(&mesh.revoked), &[revoked], false, &[]), allowed, "before it was revoked");
-    }
-
-    #[test]
-    fn a_leaf_that_is_shown_alone_is_of_an_issuer_that_is_known_here_while_one_is_revoked() {
-        let mesh = Issued::new();
-        let known = [mesh.good.0.der.clone()];
+    fn issuer_is_identified_by_signature_and_not_by_authority_key_id() {
+        let mesh = TestMesh::new();
+        let good = &mesh.good.0;
+        let revoked = &mesh.revoked.0;
+        let allowed = (true, DecisionBasis::L4Intention);
         let refused = (false, DecisionBasis::RevokedIssuer);
-        assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[], true, &known), (true, DecisionBasis::L4Intention));
-        assert_eq!(mesh.ask(mesh.leaf(&mesh.good), &[], true, &[]), refused);
-        assert_eq!(mesh.ask(mesh.forged(), &[], true, &known), refused);
+
+        assert_eq!(mesh.authorize_client(mesh.leaf(&mesh.good), &[good], true, &[]), allowed);
+        assert_eq!(mesh.authorize_client(mesh.leaf(&mesh.revoked), &[revoked], true, &[]), refused);
+        assert_eq!(mesh.authorize_client(mesh.forged(), &[revoked], true, &[]), refused);
+        assert_eq!(mesh.authorize_client(mesh.forged(), &[good, revoked], true, &[]), refused);
         assert_eq!(
-            mesh.ask(mesh.forged(), &[], false, &[]),
-            (true, DecisionBasis::L4Intention),
-            "nothing is compared then"
+            mesh.authorize_client(mesh.leaf(&mesh.revoked), &[revoked], false, &[]),
+            allowed,
+            "the issuer is not revoked yet"
         );
     }
 
     #[test]
-    fn a_chain_that_leads_nowhere_is_refused() {
-        let mesh = Issued::new();
-        let shown = mesh.ask(mesh.leaf(&mesh.revoked), &[&mesh.good.0], false, &[]);
-        assert_eq!(shown, (false, DecisionBasis::Certificate));
+    fn leaf_without_a_chain_needs_a_known_issuer_while_any_issuer_is_revoked() {
+        let mesh = TestMesh::new();
+        let context = [mesh.good.0.der.clone()];
+        let refused = (false, DecisionBasis::RevokedIssuer);
+
+        assert_eq!(
+            mesh.authorize_client(mesh.leaf(&mesh.good), &[], true, &context),
+            (true, DecisionBasis::L4Intention)
+        );
+        assert_eq!(mesh.authorize_client(mesh.leaf(&mesh.good), &[], true, &[]), refused);
+        assert_eq!(mesh.authorize_client(mesh.forged(), &[], true, &context), refused);
+        assert_eq!(
+            mesh.authorize_client(mesh.forged(), &[], false, &[]),
+            (true, DecisionBasis::L4Intention),
+            "the issuer is not checked while none is revoked"
+        );
     }
 
     #[test]
-    fn an_intention_decides_in_consuls_words_and_without_one_the_default() {
-        let allowed = ask("spiffe://example.org/ns/default/dc/dc1/svc/web", None);
+    fn chain_that_does_not_reach_a_root_is_rejected() {
+        let mesh = TestMesh::new();
+        let presented = mesh.authorize_client(mesh.leaf(&mesh.revoked), &[&mesh.good.0], false, &[]);
+        assert_eq!(presented, (false, DecisionBasis::Certificate));
+    }
+
+    #[test]
+    fn intention_or_default_policy_decides_with_consul_wording() {
+        let allowed = authorize_client("spiffe://example.org/ns/default/dc/dc1/svc/web", None);
         let reason = "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)";
         assert_eq!((allowed.is_allowed, allowed.reason.as_str()), (true, reason));
         assert_eq!(allowed.basis, DecisionBasis::L4Intention);
-        let denied = ask("spiffe://example.org/ns/default/dc/dc1/svc/other", None);
+
+        let denied = authorize_client("spiffe://example.org/ns/default/dc/dc1/svc/other", None);
         assert_eq!(denied.basis, DecisionBasis::Default);
         assert_eq!((denied.is_allowed, denied.reason.as_str()), (false, "Default behavior configured by ACLs"));
     }
 
     #[test]
-    fn a_service_account_reaches_what_an_intention_with_its_full_id_allows_and_nothing_by_default() {
+    fn service_account_is_allowed_only_by_an_intention_with_its_full_id() {
         let id = "spiffe://example.org/ns/shop/sa/web";
-        let ask = |source: &str, client: &str, default: Action| {
-            let (target, client) = (name("db"), ClientId::parse(client, &trust_domain()).unwrap());
-            let asked = Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
-            let (trust_domain, revoked_issuers) = ("example.org".parse().unwrap(), RevokedIssuers::default());
-            let known = AuthorizationContext {
+        let authorize_client = |source: &str, client: &str, default: Action| {
+            let target = name("db");
+            let client = ClientId::parse(client, &trust_domain()).unwrap();
+            let connection =
+                Connection { target: &target, client: &client, serial: None, certificate: None, request: None };
+            let trust_domain = "example.org".parse().unwrap();
+            let revoked_issuers = RevokedIssuers::default();
+            let context = AuthorizationContext {
                 trust_domain: &trust_domain,
                 default: DefaultPolicy::Acl(default),
                 revocation: None,
@@ -525,25 +569,30 @@ mod tests {
                 issuers: &[],
                 now: NOW,
             };
-            authorize([&allow(source, "db")], &asked, &known)
+            authorize([&allow(source, "db")], &connection, &context)
         };
-        let allowed = ask(id, id, Action::Deny);
+
+        let allowed = authorize_client(id, id, Action::Deny);
         let reason = format!("Matched L4 intention: {id} => default/db (Precedence: 9, Action: ALLOW)");
         assert_eq!((allowed.is_allowed, allowed.basis, allowed.reason), (true, DecisionBasis::L4Intention, reason));
+
         for (source, client) in [("*", id), ("web", id), (id, "spiffe://example.org/ns/shop/sa/api")] {
-            let denied = ask(source, client, Action::Allow);
+            let denied = authorize_client(source, client, Action::Allow);
             assert_eq!((denied.is_allowed, denied.basis), (false, DecisionBasis::NoService), "{source} {client}");
             assert!(denied.reason.ends_with("an intention with its full SPIFFE ID allows it"), "{}", denied.reason);
         }
-        assert!(ask(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", Action::Allow).is_allowed);
+
+        assert!(authorize_client(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", Action::Allow).is_allowed);
     }
 
     #[test]
-    fn another_trust_domain_no_service_and_a_revoked_leaf_are_denied_whatever_intentions_say() {
-        let foreign = ask("spiffe://evil.org/ns/default/dc/dc1/svc/web", None);
+    fn foreign_non_service_and_revoked_clients_are_denied_despite_an_allow_intention() {
+        let foreign = authorize_client("spiffe://evil.org/ns/default/dc/dc1/svc/web", None);
         assert!(!foreign.is_allowed && foreign.reason.contains("trust domain evil.org"), "{}", foreign.reason);
-        let agent = ask("spiffe://example.org/agent/client/dc/dc1/id/web", None);
+
+        let agent = authorize_client("spiffe://example.org/agent/client/dc/dc1/id/web", None);
         assert!(!agent.is_allowed && agent.reason.contains("is not a service"), "{}", agent.reason);
+
         let revocation = Revocation {
             serial: Serial([7; 20]),
             until: NOW,
@@ -552,9 +601,10 @@ mod tests {
             created: Revision(1),
             modified: Revision(1),
         };
-        let revoked = ask("spiffe://example.org/ns/default/dc/dc1/svc/web", Some(&revocation));
+        let revoked = authorize_client("spiffe://example.org/ns/default/dc/dc1/svc/web", Some(&revocation));
         assert!(!revoked.is_allowed && revoked.reason.ends_with("is revoked: lost laptop"), "{}", revoked.reason);
-        let grounds = [foreign.basis, agent.basis, revoked.basis];
-        assert_eq!(grounds, [DecisionBasis::TrustDomain, DecisionBasis::NoService, DecisionBasis::Revoked]);
+
+        let bases = [foreign.basis, agent.basis, revoked.basis];
+        assert_eq!(bases, [DecisionBasis::TrustDomain, DecisionBasis::NoService, DecisionBasis::Revoked]);
     }
 }

@@ -64,10 +64,12 @@ pub(crate) fn check(intention: &Intention) -> Result<(), OutOfBounds> {
         at_most("bytes in a Meta key", key.len(), META_KEY_BYTES_MAX)?;
         at_most("bytes in a Meta value", value.len(), META_VALUE_BYTES_MAX)?;
     }
+
     at_most("permissions", intention.permissions().len(), PERMISSIONS_MAX)?;
     intention.permissions().iter().try_for_each(check_permission)?;
     let patterns = intention.permissions().iter().map(|permission| permission.patterns().count()).sum();
     at_most("regular expressions", patterns, PATTERNS_MAX)?;
+
     intention.jwt.as_ref().map_or(Ok(()), check_jwt)?;
     at_most("bytes in the whole intention", intention.bytes(), INTENTION_BYTES_MAX)
 }
@@ -75,11 +77,14 @@ pub(crate) fn check(intention: &Intention) -> Result<(), OutOfBounds> {
 fn check_permission(permission: &Permission) -> Result<(), OutOfBounds> {
     at_most("headers in a permission", permission.headers.len(), HEADERS_MAX)?;
     at_most("methods in a permission", permission.methods.len(), Method::ALL.len())?;
+
     let texts = permission.headers.iter().flat_map(|header| [header.name.len(), header.value.text().len()]);
     let longest = texts.chain([permission.path.text().len()]).max().unwrap_or_default();
     at_most("bytes in a path or header", longest, TEXT_BYTES_MAX)?;
+
     let longest = permission.patterns().map(|pattern| pattern.as_str().len()).max().unwrap_or_default();
     at_most("bytes in a regular expression", longest, PATTERN_BYTES_MAX)?;
+
     permission.jwt.as_ref().map_or(Ok(()), check_jwt)
 }
 
@@ -109,6 +114,7 @@ impl Intention {
         };
         let jwt = self.jwt.as_ref().map_or(0, JwtRequirement::bytes);
         let texts = name(&self.destination) + name(&self.source) + self.description.len();
+
         FIXED_BYTES + texts + meta.sum::<usize>() + effect + jwt
     }
 }

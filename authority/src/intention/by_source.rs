@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn those_about_a_source_are_all_that_name_it_or_every_source() {
+    fn lookup_returns_exact_and_wildcard_matches_of_a_source() {
         let pairs = [
             ("web", "db"),
             ("*", "db"),
@@ -71,6 +71,7 @@ mod tests {
         ];
         let rows: Vec<Intention> = pairs.iter().map(|(source, destination)| row(source, destination)).collect();
         let by_source = IntentionsBySource::new(rows.clone());
+
         for source in ["web", "api", "we", "other", "a", "zz", "team-a/web", "team-a/api", "team-c/web"] {
             let source = Name::parse_service("source", source).unwrap();
             let mut expected: Vec<&Intention> = rows.iter().filter(|row| row.source.contains(&source)).collect();
@@ -80,6 +81,7 @@ mod tests {
             }
             assert_eq!(found, expected, "{source}");
         }
+
         assert_eq!(
             IntentionsBySource::default().matching(&Source::from(&Name::parse("source", "web").unwrap())).count(),
             0

@@ -39,11 +39,13 @@ pub fn canonical_path(path: &str) -> Result<String, AmbiguousRequest> {
     if !path.starts_with('/') {
         return refused("does not start with `/`");
     }
+
     let unescaped = unescape(path)?;
     let Some(segments) = segments(&unescaped) else { return refused("uses `..` to go above the root") };
     if segments.iter().any(|segment| is_dot_with_parameter(segment)) {
         return refused("has a `.` or `..` segment with a `;` parameter");
     }
+
     Ok(segments.iter().flat_map(|segment| ["/", segment]).collect())
 }
 
@@ -62,14 +64,17 @@ pub(super) fn unescape(path: &str) -> Result<String, AmbiguousRequest> {
 }
 
 fn normalize_escapes(path: &str) -> Result<String, &'static str> {
-    let (mut unescaped, mut bytes) = (String::with_capacity(path.len()), path.bytes());
+    let mut unescaped = String::with_capacity(path.len());
+    let mut bytes = path.bytes();
     while let Some(byte) = bytes.next() {
         let is_escaped = byte == b'%';
-        let byte = match is_escaped {
-            true => escaped_byte(bytes.next(), bytes.next())
-                .ok_or("has a `%` that is not followed by two hexadecimal digits")?,
-            false => byte,
+        let byte = if is_escaped {
+            escaped_byte(bytes.next(), bytes.next())
+                .ok_or("has a `%` that is not followed by two hexadecimal digits")?
+        } else {
+            byte
         };
+
         match byte {
             b'/' if !is_escaped => unescaped.push('/'),
             b'/' => return Err("has an escaped `/`, which some servers treat as a separator"),
@@ -91,20 +96,21 @@ fn escaped_byte(high: Option<u8>, low: Option<u8>) -> Option<u8> {
 /// Splits a path into segments, resolving `.` and `..` and dropping empty segments. The last segment is empty if the
 /// path names a directory. Returns `None` if `..` goes above the root.
 fn segments(path: &str) -> Option<Vec<&str>> {
-    let mut kept = Vec::new();
+    let mut resolved = Vec::new();
     let mut is_directory = true;
     for segment in path.split('/') {
         is_directory = matches!(segment, "" | "." | "..");
         match segment {
             "" | "." => {}
-            ".." => drop(kept.pop()?),
-            segment => kept.push(segment),
+            ".." => drop(resolved.pop()?),
+            segment => resolved.push(segment),
         }
     }
+
     if is_directory {
-        kept.push("");
+        resolved.push("");
     }
-    Some(kept)
+    Some(resolved)
 }
 
 /// Detects segments such as `..;x`. Some servers strip the parameter and then treat the rest as a dot segment.

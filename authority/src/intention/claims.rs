@@ -33,14 +33,15 @@ impl JwtProvider {
 
 impl ClaimTest {
     fn is_met_by(&self, payload: &Claim) -> bool {
-        let found = self.path.iter().try_fold(payload, |at, name| match at {
+        let found = self.path.iter().try_fold(payload, |parent, name| match parent {
             Claim::Object(members) => members.get(name),
             _ => None,
         });
-        let is_it = |claim: &Claim| matches!(claim, Claim::Text(text) if *text == self.value);
+
+        let is_match = |claim: &Claim| matches!(claim, Claim::Text(text) if *text == self.value);
         match found {
-            Some(Claim::List(all)) => all.iter().any(is_it),
-            Some(claim) => is_it(claim),
+            Some(Claim::List(elements)) => elements.iter().any(is_match),
+            Some(claim) => is_match(claim),
             None => false,
         }
     }

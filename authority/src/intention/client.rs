@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn only_our_own_trust_domain_has_service_names() {
+    fn only_local_ids_have_service_names() {
         let ours = parse("spiffe://example.org/ns/default/dc/dc1/svc/web").unwrap();
         assert_eq!(ours.service().map(Name::as_str), Some("web"));
         assert_eq!(parse("spiffe://example.org.partner.test/ns/default/dc/dc1/svc/web").unwrap().service(), None);
@@ -95,12 +95,14 @@ mod tests {
             "spiffe://partner.test/web",
             "spiffe://partner.test/Web",
         ];
+
         for id in ids {
             let client = parse(id).unwrap();
             let source = client.source().unwrap();
             let names = ["web", "*", "shop/web", "shop/*", "*/*"].into_iter().chain(ids);
             let matched: Vec<&str> =
                 names.filter(|name| source.is_matched_by(&Party::parse("name", name).unwrap())).collect();
+
             assert_eq!(matched, [id]);
             assert_eq!(source.parties().map(|party| party.to_string()).collect::<Vec<_>>(), [id]);
         }

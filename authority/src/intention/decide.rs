@@ -110,14 +110,14 @@ impl fmt::Display for Decider<'_> {
 
 impl L7Verdict {
     fn explain(&self, intention: &Intention) -> String {
-        let of = intention.permissions().len();
+        let count = intention.permissions().len();
         match self {
             Self::NoRequest => "the intention has L7 rules, but no HTTP request was supplied: denied".into(),
             Self::JwtMissing => "the request has no JWT that meets the intention's requirement: denied".into(),
-            Self::Ambiguous(why) => format!("{why}: denied"),
-            Self::Indeterminate(place) => {
-                let permission = intention.permissions().get(*place);
-                let why = match permission.and_then(Permission::unsupported_pattern) {
+            Self::Ambiguous(reason) => format!("{reason}: denied"),
+            Self::Indeterminate(position) => {
+                let permission = intention.permissions().get(*position);
+                let reason = match permission.and_then(Permission::unsupported_pattern) {
                     Some(pattern) => {
                         format!(
                             "this version of carrack does not support the permission's regular expression `{}`",
@@ -126,16 +126,20 @@ impl L7Verdict {
                     }
                     None => "a header that the permission checks appears more than once in the request".into(),
                 };
-                format!("L7 permission {} of {of} cannot be evaluated for the request because {why}: denied", place + 1)
+                format!(
+                    "L7 permission {} of {count} cannot be evaluated for the request because {reason}: denied",
+                    position + 1
+                )
             }
-            Self::Permission(place) => {
-                let action = intention.permissions().get(*place).map_or(Action::Deny, |permission| permission.action);
-                format!("L7 permission {} of {of} is the first match: {action}", place + 1)
+            Self::Permission(position) => {
+                let action =
+                    intention.permissions().get(*position).map_or(Action::Deny, |permission| permission.action);
+                format!("L7 permission {} of {count} is the first match: {action}", position + 1)
             }
             Self::JwtPresent => "the request's JWT meets the intention's requirement".into(),
             Self::NoMatch(default) => {
                 format!(
-                    "none of the intention's {of} L7 permissions matches the request: {} ({})",
+                    "none of the intention's {count} L7 permissions matches the request: {} ({})",
                     Decider::Default(*default),
                     default.action()
                 )
@@ -162,17 +166,20 @@ pub fn decide<'a>(
 ) -> Decision<'a> {
     let default = source.default_policy(default);
     let intentions = intentions.into_iter().filter(|intention| intention.applies_to(source, destination));
-    let asked = intentions.map(|intention| (intention, evaluate_intention(intention, request, default)));
-    let mut asked: Vec<_> = asked.collect();
+    let evaluated = intentions.map(|intention| (intention, evaluate_intention(intention, request, default)));
+    let mut evaluated: Vec<_> = evaluated.collect();
+
     // At equal precedence, denying intentions sort first.
-    asked.sort_by_key(|(intention, (action, _))| (intention.sort_key().0, *action, intention.sort_key()));
-    let mut asked = asked.into_iter();
-    let Some((first, (action, verdict))) = asked.next() else {
+    evaluated.sort_by_key(|(intention, (action, _))| (intention.sort_key().0, *action, intention.sort_key()));
+    let mut evaluated = evaluated.into_iter();
+
+    let Some((winner, (action, verdict))) = evaluated.next() else {
         let is_allowed = default.action().is_allow();
         return Decision { is_allowed, decider: Decider::Default(default), overridden: Vec::new() };
     };
-    let decider = verdict.map_or(Decider::L4(first), |verdict| Decider::L7(first, verdict));
-    Decision { is_allowed: action.is_allow(), decider, overridden: asked.map(|(intention, _)| intention).collect() }
+
+    let decider = verdict.map_or(Decider::L4(winner), |verdict| Decider::L7(winner, verdict));
+    Decision { is_allowed: action.is_allow(), decider, overridden: evaluated.map(|(intention, _)| intention).collect() }
 }
 
 /// Evaluates one intention. Returns its action and, for an L7 intention, the reason.
@@ -186,10 +193,12 @@ fn evaluate_intention(
     {
         return (*action, None);
     }
+
     let Some(request) = request else { return (Action::Deny, Some(L7Verdict::NoRequest)) };
     if intention.jwt.as_ref().is_some_and(|jwt| !jwt.is_met_by(request.claims())) {
         return (Action::Deny, Some(L7Verdict::JwtMissing));
     }
+
     let (action, verdict) = match &intention.effect {
         Effect::Action(action) => (*action, L7Verdict::JwtPresent),
         Effect::Permissions(permissions) => evaluate_permissions(permissions, request, default),
@@ -200,10 +209,12 @@ fn evaluate_intention(
 fn evaluate_permissions(permissions: &[Permission], request: &Request, default: DefaultPolicy) -> (Action, L7Verdict) {
     let parts = match request.parts() {
         Ok(parts) => parts,
-        Err(why) => return (Action::Deny, L7Verdict::Ambiguous(why.clone())),
+        Err(reason) => return (Action::Deny, L7Verdict::Ambiguous(reason.clone())),
     };
+
     let mut verdicts = parts.paths.iter().map(|path| (path, evaluate_path(permissions, path, parts, request, default)));
     let (_, canonical) = verdicts.next().expect("every path has a canonical form");
+
     if canonical.0.is_allow()
         && let Some((path, (_, verdict))) = verdicts.find(|(_, (action, _))| !action.is_allow())
     {
@@ -219,11 +230,11 @@ fn evaluate_path(
     request: &Request,
     default: DefaultPolicy,
 ) -> (Action, L7Verdict) {
-    for (place, permission) in permissions.iter().enumerate() {
+    for (position, permission) in permissions.iter().enumerate() {
         match permission.matches(path, parts, request) {
-            Some(true) => return (permission.action, L7Verdict::Permission(place)),
+            Some(true) => return (permission.action, L7Verdict::Permission(position)),
             Some(false) => {}
-            None => return (Action::Deny, L7Verdict::Indeterminate(place)),
+            None => return (Action::Deny, L7Verdict::Indeterminate(position)),
         }
     }
     (default.action(), L7Verdict::NoMatch(default))
@@ -236,10 +247,12 @@ impl Permission {
 
     /// Returns whether the permission matches the request, or `None` if that cannot be determined.
     fn matches(&self, path: &str, parts: &RequestParts, request: &Request) -> Option<bool> {
-        let is_method = self.methods.is_empty() || self.methods.iter().any(|it| it.as_str() == parts.method);
-        if !is_method || self.jwt.as_ref().is_some_and(|jwt| !jwt.is_met_by(request.claims())) {
+        let matches_method =
+            self.methods.is_empty() || self.methods.iter().any(|method| method.as_str() == parts.method);
+        if !matches_method || self.jwt.as_ref().is_some_and(|jwt| !jwt.is_met_by(request.claims())) {
             return Some(false);
         }
+
         let headers = self.headers.iter().map(|header| header.matches(parts, self.action));
         all_match(iter::once(self.path.matches(path)).chain(headers))
     }
@@ -247,15 +260,15 @@ impl Permission {
 
 /// Combines results with a three-valued AND: any `Some(false)` wins, and otherwise any `None` does.
 fn all_match(tests: impl Iterator<Item = Option<bool>>) -> Option<bool> {
-    let mut is_clear = true;
+    let mut is_determinate = true;
     for test in tests {
         match test {
             Some(true) => {}
             Some(false) => return Some(false),
-            None => is_clear = false,
+            None => is_determinate = false,
         }
     }
-    is_clear.then_some(true)
+    is_determinate.then_some(true)
 }
 
 impl PathTest {
@@ -272,16 +285,18 @@ impl PathTest {
 impl HeaderTest {
     fn matches(&self, parts: &RequestParts, action: Action) -> Option<bool> {
         let values = parts.header(&self.name);
+
         // A matcher that excludes a host also excludes its equivalent spellings. A matcher that allows a host allows
         // only the spelling that it names.
         let excludes_value = action.is_allow() == self.is_inverted;
         let is_match = match values {
             [host] if excludes_value && self.name.eq_ignore_ascii_case(HOST) => {
-                let differs = |reading: String| self.value.matches(&[reading], true).map(|is_match| !is_match);
+                let differs = |spelling: String| self.value.matches(&[spelling], true).map(|is_match| !is_match);
                 !all_match(host_spellings(host).into_iter().map(differs))?
             }
             values => self.value.matches(values, self.ignores_case)?,
         };
+
         Some(is_match != self.is_inverted)
     }
 }

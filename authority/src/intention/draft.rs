@@ -177,18 +177,23 @@ pub struct ClaimDraft {
 impl SourceDraft {
     /// Sets the name and namespace to those of `source`.
     pub fn set_source(&mut self, source: &Party) {
-        (self.name, self.namespace) = (source.name().into(), source.namespace().into());
+        self.name = source.name().into();
+        self.namespace = source.namespace().into();
     }
 
     /// Converts a stored intention to the form that clients read.
     pub fn from_intention(intention: &Intention) -> Self {
-        let (legacy_id, meta) = (intention.legacy_id, &intention.meta);
-        let (source, destination) = (&intention.source, &intention.destination);
+        let legacy_id = intention.legacy_id;
+        let meta = &intention.meta;
+        let source = &intention.source;
+        let destination = &intention.destination;
+
         // Omit the default namespace. Consul's community edition has no namespaces, and its clients compare the fields.
-        let is_left_out = [source, destination].iter().all(|party| party.namespace() == DEFAULT_NAMESPACE);
+        let omits_namespace = [source, destination].iter().all(|party| party.namespace() == DEFAULT_NAMESPACE);
+
         Self {
             name: source.name().into(),
-            namespace: if is_left_out { String::new() } else { source.namespace().into() },
+            namespace: if omits_namespace { String::new() } else { source.namespace().into() },
             action: match &intention.effect {
                 Effect::Action(action) => action.to_string(),
                 Effect::Permissions(_) => String::new(),
@@ -218,6 +223,7 @@ impl PermissionDraft {
             PathTest::Prefix(path) => http.path_prefix.clone_from(path),
             PathTest::Regex(pattern) => http.path_regex = pattern.as_str().into(),
         }
+
         let jwt = permission.jwt.as_ref().map(JwtDraft::from_requirement);
         Self { action: permission.action.to_string(), http: Some(http), jwt }
     }
@@ -225,8 +231,13 @@ impl PermissionDraft {
 
 impl HeaderDraft {
     fn from_header_test(test: &HeaderTest) -> Self {
-        let (name, invert, ignore_case) = (test.name.clone(), test.is_inverted, test.ignores_case);
-        let mut draft = Self { name, invert, ignore_case, ..Self::default() };
+        let mut draft = Self {
+            name: test.name.clone(),
+            invert: test.is_inverted,
+            ignore_case: test.ignores_case,
+            ..Self::default()
+        };
+
         match &test.value {
             ValueTest::Present => draft.present = true,
             ValueTest::Exact(text) => draft.exact.clone_from(text),

@@ -42,13 +42,13 @@ pub enum Party {
 
 impl Ord for Party {
     fn cmp(&self, other: &Self) -> Ordering {
-        let place = |party: &Self| match party {
+        let rank = |party: &Self| match party {
             Self::Service(_) | Self::Account(_) | Self::Foreign(_) => 0,
             Self::Any => 1,
             Self::AllOf(_) => 2,
             Self::Everywhere => 3,
         };
-        place(self).cmp(&place(other)).then_with(|| self.as_str().cmp(other.as_str()))
+        rank(self).cmp(&rank(other)).then_with(|| self.as_str().cmp(other.as_str()))
     }
 }
 
@@ -109,11 +109,11 @@ impl Party {
     /// Returns the names under which an intention can match a service, in order of precedence: the service's name, its
     /// namespace's wildcard, and `*/*`.
     pub fn matching(service: &Name) -> [Self; 3] {
-        let wide = match service.namespace() {
+        let wildcard = match service.namespace() {
             DEFAULT_NAMESPACE => Self::Any,
             namespace => Self::AllOf(Wildcard(format!("{namespace}/*").into())),
         };
-        [Self::Service(service.clone()), wide, Self::Everywhere]
+        [Self::Service(service.clone()), wildcard, Self::Everywhere]
     }
 
     /// Returns the name or `*`, prefixed with the namespace unless that is `default`.
@@ -163,7 +163,7 @@ impl Party {
     pub fn matches_destination(&self, service: &Name) -> bool {
         match self {
             Self::Service(name) => name.as_str().eq_ignore_ascii_case(service.as_str()),
-            wide => wide.contains(service),
+            other => other.contains(service),
         }
     }
 
@@ -171,7 +171,7 @@ impl Party {
     pub fn to_lowercase(&self) -> Self {
         match self {
             Self::Service(name) => Self::Service(name.to_lowercase()),
-            wide => wide.clone(),
+            other => other.clone(),
         }
     }
 }
@@ -256,6 +256,7 @@ fn tagged_hash(tag: &[u8], names: &[&str]) -> Uuid {
         hash = hash.chain_update(name).chain_update([0]);
     }
     let digest: [u8; 32] = hash.finalize().into();
+
     let mut half = [0; 16];
     half.copy_from_slice(&digest[..16]);
     Uuid::from_bytes(half)
@@ -304,11 +305,15 @@ impl Intention {
 /// Formats the intention as Consul does in authorization reasons.
 impl fmt::Display for Intention {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (source, destination, precedence) = (&self.source, &self.destination, self.precedence());
+        let source = &self.source;
+        let destination = &self.destination;
+        let precedence = self.precedence();
+
         if !source.is_full_id() {
             write!(f, "{}/", source.namespace())?;
         }
         write!(f, "{} => {}/{} (", source.name(), destination.namespace(), destination.name())?;
+
         if let Some(id) = self.legacy_id {
             write!(f, "ID: {id}, ")?;
         }

@@ -19,18 +19,21 @@ pub(super) fn path_interpretations(path: &str) -> Result<Vec<String>, AmbiguousR
     if !decoded.contains(';') && !decoded.contains("//") && !ends_in_dot_segment {
         return Ok(vec![canonical]);
     }
+
     let mut others = BTreeSet::new();
     for spelling in [path, &decoded, &resolve_dot_segments(&decoded), &canonical] {
         let segments: Vec<&str> = spelling.split('/').map(before_semicolon).collect();
-        for reading in [spelling, &segments.join("/"), before_semicolon(spelling)] {
-            others.insert(canonical_path(reading)?);
-            others.insert(canonical_path(&resolve_dot_segments(&unescape(reading)?))?);
+        for interpretation in [spelling, &segments.join("/"), before_semicolon(spelling)] {
+            others.insert(canonical_path(interpretation)?);
+            others.insert(canonical_path(&resolve_dot_segments(&unescape(interpretation)?))?);
         }
     }
+
     if ends_in_dot_segment {
         let without_slash = others.iter().filter_map(|path| path.strip_suffix('/')).filter(|path| !path.is_empty());
         others.extend(without_slash.map(str::to_owned).collect::<Vec<_>>());
     }
+
     others.remove(&canonical);
     Ok([canonical].into_iter().chain(others).collect())
 }
@@ -41,19 +44,20 @@ fn before_semicolon(text: &str) -> &str {
 
 /// Resolves dot segments as in RFC 3986 section 5.2.4, where `..` also removes an empty segment.
 fn resolve_dot_segments(path: &str) -> String {
-    let mut kept = Vec::new();
+    let mut resolved = Vec::new();
     let mut segments = path.split('/').skip(1).peekable();
     while let Some(segment) = segments.next() {
         if segment == ".." {
-            kept.pop();
+            resolved.pop();
         }
         if !matches!(segment, "." | "..") {
-            kept.push(segment);
+            resolved.push(segment);
         } else if segments.peek().is_none() {
-            kept.push("");
+            resolved.push("");
         }
     }
-    format!("/{}", kept.join("/"))
+
+    format!("/{}", resolved.join("/"))
 }
 
 /// Returns the spellings of a `Host` value that select the same virtual host. Servers ignore case, the port and a
@@ -62,7 +66,9 @@ pub(super) fn host_spellings(host: &str) -> [String; 4] {
     let lowercase = host.to_ascii_lowercase();
     let is_port = |(_, port): &(&str, &str)| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = lowercase.rsplit_once(':').filter(is_port).map_or(lowercase.as_str(), |(name, _)| name);
-    let (port, name) = (&lowercase[name.len()..], name.trim_end_matches('.'));
+    let port = &lowercase[name.len()..];
+    let name = name.trim_end_matches('.');
+
     [host.to_owned(), lowercase.clone(), format!("{name}{port}"), name.to_owned()]
 }
 
@@ -71,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_has_one_reading_for_each_way_to_resolve_it() {
+    fn path_has_one_interpretation_for_each_way_to_resolve_it() {
         for (path, expected) in [
             ("/a/../b/%63", &["/b/c"][..]),
             ("//a//b", &["/a/b"]),
@@ -90,14 +96,14 @@ mod tests {
     }
 
     #[test]
-    fn a_path_with_an_invalid_reading_is_ambiguous() {
+    fn path_with_an_invalid_interpretation_is_ambiguous() {
         for path in ["/;/../a", "/a/..;/../b", "/a/..%3Bx/b"] {
             assert!(path_interpretations(path).is_err(), "{path}");
         }
     }
 
     #[test]
-    fn a_host_is_also_read_without_case_port_and_trailing_dot() {
+    fn host_spellings_ignore_case_port_and_trailing_dot() {
         assert_eq!(
             host_spellings("Admin.Test.:443"),
             ["Admin.Test.:443", "admin.test.:443", "admin.test:443", "admin.test"]

@@ -101,8 +101,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_text_must_fit() {
-        for (pattern, text, fits) in [
+    fn pattern_must_match_the_whole_text() {
+        for (pattern, text, is_match) in [
             ("/v[0-9]+", "/v12", true),
             ("/v[0-9]+", "/v12/admin", false),
             ("/v[0-9]+", "/x/v12", false),
@@ -111,18 +111,19 @@ mod tests {
             ("(?i)/a", "/A", true),
             ("/a$", "/a\n", false),
         ] {
-            assert_eq!(Pattern::new(pattern).matches(text), Some(fits), "{pattern} {text:?}");
+            assert_eq!(Pattern::new(pattern).matches(text), Some(is_match), "{pattern} {text:?}");
         }
     }
 
     #[test]
-    fn what_would_leave_its_anchors_or_grow_without_bound_is_refused() {
+    fn invalid_oversized_and_anchor_escaping_patterns_are_rejected() {
         for pattern in ["a)|(b", "(?x)a #", "(", "[", r"\p{Greek}", "(a{1000}){1000}", "(?:[a-z0-9]{200}){200}"] {
             let pattern = Pattern::new(pattern);
-            let why = pattern.check().unwrap_err();
-            assert!(!why.is_empty() && !why.contains('\n'), "{pattern:?}: {why:?}");
+            let error = pattern.check().unwrap_err();
+            assert!(!error.is_empty() && !error.contains('\n'), "{pattern:?}: {error:?}");
             assert_eq!(pattern.matches("/a"), None, "{pattern:?}");
         }
+
         assert_eq!(Pattern::new("/[a-z]{1,64}/.*").check(), Ok(()));
     }
 }

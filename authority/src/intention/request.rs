@@ -61,8 +61,10 @@ impl RequestParts {
         if !is_token(method) {
             return Err(ambiguous("method", method, "is not a valid HTTP token"));
         }
+
         let paths = path_interpretations(target.split_once('?').map_or(target, |(path, _)| path))?;
         let mut parts = Self { method: method.to_ascii_uppercase(), paths, headers: BTreeMap::new() };
+
         for (name, value) in headers {
             let name = match name.strip_prefix(':') {
                 None => name,
@@ -71,15 +73,18 @@ impl RequestParts {
                 Some(pseudo_header) if is_token(pseudo_header) => continue,
                 Some(_) => name,
             };
+
             if !is_token(name) {
                 return Err(ambiguous("header name", name, "is not a valid HTTP token"));
             }
             if value.chars().any(|character| character.is_control() && character != '\t') {
                 return Err(ambiguous("header value", value, "has a control character"));
             }
+
             let value = value.trim_matches([' ', '\t']).to_owned();
             parts.headers.entry(name.to_ascii_lowercase()).or_default().push(value);
         }
+
         // A request may carry the same host under both names (RFC 9113 section 8.3.1).
         if let Some(hosts) = parts.headers.get_mut(HOST) {
             hosts.dedup();

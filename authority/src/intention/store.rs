@@ -36,55 +36,64 @@ impl Intentions {
     pub(crate) fn put(&mut self, intention: Arc<Intention>) {
         let key = intention.key();
         self.delete(key);
-        let (destination, source) = (intention.destination.clone(), intention.source.clone());
+
+        let destination = intention.destination.clone();
+        let source = intention.source.clone();
         if let Some(id) = intention.legacy_id {
             self.by_legacy_id.insert(id, key);
         }
         self.destinations_of.entry(source.clone()).or_default().insert(destination.clone());
         self.by_key.insert(key, intention.clone());
         self.counts.add(destination.namespace(), 1);
-        let small = destination.to_lowercase();
-        if small != destination {
-            self.capitals.entry(small).or_default().insert(destination.clone());
+
+        let lowercase = destination.to_lowercase();
+        if lowercase != destination {
+            self.capitals.entry(lowercase).or_default().insert(destination.clone());
         }
-        let found = self.by_destination.entry(destination).or_default();
-        found.bytes += intention.bytes();
-        found.by_source.insert(source, intention);
+
+        let entry = self.by_destination.entry(destination).or_default();
+        entry.bytes += intention.bytes();
+        entry.by_source.insert(source, intention);
     }
 
     pub(crate) fn delete(&mut self, key: IntentionKey) -> Option<Arc<Intention>> {
         let intention = self.by_key.remove(&key)?;
-        let (destination, source) = (&intention.destination, &intention.source);
+        let destination = &intention.destination;
+        let source = &intention.source;
         self.counts.add(destination.namespace(), -1);
-        if let Some(found) = self.by_destination.get_mut(destination)
-            && found.by_source.remove(source).is_some()
+
+        if let Some(entry) = self.by_destination.get_mut(destination)
+            && entry.by_source.remove(source).is_some()
         {
-            found.bytes -= intention.bytes();
-            if found.by_source.is_empty() {
+            entry.bytes -= intention.bytes();
+            if entry.by_source.is_empty() {
                 self.by_destination.remove(destination);
                 self.forget_capitals(destination);
             }
         }
+
         if let Some(destinations) = self.destinations_of.get_mut(source) {
             destinations.remove(destination);
             if destinations.is_empty() {
                 self.destinations_of.remove(source);
             }
         }
+
         if let Some(id) = intention.legacy_id
             && self.by_legacy_id.get(&id) == Some(&key)
         {
             self.by_legacy_id.remove(&id);
         }
+
         Some(intention)
     }
 
     fn forget_capitals(&mut self, destination: &Party) {
-        let small = destination.to_lowercase();
-        if let Some(names) = self.capitals.get_mut(&small) {
+        let lowercase = destination.to_lowercase();
+        if let Some(names) = self.capitals.get_mut(&lowercase) {
             names.remove(destination);
             if names.is_empty() {
-                self.capitals.remove(&small);
+                self.capitals.remove(&lowercase);
             }
         }
     }
@@ -92,17 +101,19 @@ impl Intentions {
     /// Returns every spelling (upper- and lowercase variant) under which `destination` may be stored, starting with the
     /// lowercase one.
     fn spellings<'a>(&'a self, destination: &Party) -> impl Iterator<Item = Party> + Clone + use<'a> {
-        let small = destination.to_lowercase();
-        let others = self.capitals.get(&small).into_iter().flatten().cloned();
-        iter::once(small).chain(others)
+        let lowercase = destination.to_lowercase();
+        let others = self.capitals.get(&lowercase).into_iter().flatten().cloned();
+        iter::once(lowercase).chain(others)
     }
 
     /// Returns the letter case in which `destination` is or will be stored. This is `destination` itself, unless it is
     /// stored only in another case.
     pub fn stored_spelling(&self, destination: &Party) -> Party {
-        let is_there = |name: &Party| self.has_destination(name);
-        let other = || self.spellings(destination).find(is_there);
-        if is_there(destination) { destination.clone() } else { other().unwrap_or_else(|| destination.clone()) }
+        if self.has_destination(destination) {
+            return destination.clone();
+        }
+
+        self.spellings(destination).find(|name| self.has_destination(name)).unwrap_or_else(|| destination.clone())
     }
 
     /// Returns whether `destination` has any intentions, ignoring case.
@@ -112,7 +123,8 @@ impl Intentions {
 
     /// Returns the names of the destinations that are stored more than once, differing only in case.
     pub fn with_several_spellings(&self) -> impl Iterator<Item = Vec<Party>> {
-        let names = self.capitals.keys().map(|small| self.spellings(small).filter(|name| self.has_destination(name)));
+        let names =
+            self.capitals.keys().map(|lowercase| self.spellings(lowercase).filter(|name| self.has_destination(name)));
         names.map(Iterator::collect).filter(|names: &Vec<Party>| names.len() > 1)
     }
 
@@ -149,12 +161,12 @@ impl Intentions {
 
     /// Returns the intentions of `destination`, compared case-sensitively, in order of precedence.
     pub fn for_destination<'a>(&'a self, destination: &Party) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
-        self.by_destination.get(destination).into_iter().flat_map(|found| found.by_source.values())
+        self.by_destination.get(destination).into_iter().flat_map(|entry| entry.by_source.values())
     }
 
     /// Returns the approximate total size of the intentions of `destination`, compared case-sensitively.
     pub fn bytes_of_destination(&self, destination: &Party) -> usize {
-        self.by_destination.get(destination).map_or(0, |found| found.bytes)
+        self.by_destination.get(destination).map_or(0, |entry| entry.bytes)
     }
 
     /// Returns whether `destination`, compared case-sensitively, has any intentions.
@@ -173,10 +185,10 @@ impl Intentions {
         &'a self,
         destination: &Name,
     ) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
-        let [own, wide, everywhere] = Party::matching(destination);
+        let [own, wildcard, everywhere] = Party::matching(destination);
         self.for_config_entry(&own)
             .into_iter()
-            .chain(self.for_destination(&wide))
+            .chain(self.for_destination(&wildcard))
             .chain(self.for_destination(&everywhere))
     }
 
@@ -186,6 +198,7 @@ impl Intentions {
             let destinations = self.destinations_of.get(&source).into_iter().flatten();
             destinations.filter_map(move |destination| self.exact(destination, &source))
         });
+
         let mut found: Vec<_> = found.collect();
         found.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
         found
@@ -198,21 +211,24 @@ impl Intentions {
         source: &Source<'_>,
         destination: &Name,
     ) -> impl Iterator<Item = &'a Arc<Intention>> + use<'a> {
-        let (sources, [own, wide, everywhere]) = (source.parties(), Party::matching(destination));
+        let sources = source.parties();
+        let [own, wildcard, everywhere] = Party::matching(destination);
+
         let names = self.spellings(&own);
         let own = sources.clone().flat_map(move |source| {
             let names = names.clone();
             names.filter_map(move |name| self.exact(&name, &source))
         });
-        let wide = [wide, everywhere]
+
+        let wildcard = [wildcard, everywhere]
             .into_iter()
             .flat_map(move |destination| sources.clone().filter_map(move |source| self.exact(&destination, &source)));
-        own.chain(wide)
+        own.chain(wildcard)
     }
 
     /// Returns all intentions, grouped by destination and then in order of precedence.
     pub fn all(&self) -> impl Iterator<Item = &Arc<Intention>> {
-        self.by_destination.values().flat_map(|found| found.by_source.values())
+        self.by_destination.values().flat_map(|entry| entry.by_source.values())
     }
 
     /// Returns the intentions whose keys sort after `key`, in order.

@@ -48,31 +48,35 @@ impl EntryDraft {
         if self.sources.is_empty() {
             return bad("At least one source is required");
         }
+
         // Sort as Consul does, so that the indexes in error messages match Consul's.
         self.sources.sort_by_key(|source| source.name == WILDCARD);
         let mut seen = BTreeSet::new();
-        let mut rows = Vec::new();
-        for (place, source) in self.sources.iter().enumerate() {
-            let field = format!("Sources[{place}]");
-            let row = in_field(&field, source.verify(&destination, self.jwt.as_ref(), &self.meta))?;
-            if !seen.insert(row.source.clone()) {
+        let mut intentions = Vec::new();
+        for (position, source) in self.sources.iter().enumerate() {
+            let field = format!("Sources[{position}]");
+            let intention = in_field(&field, source.verify(&destination, self.jwt.as_ref(), &self.meta))?;
+            if !seen.insert(intention.source.clone()) {
                 return bad(format!("{field} defines \"{}\" more than once", Redacted::new(&source.name)));
             }
-            rows.push(row);
+            intentions.push(intention);
         }
+
         // The sort is stable, so sources of equal precedence keep their submitted order.
-        rows.sort_by_key(|row| Reverse(row.precedence()));
-        let bytes: usize = rows.iter().map(Intention::bytes).sum();
-        let most = bounds::SERVICE_INTENTIONS_BYTES_MAX;
-        if bytes > most {
+        intentions.sort_by_key(|intention| Reverse(intention.precedence()));
+
+        let bytes: usize = intentions.iter().map(Intention::bytes).sum();
+        let limit = bounds::SERVICE_INTENTIONS_BYTES_MAX;
+        if bytes > limit {
             return bad(format!(
-                "Sources total {bytes} bytes, but at most {most} are allowed in one write; each source counts {} \
+                "Sources total {bytes} bytes, but at most {limit} are allowed in one write; each source counts {} \
                  bytes, plus its own fields, the destination's name, and the entry's Meta and JWT; write them one by \
                  one (PUT /v1/connect/intentions/exact)",
                 bounds::FIXED_BYTES
             ));
         }
-        Ok(rows)
+
+        Ok(intentions)
     }
 }
 
@@ -103,9 +107,11 @@ impl SourceDraft {
         if self.name.is_empty() {
             return bad(".Name is required");
         }
+
         // As in Consul, a source without a namespace inherits its destination's namespace.
         let namespace = if destination.namespace() == WILDCARD { DEFAULT_NAMESPACE } else { destination.namespace() };
         let source = in_field(".", source_party(&self.name, &self.namespace, namespace))?;
+
         self.check_unsupported()?;
         if self.description.len() > bounds::DESCRIPTION_BYTES_MAX {
             return bad(format!(".Description exceeds maximum length {}", bounds::DESCRIPTION_BYTES_MAX));
@@ -114,6 +120,7 @@ impl SourceDraft {
             return bad(".LegacyMeta must be omitted");
         }
         in_field(".", check_meta("Meta", &self.legacy_meta))?;
+
         let effect = self.effect(destination)?;
         let intention = Intention {
             destination: destination.clone(),
@@ -128,6 +135,7 @@ impl SourceDraft {
             created: Revision(0),
             modified: Revision(0),
         };
+
         match bounds::check(&intention) {
             Ok(()) => Ok(intention),
             Err(error) => bad(format!(" is too large: {error}")),
@@ -144,6 +152,7 @@ impl SourceDraft {
                 ));
             }
         }
+
         in_field(".", default_only("Partition", &self.partition))?;
         if !matches!(self.kind.as_str(), "" | "consul") {
             return bad(".Type must be set to 'consul'");
@@ -158,15 +167,17 @@ impl SourceDraft {
                 None => bad(".Action must be set to 'allow' or 'deny'"),
             };
         }
+
         if !self.action.is_empty() {
             return bad(".Action must be omitted if Permissions are specified");
         }
         if destination.is_wildcard() {
             return bad(".Permissions cannot be specified on intentions with wildcarded destinations");
         }
+
         let permissions = self.permissions.iter().enumerate();
-        let permissions =
-            permissions.map(|(place, permission)| in_field(&format!(".Permissions[{place}]"), permission.verify()));
+        let permissions = permissions
+            .map(|(position, permission)| in_field(&format!(".Permissions[{position}]"), permission.verify()));
         permissions.collect::<Result<_, _>>().map(Effect::Permissions)
     }
 }
@@ -175,27 +186,31 @@ impl PermissionDraft {
     fn verify(&self) -> Result<Permission, BadIntention> {
         let Some(action) = action(&self.action) else { return bad(".Action must be set to 'allow' or 'deny'") };
         let Some(http) = &self.http else { return bad(".HTTP is required") };
+
         let path = in_field(".HTTP", http.path())?;
         let headers = http.header.iter().enumerate();
-        let headers = headers.map(|(place, header)| in_field(&format!(".HTTP.Header[{place}]"), header.verify()));
+        let headers = headers.map(|(position, header)| in_field(&format!(".HTTP.Header[{position}]"), header.verify()));
         let headers: Vec<HeaderTest> = headers.collect::<Result<_, _>>()?;
         let methods = in_field(".HTTP", http.verified_methods())?;
+
         if path == PathTest::Any && headers.is_empty() && methods.is_empty() {
             return bad(".HTTP should not be empty");
         }
         self.jwt.as_ref().map_or(Ok(()), |jwt| in_field(".", check_jwt(jwt)))?;
+
         Ok(Permission { action, path, headers, methods, jwt: self.jwt.as_ref().map(JwtDraft::requirement) })
     }
 }
 
 impl HttpDraft {
     fn path(&self) -> Result<PathTest, BadIntention> {
-        let (exact, prefix, regex) = (&self.path_exact, &self.path_prefix, &self.path_regex);
+        let Self { path_exact: exact, path_prefix: prefix, path_regex: regex, .. } = self;
         for (field, path) in [("PathExact", exact), ("PathPrefix", prefix)] {
             if !path.is_empty() {
                 check_path(field, path)?;
             }
         }
+
         match (exact.as_str(), prefix.as_str(), regex.as_str()) {
             ("", "", "") => Ok(PathTest::Any),
             (exact, "", "") => Ok(PathTest::Exact(exact.into())),
@@ -226,13 +241,14 @@ fn check_path(field: &str, path: &str) -> Result<(), BadIntention> {
     if !path.starts_with('/') {
         return bad(format!(".{field} doesn't start with '/': \"{}\"", Redacted::new(path)));
     }
+
     match canonical_path(path) {
-        Ok(form) if form == path => Ok(()),
-        Ok(form) => bad(format!(
+        Ok(canonical) if canonical == path => Ok(()),
+        Ok(canonical) => bad(format!(
             ".{field} \"{}\" can never match a request, because request paths are normalized before comparison; use \
              \"{}\" instead",
             Redacted::new(path),
-            Redacted::new(&form)
+            Redacted::new(&canonical)
         )),
         Err(error) => bad(format!(".{field} \"{}\" can never match a request: {error}", Redacted::new(path))),
     }
@@ -247,11 +263,15 @@ impl HeaderDraft {
         if !is_token(&self.name) {
             return bad(format!(".Name \"{}\" is not a valid HTTP header name", Redacted::new(&self.name)));
         }
-        let (name, is_inverted, ignores_case) = (self.name.clone(), self.invert, self.ignore_case);
+
+        let name = self.name.clone();
+        let is_inverted = self.invert;
+        let ignores_case = self.ignore_case;
         let value = self.value()?;
         if ignores_case && matches!(value, ValueTest::Present | ValueTest::Regex(_)) {
             return bad(" should set one of Exact, Prefix, Suffix, or Contains when using IgnoreCase");
         }
+
         Ok(HeaderTest { name, value, is_inverted, ignores_case })
     }
 
@@ -262,6 +282,7 @@ impl HeaderDraft {
             "" => None,
             regex => Some(ValueTest::Regex(pattern(".Regex", regex)?)),
         };
+
         let tests = [
             present,
             text(&self.exact, ValueTest::Exact),
@@ -270,6 +291,7 @@ impl HeaderDraft {
             text(&self.contains, ValueTest::Contains),
             regex,
         ];
+
         let mut tests = tests.into_iter().flatten();
         match (tests.next(), tests.next()) {
             (Some(test), None) => Ok(test),
@@ -282,6 +304,7 @@ fn pattern(field: &str, text: &str) -> Result<Pattern, BadIntention> {
     if text.len() > bounds::PATTERN_BYTES_MAX {
         return bad(format!("{field} has {} bytes, at most {} are allowed", text.len(), bounds::PATTERN_BYTES_MAX));
     }
+
     let pattern = Pattern::new(text);
     match pattern.check() {
         Ok(()) => Ok(pattern),
@@ -296,13 +319,14 @@ fn action(text: &str) -> Option<Action> {
 }
 
 /// Parses a source, which may also be a full SPIFFE ID. The state machine checks the ID's trust domain.
-fn source_party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadIntention> {
+fn source_party(text: &str, namespace: &str, fallback_namespace: &str) -> Result<Party, BadIntention> {
     if !text.starts_with(SCHEME) {
-        return party(text, namespace, otherwise);
+        return party(text, namespace, fallback_namespace);
     }
     if !matches!(namespace, "" | DEFAULT_NAMESPACE) {
         return bad("Namespace must be omitted if Name is a full SPIFFE ID");
     }
+
     match text.parse::<SpiffeUri>() {
         _ if text.contains(WILDCARD) => {
             bad("Name: a SPIFFE ID cannot contain the wildcard '*': name each identity in full")
@@ -314,23 +338,26 @@ fn source_party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, B
 }
 
 /// Parses a service name or wildcard. `text` may include the namespace, as in `team-a/web`.
-fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadIntention> {
+fn party(text: &str, namespace: &str, fallback_namespace: &str) -> Result<Party, BadIntention> {
     if text.starts_with(SCHEME) {
         return bad("Name: only a source can be a full SPIFFE ID: use the service name instead");
     }
-    let (in_text, name) = text.split_once('/').map_or((None, text), |(namespace, name)| (Some(namespace), name));
-    let namespace = match in_text {
-        Some(in_text) if !namespace.is_empty() && !namespace.eq_ignore_ascii_case(in_text) => {
-            let (one, other) = (Redacted::new(in_text), Redacted::new(namespace));
+
+    let (prefix, name) = text.split_once('/').map_or((None, text), |(namespace, name)| (Some(namespace), name));
+    let namespace = match prefix {
+        Some(prefix) if !namespace.is_empty() && !namespace.eq_ignore_ascii_case(prefix) => {
+            let prefix = Redacted::new(prefix);
+            let namespace = Redacted::new(namespace);
             return bad(format!(
-                "Name is in the namespace `{one}`, but Namespace is `{other}`: specify only one of them"
+                "Name is in the namespace `{prefix}`, but Namespace is `{namespace}`: specify only one of them"
             ));
         }
-        Some(in_text) => in_text,
-        None if namespace.is_empty() => otherwise,
+        Some(prefix) => prefix,
+        None if namespace.is_empty() => fallback_namespace,
         None => namespace,
     };
     let namespace = namespace.to_ascii_lowercase();
+
     if [name, &namespace].iter().any(|text| *text != WILDCARD && text.contains(WILDCARD)) {
         return bad("Name: wildcard character '*' cannot be used with partial values");
     }
@@ -340,6 +367,7 @@ fn party(text: &str, namespace: &str, otherwise: &str) -> Result<Party, BadInten
              namespace",
         );
     }
+
     Party::parse("name", &format!("{namespace}/{name}")).map_err(|error| BadIntention(format!("Name: {error}")))
 }
 
@@ -360,17 +388,20 @@ fn check_jwt(jwt: &JwtDraft) -> Result<(), BadIntention> {
     if jwt.providers.iter().any(|provider| provider.name.is_empty()) {
         return bad("JWT provider name is required");
     }
-    let claims = jwt.providers.iter().flat_map(|provider| &provider.verify_claims);
-    match claims.filter(|claim| claim.path.is_empty()).count() {
-        0 => Ok(()),
-        _ => bad("JWT claim path is required"),
+
+    let mut claims = jwt.providers.iter().flat_map(|provider| &provider.verify_claims);
+    if claims.any(|claim| claim.path.is_empty()) {
+        return bad("JWT claim path is required");
     }
+
+    Ok(())
 }
 
 fn check_meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), BadIntention> {
     if meta.len() > bounds::META_PAIRS_MAX {
         return bad(format!("{field} exceeds maximum element count {}", bounds::META_PAIRS_MAX));
     }
+
     for (key, value) in meta {
         if key.len() > bounds::META_KEY_BYTES_MAX {
             return bad(format!(
@@ -380,8 +411,8 @@ fn check_meta(field: &str, meta: &BTreeMap<String, String>) -> Result<(), BadInt
             ));
         }
         if value.len() > bounds::META_VALUE_BYTES_MAX {
-            let most = bounds::META_VALUE_BYTES_MAX;
-            return bad(format!("{field} value for key \"{}\" exceeds maximum length {most}", Redacted::new(key)));
+            let limit = bounds::META_VALUE_BYTES_MAX;
+            return bad(format!("{field} value for key \"{}\" exceeds maximum length {limit}", Redacted::new(key)));
         }
     }
     Ok(())

@@ -44,11 +44,13 @@ impl ChainLink<'_> {
         let issuance = self.issuance;
         let mut hash = Sha256::new();
         let names = Vec::from_iter(self.names.iter().filter_map(LeafName::as_dns));
+
         hash.update(if names.is_empty() { b"carrack issuance v1\0" } else { b"carrack issuance v2\0" });
         hash.update(head.0);
         for number in [self.sequence, self.index, self.recorded_at.0] {
             hash.update(number.to_be_bytes());
         }
+
         hash.update(issuance.serial.0);
         let kind = match *issuance.identity {
             Identity::Spiffe(_) => 1,
@@ -63,19 +65,21 @@ impl ChainLink<'_> {
         hash.update(issuance.issuer.0);
         holder(&mut hash, &issuance.holder);
         hash.update(issuance.deadline.0.to_be_bytes());
+
         if !names.is_empty() {
             hash.update(length(names.len()));
             names.iter().for_each(|name| bytes(&mut hash, name.as_bytes()));
         }
+
         Digest(hash.finalize().into())
     }
 }
 
 /// Returns a 64-bit lookup hash of a leaf's holder (the agent, client or server that has it) and its identity.
 /// Collisions are possible.
-pub(super) fn fingerprint(of: &Holder, name: &str) -> u64 {
+pub(super) fn fingerprint(leaf_holder: &Holder, name: &str) -> u64 {
     let mut hash = Sha256::new();
-    holder(&mut hash, of);
+    holder(&mut hash, leaf_holder);
     hash.update(name);
     hash.finalize().iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
@@ -116,8 +120,8 @@ fn bytes(hash: &mut Sha256, value: &[u8]) {
     hash.update(value);
 }
 
-fn length(of: usize) -> [u8; 4] {
-    u32::try_from(of).expect("names and IDs have length limits far below 4 GiB").to_be_bytes()
+fn length(count: usize) -> [u8; 4] {
+    u32::try_from(count).expect("names and IDs have length limits far below 4 GiB").to_be_bytes()
 }
 
 #[cfg(test)]
@@ -156,9 +160,9 @@ mod tests {
     }
 
     #[test]
-    fn a_link_is_the_hash_of_the_encoding_that_this_page_tells() {
+    fn link_is_the_hash_of_the_documented_encoding() {
         let text = b"spiffe://example.org/ns/default/dc/dc1/svc/web";
-        let numbers = |of: [u64; 3]| of.map(u64::to_be_bytes).concat();
+        let numbers = |values: [u64; 3]| values.map(u64::to_be_bytes).concat();
         let encoded = [
             b"carrack issuance v1\0".to_vec(),
             vec![10; 32],
@@ -173,22 +177,24 @@ mod tests {
             [&[3, 0, 0, 0, 8][..], &8_u64.to_be_bytes(), &[0, 0, 0, 4], b"slot"].concat(),
             9_u64.to_be_bytes().to_vec(),
         ];
+
         assert_eq!(link_of(&example()), Digest(Sha256::digest(encoded.concat()).into()));
         let pinned = "2870e776471eafa6f2e5dafc1cbb0c10d6f27b6c883a4f46b6720568b67a482c";
         assert_eq!(link_of(&example()).to_string(), pinned);
     }
 
     #[test]
-    fn a_record_with_dns_names_is_of_the_second_version() {
+    fn record_with_dns_names_uses_the_v2_encoding() {
         let names = ["web.internal", "db.internal"].map(|name| name.parse().unwrap()).into();
-        let with = link(&Digest([10; 32]), 11, 12, Timestamp(13), &example(), &names);
+        let head = link(&Digest([10; 32]), 11, 12, Timestamp(13), &example(), &names);
+
         let pinned = "d41dafd3080ce59f1f517ef502b490eba23001b960df5704dc255be08589b3b6";
-        assert_eq!(with.to_string(), pinned);
+        assert_eq!(head.to_string(), pinned);
     }
 
     #[test]
-    fn every_field_and_every_kind_of_it_changes_the_link() {
-        let holder = |keeper, slot: &str| Arc::new(Holder { id: keeper, slot: slot.into() });
+    fn every_field_and_variant_changes_the_link() {
+        let holder = |id, slot: &str| Arc::new(Holder { id, slot: slot.into() });
         let review = Review { method: name("k8s"), digest: Digest([2; 32]) };
         let all = [
             example(),
@@ -207,6 +213,7 @@ mod tests {
             Issuance { holder: holder(HolderId::Login(AccessorId(uuid::Uuid::nil())), "slot"), ..example() },
             Issuance { deadline: Timestamp(0), ..example() },
         ];
+
         let mut links: Vec<Digest> = all.iter().map(link_of).collect();
         let names = |names: &[&str]| names.iter().map(|name| name.parse().unwrap()).collect();
         for (head, sequence, index, at, names) in [
@@ -219,6 +226,7 @@ mod tests {
         ] {
             links.push(link(&Digest([head; 32]), sequence, index, Timestamp(at), &example(), &names));
         }
+
         let count = links.len();
         links.sort();
         links.dedup();

@@ -30,6 +30,7 @@ impl<K: Ord + Clone + Debug> PageIndex<K> {
             pages.insert(page);
             return key.clone();
         }
+
         let key = prepare(key.clone(), self.0.get_min().map(|(key, _)| key));
         self.0.insert(key.clone(), PageSet::One(page));
         key
@@ -45,6 +46,7 @@ impl<K: Ord + Clone + Debug> PageIndex<K> {
             }
             None => false,
         };
+
         if is_empty {
             self.0.remove(key);
         }
@@ -124,35 +126,41 @@ mod tests {
         fn fingerprints_find_all_that_were_added_and_not_removed(
             steps in prop::collection::vec((0_u64..3, any::<bool>(), any::<prop::sample::Index>()), 0..60),
         ) {
-            let (mut found, mut model) = (Fingerprints::default(), BTreeMap::<u64, BTreeSet<u64>>::new());
-            for (sequence, (fingerprint, adds, which)) in (1..).zip(steps) {
-                let there: Vec<u64> = model.entry(fingerprint).or_default().iter().copied().collect();
-                let chosen = (!there.is_empty()).then(|| *which.get(&there));
+            let mut fingerprints = Fingerprints::default();
+            let mut model = BTreeMap::<u64, BTreeSet<u64>>::new();
+
+            for (sequence, (fingerprint, adds, choice)) in (1..).zip(steps) {
+                let existing: Vec<u64> = model.entry(fingerprint).or_default().iter().copied().collect();
+                let chosen = (!existing.is_empty()).then(|| *choice.get(&existing));
+
                 let sequences = model.entry(fingerprint).or_default();
                 match chosen {
                     Some(chosen) if !adds => {
-                        found.remove(fingerprint, chosen);
+                        fingerprints.remove(fingerprint, chosen);
                         sequences.remove(&chosen);
                     }
                     replaced => {
                         let replaced = replaced.filter(|replaced| replaced % 2 == 0);
-                        found.insert(fingerprint, sequence, replaced);
+                        fingerprints.insert(fingerprint, sequence, replaced);
                         replaced.map(|replaced| sequences.remove(&replaced));
                         sequences.insert(sequence);
                     }
                 }
+
                 for (fingerprint, sequences) in &model {
-                    prop_assert_eq!(&found.find(*fingerprint).collect::<BTreeSet<_>>(), sequences);
+                    prop_assert_eq!(&fingerprints.find(*fingerprint).collect::<BTreeSet<_>>(), sequences);
                 }
-                prop_assert_eq!(found.count(), model.values().map(BTreeSet::len).sum::<usize>());
+                prop_assert_eq!(fingerprints.count(), model.values().map(BTreeSet::len).sum::<usize>());
             }
         }
 
         #[test]
-        fn an_index_answers_each_page_once_in_order(
+        fn page_index_returns_each_page_once_in_order(
             steps in prop::collection::vec((0_u8..3, 0_u64..6, any::<bool>()), 0..60),
         ) {
-            let (mut index, mut model) = (PageIndex::default(), BTreeSet::new());
+            let mut index = PageIndex::default();
+            let mut model = BTreeSet::new();
+
             for (key, page, adds) in steps {
                 if adds {
                     prop_assert_eq!(index.insert(&key, page, |key, _| key), key);
@@ -161,6 +169,7 @@ mod tests {
                     index.remove(&key, page);
                     model.remove(&(key, page));
                 }
+
                 for key in 0..3 {
                     let pages = model.iter().filter(|(other, _)| *other == key).map(|(_, page)| *page);
                     prop_assert_eq!(index.pages_of(&key).collect::<Vec<_>>(), pages.collect::<Vec<_>>());

@@ -89,7 +89,7 @@ pub struct IssuanceLog {
     counts_of_namespaces: NamespaceCounts,
     by_issuer: PageIndex<KeyId>,
     /// The pages of records in order of expiry, as pairs of a page's earliest expiry time and its page number.
-    by_end: OrdSet<(Timestamp, u64)>,
+    by_expiry: OrdSet<(Timestamp, u64)>,
     /// The records that are not superseded, indexed by the fingerprint of their holder and identity.
     current: Fingerprints,
     counts: OrdMap<KeyId, IssuerCounts>,
@@ -125,7 +125,7 @@ impl IssuanceLog {
             counts_of_grants: OrdMap::new(),
             counts_of_namespaces: NamespaceCounts::default(),
             by_issuer: PageIndex::default(),
-            by_end: OrdSet::new(),
+            by_expiry: OrdSet::new(),
             current: Fingerprints::default(),
             counts: OrdMap::new(),
             by_agent: OrdSet::new(),
@@ -149,19 +149,27 @@ impl IssuanceLog {
         let sequence = self.length + 1;
         let name = issuance.identity.to_string();
         let hash = ChainLink { sequence, index, recorded_at: now, issuance, name: &name, names }.next_head(&self.head);
+
         let fingerprint = fingerprint(&issuance.holder, &name);
         let former = self.current_sequence(fingerprint, &issuance.holder, &issuance.identity);
-        former.into_iter().for_each(|former| self.supersede(former, sequence));
-        (self.head, self.length) = (hash, sequence);
+        if let Some(former) = former {
+            self.supersede(former, sequence);
+        }
+
+        self.head = hash;
+        self.length = sequence;
+
         let mut issuance = issuance.clone();
         if let Some(holder) = self.shared_holder(former, &issuance.holder) {
             issuance.holder = holder;
         }
         if !names.is_empty() {
             // DNS names rarely change, so share the previous leaf's set if it is equal.
-            let known = former.and_then(|former| self.names.get(&former)).filter(|known| ***known == *names).cloned();
-            self.names.insert(sequence, known.unwrap_or_else(|| Arc::new(names.clone())));
+            let previous =
+                former.and_then(|former| self.names.get(&former)).filter(|previous| ***previous == *names).cloned();
+            self.names.insert(sequence, previous.unwrap_or_else(|| Arc::new(names.clone())));
         }
+
         let record = IssuanceRecord { issuance, sequence, recorded_at: now, index, hash, superseded_by: None };
         self.insert(record, fingerprint, former);
         sequence
@@ -178,11 +186,13 @@ impl IssuanceLog {
             Some(holder) => record.issuance.holder = holder.clone(),
             None => drop(holders.insert(record.issuance.holder.clone())),
         }
+
         let name = record.issuance.identity.to_string();
         let fingerprint = fingerprint(&record.issuance.holder, &name);
         self.check_position(&record)?;
         self.check_hash(&record, &name)?;
         self.check_succession(&record, fingerprint)?;
+
         self.insert(record, fingerprint, None);
         Ok(())
     }
@@ -199,17 +209,21 @@ impl IssuanceLog {
     }
 
     fn check_position(&self, record: &IssuanceRecord) -> Result<(), BadIssuance> {
-        let (sequence, length) = (record.sequence, self.length);
+        let sequence = record.sequence;
+        let length = self.length;
         if sequence > length {
             return Err(BadIssuance::PastEnd { sequence, length });
         }
+
         let former = self.records.last().map_or(0, |last| last.sequence);
         if sequence <= former {
             return Err(BadIssuance::OutOfOrder { sequence, former });
         }
+
         match self.find(&record.issuance.serial) {
             Some(found) => {
-                let (serial, former) = (record.issuance.serial, found.sequence);
+                let serial = record.issuance.serial;
+                let former = found.sequence;
                 Err(BadIssuance::DuplicateSerial { serial, sequence, former })
             }
             None => Ok(()),
@@ -220,16 +234,19 @@ impl IssuanceLog {
     /// directly follows its predecessor.
     fn check_hash(&self, record: &IssuanceRecord, name: &str) -> Result<(), BadIssuance> {
         let IssuanceRecord { issuance, sequence, recorded_at, index, hash: found, .. } = record;
-        let (sequence, found) = (*sequence, *found);
-        let before = match self.records.last() {
+        let sequence = *sequence;
+        let found = *found;
+
+        let previous_hash = match self.records.last() {
             _ if sequence == 1 => Some(EMPTY_HEAD),
             Some(last) if last.sequence + 1 == sequence => Some(last.hash),
             _ => None,
         };
-        let none = BTreeSet::new();
-        let names = self.names_of(sequence).unwrap_or(&none);
-        let linked = ChainLink { sequence, index: *index, recorded_at: *recorded_at, issuance, name, names };
-        let linked = before.map(|before| linked.next_head(&before));
+        let no_names = BTreeSet::new();
+        let names = self.names_of(sequence).unwrap_or(&no_names);
+        let link = ChainLink { sequence, index: *index, recorded_at: *recorded_at, issuance, name, names };
+        let linked = previous_hash.map(|hash| link.next_head(&hash));
+
         let head = (sequence == self.length).then_some(self.head);
         match linked.into_iter().chain(head).find(|computed| *computed != found) {
             Some(computed) => Err(BadIssuance::BrokenChain { sequence, found, computed }),
@@ -239,18 +256,20 @@ impl IssuanceLog {
 
     fn check_succession(&self, record: &IssuanceRecord, fingerprint: u64) -> Result<(), BadIssuance> {
         let sequence = record.sequence;
-        let bad = match record.superseded_by {
+        let conflicting = match record.superseded_by {
             Some(RELEASED) => None,
-            Some(by) => Some(by).filter(|by| *by <= sequence || *by > self.length),
+            Some(successor) => Some(successor).filter(|successor| *successor <= sequence || *successor > self.length),
             None => self.current_sequence(fingerprint, &record.issuance.holder, &record.issuance.identity),
         };
-        bad.map_or(Ok(()), |other| Err(BadIssuance::BadSuccession { sequence, other }))
+        conflicting.map_or(Ok(()), |other| Err(BadIssuance::BadSuccession { sequence, other }))
     }
 
     /// Appends a new or restored record and adds it to the indexes.
     fn insert(&mut self, mut record: IssuanceRecord, fingerprint: u64, former: Option<u64>) {
-        let (sequence, page) = (record.sequence, page_of(record.sequence));
+        let sequence = record.sequence;
+        let page = page_of(record.sequence);
         let is_current = record.superseded_by.is_none();
+
         self.index_names(&mut record.issuance, page);
         let issuance = &record.issuance;
         self.by_serial.insert(prefix(&issuance.serial), sequence, None);
@@ -260,17 +279,20 @@ impl IssuanceLog {
             self.current.insert(fingerprint, sequence, former);
             self.by_agent.extend(agent_key(issuance, sequence));
         }
+
         let counts = self.counts.entry(issuance.issuer).or_default();
         counts.unexpired += 1;
         counts.current += u64::from(is_current);
         counts.last_not_after = counts.last_not_after.max(issuance.not_after);
-        let (end, first_end) = (issuance.not_after, self.records.earliest_expiry(page));
+
+        let expiry = issuance.not_after;
+        let page_expiry = self.records.earliest_expiry(page);
         self.records.push(record);
-        if first_end.is_none_or(|first_end| end < first_end) {
-            if let Some(first_end) = first_end {
-                self.by_end.remove(&(first_end, page));
+        if page_expiry.is_none_or(|page_expiry| expiry < page_expiry) {
+            if let Some(page_expiry) = page_expiry {
+                self.by_expiry.remove(&(page_expiry, page));
             }
-            self.by_end.insert((end, page));
+            self.by_expiry.insert((expiry, page));
         }
     }
 
@@ -278,8 +300,11 @@ impl IssuanceLog {
     fn index_names(&mut self, issuance: &mut Issuance, page: u64) {
         issuance.identity = self.by_identity.insert(&issuance.identity, page, with_shared_names);
         issuance.grant = self.by_grant.insert(&issuance.grant, page, |grant, _| grant);
+
         *self.counts_of_grants.entry(issuance.grant.clone()).or_default() += 1;
-        issuance.namespace().into_iter().for_each(|namespace| self.counts_of_namespaces.add(namespace, 1));
+        if let Some(namespace) = issuance.namespace() {
+            self.counts_of_namespaces.add(namespace, 1);
+        }
     }
 
     /// Returns the number of unexpired leaves of the services in a namespace other than `default`.
@@ -292,24 +317,29 @@ impl IssuanceLog {
     pub(crate) fn expire(&mut self, now: Timestamp) -> bool {
         let mut expired = 0;
         while expired < EXPIRED_PER_ENTRY
-            && let Some((end, page)) = self.by_end.get_min().copied()
-            && end < now
+            && let Some((expiry, page)) = self.by_expiry.get_min().copied()
+            && expiry < now
         {
             let records = self.records.page(page).iter();
-            let ended = records.filter(|record| record.issuance.not_after < now).map(|record| record.sequence);
-            let ended: Vec<u64> = ended.collect();
-            ended.iter().for_each(|sequence| self.forget(*sequence));
-            expired += ended.len();
-            self.by_end.remove(&(end, page));
-            if let Some(end) = self.records.earliest_expiry(page) {
-                self.by_end.insert((end, page));
+            let sequences = records.filter(|record| record.issuance.not_after < now).map(|record| record.sequence);
+            let sequences: Vec<u64> = sequences.collect();
+            for sequence in &sequences {
+                self.forget(*sequence);
+            }
+            expired += sequences.len();
+
+            self.by_expiry.remove(&(expiry, page));
+            if let Some(expiry) = self.records.earliest_expiry(page) {
+                self.by_expiry.insert((expiry, page));
             }
         }
+
         expired > 0
     }
 
     fn forget(&mut self, sequence: u64) {
         let Some(IssuanceRecord { issuance, superseded_by, .. }) = self.records.remove(sequence) else { return };
+
         self.names.remove(&sequence);
         if let Some(key) = agent_key(&issuance, sequence) {
             self.by_agent.remove(&key);
@@ -318,27 +348,33 @@ impl IssuanceLog {
         if let Some(mesh) = issuance.mesh() {
             self.proxies.remove(&(mesh, sequence));
         }
-        issuance.namespace().into_iter().for_each(|namespace| self.counts_of_namespaces.add(namespace, -1));
+        if let Some(namespace) = issuance.namespace() {
+            self.counts_of_namespaces.add(namespace, -1);
+        }
         self.by_serial.remove(prefix(&issuance.serial), sequence);
+
         let page = page_of(sequence);
-        let left = self.records.page(page);
-        if left.iter().all(|other| other.issuance.identity != issuance.identity) {
+        let remaining = self.records.page(page);
+        if remaining.iter().all(|other| other.issuance.identity != issuance.identity) {
             self.by_identity.remove(&issuance.identity, page);
         }
-        if left.iter().all(|other| other.issuance.grant != issuance.grant) {
+        if remaining.iter().all(|other| other.issuance.grant != issuance.grant) {
             self.by_grant.remove(&issuance.grant, page);
         }
-        let of_grant = self.counts_of_grants.entry(issuance.grant.clone()).or_default();
-        *of_grant = of_grant.saturating_sub(1);
-        if *of_grant == 0 {
+
+        let grant_count = self.counts_of_grants.entry(issuance.grant.clone()).or_default();
+        *grant_count = grant_count.saturating_sub(1);
+        if *grant_count == 0 {
             self.counts_of_grants.remove(&issuance.grant);
         }
-        if left.iter().all(|other| other.issuance.issuer != issuance.issuer) {
+
+        if remaining.iter().all(|other| other.issuance.issuer != issuance.issuer) {
             self.by_issuer.remove(&issuance.issuer, page);
         }
         if superseded_by.is_none() {
             self.current.remove(fingerprint(&issuance.holder, &issuance.identity.to_string()), sequence);
         }
+
         let counts = self.counts.entry(issuance.issuer).or_default();
         counts.unexpired = counts.unexpired.saturating_sub(1);
         counts.current = counts.current.saturating_sub(u64::from(superseded_by.is_none()));
@@ -357,6 +393,7 @@ impl IssuanceLog {
         if let Some(key) = agent_key(&record.issuance, former) {
             self.by_agent.remove(&key);
         }
+
         let counts = self.counts.entry(record.issuance.issuer).or_default();
         counts.current = counts.current.saturating_sub(1);
         counts.revoked -= u64::from(self.revoked.contains(&former));
@@ -367,19 +404,21 @@ impl IssuanceLog {
     /// mark is new.
     pub(crate) fn note_revoked(&mut self, serial: &Serial) -> Option<KeyId> {
         let (sequence, issuer, is_current) = self.locate(serial)?;
-        self.revoked.insert(sequence).is_none().then(|| {
-            let counts = self.counts.entry(issuer).or_default();
-            counts.unexpired_revoked += 1;
-            counts.revoked += u64::from(is_current);
-            issuer
-        })
+        if self.revoked.insert(sequence).is_some() {
+            return None;
+        }
+
+        let counts = self.counts.entry(issuer).or_default();
+        counts.unexpired_revoked += 1;
+        counts.revoked += u64::from(is_current);
+        Some(issuer)
     }
 
     /// Clears the revoked mark when a revocation expires, so an unexpired leaf counts as in use again. This keeps the
     /// counts equal to those of servers that restore a snapshot, which never see the expired revocation.
     pub(crate) fn note_revocation_ended(&mut self, serial: &Serial) {
-        let found = self.locate(serial).filter(|(sequence, ..)| self.revoked.remove(sequence).is_some());
-        if let Some((_, issuer, is_current)) = found {
+        let Some((sequence, issuer, is_current)) = self.locate(serial) else { return };
+        if self.revoked.remove(&sequence).is_some() {
             let counts = self.counts.entry(issuer).or_default();
             counts.unexpired_revoked -= 1;
             counts.revoked -= u64::from(is_current);
@@ -417,7 +456,7 @@ impl IssuanceLog {
     fn current_sequence(&self, fingerprint: u64, holder: &Holder, identity: &Identity) -> Option<u64> {
         self.current.find(fingerprint).find(|sequence| {
             let record = self.records.find(*sequence);
-            record.is_some_and(|it| *it.issuance.holder == *holder && *it.issuance.identity == *identity)
+            record.is_some_and(|record| *record.issuance.holder == *holder && *record.issuance.identity == *identity)
         })
     }
 

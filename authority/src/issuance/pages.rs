@@ -33,10 +33,12 @@ impl Pages {
     pub(super) fn push(&mut self, record: IssuanceRecord) {
         let number = page_of(record.sequence);
         self.count += 1;
+
         if let Some(page) = self.pages.get_mut(&number) {
             Arc::make_mut(page).push(record);
             return;
         }
+
         self.shrink_last();
         let mut page = Page::default();
         page.push(record);
@@ -56,22 +58,24 @@ impl Pages {
     pub(super) fn remove(&mut self, sequence: u64) -> Option<IssuanceRecord> {
         let number = page_of(sequence);
         let page = self.pages.get_mut(&number)?;
-        let place = page.position(sequence)?;
+        let position = page.position(sequence)?;
+
         let records = &mut Arc::make_mut(page).0;
-        let record = records.remove(place);
+        let record = records.remove(position);
         if records.is_empty() {
             self.pages.remove(&number);
         } else if records.len() * 2 <= records.capacity() {
             records.shrink_to_fit();
         }
+
         self.count -= 1;
         Some(record)
     }
 
     pub(super) fn find_mut(&mut self, sequence: u64) -> Option<&mut IssuanceRecord> {
         let page = self.pages.get_mut(&page_of(sequence))?;
-        let place = page.position(sequence)?;
-        Arc::make_mut(page).0.get_mut(place)
+        let position = page.position(sequence)?;
+        Arc::make_mut(page).0.get_mut(position)
     }
 
     pub(super) fn find(&self, sequence: u64) -> Option<&IssuanceRecord> {

@@ -88,8 +88,8 @@ impl LeafIssuer {
         self.sign_with(profile, &BTreeSet::new())
     }
 
-    /// Signs a leaf that has DNS names or a common name in addition to its SPIFFE ID. The caller must have verified that the names
-    /// belong to the service.
+    /// Signs a leaf that has DNS names or a common name in addition to its SPIFFE ID. The caller must have verified
+    /// that the names belong to the service.
     pub fn sign_with(
         &self,
         profile: &LeafProfile<'_>,
@@ -97,6 +97,7 @@ impl LeafIssuer {
     ) -> Result<SignedCertificate, IssueError> {
         let LeafProfile { csr, serial, now, clocks, ttl } = *profile;
         check_local(csr.identity(), &self.trust_domain, &self.datacenter)?;
+
         let mut template = self.template.clone();
         let name = csr.identity().to_string();
         template.subject_alt_names = vec![match csr.identity() {

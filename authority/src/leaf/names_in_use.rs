@@ -118,6 +118,7 @@ pub fn check_name_under_roots(state: &State, name: &LeafName) -> Result<(), Stri
 fn issuing_constraints(state: &State) -> Result<Vec<DnsConstraints>, String> {
     // A rollback reactivates a retired root, so that root is checked too.
     let next = state.roots().rotation().and_then(|rotation| rotation.root);
+
     let mut all = Vec::new();
     for root in state.roots().mesh().bundle() {
         let id = root.material.id;

@@ -35,9 +35,9 @@ pub fn check_local(identity: &Identity, trust_domain: &TrustDomain, datacenter: 
         Identity::Spiffe(id) if id.trust_domain != *trust_domain => {
             Err(ForeignIdentity::TrustDomain { requested: id.trust_domain.to_string(), own: trust_domain.clone() })
         }
-        Identity::Spiffe(id) if id.datacenter().is_some_and(|asked| asked != datacenter) => {
-            let asked = id.datacenter().unwrap_or(datacenter).clone();
-            Err(ForeignIdentity::Datacenter { requested: asked, own: datacenter.clone() })
+        Identity::Spiffe(id) if id.datacenter().is_some_and(|requested| requested != datacenter) => {
+            let requested = id.datacenter().unwrap_or(datacenter).clone();
+            Err(ForeignIdentity::Datacenter { requested, own: datacenter.clone() })
         }
         Identity::LinkerdDns(name) if !is_below(name, trust_domain) => {
             Err(ForeignIdentity::TrustDomain { requested: name.to_string(), own: trust_domain.clone() })
@@ -58,9 +58,11 @@ mod tests {
     fn only_identities_of_this_trust_domain_and_datacenter_are_local() {
         let trust_domain: TrustDomain = "example.org".parse().unwrap();
         let datacenter = Name::parse("datacenter", "dc1").unwrap();
-        let check = |identity: Identity| check_local(&identity, &trust_domain, &datacenter).map_err(|e| e.to_string());
+        let check =
+            |identity: Identity| check_local(&identity, &trust_domain, &datacenter).map_err(|error| error.to_string());
         let spiffe = |text: &str| check(Identity::Spiffe(text.parse().unwrap()));
         let linkerd = |text: &str| check(Identity::LinkerdDns(text.into()));
+
         assert_eq!(spiffe("spiffe://example.org/ns/default/dc/dc1/svc/web"), Ok(()));
         assert_eq!(
             spiffe("spiffe://evil.org/ns/default/dc/dc1/svc/web"),
@@ -70,6 +72,7 @@ mod tests {
             spiffe("spiffe://example.org/agent/client/dc/dc2/id/n"),
             Err("SPIFFE ID in CSR from a different datacenter: dc2, we are dc1".into())
         );
+
         assert_eq!(linkerd("web.default.serviceaccount.identity.linkerd.example.org"), Ok(()));
         assert!(linkerd("web.default.serviceaccount.identity.linkerd.badexample.org").is_err());
         assert!(linkerd("web.default.serviceaccount.identity.linkerd.example.org.evil.org").is_err());

@@ -25,10 +25,11 @@ pub(super) fn level_among<T: Serialize + ?Sized>(later: &[(&str, &str, FeatureLe
     if later.is_empty() {
         return FIRST;
     }
-    let mut newest = LevelScanner { later, level: FIRST, newtype: None };
+
+    let mut scanner = LevelScanner { later, level: FIRST, newtype: None };
     // Ignore errors: a value that cannot be serialized is rejected when it is written.
-    drop(value.serialize(&mut newest));
-    newest.level
+    drop(value.serialize(&mut scanner));
+    scanner.level
 }
 
 struct LevelScanner<'a> {
@@ -117,9 +118,9 @@ impl<'a, 'b> Serializer for &'a mut LevelScanner<'b> {
 
     fn serialize_newtype_struct<T: Serialize + ?Sized>(self, name: &'static str, value: &T) -> ScanResult {
         self.newtype = Some(name);
-        let done = value.serialize(&mut *self);
+        let result = value.serialize(&mut *self);
         self.newtype = None;
-        done
+        result
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(

@@ -41,8 +41,8 @@ pub fn is_readable<T: Serialize + ?Sized>(value: &T, level: FeatureLevel) -> boo
 /// Returns whether another datacenter or an agent at feature level `level` interprets `token` correctly. A stored
 /// anonymous token needs [`PERMISSIONS`], and roles and logins need [`ROLES`].
 pub fn is_token_readable(token: &Token, level: FeatureLevel) -> bool {
-    let (is_old, has_roles) = (!token.is_anonymous(), !token.roles.is_empty() || token.auth_method.is_some());
-    is_readable(token, level) && (level >= PERMISSIONS || is_old) && (level >= ROLES || !has_roles)
+    let has_roles = !token.roles.is_empty() || token.auth_method.is_some();
+    is_readable(token, level) && (level >= PERMISSIONS || !token.is_anonymous()) && (level >= ROLES || !has_roles)
 }
 
 impl Change {
@@ -52,19 +52,19 @@ impl Change {
     pub fn readable_at(self, level: FeatureLevel) -> Self {
         match self {
             Self::Policies { page, mut put, mut deleted } => {
-                let gone = put.extract_if(.., |policy| !is_readable(policy, level)).map(|policy| policy.id);
-                deleted.extend(gone.filter(|_| page.is_none()));
+                let withheld = put.extract_if(.., |policy| !is_readable(policy, level)).map(|policy| policy.id);
+                deleted.extend(withheld.filter(|_| page.is_none()));
                 Self::Policies { page, put, deleted }
             }
             Self::PoliciesAndRoles { page, put, roles, names, keys, bundles, mut deleted }
                 if level < ROLES.max(SERVICE_NAMES).max(TRUST) =>
             {
                 let roles = roles.into_iter().map(|role| role.id.0);
-                let unread = roles.chain(names.into_iter().map(|record| ServiceNamesKey::new(&record.service).0));
-                let unread = unread
+                let withheld = roles.chain(names.into_iter().map(|record| ServiceNamesKey::new(&record.service).0));
+                let withheld = withheld
                     .chain(keys.iter().map(ReplicatedRecord::key))
                     .chain(bundles.iter().map(ReplicatedRecord::key));
-                deleted.extend(unread.filter(|_| page.is_none()).map(PolicyId));
+                deleted.extend(withheld.filter(|_| page.is_none()).map(PolicyId));
                 Self::Policies { page, put, deleted }.readable_at(level)
             }
             Self::PoliciesAndNames { page, put, roles, names, keys, bundles, deleted } if level < EXTENDED_NAMES => {
@@ -74,16 +74,17 @@ impl Change {
                 if level < COMMON_NAMES { batch.readable_at(level) } else { batch }
             }
             Self::Tokens { page, mut put, mut deleted } => {
-                let gone = put.extract_if(.., |token| !is_token_readable(token, level)).map(|token| token.accessor);
-                deleted.extend(gone.filter(|_| page.is_none()));
+                let withheld = put.extract_if(.., |token| !is_token_readable(token, level)).map(|token| token.accessor);
+                deleted.extend(withheld.filter(|_| page.is_none()));
                 Self::Tokens { page, put, deleted }
             }
             Self::Intentions { page, mut put, mut deleted } => {
-                let gone = put.extract_if(.., |it| !is_readable(it, level)).map(|intention| intention.key());
-                deleted.extend(gone.filter(|_| page.is_none()));
+                let withheld =
+                    put.extract_if(.., |intention| !is_readable(intention, level)).map(|intention| intention.key());
+                deleted.extend(withheld.filter(|_| page.is_none()));
                 Self::Intentions { page, put, deleted }
             }
-            Self::Withdrawals(all) if level < EXPOSURE => Self::RevokedIssuers(all.issuers),
+            Self::Withdrawals(withdrawals) if level < EXPOSURE => Self::RevokedIssuers(withdrawals.issuers),
             Self::RevocationsAndTombstones { page, put, .. } if level < TOMBSTONES => Self::Revocations { page, put },
             Self::CaAndSettings(table, controls, _) if level < ROTATION_SETTINGS => {
                 Self::CaAndSwitches(table, controls)
@@ -94,7 +95,7 @@ impl Change {
                 Self::RevocationsAndTombstones { page, put, tombstones }
             }
             // These variants contain only level 1 types, except for the last five, whose levels are checked above.
-            whole @ (Self::Nothing
+            unchanged @ (Self::Nothing
             | Self::Ca(_)
             | Self::CaAndSwitches(..)
             | Self::Datacenters(_)
@@ -105,7 +106,7 @@ impl Change {
             | Self::DatacentersAndLimits(..)
             | Self::PoliciesAndRoles { .. }
             | Self::PoliciesAndNames { .. }
-            | Self::Withdrawals(_)) => whole,
+            | Self::Withdrawals(_)) => unchanged,
         }
     }
 }

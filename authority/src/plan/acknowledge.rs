@@ -66,35 +66,46 @@ pub fn awaits_every_agent(state: &State) -> bool {
 }
 
 /// Plans the server's next report of which trust bundle its agents use.
-pub fn acknowledge(state: &State, node: NodeId, seen: &AgentsView) -> AcknowledgeStep {
+pub fn acknowledge(state: &State, node: NodeId, view: &AgentsView) -> AcknowledgeStep {
     if state.cluster().member(node).is_none() {
         return AcknowledgeStep::Wait(None);
     }
-    let (newest, told) = (state.revisions().bundle_revision(), state.roots().acknowledgement(node));
-    let told_bundle = told.map(|told| told.bundle).unwrap_or_default();
-    let behind: Vec<&ObservedAgent> = seen.agents.iter().filter(|agent| agent.bundle_revision < newest).collect();
+
+    let newest = state.revisions().bundle_revision();
+    let recorded = state.roots().acknowledgement(node);
+    let recorded_bundle = recorded.map(|recorded| recorded.bundle).unwrap_or_default();
+    let behind: Vec<&ObservedAgent> = view.agents.iter().filter(|agent| agent.bundle_revision < newest).collect();
+
     // Agents that were connected before the restart may be lagging and may not have reconnected yet. That cannot happen
     // if the datacenter has no agents.
-    let unknown_for = if state.cluster().agent_count() > 0 { seen.unknown_for } else { Duration::ZERO };
-    let bundle = if behind.is_empty() && unknown_for.is_zero() { newest } else { told_bundle };
-    let had_time = |agent: &ObservedAgent| agent.known_for.min(seen.newest_for);
-    let lag = || behind.iter().filter(|agent| had_time(agent) >= LAG_AFTER);
-    let named = lag().take(LAGGING_NAMED_MAX).map(|agent| agent.node.clone()).collect();
-    let lagging = LaggingAgents { count: lag().count() as u64, named };
+    let unknown_for = if state.cluster().agent_count() > 0 { view.unknown_for } else { Duration::ZERO };
+    let bundle = if behind.is_empty() && unknown_for.is_zero() { newest } else { recorded_bundle };
+
+    let behind_for = |agent: &ObservedAgent| agent.known_for.min(view.newest_for);
+    let overdue = || behind.iter().filter(|agent| behind_for(agent) >= LAG_AFTER);
+    let named = overdue().take(LAGGING_NAMED_MAX).map(|agent| agent.node.clone()).collect();
+    let lagging = LaggingAgents { count: overdue().count() as u64, named };
+
     // Wake up when the next agent would start to lag, or else when the grace period after the restart ends.
-    let next = behind.iter().map(|agent| LAG_AFTER.saturating_sub(had_time(agent))).filter(|wait| !wait.is_zero());
-    let next = next.min().or_else(|| Some(unknown_for).filter(|wait| !wait.is_zero()));
+    let next_check =
+        behind.iter().map(|agent| LAG_AFTER.saturating_sub(behind_for(agent))).filter(|wait| !wait.is_zero());
+    let next_check = next_check.min().or_else(|| Some(unknown_for).filter(|wait| !wait.is_zero()));
     if !behind.is_empty() && lagging.count == 0 {
-        return AcknowledgeStep::Wait(next);
+        return AcknowledgeStep::Wait(next_check);
     }
-    let is_news =
-        told.map_or(bundle > Revision(0) || lagging.count > 0, |told| told.bundle != bundle || told.lagging != lagging);
-    let rest = seen.reported.map_or(Duration::ZERO, |ago| REPORT_EVERY.saturating_sub(ago));
-    if !is_news {
-        return AcknowledgeStep::Wait(next);
+
+    let has_changed = match recorded {
+        Some(recorded) => recorded.bundle != bundle || recorded.lagging != lagging,
+        None => bundle > Revision(0) || lagging.count > 0,
+    };
+    if !has_changed {
+        return AcknowledgeStep::Wait(next_check);
     }
-    if bundle == told_bundle && !rest.is_zero() {
-        return AcknowledgeStep::Wait(Some(next.map_or(rest, |next| next.min(rest))));
+
+    let cooldown = view.reported.map_or(Duration::ZERO, |ago| REPORT_EVERY.saturating_sub(ago));
+    if bundle == recorded_bundle && !cooldown.is_zero() {
+        return AcknowledgeStep::Wait(Some(next_check.map_or(cooldown, |wait| wait.min(cooldown))));
     }
+
     AcknowledgeStep::Report { bundle, lagging }
 }

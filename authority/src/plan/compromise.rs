@@ -65,6 +65,7 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
     if let Some(issuer) = issuers_to_revoke(state, server, is_own).into_iter().find(|id| !is_revoked(state, id)) {
         return CompromiseStep::RevokeIssuer(issuer);
     }
+
     match (is_own, state.cluster().member(server.node)) {
         (true, Some(member)) if member.is_leaving => return CompromiseStep::Wait(CompromiseBlocker::Removal),
         (true, Some(_)) if state.cluster().members().all(|other| other.node == server.node || other.is_leaving) => {
@@ -77,15 +78,18 @@ pub fn respond(state: &State, server: &CompromisedServer) -> CompromiseStep {
         }
         (false, _) => {}
     }
+
     if is_own && had_server_root(state, server.node) {
-        return match state.cluster().clock().is_unreliable(state.now()) {
-            true => CompromiseStep::Wait(CompromiseBlocker::Clocks),
-            false => CompromiseStep::ReplaceServerRoot,
+        return if state.cluster().clock().is_unreliable(state.now()) {
+            CompromiseStep::Wait(CompromiseBlocker::Clocks)
+        } else {
+            CompromiseStep::ReplaceServerRoot
         };
     }
     if let Some(key) = state.requested_root_known_to(server.node).filter(|_| is_own) {
         return CompromiseStep::DiscardRequest(key);
     }
+
     if state.cluster().primary().is_some() {
         return CompromiseStep::Close;
     }
@@ -109,14 +113,15 @@ fn replace_roots(state: &State, is_exposed: &dyn Fn(&Root) -> bool) -> Compromis
     let mut exposed = state.roots().mesh().bundle();
     exposed.retain(|root| is_exposed(root));
     let (retired, others): (Vec<_>, Vec<_>) = exposed.into_iter().partition(|root| root.phase == RootPhase::Retired);
-    if let Some(root) =
-        retired.iter().find(|root| !state.roots().tainted(&root.material.id).is_some_and(|it| it.is_compromised))
-    {
+
+    let is_marked = |root: &Root| state.roots().tainted(&root.material.id).is_some_and(|taint| taint.is_compromised);
+    if let Some(root) = retired.iter().find(|root| !is_marked(root)) {
         return CompromiseStep::Taint(root.material.id);
     }
     if others.is_empty() {
         return CompromiseStep::Close;
     }
+
     match state.roots().rotation() {
         Some(rotation) if rotation.cause == RotationCause::Compromise => {
             CompromiseStep::Wait(CompromiseBlocker::OwnRotation(rotation.id))
@@ -132,6 +137,7 @@ fn rotate_or_evict(state: &State) -> CompromiseStep {
     if state.roots().check_retired_root_limit().is_ok() {
         return CompromiseStep::Rotate;
     }
+
     let mut retired = state.roots().mesh().bundle();
     retired.retain(|root| root.phase == RootPhase::Retired && state.is_drained(root));
     let oldest = retired.into_iter().min_by_key(|root| root.phase_since);
@@ -156,15 +162,22 @@ fn issuers_to_revoke(state: &State, server: &CompromisedServer, is_own: bool) ->
         // A full table must not block the replacement of the roots, which also makes these issuers invalid.
         let may_revoke =
             state.cluster().primary().is_none() && state.revocation().revoked_issuers().count() < REVOKED_ISSUERS_MAX;
-        let all = state.trusted_issuers().into_iter().filter(|_| may_revoke);
-        return all.filter(|it| it.datacenter == server.datacenter && it.node == server.node).map(|it| it.id).collect();
+        let trusted = state.trusted_issuers().into_iter().filter(|_| may_revoke);
+        return trusted
+            .filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node)
+            .map(|issuer| issuer.id)
+            .collect();
     }
+
     if is_own {
         let own =
             state.issuance().issuers().filter(|issuer| issuer.node == server.node && issuer.phase == IssuerPhase::Live);
         return own.map(|issuer| issuer.id).collect();
     }
-    let theirs =
-        state.issuance().remote_issuers().filter(|it| it.datacenter == server.datacenter && it.node == server.node);
-    theirs.map(|issuer| issuer.id).collect()
+
+    let remote = state
+        .issuance()
+        .remote_issuers()
+        .filter(|issuer| issuer.datacenter == server.datacenter && issuer.node == server.node);
+    remote.map(|issuer| issuer.id).collect()
 }

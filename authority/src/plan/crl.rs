@@ -26,29 +26,26 @@ pub fn gap(state: &State) -> Option<CrlGap> {
     let Some(own) = state.cluster().identity().filter(|_| !roots.is_empty() && knows_datacenters(state)) else {
         return Some(CrlGap::NotInitialized);
     };
-    if let Some(other) =
-        state.federation().datacenters().find(|other| state.revocation().crls().report_of(&other.name).is_none())
-    {
-        return Some(CrlGap::NoReport(other.name.clone()));
+
+    let crls = state.revocation().crls();
+    let mut reports = Vec::new();
+    for other in state.federation().datacenters() {
+        let Some(report) = crls.report_of(&other.name) else { return Some(CrlGap::NoReport(other.name.clone())) };
+        reports.push((&other.name, report));
     }
-    let reports = Vec::from_iter(
-        state
-            .federation()
-            .datacenters()
-            .filter_map(|it| Some((&it.name, state.revocation().crls().report_of(&it.name)?))),
-    );
+
     if has_consul_certificates(state) || reports.iter().any(|(_, report)| report.has_consul_certificates) {
         return Some(CrlGap::Consul);
     }
+
     let remote = reports.iter().flat_map(|(name, report)| report.issuers.iter().map(|(id, root)| (*name, *id, *root)));
     let mut issuers = issuers_in_use(state).map(|issuer| (&own.datacenter, issuer.id, issuer.root)).chain(remote);
     let missing = issuers.find(|(_, id, root)| {
-        state.revocation().crls().find(id).is_none()
-            && !state.revocation().rejects_issuer(id)
-            && !state.revocation().was_root_revoked(root)
+        crls.find(id).is_none() && !state.revocation().rejects_issuer(id) && !state.revocation().was_root_revoked(root)
     });
-    let mut used_roots = roots.iter().filter(|root| root.phase != RootPhase::Prepared);
     let missing = missing.map(|(name, issuer, _)| CrlGap::Issuer { issuer, datacenter: name.clone() });
+
+    let mut used_roots = roots.iter().filter(|root| root.phase != RootPhase::Prepared);
     used_roots.find_map(|root| root_gap(state, root)).or(missing)
 }
 
@@ -64,13 +61,14 @@ pub(crate) fn first_subscription_gap(state: &State) -> Option<CrlGap> {
 /// Returns the reason why this datacenter's subscribers may not enforce CRLs yet.
 pub fn start_gap(state: &State) -> Option<CrlGap> {
     let own = state.cluster().identity().filter(|_| !state.revocation().crls().is_started())?;
-    first_subscription_gap(state).or_else(|| {
-        let confirmed = |name| state.revocation().crls().report_of(name)?.confirmed.get(&own.datacenter).copied();
-        let since = state.revocation().crls().delivery.subscribed_since;
-        let unconfirmed =
-            state.federation().datacenters().find(|other| since.is_none() || confirmed(&other.name) != since);
-        unconfirmed.map(|other| CrlGap::Unconfirmed(other.name.clone()))
-    })
+    if let Some(gap) = first_subscription_gap(state) {
+        return Some(gap);
+    }
+
+    let confirmed = |name| state.revocation().crls().report_of(name)?.confirmed.get(&own.datacenter).copied();
+    let since = state.revocation().crls().delivery.subscribed_since;
+    let unconfirmed = state.federation().datacenters().find(|other| since.is_none() || confirmed(&other.name) != since);
+    unconfirmed.map(|other| CrlGap::Unconfirmed(other.name.clone()))
 }
 
 pub(super) fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
@@ -78,6 +76,7 @@ pub(super) fn root_gap(state: &State, root: &Root) -> Option<CrlGap> {
     let Some(record) = state.revocation().crls().find(&id) else {
         return (root.material.not_after > state.now()).then_some(CrlGap::Root(id));
     };
+
     let until = record.crl.this_update.plus(CLOCK_SKEW);
     (until > state.cluster().clock().to_wall_time(state.now())).then_some(CrlGap::RootNotValidYet { root: id, until })
 }
@@ -116,8 +115,9 @@ fn delivered_revision(state: &State, now: Timestamp) -> Revision {
 
 /// Returns whether every reachable server has an issuer under `root` that may sign.
 pub(super) fn is_ready(state: &State, root: &KeyId, absent: &BTreeSet<NodeId>) -> bool {
-    let can_sign =
-        |node| state.issuance().issuers().any(|it| it.node == node && it.root == *root && may_sign(state, it));
+    let can_sign = |node| {
+        state.issuance().issuers().any(|issuer| issuer.node == node && issuer.root == *root && may_sign(state, issuer))
+    };
     state.cluster().members().all(|member| absent.contains(&member.node) || can_sign(member.node))
 }
 
@@ -129,18 +129,14 @@ pub fn own_report(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> C
     let confirmed = state
         .revocation()
         .subscribed_datacenters(state.cluster())
-        .filter_map(|(name, it)| Some((name.clone(), it.subscribed_since?)));
+        .filter_map(|(name, report)| Some((name.clone(), report.subscribed_since?)));
+
+    let has_subscribers = state.revocation().has_crl_subscribers(state.cluster());
     let roots = state.roots().mesh().bundle();
-    let prepared = roots
-        .iter()
-        .filter(|root| root.phase == RootPhase::Prepared && state.revocation().has_crl_subscribers(state.cluster()));
-    let revoked = state
-        .revocation()
-        .has_crl_subscribers(state.cluster())
-        .then(|| state.issuance().log().revoked().rev())
-        .into_iter()
-        .flatten();
+    let prepared = roots.iter().filter(|root| root.phase == RootPhase::Prepared && has_subscribers);
+    let revoked = has_subscribers.then(|| state.issuance().log().revoked().rev()).into_iter().flatten();
     let withdrawn = revoked.map(|record| &record.issuance).filter(|leaf| is_withdrawn(state, &leaf.issuer));
+
     CrlReport {
         subscribed_since,
         confirmed: confirmed.collect(),

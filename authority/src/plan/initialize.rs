@@ -23,11 +23,15 @@ pub enum InitializeStep {
 /// Returns the next step, or `None` if a root is already active.
 pub fn plan(state: &State) -> Option<InitializeStep> {
     // A secondary replicates its roots from the primary.
-    state.cluster().identity().filter(|_| state.cluster().primary().is_none())?;
+    if state.cluster().identity().is_none() || state.cluster().primary().is_some() {
+        return None;
+    }
+
     let roots = state.roots().mesh().bundle();
     if roots.is_empty() {
         return Some(InitializeStep::GenerateRoot);
     }
+
     let is_first = roots.iter().all(|root| root.phase == RootPhase::Prepared);
     let first = roots.first().filter(|_| is_first)?;
     Some(InitializeStep::Activate { root: first.material.id, expected: first.modified })

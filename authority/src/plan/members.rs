@@ -75,9 +75,9 @@ pub fn plan(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
 
 /// Counts the reachable voters and the quorum size that would remain without `node`.
 fn quorum_without(raft: &RaftMembership, node: NodeId) -> Quorum {
-    let stay = raft.voters.iter().filter(|voter| **voter != node);
-    let answer = stay.clone().filter(|voter| **voter == raft.leader || raft.lag.contains_key(voter)).count();
-    Quorum { reachable: answer, needed: stay.count() / 2 + 1 }
+    let remaining = raft.voters.iter().filter(|voter| **voter != node);
+    let reachable = remaining.clone().filter(|voter| **voter == raft.leader || raft.lag.contains_key(voter)).count();
+    Quorum { reachable, needed: remaining.count() / 2 + 1 }
 }
 
 /// Returns the action that postpones the removal of the first voter that is waiting to leave.
@@ -94,6 +94,7 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
         if !is_in_raft(node) {
             return Some(MemberAction::RemoveServer { node, expected: member.modified });
         }
+
         let quorum = quorum_without(raft, node);
         if raft.voters.contains(&node) && quorum.reachable < quorum.needed {
             // Without a quorum, neither this change nor any later entry could be committed.
@@ -102,10 +103,11 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
         if node != raft.leader {
             return Some(MemberAction::RemoveFromRaft { node });
         }
+
         let stays = |node: &&NodeId| state.cluster().member(**node).is_some_and(|member| !member.is_leaving);
-        let nearest =
+        let least_behind =
             raft.voters.iter().filter(stays).min_by_key(|node| raft.lag.get(node).copied().unwrap_or(u64::MAX));
-        if let Some(to) = nearest {
+        if let Some(to) = least_behind {
             return Some(MemberAction::TransferLeadership { to: *to });
         }
     }
@@ -114,14 +116,17 @@ fn leave(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
 
 fn join(state: &State, raft: &RaftMembership) -> Option<MemberAction> {
     for member in state.cluster().members().filter(|member| !member.is_leaving && member.certificate.is_some()) {
-        let (node, address) = (member.node, member.addresses.raft.clone());
+        let node = member.node;
+        let address = member.addresses.raft.clone();
         let is_voter = raft.voters.contains(&node);
+
         if !is_voter && !raft.learners.contains(&node) {
             return Some(MemberAction::AddLearner { node, address });
         }
         if raft.addresses.get(&node) != Some(&address) {
             return Some(MemberAction::SetAddress { node, address });
         }
+
         let has_caught_up = raft.lag.get(&node).is_some_and(|lag| *lag <= PROMOTION_LAG_MAX);
         if !is_voter && has_caught_up && can_unseal_everything(state, node) {
             return Some(MemberAction::Promote { node });
@@ -135,18 +140,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_quorum_without_a_server_counts_the_leader_and_who_answers() {
+    fn remaining_quorum_counts_the_leader_and_the_reachable_voters() {
         let nodes = |ids: &[u64]| ids.iter().map(|id| NodeId(*id)).collect::<BTreeSet<_>>();
-        let quorum = |voters: &[u64], answering: &[u64], leaves: u64| {
-            let lag = answering.iter().map(|id| (NodeId(*id), 0)).collect();
+        let quorum = |voters: &[u64], responding: &[u64], leaving: u64| {
+            let lag = responding.iter().map(|id| (NodeId(*id), 0)).collect();
             let raft = RaftMembership { leader: NodeId(1), voters: nodes(voters), lag, ..RaftMembership::default() };
-            let Quorum { reachable: answer, needed } = quorum_without(&raft, NodeId(leaves));
-            (answer, needed)
+            let Quorum { reachable, needed } = quorum_without(&raft, NodeId(leaving));
+            (reachable, needed)
         };
-        assert_eq!(quorum(&[1, 2, 3, 4, 5], &[3, 4], 3), (2, 3), "a sound server, while two are away");
-        assert_eq!(quorum(&[1, 2, 3, 4, 5], &[3, 4], 2), (3, 3), "one of those that are away");
+
+        assert_eq!(quorum(&[1, 2, 3, 4, 5], &[3, 4], 3), (2, 3), "a healthy server leaves while two are down");
+        assert_eq!(quorum(&[1, 2, 3, 4, 5], &[3, 4], 2), (3, 3), "an unreachable server leaves");
         assert_eq!(quorum(&[1, 2, 3], &[2], 3), (2, 2));
-        assert_eq!(quorum(&[1, 2], &[2], 1), (1, 1), "the leader itself");
+        assert_eq!(quorum(&[1, 2], &[2], 1), (1, 1), "the leader leaves");
         assert_eq!(quorum(&[1, 2], &[], 2), (1, 1));
     }
 }

@@ -28,42 +28,56 @@ pub fn plan(state: &State) -> Option<DestinationMerge> {
     if state.cluster().primary().is_some() {
         return None;
     }
+
     let names = state.access().intentions().with_several_spellings().next()?;
-    let age = |name: &&Party| state.access().intentions().for_destination(name).map(|row| row.created).min();
-    let name = names.iter().min_by_key(age)?.clone();
+    let first_revision =
+        |name: &&Party| state.access().intentions().for_destination(name).map(|intention| intention.created).min();
+    let name = names.iter().min_by_key(first_revision)?.clone();
     let others: Vec<Party> = names.into_iter().filter(|other| *other != name).collect();
+
     let own = state.access().intentions().for_destination(&name);
-    let mut merged: Vec<(Revision, Intention)> = own.map(|row| (row.modified, Intention::clone(row))).collect();
-    let jwt = merged.first().and_then(|(_, row)| row.jwt.clone());
-    let (mut changed, mut contradictions) = (Vec::new(), Vec::new());
-    for row in others.iter().flat_map(|other| state.access().intentions().for_destination(other)) {
+    let mut merged: Vec<(Revision, Intention)> =
+        own.map(|intention| (intention.modified, Intention::clone(intention))).collect();
+    let jwt = merged.first().and_then(|(_, intention)| intention.jwt.clone());
+
+    let mut changed = Vec::new();
+    let mut contradictions = Vec::new();
+    for intention in others.iter().flat_map(|other| state.access().intentions().for_destination(other)) {
         // The JWT requirement belongs to the destination. If the spellings have different requirements, one could allow
         // what the other denies, so deny.
-        let effect = if row.jwt == jwt { row.effect.clone() } else { Effect::Action(Action::Deny) };
-        let place = merged.iter().position(|(_, own)| own.source == row.source);
-        let place = place.unwrap_or_else(|| {
-            let (name, jwt) = (name.clone(), jwt.clone());
+        let effect = if intention.jwt == jwt { intention.effect.clone() } else { Effect::Action(Action::Deny) };
+
+        let position = merged.iter().position(|(_, own)| own.source == intention.source);
+        let position = position.unwrap_or_else(|| {
             // The legacy ID from Consul's deprecated API stays with the intention that is being deleted.
-            let moved =
-                Intention { destination: name, jwt, effect: effect.clone(), legacy_id: None, ..Intention::clone(row) };
+            let moved = Intention {
+                destination: name.clone(),
+                jwt: jwt.clone(),
+                effect: effect.clone(),
+                legacy_id: None,
+                ..Intention::clone(intention)
+            };
             merged.push((Revision::default(), moved));
             changed.push(merged.len() - 1);
             merged.len() - 1
         });
-        let own = &mut merged[place].1;
+
+        let own = &mut merged[position].1;
         if own.effect != effect {
             own.effect = stricter(&own.effect, &effect);
-            changed.push(place);
-            contradictions.push(row.source.clone());
-        } else if row.jwt != jwt {
-            contradictions.push(row.source.clone());
+            changed.push(position);
+            contradictions.push(intention.source.clone());
+        } else if intention.jwt != jwt {
+            contradictions.push(intention.source.clone());
         }
     }
+
     changed.sort_unstable();
     changed.dedup();
     contradictions.dedup();
+
     let others = others.into_iter().map(|other| (state.destination_revision(&other), other)).collect();
-    let put = changed.into_iter().map(|place| merged[place].clone()).collect();
+    let put = changed.into_iter().map(|position| merged[position].clone()).collect();
     Some(DestinationMerge { name, others, put, contradictions })
 }
 

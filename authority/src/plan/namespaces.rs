@@ -33,7 +33,8 @@ pub fn unrevoked_leaves(state: &State) -> Vec<&IssuanceRecord> {
     log.after(0).filter(is_accepted).collect()
 }
 
-/// Returns the next batch of revocations for deleted namespaces. The leaves in use come first, then the latest to expire.
+/// Returns the next batch of revocations for deleted namespaces. The leaves in use come first, then the latest to
+/// expire.
 pub fn next_revocations(state: &State) -> Vec<Revocation> {
     let mut leaves = unrevoked_leaves(state);
     if leaves.is_empty() {
@@ -69,27 +70,28 @@ fn table_capacity(state: &State) -> usize {
 /// Returns the next command for each deleted namespace that needs one, and the time at which to plan again if nothing
 /// changes. A secondary has nothing to do, because it replicates the primary's namespaces.
 pub fn plan(state: &State, now: Timestamp) -> (Vec<(&str, Command)>, Option<Timestamp>) {
-    let (mut commands, mut look_again) = (Vec::new(), None::<Timestamp>);
+    let has_left = |name| state.federation().datacenters().all(|other| &other.name != name);
+    let mut commands = Vec::new();
+    let mut recheck_at: Option<Timestamp> = None;
+
     for role in state.access().namespaces().filter(|_| state.cluster().primary().is_none()) {
         let Some(deletion) = role.of_namespace.as_ref().and_then(|of_namespace| of_namespace.deletion.as_ref()) else {
             continue;
         };
+
         match deletion.free_at {
             // Below feature level 5, `free_at` ignores the leaves from before a reduction of `LeafCertTTL`.
-            Some(end) if end <= now && state.issuance().log().count_in_namespace(role.namespace()) > 0 => {}
-            Some(end) if end <= now => commands.push((role.namespace(), Command::DeleteRole { role: role.id })),
-            Some(end) => look_again = Some(look_again.map_or(end, |other| other.min(end))),
+            Some(free_at) if free_at <= now && state.issuance().log().count_in_namespace(role.namespace()) > 0 => {}
+            Some(free_at) if free_at <= now => commands.push((role.namespace(), Command::DeleteRole { role: role.id })),
+            Some(free_at) => recheck_at = Some(recheck_at.map_or(free_at, |other| other.min(free_at))),
             // A datacenter that has left the federation will never confirm the deletion.
-            None if deletion
-                .unconfirmed
-                .iter()
-                .any(|name| state.federation().datacenters().all(|other| other.name != *name)) =>
-            {
+            None if deletion.unconfirmed.iter().any(has_left) => {
                 let command = Command::PutRole { expected: role.modified, role: Box::new((**role).clone()) };
                 commands.push((role.namespace(), command));
             }
             None => {}
         }
     }
-    (commands, look_again)
+
+    (commands, recheck_at)
 }

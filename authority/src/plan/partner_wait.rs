@@ -48,6 +48,7 @@ pub(super) fn wait_ends_at(
     if polling.skipped == Some(rotation.id) {
         return None;
     }
+
     let since = polling.restarted.filter(|(id, _)| *id == rotation.id).map_or(root.phase_since, |(_, at)| at);
     partner_wait(state, rotation.cause, since, own_hint).map(|wait| since.plus(wait))
 }

@@ -22,11 +22,11 @@ const REMOVED_SERVER_RENEWAL_WINDOW: Duration = Duration::from_secs(60);
 /// Returns the issuers whose leaves must be renewed before they expire, each with its renewal window. `rate` is
 /// `ca.renewals_per_second`.
 pub fn early_renewal_windows(state: &State, rate: u64) -> BTreeMap<KeyId, Duration> {
-    let within = retired_roots_renewal_window(state, rate);
+    let roots_window = retired_roots_renewal_window(state, rate);
     let issuers = state
         .issuance()
         .issuers()
-        .filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, within, rate)?)));
+        .filter_map(|issuer| Some((issuer.id, issuer_renewal_window(state, issuer, roots_window, rate)?)));
     issuers.collect()
 }
 
@@ -46,14 +46,14 @@ pub fn is_drained_and_retired(state: &State, issuer: &KeyId) -> bool {
         && state.revocation().is_issuer_drained(issuer)
 }
 
-fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration, rate: u64) -> Option<Duration> {
+fn issuer_renewal_window(state: &State, issuer: &Issuer, roots_window: Duration, rate: u64) -> Option<Duration> {
     if state.revocation().is_issuer_withdrawn(&issuer.id) {
         return Some(Duration::ZERO);
     }
 
     if is_retired(state, &issuer.root) {
         // Leaves under a tainted root are renewed immediately.
-        return Some(if state.roots().tainted(&issuer.root).is_some() { Duration::ZERO } else { within });
+        return Some(if state.roots().tainted(&issuer.root).is_some() { Duration::ZERO } else { roots_window });
     }
 
     if is_drained_and_retired(state, &issuer.id) {
@@ -61,8 +61,8 @@ fn issuer_renewal_window(state: &State, issuer: &Issuer, within: Duration, rate:
     }
 
     // Anyone with a removed server's disk has its keys, so its leaves should not stay in use for long.
-    let is_of_removed = issuer.phase == IssuerPhase::Retired && state.cluster().member(issuer.node).is_none();
-    is_of_removed.then_some(REMOVED_SERVER_RENEWAL_WINDOW)
+    let is_server_removed = issuer.phase == IssuerPhase::Retired && state.cluster().member(issuer.node).is_none();
+    is_server_removed.then_some(REMOVED_SERVER_RENEWAL_WINDOW)
 }
 
 /// Returns the time needed to reissue all current leaves under retired roots at the paced rate.
@@ -82,7 +82,7 @@ fn time_to_reissue(state: &State, outstanding: u64, rate: u64) -> Duration {
 pub fn reissue_rate(csr_max_per_second: u32, rate: u64) -> u64 {
     let limited = match u64::from(csr_max_per_second) {
         0 => rate,
-        set => rate.min(set * RENEWAL_RATE_FRACTION.0 / RENEWAL_RATE_FRACTION.1),
+        limit => rate.min(limit * RENEWAL_RATE_FRACTION.0 / RENEWAL_RATE_FRACTION.1),
     };
     limited.max(1)
 }

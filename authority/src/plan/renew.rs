@@ -16,10 +16,10 @@ use crate::{
 /// Returns a certificate's renewal time, which is at 45 to 55 % of its lifetime. The jitter comes from the key in
 /// `spread`, so that certificates issued together are not renewed together.
 pub fn renew_at(not_before: Timestamp, not_after: Timestamp, spread: &[u8]) -> Timestamp {
-    let life = not_after.since(not_before);
+    let lifetime = not_after.since(not_before);
     let byte = spread.first().copied().unwrap_or(128);
-    let share = 450 + u32::from(byte) * 100 / 255;
-    not_before.plus(life / 1000 * share)
+    let per_mille = 450 + u32::from(byte) * 100 / 255;
+    not_before.plus(lifetime / 1000 * per_mille)
 }
 
 /// Returns the renewal time of a CA or server certificate. Its lifetime is counted from the signing time, without the
@@ -66,33 +66,36 @@ pub fn own_issuers(
     has_key: impl Fn(&KeyId) -> bool,
 ) -> Vec<OwnIssuerStatus> {
     let roots = state.roots().mesh().bundle();
-    let is_left = state.roots().pending_activation().is_some();
+    let is_superseded = state.roots().pending_activation().is_some();
     let signing = roots.iter().filter(|root| match root.phase {
         // An expired root cannot sign, and a request under it would block the request under the next root.
         _ if root.material.not_after <= now => false,
         RootPhase::Prepared => true,
-        RootPhase::Active => !is_left,
+        RootPhase::Active => !is_superseded,
         RootPhase::Retired => false,
     });
+
     let statuses = signing.map(|root| (root, own_issuer(state, node, now, &root.material.id, &has_key)));
     // A request under a root whose key is lost would never be signed.
-    let usable =
-        statuses.filter(|(root, own)| !root.material.is_key_lost() || matches!(own, OwnIssuerStatus::Valid { .. }));
-    usable.map(|(_, own)| own).collect()
+    let usable = statuses
+        .filter(|(root, status)| !root.material.is_key_lost() || matches!(status, OwnIssuerStatus::Valid { .. }));
+    usable.map(|(_, status)| status).collect()
 }
 
 /// Returns the root under which the server should request an issuer now. A server can have only one pending request,
 /// because a new request replaces the previous one.
 ///
-/// `rests` reports whether the server is backing off from a root. Such a root is skipped, so that it does not block the
-/// others.
-pub fn next_root_to_request(own: &[OwnIssuerStatus], rests: impl Fn(&KeyId) -> bool) -> Option<KeyId> {
-    let waits = own.iter().any(|own| matches!(own, OwnIssuerStatus::Wait { .. }));
-    let mut asks = own.iter().filter_map(|own| match own {
-        OwnIssuerStatus::Request { root } => Some(*root).filter(|root| !rests(root)),
+/// `is_backing_off` reports whether the server is backing off from a root. Such a root is skipped, so that it does not
+/// block the others.
+pub fn next_root_to_request(statuses: &[OwnIssuerStatus], is_backing_off: impl Fn(&KeyId) -> bool) -> Option<KeyId> {
+    if statuses.iter().any(|status| matches!(status, OwnIssuerStatus::Wait { .. })) {
+        return None;
+    }
+
+    statuses.iter().find_map(|status| match status {
+        OwnIssuerStatus::Request { root } => Some(*root).filter(|root| !is_backing_off(root)),
         OwnIssuerStatus::Valid { .. } | OwnIssuerStatus::Wait { .. } => None,
-    });
-    if waits { None } else { asks.next() }
+    })
 }
 
 fn own_issuer(
@@ -106,6 +109,7 @@ fn own_issuer(
     if let Some(request) = request.filter(|request| has_key(&request.key)) {
         return OwnIssuerStatus::Wait { key: request.key };
     }
+
     let live = state.issuance().issuers().filter(|issuer| {
         issuer.node == node && issuer.root == *root && issuer.phase == IssuerPhase::Live && has_key(&issuer.id)
     });
@@ -131,11 +135,13 @@ fn own_issuer(
 fn is_replaceable_future_issuer(state: &State, issuer: &Issuer, now: Timestamp) -> bool {
     let clocks = state.cluster().clock().to_wall_time(now);
     let Some(root) = state.roots().mesh().find(&issuer.root) else { return false };
+
     let bounds = Validity { not_before: root.material.not_before, not_after: root.material.not_after };
     let (from, ttl) = state.cluster().clock().ca_validity(now, state.roots().ca_config().config.intermediate_ttl);
-    let next = bounds.for_ca_or_server(from, ttl);
-    let helps = next.is_ok_and(|next| next.not_before <= clocks);
-    issuer.not_before > clocks && helps
+    let replacement = bounds.for_ca_or_server(from, ttl);
+    let is_replacement_valid = replacement.is_ok_and(|replacement| replacement.not_before <= clocks);
+
+    issuer.not_before > clocks && is_replacement_valid
 }
 
 /// The next step that a server takes to keep its own member record up to date.

@@ -60,6 +60,7 @@ pub fn plan(current: &State, backup: &State, adapt: AdaptAuthMethod<'_>) -> Rest
         planner.intentions();
         planner.dns_names();
     }
+
     let special = planner.auth_methods(adapt);
     planner.binding_rules(&special);
     planner.plan
@@ -94,16 +95,18 @@ impl Planner<'_> {
         self.plan.differences.push(Difference { action: RestoreAction::Skip, kind, name, note: Some(reason.into()) });
     }
 
-    /// Adds the changes that turn `current` into `wanted`. Deletions come first, because they free names and capacity.
-    fn reconcile<'t, T: Restorable + 't>(&mut self, current: impl IntoIterator<Item = &'t T>, wanted: Vec<T>) {
-        let mut unwanted: BTreeMap<T::Key, &T> = current.into_iter().map(|it| (it.restore_key(), it)).collect();
-        let puts = wanted.into_iter().filter_map(|wanted| match unwanted.remove(&wanted.restore_key()) {
-            None => Some((RestoreAction::Create, wanted.label(), wanted.put())),
-            Some(found) if found.content() == wanted.content() => None,
-            Some(_) => Some((RestoreAction::Update, wanted.label(), wanted.put())),
+    /// Adds the changes that turn `current` into `desired`. Deletions come first, because they free names and capacity.
+    fn reconcile<'t, T: Restorable + 't>(&mut self, current: impl IntoIterator<Item = &'t T>, desired: Vec<T>) {
+        let mut obsolete: BTreeMap<T::Key, &T> =
+            current.into_iter().map(|record| (record.restore_key(), record)).collect();
+        let puts = desired.into_iter().filter_map(|desired| match obsolete.remove(&desired.restore_key()) {
+            None => Some((RestoreAction::Create, desired.label(), desired.put())),
+            Some(existing) if existing.content() == desired.content() => None,
+            Some(_) => Some((RestoreAction::Update, desired.label(), desired.put())),
         });
         let puts: Vec<_> = puts.collect();
-        let deletions = unwanted.into_values().map(|it| (RestoreAction::Delete, it.label(), it.delete()));
+
+        let deletions = obsolete.into_values().map(|record| (RestoreAction::Delete, record.label(), record.delete()));
         for (action, name, change) in deletions.chain(puts) {
             let note = self.side_effect(&change);
             self.plan.differences.push(Difference { action, kind: T::KIND, name, note });
@@ -130,32 +133,42 @@ impl Planner<'_> {
             let roles = state.access().acl().roles().map(|role| &**role).filter(|role| role.of_namespace.is_none());
             roles.filter(|role| self.is_restored(role.namespace())).collect::<Vec<_>>()
         });
-        let wanted = backup.into_iter().map(|role| self.without_dangling_links(role)).collect();
-        self.reconcile(current, wanted);
+        let desired = backup.into_iter().map(|role| self.without_dangling_links(role)).collect();
+        self.reconcile(current, desired);
     }
 
     /// Removes a changed role's links to records that were deleted before the backup, because a write rejects them.
     fn without_dangling_links(&self, saved: &Role) -> Role {
-        let (acl, mut role) = (self.backup.access().acl(), saved.clone());
-        if self.current.access().acl().role(role.id).is_none_or(|found| found.content() != role.content()) {
+        let acl = self.backup.access().acl();
+        let mut role = saved.clone();
+
+        if self.current.access().acl().role(role.id).is_none_or(|existing| existing.content() != role.content()) {
             role.policies.retain(|id| self.backup.access().policy(self.backup.cluster(), *id).is_some());
-            role.of_namespace.iter_mut().for_each(|namespace| namespace.roles.retain(|id| acl.role(*id).is_some()));
+            if let Some(namespace) = &mut role.of_namespace {
+                namespace.roles.retain(|id| acl.role(*id).is_some());
+            }
         }
         role
     }
 
     fn namespaces(&mut self) {
-        let (current, backup) = (self.current, self.backup);
+        let current = self.current;
+        let backup = self.backup;
         let live =
             current.access().namespaces().chain(backup.access().namespaces()).filter(|role| role.is_live_namespace());
+
         for name in live.map(|role| role.namespace()).collect::<BTreeSet<&str>>() {
             match (current.access().namespace(name), backup.access().namespace(name)) {
-                (Some(found), Some(saved)) if self.is_restored(name) => {
-                    let wanted = self.without_dangling_links(saved);
-                    if found.content() != wanted.content() {
-                        let (action, name) = (RestoreAction::Update, name.to_owned());
-                        self.plan.differences.push(Difference { action, kind: "namespace", name, note: None });
-                        self.plan.changes.push(wanted.put());
+                (Some(existing), Some(saved)) if self.is_restored(name) => {
+                    let desired = self.without_dangling_links(saved);
+                    if existing.content() != desired.content() {
+                        self.plan.differences.push(Difference {
+                            action: RestoreAction::Update,
+                            kind: "namespace",
+                            name: name.to_owned(),
+                            note: None,
+                        });
+                        self.plan.changes.push(desired.put());
                     }
                 }
                 _ if current.access().has_namespace(name) => {
@@ -167,26 +180,32 @@ impl Planner<'_> {
     }
 
     fn intentions(&mut self) {
-        let (current, backup) = (self.current, self.backup);
+        let current = self.current;
+        let backup = self.backup;
         let is_restored = |party: &Party| *party == Party::Everywhere || self.is_restored(party.namespace());
-        let [found, saved] = [current, backup].map(|state| {
+        let [existing, saved] = [current, backup].map(|state| {
             let all = state.access().intentions().all().map(|intention| &**intention);
-            all.filter(|it| is_restored(&it.destination) && is_restored(&it.source)).collect::<Vec<_>>()
+            all.filter(|intention| is_restored(&intention.destination) && is_restored(&intention.source))
+                .collect::<Vec<_>>()
         });
-        let mut wanted = Vec::new();
+
+        let mut desired = Vec::new();
         for intention in saved {
             if self.is_source_known(&intention.source) {
-                wanted.push(intention.clone());
+                desired.push(intention.clone());
                 continue;
             }
-            let found = current.access().intentions().find_by_key(intention.key());
-            if found.is_none_or(|found| found.content() != intention.content()) {
+
+            let existing = current.access().intentions().find_by_key(intention.key());
+            if existing.is_none_or(|existing| existing.content() != intention.content()) {
                 self.skip(Intention::KIND, intention.label(), "the source's trust domain is no longer federated");
             }
-            wanted.extend(found.map(|found| Intention::clone(found)));
+            desired.extend(existing.map(|existing| Intention::clone(existing)));
         }
-        let destinations: BTreeSet<Party> = wanted.iter().map(|intention| intention.destination.clone()).collect();
-        self.reconcile(found, wanted);
+
+        let destinations: BTreeSet<Party> = desired.iter().map(|intention| intention.destination.clone()).collect();
+        self.reconcile(existing, desired);
+
         // The order goes last, because deleting a destination's last intention also deletes its order.
         let is_changed = !self.plan.changes.is_empty();
         for destination in destinations {
@@ -206,18 +225,18 @@ impl Planner<'_> {
 
     fn dns_names(&mut self) {
         let current = self.current;
-        let [found, mut wanted] = [current, self.backup].map(|state| {
+        let [existing, mut desired] = [current, self.backup].map(|state| {
             let named = state.issuance().named_services().all().filter(|record| !record.names.is_empty());
             let named = named.filter(|record| self.is_restored(record.service.namespace()));
             named.map(|record| DnsNames(record.service.clone(), record.names.clone())).collect::<Vec<_>>()
         });
 
-        let kept =
+        let retained =
             current.issuance().named_services().all().filter(|record| !self.is_restored(record.service.namespace()));
-        let kept: Vec<_> = kept.collect();
-        for DnsNames(service, names) in &mut wanted {
+        let retained: Vec<_> = retained.collect();
+        for DnsNames(service, names) in &mut desired {
             names.retain(|name| {
-                let owner = kept.iter().find(|record| record.names.iter().any(|other| other.overlaps(name)));
+                let owner = retained.iter().find(|record| record.names.iter().any(|other| other.overlaps(name)));
                 if let Some(owner) = owner {
                     let reason = format!("{name} now belongs to {}, whose namespace is not restored", owner.service);
                     self.skip(DnsNames::KIND, service.to_string(), reason);
@@ -226,47 +245,56 @@ impl Planner<'_> {
             });
         }
 
-        wanted.retain(|DnsNames(_, names)| !names.is_empty());
-        self.reconcile(&found, wanted);
+        desired.retain(|DnsNames(_, names)| !names.is_empty());
+        self.reconcile(&existing, desired);
     }
 
     fn auth_methods(&mut self, adapt: AdaptAuthMethod<'_>) -> SpecialMethods {
-        let (current, backup) = (self.current.access().logins(), self.backup.access().logins());
-        let (mut wanted, mut replaced, mut special) = (Vec::new(), Vec::new(), SpecialMethods::default());
+        let current = self.current.access().logins();
+        let backup = self.backup.access().logins();
+
+        let mut desired = Vec::new();
+        let mut replaced = Vec::new();
+        let mut special = SpecialMethods::default();
         for saved in backup.methods() {
-            let found = current.method(&saved.name).map(|found| &**found);
+            let existing = current.method(&saved.name).map(|existing| &**existing);
             match adapt(saved) {
                 Ok(method) => {
                     // The type and token locality of a method cannot be updated, so it is deleted and created again.
-                    if let Some(found) = found.filter(|it| (&it.kind, it.is_global) != (&saved.kind, saved.is_global)) {
-                        replaced.push(found);
+                    if let Some(existing) = existing
+                        && (existing.kind != saved.kind || existing.is_global != saved.is_global)
+                    {
+                        replaced.push(existing);
                         special.replaced.insert(saved.name.clone());
                     }
-                    wanted.push(method);
+                    desired.push(method);
                 }
                 Err(reason) => {
                     self.skip(AuthMethod::KIND, saved.label(), reason);
-                    wanted.extend(found.cloned());
+                    desired.extend(existing.cloned());
                     special.skipped.insert(saved.name.clone());
                 }
             }
         }
+
         self.reconcile(replaced, Vec::new());
-        let kept = current.methods().filter(|method| !special.replaced.contains(&method.name));
-        self.reconcile(kept.map(|method| &**method), wanted);
+        let retained = current.methods().filter(|method| !special.replaced.contains(&method.name));
+        self.reconcile(retained.map(|method| &**method), desired);
         special
     }
 
     fn binding_rules(&mut self, special: &SpecialMethods) {
-        let (current, backup) = (self.current, self.backup);
+        let current = self.current;
+        let backup = self.backup;
         let is_restored = |rule: &&BindingRule| {
             let is_known = |name: &&str| current.access().namespace(name).or(backup.access().namespace(name)).is_some();
             rule.namespace().filter(is_known).is_none_or(|name| self.is_restored(name))
                 && !special.skipped.contains(&rule.method)
         };
-        let [mut found, saved] = [current, backup]
+
+        let [mut existing, saved] = [current, backup]
             .map(|state| state.access().logins().rules().map(|rule| &**rule).filter(is_restored).collect::<Vec<_>>());
-        found.retain(|rule| !special.replaced.contains(&rule.method));
-        self.reconcile(found, saved.into_iter().cloned().collect());
+        existing.retain(|rule| !special.replaced.contains(&rule.method));
+        self.reconcile(existing, saved.into_iter().cloned().collect());
     }
 }

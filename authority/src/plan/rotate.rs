@@ -186,37 +186,46 @@ pub fn replaces_cross_signer(state: &State, active: &Root) -> bool {
 pub fn due_rotation(state: &State, now: Timestamp) -> Option<RotationRequest> {
     let active = state.roots().mesh().active()?;
     // Use the servers' clocks, because they match what verifiers see.
-    let begins_later =
+    let is_postdated =
         state.cluster().supports(CLOCKS) && active.material.not_before > state.cluster().clock().to_wall_time(now);
-    let is_free =
-        state.roots().rotation().is_none() && state.cluster().primary().is_none() && !state.cluster().is_halted();
-    // Do not start a rotation based on a cluster time that may be wrong.
-    let is_free = is_free && !state.cluster().clock().is_unreliable(now);
-    let is_free = is_free && state.roots().check_retired_root_limit().is_ok();
-    let has_ended = active.material.not_after <= now;
-    let is_free = is_free
-        && match root_schedule_blocker(active) {
-            None => true,
-            // A root that is not currently valid would not cross-sign anyway, so its path length does not matter.
-            Some(ScheduleBlocker::CannotCrossSign) => has_ended || begins_later,
-            Some(_) => false,
-        };
+    let has_expired = active.material.not_after <= now;
 
-    let scheduled = || due_cause(state, active, now);
-    let after_revocation = replaces_cross_signer(state, active).then_some(RotationCause::SignedRevokedRoot);
-    let cause = if begins_later { Some(RotationCause::NotYetValid) } else { after_revocation.or_else(scheduled) };
-    let cause = cause.filter(|_| is_free)?;
-    let wanted = RootSource::Generated {
+    // Do not start a rotation based on a cluster time that may be wrong.
+    let may_start = state.roots().rotation().is_none()
+        && state.cluster().primary().is_none()
+        && !state.cluster().is_halted()
+        && !state.cluster().clock().is_unreliable(now)
+        && state.roots().check_retired_root_limit().is_ok();
+    if !may_start {
+        return None;
+    }
+
+    match root_schedule_blocker(active) {
+        None => {}
+        // A root that is not currently valid would not cross-sign anyway, so its path length does not matter.
+        Some(ScheduleBlocker::CannotCrossSign) if has_expired || is_postdated => {}
+        Some(_) => return None,
+    }
+
+    let cause = if is_postdated {
+        RotationCause::NotYetValid
+    } else if replaces_cross_signer(state, active) {
+        RotationCause::SignedRevokedRoot
+    } else {
+        due_cause(state, active, now)?
+    };
+
+    let source = RootSource::Generated {
         provider: active.material.provider.clone(),
         key_kind: state.roots().ca_config().config.key_kind,
     };
     Some(RotationRequest {
         cause,
         expected_active: active.material.id,
-        source: wanted,
+        source,
         // Cross-signing is useless if the active root is not currently valid, because verifiers cannot build a path to
         // it.
-        is_cross_signed: !has_ended && !begins_later,
+        is_cross_signed: !has_expired && !is_postdated,
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     })
@@ -240,8 +249,9 @@ fn due_cause(state: &State, active: &Root, now: Timestamp) -> Option<RotationCau
 
 /// Returns the percentage of a certificate's lifetime that has elapsed.
 pub fn life_percent(not_before: Timestamp, not_after: Timestamp, now: Timestamp) -> u32 {
-    let (life, lived) = (not_after.since(not_before).as_millis(), now.since(not_before).as_millis());
-    let percent = lived.saturating_mul(100).checked_div(life).unwrap_or(100);
+    let lifetime = not_after.since(not_before).as_millis();
+    let elapsed = now.since(not_before).as_millis();
+    let percent = elapsed.saturating_mul(100).checked_div(lifetime).unwrap_or(100);
     u32::try_from(percent.min(100)).unwrap_or(100)
 }
 
@@ -262,19 +272,22 @@ pub struct PrunableRoot {
 
 /// Returns the retired roots that can be pruned now, and the time at which to check again if no new reports arrive.
 pub fn prune(state: &State, now: Timestamp) -> (Vec<PrunableRoot>, Option<Timestamp>) {
-    let (mut prunes, mut look_again) = (Vec::new(), None::<Timestamp>);
     // Leaves that have expired by an unreliable cluster time may still be in use.
     if state.cluster().primary().is_some() || state.cluster().clock().is_unreliable(now) {
-        return (prunes, look_again);
+        return (Vec::new(), None);
     }
+
+    let mut prunable = Vec::new();
+    let mut recheck_at = None;
     for root in state.roots().mesh().bundle().iter().filter(|root| root.phase == RootPhase::Retired) {
-        let depends = Waits::new(state, now, &Presence::default()).of_pruning(root);
-        if depends.is_empty() {
-            prunes.push(PrunableRoot { root: root.material.id, expected: root.modified });
+        let waits = Waits::new(state, now, &Presence::default()).of_pruning(root);
+        if waits.is_empty() {
+            prunable.push(PrunableRoot { root: root.material.id, expected: root.modified });
         }
-        look_again = depends.iter().filter_map(|wait| wait.deadline).chain(look_again).min();
+        recheck_at = waits.iter().filter_map(|wait| wait.deadline).chain(recheck_at).min();
     }
-    (prunes, look_again)
+
+    (prunable, recheck_at)
 }
 
 /// Returns the retired roots to taint, each with a revoked root that verifiers accept through it.
@@ -285,6 +298,7 @@ pub fn untainted_cross_signers(state: &State) -> Vec<(KeyId, KeyId)> {
         state.cluster().primary().is_none()
             && state.recovery().check_not_needed_by_handback(state.roots(), root).is_ok()
     });
+
     retired
         .iter()
         .filter_map(|root| {

@@ -69,6 +69,7 @@ pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ 
     let providers = state.roots().external_providers().cloned().map(SealedRecord::Provider);
     let token_key = state.access().acl().secret_key().cloned().map(SealedRecord::TokenSecretKey);
     let acme_key = state.access().acme().key().cloned().map(SealedRecord::AcmeKey);
+
     roots
         .chain(providers)
         .chain(state.roots().requested_root().cloned().map(SealedRecord::RequestedRoot))
@@ -80,6 +81,7 @@ pub fn sealed_records(state: &State) -> impl Iterator<Item = SealedRecord> + '_ 
 pub fn plan(state: &State) -> Vec<Reseal> {
     let slots = state.cluster().sealing_slots();
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
+
     let is_outdated =
         |sealed: &SealedRecord| sealed.key().is_some_and(|key| key.slots != slots || key.recovery != recovery);
     let outdated = sealed_records(state).filter(is_outdated);

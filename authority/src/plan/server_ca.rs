@@ -50,24 +50,26 @@ pub fn server_ca(state: &State, now: Timestamp, absent: &BTreeSet<NodeId>) -> Op
     let active = roots
         .active()
         .filter(|_| state.cluster().supports(SERVER_CA) && !state.cluster().clock().is_unreliable(now))?;
-    let is_left = |root: &KeyId| {
+
+    let is_unused = |root: &KeyId| {
         let present = state.cluster().members().filter(|member| !absent.contains(&member.node));
         let mut certificates = present.map(|member| member.certificate.as_ref());
         certificates.all(|certificate| certificate.is_some_and(|certificate| certificate.root != *root))
     };
     let mut retired = roots.bundle().into_iter().filter(|root| root.phase == RootPhase::Retired);
-    if let Some(root) = retired.find(|root| is_left(&root.material.id)) {
+    if let Some(root) = retired.find(|root| is_unused(&root.material.id)) {
         return Some(ServerCaStep::Prune { root: root.material.id, expected: root.modified });
     }
+
     is_due(&active.material, now).then_some(ServerCaStep::Replace)
 }
 
 fn is_due(root: &NewRoot, now: Timestamp) -> bool {
-    let life = root.not_after.since(root.not_before);
-    let ends_soon = now >= root.not_before.plus(life * EXPIRY_PERCENT / 100);
+    let lifetime = root.not_after.since(root.not_before);
+    let expires_soon = now >= root.not_before.plus(lifetime * EXPIRY_PERCENT / 100);
     // A root that was generated while the clocks were ahead cannot sign until it becomes valid.
-    let begins_later = root.not_before > now;
-    ends_soon || begins_later
+    let is_postdated = root.not_before > now;
+    expires_soon || is_postdated
 }
 
 /// Returns whether the datacenter has recovery recipients, but no succession key for them yet.

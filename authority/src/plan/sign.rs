@@ -54,8 +54,8 @@ pub fn requested_issuers(state: &State) -> Vec<SignIssuer> {
     let waiting = state.issuance().issuer_requests().filter_map(|request| {
         let root = state.roots().mesh().find(&request.root)?;
         let member = state.cluster().member(request.node)?;
-        let signs = matches!(root.phase, RootPhase::Prepared | RootPhase::Active) && !root.material.is_key_lost();
-        signs.then(|| SignIssuer { member: member.clone(), request: request.clone(), root: root.clone() })
+        let can_sign = matches!(root.phase, RootPhase::Prepared | RootPhase::Active) && !root.material.is_key_lost();
+        can_sign.then(|| SignIssuer { member: member.clone(), request: request.clone(), root: root.clone() })
     });
     waiting.collect()
 }

@@ -22,11 +22,15 @@ pub type RevokedSerials = BTreeMap<Serial, Timestamp>;
 pub fn unlisted_revocations(state: &State) -> BTreeMap<KeyId, RevokedSerials> {
     let mut unlisted = BTreeMap::<_, RevokedSerials>::new();
     for revocation in state.revocation().revoked_leaves().all() {
-        let Some(issuer) = state.issuance().log().find(&revocation.serial).map(|it| it.issuance.issuer) else {
+        let Some(issuer) = state.issuance().log().find(&revocation.serial).map(|record| record.issuance.issuer) else {
             continue;
         };
-        let is_listed =
-            state.revocation().crls().find(&issuer).is_some_and(|it| it.serials.contains_key(&revocation.serial));
+
+        let is_listed = state
+            .revocation()
+            .crls()
+            .find(&issuer)
+            .is_some_and(|record| record.serials.contains_key(&revocation.serial));
         if !is_listed && !is_withdrawn(state, &issuer) {
             unlisted.entry(issuer).or_default().insert(revocation.serial, revocation.revoked_at);
         }
@@ -49,10 +53,12 @@ pub fn next_issuer_crl(
     if is_withdrawn(state, &issuer.id) || issuer.not_after <= now {
         return Ok(None);
     }
+
     let clocks = state.cluster().clock().to_wall_time(now);
     let Some(previous) = state.revocation().crls().find(&issuer.id) else {
         return Ok(Some(successor(None, clocks, unlisted.into_iter().take(CRL_ENTRIES_MAX).collect())));
     };
+
     let is_postdated = is_postdated(&previous.crl, clocks);
     let is_revoked = |serial: &Serial| state.revocation().revoked_leaves().find_by_serial(serial).is_some();
     // Each new CRL reloads every subscriber, so expired entries alone justify one only if they halve its size.
@@ -62,12 +68,15 @@ pub fn next_issuer_crl(
     if !grows && !shrinks(revoked) && !is_postdated {
         return Ok(None);
     }
+
     let facts = CertificateFacts::read(issuer.certificate.as_bytes())?;
     let listed = CrlContents::read_signed_by(previous.crl.der.as_bytes(), &facts)?.entries;
     let (revoked, mut unknown): (Vec<_>, Vec<_>) = listed.into_iter().partition(|(serial, _)| is_revoked(serial));
     // A restored datacenter may have lost a revocation, so its entry stays for as long as the leaf can be valid.
-    unknown
-        .retain(|(_, at)| state.roots().latest_leaf_expiry(at.plus(CRL_BACKDATING)) >= state.cluster().expiry_cutoff());
+    unknown.retain(|(_, revoked_at)| {
+        state.roots().latest_leaf_expiry(revoked_at.plus(CRL_BACKDATING)) >= state.cluster().expiry_cutoff()
+    });
+
     let entries = RevokedSerials::from_iter(revoked.into_iter().chain(unlisted).chain(unknown).take(CRL_ENTRIES_MAX));
     Ok((grows || shrinks(entries.len()) || is_postdated).then(|| successor(Some(&previous.crl), clocks, entries)))
 }
@@ -80,10 +89,14 @@ pub fn is_postdated(crl: &Crl, clocks: Timestamp) -> bool {
 pub(super) fn successor(previous: Option<&Crl>, clocks: Timestamp, mut entries: RevokedSerials) -> CrlContents {
     // Of two CRLs with the same `thisUpdate`, verifiers use the older one.
     let earliest =
-        previous.filter(|it| !is_postdated(it, clocks)).map(|it| it.this_update.plus(Duration::from_secs(1)));
+        previous.filter(|crl| !is_postdated(crl, clocks)).map(|crl| crl.this_update.plus(Duration::from_secs(1)));
     let this_update = clocks.minus(CRL_BACKDATING).floor_to_second().max(earliest.unwrap_or_default());
+
     // Java ignores an entry whose revocation date is ahead of its own clock.
-    entries.values_mut().for_each(|revoked_at| *revoked_at = this_update.min(*revoked_at));
+    for revoked_at in entries.values_mut() {
+        *revoked_at = this_update.min(*revoked_at);
+    }
+
     CrlContents { number: previous.map_or(1, |previous| previous.number.saturating_add(1)), this_update, entries }
 }
 

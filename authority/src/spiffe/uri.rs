@@ -49,13 +49,16 @@ impl FromStr for SpiffeUri {
 
     fn from_str(text: &str) -> Result<Self, SpiffeError> {
         const SEGMENT: &str = "a path segment of the SPIFFE ID";
+
         if text.len() > SPIFFE_ID_BYTES_MAX {
             let what = "SPIFFE ID".into();
             return Err(SpiffeError::TooLong { what, bytes: text.len(), bytes_max: SPIFFE_ID_BYTES_MAX });
         }
+
         let rest = text.strip_prefix(SCHEME).ok_or_else(|| SpiffeError::BadScheme(Redacted::new(text).to_string()))?;
         let mut parts = rest.split('/');
         let trust_domain = parts.next().unwrap_or_default().parse()?;
+
         for segment in parts {
             let is_allowed =
                 |character: char| character.is_ascii_alphanumeric() || matches!(character, '.' | '-' | '_');
@@ -64,6 +67,7 @@ impl FromStr for SpiffeUri {
                 return Err(SpiffeError::DotSegment { what: SEGMENT.into() });
             }
         }
+
         Ok(Self { text: text.into(), trust_domain })
     }
 }
@@ -110,6 +114,7 @@ mod tests {
         let paths = paths.map(|path| format!("spiffe://a{path}"));
         let others =
             ["", "spiffe://", "spiffe:///a", "https://a/b", "spiffe://A/b", "spiffe://a:1/b", "spiffe://u@a/b"];
+
         for text in paths.iter().chain([&too_long]).map(String::as_str).chain(others) {
             assert!(text.parse::<SpiffeUri>().is_err(), "{text}");
         }

@@ -22,7 +22,7 @@ impl Acl {
             secret_key: _,
             // Indexes.
             by_secret: _,
-            by_end: _,
+            by_expiry: _,
             logins: _,
             by_role: _,
             by_name: _,
@@ -50,7 +50,7 @@ impl Acl {
             secret_key: _,
             // Indexes.
             by_secret: _,
-            by_end: _,
+            by_expiry: _,
             logins: _,
             by_role: _,
             by_name: _,
@@ -82,7 +82,7 @@ impl Acl {
             secret_key: _,
             // Indexes.
             by_secret: _,
-            by_end: _,
+            by_expiry: _,
             logins: _,
             by_role: _,
             by_name: _,
@@ -111,7 +111,7 @@ impl Acl {
             secret_key: _,
             // Indexes.
             by_secret: _,
-            by_end: _,
+            by_expiry: _,
             logins: _,
             by_role: _,
             by_name: _,
@@ -140,7 +140,7 @@ impl Acl {
             secret_key: _,
             // Indexes.
             by_secret: _,
-            by_end: _,
+            by_expiry: _,
             logins: _,
             by_role: _,
             by_name: _,

@@ -37,15 +37,19 @@ impl Restorable for Policy {
     fn restore_key(&self) -> Self::Key {
         self.id
     }
+
     fn label(&self) -> String {
         self.name.clone()
     }
+
     fn content(&self) -> Self {
         Self { created: NO_REVISION, modified: NO_REVISION, ..self.clone() }
     }
+
     fn put(self) -> RestoreChange {
         RestoreChange::PutPolicy(Arc::new(self))
     }
+
     fn delete(&self) -> RestoreChange {
         RestoreChange::DeletePolicy(self.id)
     }
@@ -58,15 +62,19 @@ impl Restorable for Role {
     fn restore_key(&self) -> Self::Key {
         self.id
     }
+
     fn label(&self) -> String {
         self.name.clone()
     }
+
     fn content(&self) -> Self {
         Self { created: NO_REVISION, modified: NO_REVISION, ..self.clone() }
     }
+
     fn put(self) -> RestoreChange {
         RestoreChange::PutRole(Arc::new(self))
     }
+
     fn delete(&self) -> RestoreChange {
         RestoreChange::DeleteRole(self.id)
     }
@@ -79,16 +87,25 @@ impl Restorable for Intention {
     fn restore_key(&self) -> Self::Key {
         self.key()
     }
+
     fn label(&self) -> String {
         format!("{} => {}", self.source, self.destination)
     }
+
     fn content(&self) -> Self {
-        let (created_at, updated_at) = (Timestamp::EPOCH, Timestamp::EPOCH);
-        Self { created: NO_REVISION, modified: NO_REVISION, created_at, updated_at, ..self.clone() }
+        Self {
+            created: NO_REVISION,
+            modified: NO_REVISION,
+            created_at: Timestamp::EPOCH,
+            updated_at: Timestamp::EPOCH,
+            ..self.clone()
+        }
     }
+
     fn put(self) -> RestoreChange {
         RestoreChange::PutIntention(Arc::new(self))
     }
+
     fn delete(&self) -> RestoreChange {
         RestoreChange::DeleteIntention(self.key())
     }
@@ -101,15 +118,19 @@ impl Restorable for AuthMethod {
     fn restore_key(&self) -> Self::Key {
         self.name.clone()
     }
+
     fn label(&self) -> String {
         self.name.to_string()
     }
+
     fn content(&self) -> Self {
         Self { created: NO_REVISION, modified: NO_REVISION, ..self.clone() }
     }
+
     fn put(self) -> RestoreChange {
         RestoreChange::PutAuthMethod(Arc::new(self))
     }
+
     fn delete(&self) -> RestoreChange {
         RestoreChange::DeleteAuthMethod(self.name.clone())
     }
@@ -122,15 +143,19 @@ impl Restorable for BindingRule {
     fn restore_key(&self) -> Self::Key {
         self.id
     }
+
     fn label(&self) -> String {
         format!("{} (auth method {})", self.id, self.method)
     }
+
     fn content(&self) -> Self {
         Self { created: NO_REVISION, modified: NO_REVISION, ..self.clone() }
     }
+
     fn put(self) -> RestoreChange {
         RestoreChange::PutBindingRule(Arc::new(self))
     }
+
     fn delete(&self) -> RestoreChange {
         RestoreChange::DeleteBindingRule(self.id)
     }
@@ -147,18 +172,22 @@ impl Restorable for DnsNames {
     fn restore_key(&self) -> Self::Key {
         self.0.clone()
     }
+
     fn label(&self) -> String {
         self.0.to_string()
     }
+
     fn content(&self) -> Self {
         self.clone()
     }
+
     fn put(self) -> RestoreChange {
         match only_dns_names(&self.1) {
             Some(names) => RestoreChange::PutServiceNames(self.0, names),
             None => RestoreChange::AssignNames(self.0, self.1),
         }
     }
+
     fn delete(&self) -> RestoreChange {
         RestoreChange::PutServiceNames(self.0.clone(), BTreeSet::new())
     }

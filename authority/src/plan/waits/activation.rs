@@ -246,7 +246,7 @@ impl<'a> Waits<'a> {
 
         let report = self.state.roots().progress_of(name);
         let progress = |root: &KeyId| report.and_then(|report| report.progress.for_root(root));
-        let lacks = match progress(&root.material.id) {
+        let missing = match progress(&root.material.id) {
             None => RemotePrerequisite::Root,
             Some(progress) if !progress.is_acknowledged => RemotePrerequisite::Agents,
             Some(progress) if !progress.has_issuers => RemotePrerequisite::Issuers,
@@ -254,7 +254,7 @@ impl<'a> Waits<'a> {
         };
 
         let (kind, since) = match self.outage_start() {
-            Some(since) if lacks == RemotePrerequisite::Agents => (WaitKind::RootReceiptInOutage, since),
+            Some(since) if missing == RemotePrerequisite::Agents => (WaitKind::RootReceiptInOutage, since),
             _ => (WaitKind::SecondaryReady, root.phase_since),
         };
         let wait = self.open(kind, Some(root.material.id), PartyList::from_datacenters([name]), since);
@@ -262,7 +262,7 @@ impl<'a> Waits<'a> {
         Some(wait.with_detail(Detail::Datacenter {
             name: name.clone(),
             last_report: report.map(|report| report.received_at),
-            missing: lacks,
+            missing,
             has_active: progress(&rotation.former).is_some_and(|progress| progress.is_acknowledged),
         }))
     }

@@ -57,18 +57,26 @@ impl AccessState {
         if self.acme().credential(credential.id).is_some_and(|found| found.salt == credential.salt) {
             return Ok(());
         }
+
         let is_new = self.acl.token(token.accessor, Timestamp::EPOCH).is_none();
         if !is_new || !token.is_local || token.accessor != credential.id {
             return Err(check::invalid("the ACME credential", "it needs a new local token with the same ID"));
         }
         self.check_acme_capacity(&Owner::new(credential.id, &credential.service), Resource::Credentials, 1)?;
+
         let first_key = match (self.acme().key(), key) {
             (Some(_), _) => None,
-            (None, Some(sealed)) => Some(self.check_acme_key(cluster, sealed).map(|()| sealed)?),
+            (None, Some(sealed)) => {
+                self.check_acme_key(cluster, sealed)?;
+                Some(sealed)
+            }
             (None, None) => return Err(check::not_found("the key for ACME credentials")),
         };
+
         self.put_token(change, cluster, Revision::default(), token)?;
-        first_key.into_iter().for_each(|sealed| self.put_acme_key(change, sealed));
+        if let Some(sealed) = first_key {
+            self.put_acme_key(change, sealed);
+        }
         self.acl.acme.put_credential(Arc::new(credential.clone()));
         Ok(())
     }
@@ -80,7 +88,9 @@ impl AccessState {
         revocation: &RevocationState,
     ) {
         if revocation.has_own_compromised_server(cluster) {
-            for credential in Vec::from_iter(self.acme().credentials().filter(|it| !it.is_exposed).cloned()) {
+            for credential in
+                Vec::from_iter(self.acme().credentials().filter(|credential| !credential.is_exposed).cloned())
+            {
                 self.acl.acme.put_credential(Arc::new(AcmeCredential { is_exposed: true, ..(*credential).clone() }));
             }
         }
@@ -90,6 +100,7 @@ impl AccessState {
         check::text("the account key", &account.key.0, JWK_BYTES_MAX)?;
         check::at_most("contacts of an account", account.contacts.len(), CONTACTS_MAX)?;
         account.contacts.iter().try_for_each(|contact| check::text("a contact", contact, CONTACT_BYTES_MAX))?;
+
         match self.acme().account_by_key(&account.key).filter(|other| other.id != account.id) {
             Some(_) => Err(Rejection::AlreadyExists { what: "an ACME account with this key".into() }),
             None => Ok(()),
@@ -104,30 +115,35 @@ impl AccessState {
         if self.acme().account(account.id).is_some() {
             return Ok(());
         }
+
         let owner = self.acme().owner(account.credential).ok_or_else(|| refused("the ACME credential is deleted"))?;
         self.check_acme_account(account)?;
+
         if let Err(limit) = self.acme().check_capacity(&owner, Resource::Accounts, 1) {
             let evicted = self.acme().evictable_account(&limit, change.ended_by).ok_or(limit.rejection)?;
             self.acl.acme.delete_account(evicted);
         }
+
         self.acl.acme.put_account(Arc::new(AcmeAccount { busy_until: change.now, ..account.clone() }));
         Ok(())
     }
 
     pub(in crate::state) fn update_acme_account(
         &mut self,
-        wanted: &AcmeAccount,
+        requested: &AcmeAccount,
         signed_by: Digest,
     ) -> Result<(), Rejection> {
-        let former = self.acme().account(wanted.id).ok_or_else(|| refused("the ACME account is deleted"))?;
-        let account = AcmeAccount { credential: former.credential, busy_until: former.busy_until, ..wanted.clone() };
+        let former = self.acme().account(requested.id).ok_or_else(|| refused("the ACME account is deleted"))?;
+        let account = AcmeAccount { credential: former.credential, busy_until: former.busy_until, ..requested.clone() };
         if account == **former {
             return Ok(());
         }
+
         if former.is_deactivated || former.key.thumbprint() != signed_by {
             return Err(refused("the ACME account was deactivated, or its key was replaced"));
         }
         self.check_acme_account(&account)?;
+
         self.acl.acme.put_account(Arc::new(account));
         Ok(())
     }
@@ -154,16 +170,20 @@ impl AccessState {
         if self.acme().order(order.id).is_some() {
             return Ok(());
         }
+
         let (account, owner) = self.active_acme_account(order.account)?;
         check::at_most("DNS names in an order", order.names.len(), NAMES_MAX)?;
         check::text("replaces", order.replaces.as_deref().unwrap_or_default(), REPLACES_BYTES_MAX)?;
+
         let expires_at = change.now.plus(ORDER_TTL);
         let order = AcmeOrder { expires_at, leaf: None, ..order.clone() };
         self.check_acme_capacity(&owner, Resource::OrderBytes, order.bytes())?;
-        let earlier = Vec::from_iter(self.acme().orders_of(account.id).map(|it| it.id));
+
+        let earlier = Vec::from_iter(self.acme().orders_of(account.id).map(|order| order.id));
         if earlier.len() >= ORDERS_PER_ACCOUNT_MAX {
             self.acl.acme.delete_order(earlier[0]);
         }
+
         self.put_acme_order(&account, order, expires_at);
         Ok(())
     }

@@ -51,11 +51,13 @@ impl AccessState {
             check_sealed_key(&key.sealed)?;
             cluster.check_recipients(&key.sealed)?;
         }
+
         if former.map(|key| key.id) != key.map(|key| key.id) {
             for (id, annotations) in self.acl.annotations.clone() {
                 self.store_annotations(id, Annotations { form: annotations.form.clone(), secret: None });
             }
         }
+
         self.acl.secret_key = key.map(|key| Arc::new(TokenSecretKey { modified: change.revision(), ..key.clone() }));
         // A new server's promotion to voter waits for this key to be resealed.
         change.touch(WatchKey::Members);

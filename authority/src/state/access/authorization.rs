@@ -26,6 +26,7 @@ impl AccessState {
         let own = token.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
         let own =
             self.build_authorizer(cluster, datacenter, own, &roles, &token.service_identities, &token.node_identities);
+
         let Some((record, of_namespace)) =
             namespaces.first().and_then(|role| Some((role, role.of_namespace.as_ref()?)))
         else {
@@ -34,6 +35,7 @@ impl AccessState {
         if of_namespace.deletion.is_some() {
             return Authorizer::default();
         }
+
         let roles: Vec<_> = of_namespace.roles.iter().filter_map(|id| self.acl.role(*id)).collect();
         let defaults = record.policies.iter().chain(roles.iter().flat_map(|role| &role.policies));
         let defaults = defaults.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT || !cluster.supports(NAMESPACE_LIMITS));
@@ -54,17 +56,21 @@ impl AccessState {
         if is_management && !cluster.supports(PERMISSIONS) {
             return Authorizer::management();
         }
+
         let policies =
             policies.filter(|id| **id != PolicyId::GLOBAL_MANAGEMENT).filter_map(|id| self.policy(cluster, *id));
         let policies = policies.filter(|policy| {
             policy.datacenters.is_empty() || policy.datacenters.iter().any(|other| other.as_str() == datacenter)
         });
-        let of_roles = roles.iter().flat_map(|role| &role.service_identities);
-        let services = services.iter().chain(of_roles).filter(|identity| {
+
+        let role_services = roles.iter().flat_map(|role| &role.service_identities);
+        let services = services.iter().chain(role_services).filter(|identity| {
             identity.datacenters.is_empty() || identity.datacenters.iter().any(|other| other.as_str() == datacenter)
         });
-        let of_roles = roles.iter().flat_map(|role| &role.node_identities);
-        let nodes = nodes.iter().chain(of_roles).filter(|identity| identity.datacenter.as_str() == datacenter);
+
+        let role_nodes = roles.iter().flat_map(|role| &role.node_identities);
+        let nodes = nodes.iter().chain(role_nodes).filter(|identity| identity.datacenter.as_str() == datacenter);
+
         let authorizer = Authorizer::new(
             policies.map(|policy| policy.rules.clone()),
             services.map(|identity| identity.service.clone()),

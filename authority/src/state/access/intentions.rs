@@ -32,9 +32,10 @@ impl AccessState {
 
     /// Returns the revision of the last change to the intentions of exactly this destination, or zero if it has none.
     pub(in crate::state) fn destination_revision(&self, revisions: &Revisions, destination: &Party) -> Revision {
-        match self.intentions.has_destination(destination) {
-            true => revisions.modified_under_name(&WatchKey::for_exact_destination(destination)),
-            false => Revision::default(),
+        if self.intentions.has_destination(destination) {
+            revisions.modified_under_name(&WatchKey::for_exact_destination(destination))
+        } else {
+            Revision::default()
         }
     }
 
@@ -47,12 +48,14 @@ impl AccessState {
         intention: &Intention,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary(INTENTION_LABEL)?;
+
         let mut intention = intention.clone();
         // JWT requirements belong to the destination. Copy them so that writing a single intention cannot bypass them.
         if let Some(other) = self.intentions.for_destination(&intention.destination).next() {
             intention.jwt.clone_from(&other.jwt);
         }
         let Some(intention) = self.with_stored_metadata(change, &intention) else { return Ok(Outcome::Done) };
+
         check::unchanged(describe_intention(&intention), expected, intention.modified)?;
         self.check_source_and_destination(cluster, federation, &intention)?;
         if intention.modified == Revision::default() {
@@ -60,6 +63,7 @@ impl AccessState {
         }
         self.check_destination_size(&intention)?;
         self.check_intention(change, &intention)?;
+
         self.write_intention(change, intention);
         Ok(Outcome::Done)
     }
@@ -72,8 +76,9 @@ impl AccessState {
         source: &Party,
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary(INTENTION_LABEL)?;
-        if let Some(found) = self.intentions.exact(destination, source) {
-            let key = found.key();
+
+        if let Some(stored) = self.intentions.exact(destination, source) {
+            let key = stored.key();
             self.remove_intention_and_replicate(change, key);
         }
         Ok(Outcome::Done)
@@ -90,18 +95,20 @@ impl AccessState {
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary(INTENTION_LABEL)?;
         check_intention_set(destination, intentions)?;
+
         let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
-        let gone = self.intentions.for_destination(destination).filter(|found| !sources.contains(&found.source));
-        let gone: Vec<IntentionKey> = gone.map(|found| found.key()).collect();
+        let removed = self.intentions.for_destination(destination).filter(|stored| !sources.contains(&stored.source));
+        let removed: Vec<IntentionKey> = removed.map(|stored| stored.key()).collect();
         let put: Vec<Intention> =
             intentions.iter().filter_map(|intention| self.with_stored_metadata(change, intention)).collect();
-        if gone.is_empty() && put.is_empty() {
+        if removed.is_empty() && put.is_empty() {
             self.store_source_order(cluster, destination, intentions);
             return Ok(Outcome::Done);
         }
+
         self.check_expected(revisions, destination, expected)?;
-        let new = put.iter().filter(|intention| intention.modified == Revision::default()).count();
-        check::at_most("intentions", self.intentions.count() + new - gone.len(), INTENTIONS_MAX)?;
+        let added = put.iter().filter(|intention| intention.modified == Revision::default()).count();
+        check::at_most("intentions", self.intentions.count() + added - removed.len(), INTENTIONS_MAX)?;
         for intention in &put {
             if intention.modified == change.revision() {
                 return Err(change.same_entry_conflict(describe_intention(intention)));
@@ -109,11 +116,12 @@ impl AccessState {
             self.check_source_and_destination(cluster, federation, intention)?;
             self.check_intention(change, intention)?;
         }
+
         // Write before deleting, so that the destination is never left without intentions.
         for intention in put {
             self.write_intention(change, intention);
         }
-        for key in gone {
+        for key in removed {
             self.remove_intention_and_replicate(change, key);
         }
         self.store_source_order(cluster, destination, intentions);
@@ -131,9 +139,11 @@ impl AccessState {
     ) -> Result<(), Rejection> {
         cluster.require_primary(INTENTION_LABEL)?;
         let Some(restored) = self.with_stored_metadata(change, saved) else { return Ok(()) };
+
         self.check_source_and_destination(cluster, federation, &restored)?;
         self.check_destination_size(&restored)?;
         self.check_intention(change, &restored)?;
+
         self.write_intention(change, restored);
         check::at_most("intentions", self.intentions.count(), INTENTIONS_MAX)
     }
@@ -158,7 +168,9 @@ impl AccessState {
         source: &Party,
     ) -> Result<(), Rejection> {
         let (Some(id), Some(identity)) = (source.full_id(), cluster.identity()) else { return Ok(()) };
-        let (theirs, ours) = (id.trust_domain(), &identity.trust_domain);
+        let theirs = id.trust_domain();
+        let ours = &identity.trust_domain;
+
         let reason = if theirs == ours {
             if matches!(source, Party::Account(_)) {
                 return Ok(());
@@ -182,6 +194,7 @@ impl AccessState {
         let mut rows: Vec<&Intention> = written.iter().collect();
         let as_written = sources(&rows);
         rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+
         if as_written == sources(&rows) {
             self.source_orders.remove(destination);
         } else if cluster.supports(SOURCE_ORDER) {
@@ -199,8 +212,10 @@ impl AccessState {
     ) -> Result<Outcome, Rejection> {
         cluster.require_primary(INTENTION_LABEL)?;
         self.check_expected(revisions, destination, expected)?;
-        let gone: Vec<IntentionKey> = self.intentions.for_destination(destination).map(|found| found.key()).collect();
-        for key in gone {
+
+        let removed: Vec<IntentionKey> =
+            self.intentions.for_destination(destination).map(|stored| stored.key()).collect();
+        for key in removed {
             self.remove_intention_and_replicate(change, key);
         }
         Ok(Outcome::Done)
@@ -211,9 +226,10 @@ impl AccessState {
     fn with_stored_metadata(&self, change: &ApplyContext, intention: &Intention) -> Option<Intention> {
         let former = self.intentions.exact(&intention.destination, &intention.source);
         let mut intention = intention.clone();
-        let first = (change.revision(), Revision::default(), change.now, change.now);
+        let initial = (change.revision(), Revision::default(), change.now, change.now);
         (intention.created, intention.modified, intention.created_at, intention.updated_at) =
-            former.map_or(first, |former| (former.created, former.modified, former.created_at, former.updated_at));
+            former.map_or(initial, |former| (former.created, former.modified, former.created_at, former.updated_at));
+
         (former.map(|former| &**former) != Some(&intention)).then_some(intention)
     }
 
@@ -223,9 +239,9 @@ impl AccessState {
         destination: &Party,
         expected: Option<Revision>,
     ) -> Result<(), Rejection> {
-        let found = self.destination_revision(revisions, destination);
+        let stored = self.destination_revision(revisions, destination);
         let what = || format!("the destination `{destination}`");
-        expected.map_or(Ok(()), |expected| check::unchanged(what(), expected, found))
+        expected.map_or(Ok(()), |expected| check::unchanged(what(), expected, stored))
     }
 
     /// Validates an intention before it is written.
@@ -237,10 +253,12 @@ impl AccessState {
                 return Err(Rejection::AlreadyExists { what: format!("another intention with the key {}", key.0) });
             }
         }
+
         let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
         if owner.is_some_and(|owner| owner.key() != key) {
             return Err(Rejection::AlreadyExists { what: "an intention with this ID".into() });
         }
+
         check_intention_form(intention)
     }
 
@@ -253,25 +271,28 @@ impl AccessState {
     }
 
     fn write_intention(&mut self, change: &mut ApplyContext, mut intention: Intention) {
-        (intention.modified, intention.updated_at) = (change.revision(), change.now);
+        intention.modified = change.revision();
+        intention.updated_at = change.now;
+
         change.record_for_replication(Table::Intentions, intention.key().0);
         self.store_intention(change, intention);
     }
 
     pub(in crate::state) fn remove_intention_and_replicate(&mut self, change: &mut ApplyContext, key: IntentionKey) {
-        if let Some(gone) = self.drop_intention(change, key) {
-            change.note_deletion(key.0, gone.modified);
+        if let Some(removed) = self.drop_intention(change, key) {
+            change.note_deletion(key.0, removed.modified);
             change.record_for_replication(Table::Intentions, key.0);
         }
     }
 
     fn drop_intention(&mut self, change: &mut ApplyContext, key: IntentionKey) -> Option<Arc<Intention>> {
-        let gone = self.intentions.delete(key)?;
-        if !self.intentions.has_destination(&gone.destination) {
-            self.source_orders.remove(&gone.destination);
+        let removed = self.intentions.delete(key)?;
+        if !self.intentions.has_destination(&removed.destination) {
+            self.source_orders.remove(&removed.destination);
         }
-        self.touch_intentions_of(change, &gone.destination);
-        Some(gone)
+
+        self.touch_intentions_of(change, &removed.destination);
+        Some(removed)
     }
 
     fn store_intention(&mut self, change: &mut ApplyContext, intention: Intention) {
@@ -293,8 +314,8 @@ impl AccessState {
     pub(in crate::state) fn check_replicated_intentions(&self, put: &[Intention]) -> Result<(), Rejection> {
         // Allow twice the limit: during a full resync, intentions that the primary has deleted may still be present
         // here.
-        let new = put.iter().filter(|intention| self.intentions.find_by_key(intention.key()).is_none()).count();
-        check::at_most("intentions", self.intentions.count() + new, 2 * INTENTIONS_MAX)?;
+        let added = put.iter().filter(|intention| self.intentions.find_by_key(intention.key()).is_none()).count();
+        check::at_most("intentions", self.intentions.count() + added, 2 * INTENTIONS_MAX)?;
         put.iter().try_for_each(check_intention_form)
     }
 
@@ -305,37 +326,40 @@ impl AccessState {
         put: &[Intention],
         deleted: &[IntentionKey],
     ) {
-        let mut gone = deleted.to_vec();
+        let mut removed = deleted.to_vec();
         if let Some(page) = page {
-            let heard: BTreeSet<IntentionKey> = put.iter().map(Intention::key).collect();
-            let here = self.intentions.after(page.after.map(IntentionKey)).map(|intention| intention.key());
-            let here = here.take_while(|key| page.contains(key.0));
-            gone.extend(here.filter(|key| !heard.contains(key)));
+            let received_keys: BTreeSet<IntentionKey> = put.iter().map(Intention::key).collect();
+            let local_keys = self.intentions.after(page.after.map(IntentionKey)).map(|intention| intention.key());
+            let local_keys = local_keys.take_while(|key| page.contains(key.0));
+            removed.extend(local_keys.filter(|key| !received_keys.contains(key)));
         }
+
         // Write before deleting, so that a changing destination is never left without intentions.
-        for heard in put {
-            self.replicate_intention(change, heard);
+        for received in put {
+            self.replicate_intention(change, received);
         }
-        for key in gone {
+        for key in removed {
             self.drop_intention(change, key);
         }
     }
 
-    fn replicate_intention(&mut self, change: &mut ApplyContext, heard: &Intention) {
-        let found = self.intentions.find_by_key(heard.key());
-        let first = (change.revision(), change.revision());
-        let (created, modified) = found.map_or(first, |found| (found.created, found.modified));
-        let mut intention = Intention { created, modified, ..heard.clone() };
-        if found.is_some_and(|found| **found == intention) {
+    fn replicate_intention(&mut self, change: &mut ApplyContext, received: &Intention) {
+        let stored = self.intentions.find_by_key(received.key());
+        let initial = (change.revision(), change.revision());
+        let (created, modified) = stored.map_or(initial, |stored| (stored.created, stored.modified));
+        let mut intention = Intention { created, modified, ..received.clone() };
+        if stored.is_some_and(|stored| **stored == intention) {
             return;
         }
         intention.modified = change.revision();
+
         // IDs are unique in the primary. A local intention with this ID has therefore been changed or deleted there,
         // and a later update will reflect that.
         let owner = intention.legacy_id.and_then(|id| self.intentions.find_by_legacy_id(id));
         if let Some(other) = owner.map(|owner| owner.key()).filter(|owner| *owner != intention.key()) {
             self.drop_intention(change, other);
         }
+
         self.store_intention(change, intention);
     }
 
@@ -368,25 +392,28 @@ fn check_intention_form(intention: &Intention) -> Result<(), Rejection> {
             return Err(check::invalid(describe_intention(intention), reason));
         }
     }
+
     bounds::check(intention).map_err(|error| check::invalid(describe_intention(intention), error.to_string()))
 }
 
 /// Validates a destination's complete set of intentions as a whole.
 fn check_intention_set(destination: &Party, intentions: &[Intention]) -> Result<(), Rejection> {
-    let wrong = |reason: &str| Err(check::invalid(format!("the destination `{destination}`"), reason));
+    let reject = |reason: &str| Err(check::invalid(format!("the destination `{destination}`"), reason));
     if intentions.is_empty() {
-        return wrong("At least one source is required");
+        return reject("At least one source is required");
     }
     if intentions.iter().any(|intention| intention.destination != *destination) {
-        return wrong("one of the submitted intentions names a different destination");
+        return reject("one of the submitted intentions names a different destination");
     }
+
     let bytes = intentions.iter().map(Intention::bytes).sum();
     check::at_most("bytes in a destination's complete set of intentions", bytes, SERVICE_INTENTIONS_BYTES_MAX)?;
+
     let sources: BTreeSet<&Party> = intentions.iter().map(|intention| &intention.source).collect();
     let ids = intentions.iter().filter_map(|intention| intention.legacy_id);
     let distinct: BTreeSet<_> = ids.clone().collect();
     if sources.len() != intentions.len() || distinct.len() != ids.count() {
-        return wrong("the same source or intention ID appears in more than one of the submitted intentions");
+        return reject("the same source or intention ID appears in more than one of the submitted intentions");
     }
     Ok(())
 }

@@ -25,6 +25,7 @@ impl AccessState {
         new: &NewLogin,
     ) -> Result<Outcome, Rejection> {
         check::text("the attributes of a login", &new.login.attributes, ATTRIBUTES_BYTES_MAX)?;
+
         let outcome = self.put_login_token(change, cluster, &new.token, &new.subject)?;
         self.acl.recorded_logins.entry(new.token.accessor).or_insert_with(|| Arc::new(new.login.clone()));
         Ok(outcome)
@@ -49,7 +50,7 @@ impl AccessState {
         let tokens = self.unrecorded_logins(method).filter_map(|accessor| self.acl.token(accessor, cluster.now()));
         tokens
             .filter(|token| {
-                self.extending_method(cluster, token).is_some_and(|it| !self.agents_log_in_again(cluster, it))
+                self.extending_method(cluster, token).is_some_and(|method| !self.agents_log_in_again(cluster, method))
             })
             .collect()
     }
@@ -71,10 +72,12 @@ impl AccessState {
         cluster: &ClusterState,
         method: &Name,
     ) {
-        let Some(method) = self.logins.method(method).filter(|it| self.agents_log_in_again(cluster, it)).cloned()
+        let Some(method) =
+            self.logins.method(method).filter(|method| self.agents_log_in_again(cluster, method)).cloned()
         else {
             return;
         };
+
         for accessor in Vec::from_iter(self.unrecorded_logins(&method.name)) {
             if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(cluster, token)) {
                 if let Some(deleted) = self.acl.delete_token(accessor).filter(|_| method.is_global) {
@@ -104,11 +107,13 @@ impl AccessState {
         let Grant::Token(accessor) = grant else { return };
         let Some(token) = self.acl.token(*accessor, cluster.now()).cloned() else { return };
         let Some(method) = self.extending_method(cluster, &token) else { return };
+
         // Avoid rewriting the token for every certificate in a burst. Renewals happen at half of the TTL, so this
         // threshold still catches them.
-        if token.expires_at.is_some_and(|end| end.since(change.now) > roots.default_leaf_ttl() * 3 / 4) {
+        if token.expires_at.is_some_and(|expires_at| expires_at.since(change.now) > roots.default_leaf_ttl() * 3 / 4) {
             return;
         }
+
         match self.acl.recorded_logins.get(accessor) {
             None if self.agents_log_in_again(cluster, method) => {}
             Some(login) if self.have_rules_changed(change, revisions, login.evaluated) => {
@@ -139,27 +144,35 @@ impl AccessState {
         if self.have_rules_changed(change, revisions, evaluated) {
             return Outcome::Done;
         }
+
         for (accessor, admitted) in admitted {
-            let was_due = self.acl.due_logins.remove(accessor).is_some();
-            let token = self
-                .acl
-                .token(*accessor, cluster.now())
-                .filter(|it| was_due && self.extending_method(cluster, it).is_some());
+            if self.acl.due_logins.remove(accessor).is_none() {
+                continue;
+            }
+
+            let token = self.acl.token(*accessor, cluster.now());
+            let token = token.filter(|token| self.extending_method(cluster, token).is_some());
             let Some((token, login)) = token.zip(self.acl.recorded_logins.get(accessor)) else { continue };
+
             let (grants, withdrawn): (BTreeSet<_>, _) =
-                login.grants.iter().cloned().partition(|it| admitted.contains(it));
+                login.grants.iter().cloned().partition(|grant| admitted.contains(grant));
             if grants.is_empty() {
                 continue;
             }
+
             let mut token = Token::clone(token);
-            token.service_identities.retain(|it| !withdrawn.contains(&LoginGrant::Service(it.service.clone())));
-            token.node_identities.retain(|it| !withdrawn.contains(&LoginGrant::Node(it.node.clone())));
+            token
+                .service_identities
+                .retain(|identity| !withdrawn.contains(&LoginGrant::Service(identity.service.clone())));
+            token.node_identities.retain(|identity| !withdrawn.contains(&LoginGrant::Node(identity.node.clone())));
             token.roles.retain(|role| !withdrawn.contains(&LoginGrant::Role(*role)));
             token.policies.retain(|policy| !withdrawn.contains(&LoginGrant::Policy(*policy)));
+
             let login = Login { attributes: login.attributes.clone(), grants, evaluated };
             self.acl.recorded_logins.insert(*accessor, Arc::new(login));
             self.put_extended_token(change, roots, token);
         }
+
         Outcome::Done
     }
 

@@ -44,6 +44,7 @@ impl AccessState {
         if former.as_deref() == Some(&method) {
             return Ok(Outcome::Done);
         }
+
         check::unchanged(what(), expected, method.modified)?;
         match &former {
             Some(former) if former.kind != method.kind || former.is_global != method.is_global => {
@@ -52,6 +53,7 @@ impl AccessState {
             Some(_) => {}
             None => check::has_capacity("auth methods", self.logins.methods.len(), METHODS_MAX)?,
         }
+
         check::text("auth method type", &method.kind, NAME_BYTES_MAX)?;
         check::text("auth method display name", &method.display_name, NAME_BYTES_MAX)?;
         check::text("auth method description", &method.description, DESCRIPTION_BYTES_MAX)?;
@@ -64,6 +66,7 @@ impl AccessState {
         if method.is_global {
             cluster.require_primary("an auth method that creates global tokens (TokenLocality `global`)")?;
         }
+
         method.modified = change.revision();
         // The new settings may name another cluster or signer.
         if let Some(roots) = self.logins.pod_bundles.get_mut(&method.name) {
@@ -113,16 +116,19 @@ impl AccessState {
         if self.logins.pod_bundles.remove(name).is_some() {
             change.touch(WatchKey::Acknowledgements);
         }
+
         let rules: Vec<Uuid> = self.logins.rules_for_method(name).map(|rule| rule.id).collect();
         for rule in rules {
             self.delete_binding_rule(change, cluster, &rule);
         }
+
         for accessor in self.acl.login_tokens(name) {
             // Delete expired tokens too, because they would become valid again if cluster time were set back.
             if self.acl.token(accessor, Timestamp::EPOCH).is_some_and(|token| method.owns_token(cluster, token)) {
                 self.delete_token(change, cluster, accessor)?;
             }
         }
+
         Ok(Outcome::Done)
     }
 
@@ -141,6 +147,7 @@ impl AccessState {
         if former.as_deref() == Some(&rule) {
             return Ok(Outcome::Done);
         }
+
         check::unchanged(what(), expected, rule.modified)?;
         if former.is_none() {
             check::has_capacity("binding rules", self.logins.rules.len(), RULES_MAX)?;
@@ -151,6 +158,7 @@ impl AccessState {
         if self.logins.method(&rule.method).is_none() {
             return Err(check::not_found(format!("auth method `{}`", rule.method)));
         }
+
         rule.modified = change.revision();
         if let Some(former) = former {
             self.delete_unrecorded_socket_logins(change, cluster, &former.method);
@@ -180,11 +188,13 @@ impl AccessState {
         let Some(name) = &token.auth_method else { return Ok(()) };
         let method = self.logins.method(name).filter(|_| cluster.supports(LOGINS));
         let method = method.ok_or_else(|| check::not_found(format!("auth method `{name}`")))?;
+
         if token.expires_at.is_none() || token.is_local == method.is_global {
             let reason = "the token must have an expiration time, and must be local or global as the auth method's \
                  TokenLocality specifies";
             return Err(check::invalid(format!("a login token of auth method `{name}`"), reason));
         }
+
         if is_new {
             let what = format!("login tokens of auth method `{name}`");
             check::has_capacity(&what, self.acl.login_token_count(name), LOGINS_PER_METHOD_MAX)?;

@@ -25,7 +25,7 @@ impl AccessState {
 
     /// Returns whether a namespace is deleted and its name is still reserved.
     pub fn is_namespace_deleted(&self, name: &str) -> bool {
-        name != DEFAULT_NAMESPACE && self.namespace(name).is_some_and(|found| !found.is_live_namespace())
+        name != DEFAULT_NAMESPACE && self.namespace(name).is_some_and(|record| !record.is_live_namespace())
     }
 
     /// Fills in the deletion state of a namespace record before it is written. The proposer can only start a deletion
@@ -39,10 +39,11 @@ impl AccessState {
         role: &mut Role,
         former: Option<&Role>,
     ) -> Result<(), Rejection> {
-        let Some(wanted) = &mut role.of_namespace else { return Ok(()) };
-        let before = former.and_then(|former| former.of_namespace.as_ref()).and_then(|it| it.deletion.as_ref());
+        let Some(requested) = &mut role.of_namespace else { return Ok(()) };
+        let before = former.and_then(|former| former.of_namespace.as_ref()).and_then(|record| record.deletion.as_ref());
         let what = || format!("the namespace `{}`", namespace::split(&role.name).0);
-        match (before, &mut wanted.deletion) {
+
+        match (before, &mut requested.deletion) {
             (None, None) => {}
             (Some(_), None) => {
                 return Err(check::invalid(
@@ -55,18 +56,21 @@ impl AccessState {
                 *new = Deletion { at: change.now, unconfirmed, free_at: None };
             }
             (Some(before), Some(new)) => {
-                let is_there = |name: &&Name| federation.datacenters().any(|other| other.name == **name);
-                let still = before.unconfirmed.intersection(&new.unconfirmed).filter(is_there).cloned().collect();
-                *new = Deletion { at: before.at, unconfirmed: still, free_at: before.free_at };
+                let is_federated = |name: &&Name| federation.datacenters().any(|other| other.name == **name);
+                let unconfirmed =
+                    before.unconfirmed.intersection(&new.unconfirmed).filter(is_federated).cloned().collect();
+                *new = Deletion { at: before.at, unconfirmed, free_at: before.free_at };
             }
         }
+
         // Drop default roles and policies that no longer exist. They would fail link validation and block the
         // namespace's deletion permanently.
-        if wanted.deletion.is_some() && cluster.supports(NAMESPACE_CLEANUP) {
-            wanted.roles.retain(|id| self.acl.role(*id).is_some());
+        if requested.deletion.is_some() && cluster.supports(NAMESPACE_CLEANUP) {
+            requested.roles.retain(|id| self.acl.role(*id).is_some());
             role.policies.retain(|id| self.acl.policy(*id).is_some());
         }
-        if let Some(deletion) = &mut wanted.deletion
+
+        if let Some(deletion) = &mut requested.deletion
             && deletion.unconfirmed.is_empty()
             && deletion.free_at.is_none()
         {
@@ -79,9 +83,10 @@ impl AccessState {
     pub(super) fn check_namespace_releasable(&self, role: &Role, now: Timestamp) -> Result<(), Rejection> {
         let Some(of_namespace) = &role.of_namespace else { return Ok(()) };
         let free_at = of_namespace.deletion.as_ref().and_then(|deletion| deletion.free_at);
-        if free_at.is_some_and(|end| end <= now) {
+        if free_at.is_some_and(|free_at| free_at <= now) {
             return Ok(());
         }
+
         let what = format!("the namespace `{}`", role.namespace());
         Err(check::invalid(what, "certificates issued in the namespace may still be in use"))
     }
@@ -97,6 +102,7 @@ impl AccessState {
         for accessor in self.tokens_in(record.id) {
             self.delete_token(change, cluster, accessor)?;
         }
+
         let (policies, roles) = self.acl().namespace_contents(&name);
         for id in policies {
             self.delete_policy(change, cluster, id)?;
@@ -104,12 +110,17 @@ impl AccessState {
         for id in roles.into_iter().filter(|id| *id != record.id) {
             self.delete_role(change, cluster, id)?;
         }
-        let is_gone = |party: &Party| party.namespace() == name;
-        let gone = self.intentions().all().filter(|it| is_gone(&it.destination) || is_gone(&it.source));
-        let gone: Vec<IntentionKey> = gone.map(|intention| intention.key()).collect();
-        for key in gone {
+
+        let is_in_namespace = |party: &Party| party.namespace() == name;
+        let removed = self
+            .intentions()
+            .all()
+            .filter(|intention| is_in_namespace(&intention.destination) || is_in_namespace(&intention.source));
+        let removed: Vec<IntentionKey> = removed.map(|intention| intention.key()).collect();
+        for key in removed {
             self.remove_intention_and_replicate(change, key);
         }
+
         // Agents receive the deleted namespaces together with the revoked issuers.
         change.touch(WatchKey::RevokedIssuers);
         Ok(())
@@ -142,12 +153,14 @@ impl AccessState {
         if role.of_namespace.is_none() || is_unchanged || !cluster.supports(NAMESPACE_CLEANUP) {
             return;
         }
+
         // Do this on creation too, because agents keep reporting the connections that they deny to a deleted
         // namespace's workloads.
-        let ours = cluster.identity().map(|identity| identity.trust_domain.clone());
-        if ours.is_some_and(|ours| self.flows.remove_namespace(role.namespace(), &ours)) {
+        let trust_domain = cluster.identity().map(|identity| identity.trust_domain.clone());
+        if trust_domain.is_some_and(|trust_domain| self.flows.remove_namespace(role.namespace(), &trust_domain)) {
             change.touch(WatchKey::Flows);
         }
+
         if !role.is_live_namespace() {
             let rules = self.logins.rules().filter(|rule| rule.namespace() == Some(role.namespace()));
             for id in rules.map(|rule| rule.id).collect::<Vec<_>>() {
@@ -164,12 +177,16 @@ impl AccessState {
     /// certificates in them.
     pub fn namespaces_to_confirm(&self, cluster: &ClusterState) -> Vec<Name> {
         let Some(own) = cluster.identity().map(|identity| &identity.datacenter) else { return Vec::new() };
-        let waits = |role: &&Arc<Role>| {
+        let awaits_confirmation = |role: &&Arc<Role>| {
             let of_namespace = role.of_namespace.as_ref();
             let deletion = of_namespace.and_then(|of_namespace| of_namespace.deletion.as_ref());
             deletion.is_some_and(|deletion| deletion.unconfirmed.contains(own))
         };
-        self.namespaces().filter(waits).filter_map(|role| Name::parse_namespace(role.namespace()).ok()).collect()
+
+        self.namespaces()
+            .filter(awaits_confirmation)
+            .filter_map(|role| Name::parse_namespace(role.namespace()).ok())
+            .collect()
     }
 
     /// Returns the command that records a datacenter's confirmation of a namespace deletion, or `None` if no
@@ -177,19 +194,25 @@ impl AccessState {
     pub fn deletion_confirmation(&self, namespace: &Name, datacenter: &Name) -> Option<Command> {
         let mut role = Role::clone(self.namespace(namespace.as_str())?);
         let deletion = role.of_namespace.as_mut()?.deletion.as_mut()?;
-        deletion
-            .unconfirmed
-            .remove(datacenter)
-            .then(|| Command::PutRole { expected: role.modified, role: Box::new(role) })
+        if !deletion.unconfirmed.remove(datacenter) {
+            return None;
+        }
+
+        Some(Command::PutRole { expected: role.modified, role: Box::new(role) })
     }
 
     /// Counts the tokens, policies, roles and intentions in a namespace.
     pub fn count_namespace_contents(&self, record: &Role) -> [(&'static str, usize); 4] {
         let name = record.namespace();
         let (policies, roles) = self.acl().namespace_contents(name);
-        let is_in = |party: &Party| party.namespace() == name;
-        let intentions = self.intentions().all().filter(|it| is_in(&it.destination) || is_in(&it.source)).count();
+        let is_in_namespace = |party: &Party| party.namespace() == name;
+        let intentions = self
+            .intentions()
+            .all()
+            .filter(|intention| is_in_namespace(&intention.destination) || is_in_namespace(&intention.source))
+            .count();
         let tokens = self.tokens_in(record.id).len();
+
         [("tokens", tokens), ("policies", policies.len()), ("roles", roles.len() - 1), ("intentions", intentions)]
     }
 }

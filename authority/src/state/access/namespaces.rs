@@ -33,14 +33,13 @@ impl AccessState {
 
     /// Returns whether the namespace exists and is not deleted.
     pub fn has_namespace(&self, name: &str) -> bool {
-        name == DEFAULT_NAMESPACE || self.namespace(name).is_some_and(|found| found.is_live_namespace())
+        name == DEFAULT_NAMESPACE || self.namespace(name).is_some_and(|record| record.is_live_namespace())
     }
 
     /// Returns the namespace that a token belongs to.
     pub fn namespace_of(&self, token: &Token) -> Name {
-        let found = self.roles_of(token).into_iter().find(|role| role.of_namespace.is_some());
-        let found = found.and_then(|role| Name::parse_namespace(role.namespace()).ok());
-        found.unwrap_or_else(Name::default_namespace)
+        let record = self.roles_of(token).into_iter().find(|role| role.of_namespace.is_some());
+        record.and_then(|role| Name::parse_namespace(role.namespace()).ok()).unwrap_or_else(Name::default_namespace)
     }
 
     /// Rejects a namespace that does not exist or is deleted.
@@ -53,30 +52,32 @@ impl AccessState {
     }
 
     /// Rejects an intention whose source or destination is in a missing or deleted namespace.
-    pub(super) fn check_namespaces_of(&self, ends: [&Party; 2]) -> Result<(), Rejection> {
-        let named = ends.into_iter().filter(|end| **end != Party::Everywhere);
+    pub(super) fn check_namespaces_of(&self, parties: [&Party; 2]) -> Result<(), Rejection> {
+        let named = parties.into_iter().filter(|party| **party != Party::Everywhere);
         named.map(Party::namespace).try_for_each(|name| self.check_namespace(name))
     }
 
     /// Checks that a token links only to objects in its own namespace, and that its namespace does not change.
     pub(super) fn check_namespace_of_token(&self, token: &Token, former: Option<&Token>) -> Result<(), Rejection> {
-        let wrong = |reason: String| Err(check::invalid("the token", reason));
+        let reject = |reason: String| Err(check::invalid("the token", reason));
         let own = self.namespace_of(token);
         if former.is_some_and(|former| self.namespace_of(former) != own) {
-            return wrong("a token's Namespace cannot be changed".into());
+            return reject("a token's Namespace cannot be changed".into());
         }
         self.check_namespace(own.as_str())?;
+
         let roles = self.roles_of(token);
         if roles.iter().filter(|role| role.of_namespace.is_some()).count() > 1 {
-            return wrong("a token cannot be in two namespaces".into());
+            return reject("a token cannot be in two namespaces".into());
         }
         let foreign = roles.iter().find(|role| role.namespace() != own.as_str());
         if let Some(role) = foreign {
-            return wrong(format!("the role `{}` belongs to another namespace, not to `{own}`", role.name));
+            return reject(format!("the role `{}` belongs to another namespace, not to `{own}`", role.name));
         }
+
         self.check_links_within(own.as_str(), &token.policies, &token.service_identities)?;
         if !own.is_default() && !token.node_identities.is_empty() {
-            return wrong(format!(
+            return reject(format!(
                 "nodes belong to the whole datacenter, so a token in the namespace `{own}` cannot have a node identity"
             ));
         }
@@ -90,7 +91,7 @@ impl AccessState {
         policies: &[PolicyId],
         services: &[ServiceIdentity],
     ) -> Result<(), Rejection> {
-        let wrong = |what: String| {
+        let reject = |what: String| {
             Err(check::invalid(
                 what,
                 format!(
@@ -99,22 +100,27 @@ impl AccessState {
                 ),
             ))
         };
-        let of_policy = |id: &PolicyId| self.acl().policy(*id).map_or(DEFAULT_NAMESPACE, |policy| policy.namespace());
-        if let Some(foreign) = policies.iter().find(|id| of_policy(id) != own) {
-            return wrong(format!("the policy {foreign}"));
+
+        let policy_namespace =
+            |id: &PolicyId| self.acl().policy(*id).map_or(DEFAULT_NAMESPACE, |policy| policy.namespace());
+        if let Some(foreign) = policies.iter().find(|id| policy_namespace(id) != own) {
+            return reject(format!("the policy {foreign}"));
         }
+
         match services.iter().find(|identity| identity.service.namespace() != own) {
-            Some(foreign) => wrong(format!("the service `{}`", foreign.service)),
+            Some(foreign) => reject(format!("the service `{}`", foreign.service)),
             None => Ok(()),
         }
     }
 
     /// Checks that a policy's rules apply only within its namespace and grant no operator permissions.
     pub(super) fn check_namespace_of_policy(&self, policy: &Policy, former: Option<&Policy>) -> Result<(), Rejection> {
-        let (own, what) = (policy.namespace(), format!("the policy `{}`", policy.name));
+        let own = policy.namespace();
+        let what = format!("the policy `{}`", policy.name);
         if former.is_some_and(|former| former.namespace() != own) {
             return Err(check::invalid(what, "a policy's Namespace cannot be changed"));
         }
+
         self.check_namespace(own)?;
         if own != DEFAULT_NAMESPACE && !policy.rules.iter().all(|rule| is_within(rule, own)) {
             return Err(check::invalid(what, "one of the policy's rules grants access outside its namespace"));
@@ -130,10 +136,12 @@ impl AccessState {
         role: &Role,
         former: Option<&Role>,
     ) -> Result<(), Rejection> {
-        let (own, what) = (role.namespace(), format!("the role `{}`", role.name));
+        let own = role.namespace();
+        let what = format!("the role `{}`", role.name);
         if former.is_some_and(|former| former.namespace() != own) {
             return Err(check::invalid(what, "a role's Namespace cannot be changed"));
         }
+
         let Some(of_namespace) = &role.of_namespace else {
             self.check_namespace(own)?;
             if own != DEFAULT_NAMESPACE && !role.node_identities.is_empty() {
@@ -168,27 +176,29 @@ impl AccessState {
                 "a namespace's ACL defaults can only be policies and roles, not service or node identities",
             ));
         }
+
         // The defaults of a deleted namespace grant nothing, so they must not block its deletion.
         if of_namespace.deletion.is_some() && cluster.supports(NAMESPACE_LIMITS) {
             return Ok(());
         }
-        let roles = of_namespace.roles.iter().map(|id| (id, self.acl().role(*id)));
-        for (id, found) in roles {
-            match found {
+
+        for id in &of_namespace.roles {
+            match self.acl().role(*id) {
                 None => return Err(check::not_found(format!("role {id}"))),
-                Some(found) if found.namespace() != DEFAULT_NAMESPACE => {
+                Some(default_role) if default_role.namespace() != DEFAULT_NAMESPACE => {
                     return Err(check::invalid(
                         what,
                         format!("the namespace's default role {id} must be in the `default` namespace"),
                     ));
                 }
                 // From that level, `check_default_roles` refuses such a link, and a restore may keep it.
-                Some(found) if is_management(found) && !cluster.supports(NAMESPACE_LIMITS) => {
+                Some(default_role) if is_management(default_role) && !cluster.supports(NAMESPACE_LIMITS) => {
                     return Err(management_default_rejection(what));
                 }
                 Some(_) => {}
             }
         }
+
         if is_management(role) {
             return Err(management_default_rejection(what));
         }
@@ -203,13 +213,17 @@ impl AccessState {
             Command::PutAnnotated { object, .. } if let AclObject::Role(role) = &object.object => role,
             _ => return Ok(()),
         };
+
         let former = self.acl().role(role.id);
         let has_default = |record: &Role, id: &RoleId| {
-            record.is_live_namespace() && record.of_namespace.as_ref().is_some_and(|it| it.roles.contains(id))
+            record.is_live_namespace()
+                && record.of_namespace.as_ref().is_some_and(|namespace| namespace.roles.contains(id))
         };
         let is_new_management_default = |id: &RoleId| {
-            self.acl().role(*id).is_some_and(|it| is_management(it)) && former.is_none_or(|it| !has_default(it, id))
+            self.acl().role(*id).is_some_and(|linked| is_management(linked))
+                && former.is_none_or(|former| !has_default(former, id))
         };
+
         let affected = match &role.of_namespace {
             Some(own) => (role.is_live_namespace() && own.roles.iter().any(is_new_management_default)).then_some(role),
             None if is_management(role) && former.is_none_or(|former| !is_management(former)) => {
@@ -217,6 +231,7 @@ impl AccessState {
             }
             None => None,
         };
+
         let what = |record: &Role| format!("a default role of the namespace `{}`", record.namespace());
         affected.map_or(Ok(()), |record| Err(management_default_rejection(what(record))))
     }
@@ -246,8 +261,8 @@ fn management_default_rejection(what: String) -> Rejection {
 
 /// Returns whether a rule is scoped to exactly this namespace and grants no permission that is reserved for operators.
 fn is_within(rule: &Rule, namespace: &str) -> bool {
-    let is_there = matches!(&rule.scope, Scope::In { namespaces: NamePattern::Exact(name), .. } if name == namespace);
-    let is_of_operators = match rule.resource {
+    let is_scoped = matches!(&rule.scope, Scope::In { namespaces: NamePattern::Exact(name), .. } if name == namespace);
+    let is_operator_only = match rule.resource {
         Resource::Audit
         | Resource::Event
         | Resource::Keyring
@@ -257,5 +272,5 @@ fn is_within(rule: &Rule, namespace: &str) -> bool {
         Resource::Node => rule.access == Access::Write,
         _ => false,
     };
-    is_there && !is_of_operators
+    is_scoped && !is_operator_only
 }

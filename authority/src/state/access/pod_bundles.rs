@@ -31,6 +31,7 @@ impl AccessState {
         if root.phase != RootPhase::Prepared || roots.pending_activation().is_some_and(|pending| pending.root == id) {
             return Vec::new();
         }
+
         let outdated = self.logins.pod_bundles.iter().filter(|(_, stored)| !stored.contains(&id));
         outdated.map(|(method, _)| method.clone()).collect()
     }
@@ -43,6 +44,7 @@ impl AccessState {
         let what = || format!("auth method `{}`", bundle.method);
         let method = self.logins.method(&bundle.method).ok_or_else(|| check::not_found(what()))?;
         check::unchanged(what(), bundle.expected, method.modified)?;
+
         match &bundle.roots {
             Some(roots) => {
                 check::at_most("roots in a ClusterTrustBundle", roots.len(), ROOTS_MAX)?;
@@ -50,6 +52,7 @@ impl AccessState {
             }
             None => self.logins.pod_bundles.remove(&bundle.method),
         };
+
         change.touch(WatchKey::Acknowledgements);
         Ok(Outcome::Done)
     }

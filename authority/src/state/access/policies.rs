@@ -41,6 +41,7 @@ impl AccessState {
             return Err(Rejection::BuiltIn { what: what() });
         }
         cluster.require_primary("a policy")?;
+
         let former = self.acl.policy(policy.id).cloned();
         let mut policy = policy.clone();
         policy.created = former.as_ref().map_or(change.revision(), |former| former.created);
@@ -48,6 +49,7 @@ impl AccessState {
         if former.as_deref() == Some(&policy) {
             return Ok(Outcome::Done);
         }
+
         check::unchanged(what(), expected, policy.modified)?;
         if former.is_none() {
             change.check_not_recreated(&what(), policy.id.0)?;
@@ -55,6 +57,7 @@ impl AccessState {
         }
         self.check_policy(&policy)?;
         self.check_namespace_of_policy(&policy, former.as_deref())?;
+
         policy.modified = change.revision();
         change.record_for_replication(Table::Policies, policy.id.0);
         self.acl.put_policy(Arc::new(policy));
@@ -64,6 +67,7 @@ impl AccessState {
 
     fn check_policy(&self, policy: &Policy) -> Result<(), Rejection> {
         check_policy_bounds(policy)?;
+
         if self.acl.role(RoleId(policy.id.0)).is_some() {
             return Err(Rejection::AlreadyExists { what: format!("a role with the id {}", policy.id) });
         }
@@ -85,8 +89,9 @@ impl AccessState {
             return Err(Rejection::BuiltIn { what: format!("policy {id}") });
         }
         cluster.require_primary("a policy")?;
-        if let Some(gone) = self.acl.delete_policy(id) {
-            change.note_deletion(id.0, gone.modified);
+
+        if let Some(deleted) = self.acl.delete_policy(id) {
+            change.note_deletion(id.0, deleted.modified);
             change.record_for_replication(Table::Policies, id.0);
             change.touch(WatchKey::Policies);
         }

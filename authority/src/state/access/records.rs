@@ -108,7 +108,7 @@ impl AccessState {
                 ensure_unique("a login", self.acl.recorded_logins.insert(accessor, login))
             }
             StateRecord::DueLogin(accessor) => ensure_unique("a due login", self.acl.due_logins.insert(accessor)),
-            StateRecord::Acme(AcmeRecord::Credential(it)) if !self.acl.tokens.contains_key(&it.id) => {
+            StateRecord::Acme(AcmeRecord::Credential(credential)) if !self.acl.tokens.contains_key(&credential.id) => {
                 Err(contradiction("an ACME credential", "its token does not exist"))
             }
             StateRecord::Acme(record) => (self.acl.acme.restore(record).then_some(()))
@@ -123,6 +123,7 @@ impl AccessState {
         {
             return Err(InvalidSnapshot::Duplicate { what: format!("the token {accessor} or its secret") });
         }
+
         self.acl.put_token(token);
         Ok(())
     }
@@ -147,11 +148,13 @@ impl AccessState {
     fn put_intention_record(&mut self, intention: Arc<Intention>) -> Result<(), InvalidSnapshot> {
         let is_taken = intention.legacy_id.is_some_and(|id| self.intentions.find_by_legacy_id(id).is_some());
         if self.intentions.find_by_key(intention.key()).is_some() || is_taken {
-            let (source, destination) = (&intention.source, &intention.destination);
+            let source = &intention.source;
+            let destination = &intention.destination;
             return Err(InvalidSnapshot::Duplicate {
                 what: format!("the intention `{source}` => `{destination}` or its ID"),
             });
         }
+
         self.intentions.put(intention);
         Ok(())
     }
@@ -160,6 +163,7 @@ impl AccessState {
         if self.acl.policy(policy.id).is_some() || self.acl.policy_by_name(&policy.name).is_some() {
             return Err(InvalidSnapshot::Duplicate { what: format!("the policy {} or its name", policy.id) });
         }
+
         self.acl.put_policy(policy);
         Ok(())
     }
@@ -168,6 +172,7 @@ impl AccessState {
         if self.acl.role(role.id).is_some() || self.acl.role_by_name(&role.name).is_some() {
             return Err(InvalidSnapshot::Duplicate { what: format!("the role {} or its name", role.id) });
         }
+
         self.acl.put_role(role);
         Ok(())
     }
