@@ -525,15 +525,32 @@ struct IssuancePermit<'a>(&'a AtomicUsize);
 
 impl<'a> IssuancePermit<'a> {
     fn try_acquire(in_flight: &'a AtomicUsize, limit: usize) -> Option<Self> {
-        let count = in_flight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |count| {
-            if count < limit { Some(count + 1) } else { None }
-        });
-        count.is_ok().then_some(Self(in_flight))
+        let increment = |count| (count < limit).then(|| count + 1);
+        in_flight.fetch_update(Ordering::Relaxed, Ordering::Relaxed, increment).ok()?;
+
+        Some(Self(in_flight))
     }
 }
 
 impl Drop for IssuancePermit<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_request_does_not_release_a_permit() {
+        let in_flight = AtomicUsize::new(0);
+        let permit = IssuancePermit::try_acquire(&in_flight, 1).unwrap();
+
+        assert!(IssuancePermit::try_acquire(&in_flight, 1).is_none());
+        assert_eq!(in_flight.load(Ordering::Relaxed), 1);
+
+        drop(permit);
+        assert!(IssuancePermit::try_acquire(&in_flight, 1).is_some());
     }
 }
