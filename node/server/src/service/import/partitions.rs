@@ -165,7 +165,8 @@ mod tests {
             (&format!(r#"partition_prefix "" {{ {read_all} }}"#), read_all),
         ] {
             let flat = flatten(source).unwrap().unwrap();
-            assert_eq!(parse_rules(&flat), parse_rules(expected), "{flat}");
+            let parse = |text: &str| parse_rules(text).map(|parsed| (parsed.rules, parsed.ignored));
+            assert_eq!(parse(&flat), parse(expected), "{flat}");
         }
         assert_eq!(flatten(read_all), None);
     }
