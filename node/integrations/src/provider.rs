@@ -78,19 +78,20 @@ pub struct RootRequest {
 }
 
 impl RootRequest {
-    /// Builds the request for a datacenter's next root from its CA configuration. `what` makes the root's name unique
-    /// within the datacenter.
-    pub fn new(state: &State, cluster: &Cluster, now: Timestamp, what: impl fmt::Display) -> Self {
+    /// Builds the request for a datacenter's next root from its CA configuration. `name_suffix` makes the root's name
+    /// unique within the datacenter.
+    pub fn new(state: &State, cluster: &Cluster, now: Timestamp, name_suffix: impl fmt::Display) -> Self {
         let config = &state.roots().ca_config().config;
-        let (clocks, _) = state.cluster().clock().ca_validity(now, config.root_ttl);
+        let (wall_time, _) = state.cluster().clock().ca_validity(now, config.root_ttl);
+
         Self {
             trust_domain: cluster.trust_domain.clone(),
             key_kind: config.key_kind,
             now,
             ttl: config.root_ttl,
-            ahead: now.since(clocks),
+            ahead: now.since(wall_time),
             seal_to: SealRecipients { slots: state.cluster().sealing_slots(), recovery: cluster.recovery.clone() },
-            name: format!("carrack-{}-{what}", cluster.id.simple()),
+            name: format!("carrack-{}-{name_suffix}", cluster.id.simple()),
             subordinate_ttls: (config.leaf_ttl, config.intermediate_ttl),
             bundle: state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect(),
             is_named_by_sha1: false,
@@ -188,8 +189,8 @@ pub trait CaProvider: Send + Sync {
     /// Checks the prerequisites for a rotation to this provider, and for a later rotation away from it, without
     /// creating anything. Returns a human-readable description of the next root.
     fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
-        let made = format!("a new root with an {} key", request.key_kind);
-        async move { Ok(made) }.boxed()
+        let description = format!("a new root with an {} key", request.key_kind);
+        async move { Ok(description) }.boxed()
     }
 
     /// Returns whether this provider has the key of a root that a provider of the same kind created, possibly at
@@ -259,7 +260,7 @@ pub trait CaProvider: Send + Sync {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        bridge: CrossCertToSign,
+        cross_cert: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>>;
 }
 

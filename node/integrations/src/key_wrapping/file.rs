@@ -31,15 +31,18 @@ impl FileWrapper {
                  without spaces, such as the output of `openssl rand -base64 32`"
             ))
         };
+
         let text = read_text(&self.0, FILE_BYTES_MAX).await.map_err(|error| match error.kind() {
             ErrorKind::InvalidData => invalid(),
             ErrorKind::TimedOut => WrapError::Unavailable(format!("cannot read the wrapping key from {path}: {error}")),
             _ => WrapError::Refused(format!("cannot read the wrapping key from {path}: {error}")),
         })?;
+
         let secret = text.trim().as_bytes();
         if secret.len() < SECRET_CHARACTERS_MIN || !secret.iter().all(u8::is_ascii_graphic) {
             return Err(invalid());
         }
+
         let derived = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), DERIVATION_LABEL);
         Ok(AesKek::new(&AES_256, derived.as_ref()).expect("a SHA-256 tag has the length of an AES-256 key"))
     }
@@ -76,22 +79,25 @@ mod tests {
     #[tokio::test]
     async fn the_encoding_of_the_file_does_not_change_the_key() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let with = |contents: &[u8]| {
+        let wrapper_with = |contents: &[u8]| {
             std::fs::write(&file, contents).unwrap();
             FileWrapper(file.path().into())
         };
-        let wrapped = with(SECRET.as_bytes()).wrap(&[7; 32]).await.unwrap().ciphertext;
+        let wrapped = wrapper_with(SECRET.as_bytes()).wrap(&[7; 32]).await.unwrap().ciphertext;
+
         let saved_on_windows = format!("\u{feff}{SECRET} \r\n\r\n");
-        assert_eq!(*with(saved_on_windows.as_bytes()).unwrap(&wrapped).await.unwrap(), [7; 32]);
+        assert_eq!(*wrapper_with(saved_on_windows.as_bytes()).unwrap(&wrapped).await.unwrap(), [7; 32]);
+
         for (contents, reason) in [
             (SECRET.to_uppercase().into_bytes(), "a different key"),
             (SECRET[1..].into(), "must be one line"),
             (format!("{SECRET}\n{SECRET}").into_bytes(), "must be one line"),
             (vec![0x80; 32], "must be one line"),
         ] {
-            let error = with(&contents).unwrap(&wrapped).await.unwrap_err();
+            let error = wrapper_with(&contents).unwrap(&wrapped).await.unwrap_err();
             assert!(matches!(&error, WrapError::Refused(text) if text.contains(reason)), "{error}");
         }
-        assert!(with(SECRET.as_bytes()).unwrap(&wrapped[..3]).await.is_err());
+
+        assert!(wrapper_with(SECRET.as_bytes()).unwrap(&wrapped[..3]).await.is_err());
     }
 }

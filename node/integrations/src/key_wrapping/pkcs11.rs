@@ -55,15 +55,19 @@ impl HsmWrapper {
         &self,
         work: impl FnOnce(&Hsm, &str, [u8; IV_BYTES]) -> Result<T, HsmError> + Send + 'static,
     ) -> Result<T, WrapError> {
-        let (path, label, mut iv) = (self.setting("PinFile"), self.setting("KeyLabel"), [0; IV_BYTES]);
+        let pin_file = self.setting("PinFile");
+        let label = self.setting("KeyLabel");
+        let mut iv = [0; IV_BYTES];
         self.entropy.fill(&mut iv);
-        let pin = read_text(path.as_ref(), PIN_BYTES_MAX).await;
-        let pin = pin.map_err(|error| WrapError::Unavailable(format!("PinFile {path} cannot be read: {error}")))?;
+
+        let pin = read_text(pin_file.as_ref(), PIN_BYTES_MAX).await;
+        let pin = pin.map_err(|error| WrapError::Unavailable(format!("PinFile {pin_file} cannot be read: {error}")))?;
         let config = HsmTokenConfig {
             module: self.setting("Module").into(),
             token: self.setting("TokenLabel"),
             pin: Zeroizing::new(trim_trailing_blank_lines(&pin).to_owned()),
         };
+
         let call = self.threads.run(move || work(&Hsm::open(&config)?, &label, iv));
         let result = timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err("the HSM does not respond".into()));
         result.map_err(WrapError::Unavailable)?.map_err(|error| match error {

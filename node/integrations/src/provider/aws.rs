@@ -28,8 +28,8 @@ pub struct AwsSettings {
 impl AwsSettings {
     /// Returns the human-readable location of the roots: the configured CA's ARN, or else the AWS region.
     pub fn location(&self) -> String {
-        let of_account = || format!("AWS {}", self.region.as_deref().unwrap_or("in the servers' region"));
-        self.existing_arn.clone().unwrap_or_else(of_account)
+        let region = || format!("AWS {}", self.region.as_deref().unwrap_or("in the servers' region"));
+        self.existing_arn.clone().unwrap_or_else(region)
     }
 
     pub(crate) fn check(&self) -> Result<(), String> {
@@ -38,11 +38,9 @@ impl AwsSettings {
                  aws-pca`"
                 .into());
         }
-        if self
-            .existing_arn
-            .as_ref()
-            .is_some_and(|arn| !arn.starts_with("arn:") || arn.split(':').nth(2) != Some("acm-pca"))
-        {
+
+        let is_ca_arn = |arn: &str| arn.starts_with("arn:") && arn.split(':').nth(2) == Some("acm-pca");
+        if self.existing_arn.as_ref().is_some_and(|arn| !is_ca_arn(arn)) {
             return Err(
                 "ExistingARN is not the ARN of a CA; expected arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID"
                     .into(),

@@ -54,7 +54,7 @@ pub const SERVER_ROOT_TTL: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The provider that generates, seals and uses root keys on the servers themselves.
 pub struct BuiltinProvider {
-    pub(super) maker: Arc<dyn KeyFactory>,
+    pub(super) key_factory: Arc<dyn KeyFactory>,
     sealer: Arc<dyn Sealer>,
     keys: Arc<ServerKeys>,
     entropy: Arc<dyn Entropy>,
@@ -76,12 +76,12 @@ pub struct ServerToSign<'a> {
 impl BuiltinProvider {
     /// Creates the provider from this server's keys.
     pub fn new(
-        maker: Arc<dyn KeyFactory>,
+        key_factory: Arc<dyn KeyFactory>,
         sealer: Arc<dyn Sealer>,
         keys: Arc<ServerKeys>,
         entropy: Arc<dyn Entropy>,
     ) -> Self {
-        Self { maker, sealer, keys, entropy }
+        Self { key_factory, sealer, keys, entropy }
     }
 
     /// Generates a root for the server CA.
@@ -92,8 +92,8 @@ impl BuiltinProvider {
         now: Timestamp,
         seal_to: &SealRecipients,
     ) -> Result<NewRoot, ProviderError> {
-        let key = self.maker.generate(KeyKind::EcP256)?;
-        let signer = self.maker.signer(&key)?;
+        let key = self.key_factory.generate(KeyKind::EcP256)?;
+        let signer = self.key_factory.signer(&key)?;
         let profile = ServerRootProfile { cluster, datacenter, serial: self.serial(), now, ttl: SERVER_ROOT_TTL };
         let signed = create_server_root(&*signer, &profile).map_err(certificate_error)?;
         self.new_root(&key, &*signer, signed, seal_to)
@@ -112,9 +112,10 @@ impl BuiltinProvider {
     ) -> Result<NewRoot, ProviderError> {
         let mut root = self.generate_server_root(cluster, datacenter, now, seal_to)?;
         let cross_cert = self.cross_sign_server_root(&self.open(former)?, &root, cluster, now)?;
-        let behind =
+
+        let chain =
             [cross_cert, former.material.certificate.clone()].into_iter().chain(former.material.chain.iter().cloned());
-        root.chain = behind.take(ROOT_CHAIN_MAX).collect();
+        root.chain = chain.take(ROOT_CHAIN_MAX).collect();
         Ok(root)
     }
 
@@ -133,19 +134,21 @@ impl BuiltinProvider {
     }
 
     /// Signs a server certificate under a root of the server CA.
-    pub fn sign_server(&self, root: &Root, wanted: &ServerToSign<'_>) -> Result<SignedCertificate, ProviderError> {
+    pub fn sign_server(&self, root: &Root, server: &ServerToSign<'_>) -> Result<SignedCertificate, ProviderError> {
         let authority = self.open(root)?;
-        let (cluster, member) = (wanted.cluster, wanted.member);
+        let cluster = server.cluster;
+        let member = server.member;
         let id = ServerId { cluster: cluster.id, datacenter: cluster.datacenter.clone(), node: member.node };
-        let (dns_names, ip_addresses) = server_alt_names(cluster, member, wanted.csr.names());
+        let (dns_names, ip_addresses) = server_alt_names(cluster, member, server.csr.names());
+
         let profile = ServerProfile {
-            csr: &wanted.csr,
+            csr: &server.csr,
             id: &id,
             dns_names: &dns_names,
             ip_addresses: &ip_addresses,
-            serial: wanted.serial,
-            now: wanted.now,
-            ttl: wanted.ttl,
+            serial: server.serial,
+            now: server.now,
+            ttl: server.ttl,
         };
         sign_server_cert(&authority, &profile).map_err(certificate_error)
     }
@@ -161,8 +164,10 @@ impl BuiltinProvider {
         let texts = texts.chain(recovery_recipients(seal_to.recovery.as_deref()));
         let recipients = texts.map(|text| text.parse::<Recipient>()).collect::<Result<Vec<_>, _>>();
         let recipients = recipients.map_err(ProviderError::Seal)?;
+
         let ciphertext = self.sealer.seal(bytes, &recipients).map_err(ProviderError::Seal)?;
-        let (slots, recovery) = (seal_to.slots.clone(), seal_to.recovery.clone());
+        let slots = seal_to.slots.clone();
+        let recovery = seal_to.recovery.clone();
         Ok(SealedKey { ciphertext: Der::from(ciphertext), slots, recovery })
     }
 
@@ -205,24 +210,25 @@ impl BuiltinProvider {
     fn unseal(&self, root: &Root) -> Result<SecretKey, ProviderError> {
         let id = root.material.id;
         let sealed = root.material.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(id))?;
+
         let identity = self.keys.sealing()?;
-        let opened = self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity);
-        let pem = opened.map_err(|source| ProviderError::Unseal { root: id, source })?;
+        let unsealed = self.sealer.unseal(sealed.ciphertext.as_bytes(), &identity);
+        let pem = unsealed.map_err(|source| ProviderError::Unseal { root: id, source })?;
         self.import_key(&pem)
     }
 
     fn import_key(&self, pem: &[u8]) -> Result<SecretKey, ProviderError> {
-        Ok(self.maker.import(std::str::from_utf8(pem).unwrap_or_default())?)
+        Ok(self.key_factory.import(std::str::from_utf8(pem).unwrap_or_default())?)
     }
 
     /// Decrypts the key of a root and returns a signer for it.
     pub fn signer(&self, root: &Root) -> Result<Arc<dyn Signer>, ProviderError> {
-        Ok(self.maker.signer(&self.unseal(root)?)?)
+        Ok(self.key_factory.signer(&self.unseal(root)?)?)
     }
 
     /// Returns a signer for the PEM-encoded private key of `root`. Fails if the key belongs to another certificate.
     pub fn signer_from_pem(&self, root: &NewRoot, pem: &[u8]) -> Result<Arc<dyn Signer>, ProviderError> {
-        let signer = self.maker.signer(&self.import_key(pem)?)?;
+        let signer = self.key_factory.signer(&self.import_key(pem)?)?;
         CertificateAuthority::new(root.certificate.clone(), signer.clone()).map_err(certificate_error)?;
         Ok(signer)
     }
@@ -243,8 +249,8 @@ impl CaProvider for BuiltinProvider {
 
     fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let key = self.maker.generate(request.key_kind)?;
-            let signer = self.maker.signer(&key)?;
+            let key = self.key_factory.generate(request.key_kind)?;
+            let signer = self.key_factory.signer(&key)?;
             let signed = signing::self_signed(&*signer, self.serial(), &request)?;
             self.new_root(&key, &*signer, signed, &request.seal_to)
         }
@@ -254,9 +260,9 @@ impl CaProvider for BuiltinProvider {
     fn sign_issuer<'a>(
         &'a self,
         root: &'a Root,
-        wanted: IssuerToSign,
+        issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
-        async move { signing::issuer(&self.open(root)?, &wanted) }.boxed()
+        async move { signing::issuer(&self.open(root)?, &issuer) }.boxed()
     }
 
     fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
@@ -270,16 +276,17 @@ impl CaProvider for BuiltinProvider {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        wanted: CrossCertToSign,
+        cross_cert: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
-        async move { signing::cross_cert(&self.open(root)?, root, &wanted) }.boxed()
+        async move { signing::cross_cert(&self.open(root)?, root, &cross_cert) }.boxed()
     }
 
     fn request_root(&self, request: RootRequest) -> BoxFuture<'_, Result<RequestedRoot, ProviderError>> {
         async move {
-            let key = self.maker.generate(request.key_kind)?;
-            let signer = self.maker.signer(&key)?;
+            let key = self.key_factory.generate(request.key_kind)?;
+            let signer = self.key_factory.signer(&key)?;
             let csr = build_csr(&*signer, &RequestedName::Root(&request.trust_domain)).map_err(certificate_error)?;
+
             Ok(RequestedRoot {
                 key: signer.public_key().id,
                 provider: BUILTIN.into(),
@@ -304,7 +311,8 @@ impl CaProvider for BuiltinProvider {
         async move {
             let sealed = requested.sealed_key.as_ref().ok_or(ProviderError::NoSealedKey(requested.key))?;
             let key = self.import_key(&self.unseal_bytes(sealed)?)?;
-            let signer = self.maker.signer(&key)?;
+            let signer = self.key_factory.signer(&key)?;
+
             let (root, chain) =
                 signing::import_signed_root(&signer, self.serial(), pem, &request, without_cross_signing)?;
             Ok(NewRoot { chain, ..self.new_root(&key, &*signer, root, &request.seal_to)? })
@@ -337,6 +345,7 @@ pub fn server_alt_names(cluster: &Cluster, member: &Member, added: &HostNames) -
         format!("server.{}.consul", cluster.datacenter),
     ];
     let mut addresses = vec![IpAddr::from([127, 0, 0, 1]), IpAddr::from([0, 0, 0, 0, 0, 0, 0, 1])];
+
     let Addresses { raft, grpc, wan } = &member.addresses;
     for address in [raft, grpc].into_iter().chain(wan) {
         let address = Address::split(address);
@@ -345,10 +354,12 @@ pub fn server_alt_names(cluster: &Cluster, member: &Member, added: &HostNames) -
             None => dns.push(address.host().to_owned()),
         }
     }
+
     // Skip node names that are not valid DNS names. Clients reach such a server by its address.
     let mut dns: Vec<DnsName> = dns.iter().filter_map(|name| name.to_ascii_lowercase().parse().ok()).collect();
     dns.extend(added.dns.iter().cloned());
     addresses.extend(&added.ips);
+
     dns.sort();
     dns.dedup();
     addresses.sort();
@@ -363,7 +374,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_certificate_names_the_host_of_every_address_that_is_told() {
+    fn server_certificate_names_the_host_of_every_advertised_address() {
         let supports = FeatureLevel::SUPPORTED;
         let cluster = Cluster {
             id: Uuid::nil(),
@@ -373,7 +384,7 @@ mod tests {
             feature_level: supports,
             is_halted: false,
         };
-        let told = |wan: Option<&str>| Member {
+        let member_with_wan = |wan: Option<&str>| Member {
             node: NodeId(1),
             name: Name::parse("node name", "a").unwrap(),
             store: StoreId([0; 16]),
@@ -392,15 +403,21 @@ mod tests {
             created: Revision::default(),
             modified: Revision::default(),
         };
-        let (dns, ips) = server_alt_names(&cluster, &told(None), &HostNames::default());
-        let own =
+
+        let (dns, ips) = server_alt_names(&cluster, &member_with_wan(None), &HostNames::default());
+        let expected =
             ["a", "a.internal", "a.server.dc1.example.org", "localhost", "server.dc1.consul", "server.dc1.example.org"];
-        assert_eq!(dns.iter().map(ToString::to_string).collect::<Vec<_>>(), own);
+        assert_eq!(dns.iter().map(ToString::to_string).collect::<Vec<_>>(), expected);
         assert_eq!(ips.iter().map(ToString::to_string).collect::<Vec<_>>(), ["10.0.0.1", "127.0.0.1", "::1"]);
 
-        let (named, _) = server_alt_names(&cluster, &told(Some("wan.example.org:443")), &HostNames::default());
-        assert_eq!((named.len(), named.last().map(ToString::to_string)), (7, Some("wan.example.org".into())));
-        let (_, numbered) = server_alt_names(&cluster, &told(Some("[2001:db8::1]:8302")), &HostNames::default());
-        assert!(numbered.contains(&"2001:db8::1".parse().unwrap()), "{numbered:?}");
+        let (dns_with_wan, _) =
+            server_alt_names(&cluster, &member_with_wan(Some("wan.example.org:443")), &HostNames::default());
+        assert_eq!(
+            (dns_with_wan.len(), dns_with_wan.last().map(ToString::to_string)),
+            (7, Some("wan.example.org".into()))
+        );
+        let (_, ips_with_wan) =
+            server_alt_names(&cluster, &member_with_wan(Some("[2001:db8::1]:8302")), &HostNames::default());
+        assert!(ips_with_wan.contains(&"2001:db8::1".parse().unwrap()), "{ips_with_wan:?}");
     }
 }

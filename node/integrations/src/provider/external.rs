@@ -112,7 +112,7 @@ pub struct ExternalProviderPorts {
 pub struct ExternalProviders {
     builtin: Arc<BuiltinProvider>,
     ports: ExternalProviderPorts,
-    opened: Mutex<BTreeMap<String, CachedProvider>>,
+    cache: Mutex<BTreeMap<String, CachedProvider>>,
 }
 
 struct CachedProvider {
@@ -124,21 +124,23 @@ struct CachedProvider {
 
 impl ExternalProviders {
     pub(super) fn new(builtin: Arc<BuiltinProvider>, ports: ExternalProviderPorts) -> Self {
-        Self { builtin, ports, opened: Mutex::default() }
+        Self { builtin, ports, cache: Mutex::default() }
     }
 
     /// Returns the provider for a record. The instance and its session are reused until the settings change.
     pub(super) fn open(&self, record: &ExternalProvider) -> Result<Arc<dyn CaProvider>, ProviderError> {
-        let mut opened = self.opened.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(found) = opened.get(&record.id).filter(|found| found.revision == record.modified) {
-            return Ok(found.provider.clone());
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = cache.get(&record.id).filter(|cached| cached.revision == record.modified) {
+            return Ok(cached.provider.clone());
         }
+
         let settings = self.settings(record)?;
         // Resealing a record to other servers changes its revision but not its settings.
-        let same = opened.remove(&record.id).filter(|found| found.settings == settings);
-        let provider = same.map_or_else(|| self.connect(&record.id, &settings), |found| found.provider);
-        let found = CachedProvider { revision: record.modified, settings, provider: provider.clone() };
-        opened.insert(record.id.clone(), found);
+        let unchanged = cache.remove(&record.id).filter(|cached| cached.settings == settings);
+        let provider = unchanged.map_or_else(|| self.connect(&record.id, &settings), |cached| cached.provider);
+
+        let cached = CachedProvider { revision: record.modified, settings, provider: provider.clone() };
+        cache.insert(record.id.clone(), cached);
         Ok(provider)
     }
 
@@ -172,6 +174,7 @@ impl ExternalProviders {
     ) -> Result<ExternalProvider, ProviderError> {
         let text = serde_json::to_vec(settings).map(Zeroizing::new);
         let text = text.map_err(|error| ProviderError::Certificate(Box::new(error)))?;
+
         let (id, created) = match former {
             Some(former) => (former.id.clone(), former.created),
             None => (self.new_id(settings.kind()), Revision::default()),

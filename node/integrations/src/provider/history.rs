@@ -63,6 +63,7 @@ impl RootHistory {
         // Without the list of banned keys, a pruned root is indistinguishable from a revoked one.
         let unknown_fate =
             self.state.roots().last_rotation().filter(|_| !self.state.cluster().supports(BANNED_ROOT_KEYS));
+
         self.is_banned(ca)
             || rolled_back.is_some_and(|last| last.rotation.root == Some(id))
             || unknown_fate.is_some_and(|last| last.rotation.former == id)

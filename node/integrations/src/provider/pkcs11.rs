@@ -81,6 +81,7 @@ impl HsmSettings {
         if self.token.is_empty() {
             return Err("TokenLabel is missing; run `pkcs11-tool --list-slots` to list the token labels".into());
         }
+
         match &self.pin {
             Pin::Unset => Err("the PIN is missing; set PinFile, PinVariable or Pin".into()),
             Pin::Variable(name) if !name.starts_with("CARRACK_") => {
@@ -105,15 +106,17 @@ impl HsmThreads {
     }
 
     pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-        let call = self.calls.clone().try_acquire_owned();
-        let call = call.map_err(|_| "too many earlier calls to the HSM are still pending")?;
+        let permit = self.calls.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| "too many earlier calls to the HSM are still pending")?;
+
         let (sender, receiver) = oneshot::channel();
         let work = async move {
             let result = work();
-            drop(call);
+            drop(permit);
             // The caller may have timed out.
             drop(sender.send(result));
         };
+
         let started = self.workers.run("hsm", work.boxed());
         started.map_err(|error| format!("cannot start a thread for the HSM call: {error}"))?;
         receiver.await.map_err(|_| "the thread that called the HSM's library exited unexpectedly".into())
@@ -130,7 +133,8 @@ pub struct HsmProvider {
 
 impl HsmProvider {
     pub(crate) fn new(id: &str, settings: HsmSettings, ports: &ExternalProviderPorts) -> Self {
-        let (entropy, threads) = (ports.entropy.clone(), HsmThreads::new(ports.workers.clone()));
+        let entropy = ports.entropy.clone();
+        let threads = HsmThreads::new(ports.workers.clone());
         Self { id: id.into(), settings: Arc::new(settings), entropy, threads }
     }
 
@@ -153,6 +157,7 @@ impl HsmProvider {
                 ))
             }),
         }?;
+
         // A variable that is filled from a Kubernetes Secret often ends with a newline too.
         Ok(Zeroizing::new(trim_trailing_blank_lines(&text).to_owned()))
     }
@@ -162,28 +167,32 @@ impl HsmProvider {
         &self,
         work: impl FnOnce(&Hsm) -> Result<T, ProviderError> + Send + 'static,
     ) -> Result<T, ProviderError> {
-        let place = HsmTokenConfig {
+        let config = HsmTokenConfig {
             module: self.settings.module.clone().into(),
             token: self.settings.token.clone(),
             pin: self.pin().await?,
         };
+
         let id = self.id.clone();
         let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: format_chain(&error) };
-        let call = self.threads.run(move || work(&Hsm::open(&place).map_err(refused)?));
+        let call = self.threads.run(move || work(&Hsm::open(&config).map_err(refused)?));
         call.await.map_err(|reason| self.refused(reason))?
     }
 
     /// Returns the key for the next root. That is the key that `KeyLabel` selects, unless a root in the trust bundle
     /// already uses it. Otherwise, a key is generated.
     async fn next_key(&self, request: &RootRequest) -> Result<Arc<dyn Signer>, ProviderError> {
-        let (named, made, kind) = (self.named_key(request)?, request.name.clone(), request.key_kind);
+        let named_key = self.named_key(request)?;
+        let label = request.name.clone();
+        let kind = request.key_kind;
         self.with_hsm(move |hsm| {
-            if let Some(key) = named.find(hsm)? {
+            if let Some(key) = named_key.find(hsm)? {
                 return Ok(Arc::new(key) as Arc<dyn Signer>);
             }
-            let refused = |error| named.refused(&error);
-            let found = hsm.find(&made).map_err(refused)?;
-            let key = found.map_or_else(|| hsm.generate(&made, kind), Ok).map_err(refused)?;
+
+            let refused = |error| named_key.refused(&error);
+            let existing = hsm.find(&label).map_err(refused)?;
+            let key = existing.map_or_else(|| hsm.generate(&label, kind), Ok).map_err(refused)?;
             Ok(Arc::new(key) as Arc<dyn Signer>)
         })
         .await
@@ -263,7 +272,8 @@ impl CaProvider for HsmProvider {
 
     fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let (key, serial) = (self.next_key(&request).await?, random_serial(&*self.entropy));
+            let key = self.next_key(&request).await?;
+            let serial = random_serial(&*self.entropy);
             let root = self.with_hsm(move |_| signing::self_signed(&*key, serial, &request)).await?;
             Ok(self.new_root(root, Vec::new()))
         }
@@ -273,18 +283,20 @@ impl CaProvider for HsmProvider {
     fn sign_issuer<'a>(
         &'a self,
         root: &'a Root,
-        wanted: IssuerToSign,
+        issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            let (key, root) = (certificate_public_key(&root.material.certificate)?, root.clone());
-            self.with_key(key, move |signer| signing::issuer(&signing::authority(&root, signer)?, &wanted)).await
+            let key = certificate_public_key(&root.material.certificate)?;
+            let root = root.clone();
+            self.with_key(key, move |signer| signing::issuer(&signing::authority(&root, signer)?, &issuer)).await
         }
         .boxed()
     }
 
     fn sign_crl<'a>(&'a self, root: &'a Root, contents: CrlContents) -> BoxFuture<'a, Result<Der, ProviderError>> {
         async move {
-            let (key, root) = (certificate_public_key(&root.material.certificate)?, root.clone());
+            let key = certificate_public_key(&root.material.certificate)?;
+            let root = root.clone();
             self.with_key(key, move |signer| Ok(signing::authority(&root, signer)?.sign_crl(&contents)?)).await
         }
         .boxed()
@@ -297,27 +309,35 @@ impl CaProvider for HsmProvider {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        wanted: CrossCertToSign,
+        cross_cert: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
-            let (key, root) = (certificate_public_key(&root.material.certificate)?, root.clone());
-            self.with_key(key, move |signer| signing::cross_cert(&signing::authority(&root, signer)?, &root, &wanted))
-                .await
+            let key = certificate_public_key(&root.material.certificate)?;
+            let root = root.clone();
+            self.with_key(key, move |signer| {
+                signing::cross_cert(&signing::authority(&root, signer)?, &root, &cross_cert)
+            })
+            .await
         }
         .boxed()
     }
 
     fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
-            let (named, label) = (self.named_key(request)?, self.settings.key.as_deref());
-            let found = self.with_hsm(move |hsm| Ok(named.find(hsm)?.map(|key| key.public_key().kind))).await?;
-            let why = label.map(|label| format!(", because a root in the trust bundle already uses the key `{label}`"));
-            let next = match (found, label) {
+            let named_key = self.named_key(request)?;
+            let label = self.settings.key.as_deref();
+            let existing_kind =
+                self.with_hsm(move |hsm| Ok(named_key.find(hsm)?.map(|key| key.public_key().kind))).await?;
+
+            let next = match (existing_kind, label) {
                 (Some(kind), Some(label)) => format!("a new root with the existing key `{label}` ({kind}) in the HSM"),
                 _ => format!("a new root with an {} key that is generated in the HSM", request.key_kind),
             };
-            let why = why.filter(|_| found.is_none()).unwrap_or_default();
-            let needed = match &self.settings.pin {
+            let reason = match (existing_kind, label) {
+                (None, Some(label)) => format!(", because a root in the trust bundle already uses the key `{label}`"),
+                _ => String::new(),
+            };
+            let pin_advice = match &self.settings.pin {
                 Pin::Variable(name) => {
                     format!(
                         "; every server of the primary datacenter needs the environment variable {name}, because \
@@ -326,14 +346,15 @@ impl CaProvider for HsmProvider {
                 }
                 _ => String::new(),
             };
-            Ok(format!("{next} {}{why}{needed}", self.settings.location()))
+            Ok(format!("{next} {}{reason}{pin_advice}", self.settings.location()))
         }
         .boxed()
     }
 
     fn holds_key<'a>(&'a self, root: &'a Root) -> BoxFuture<'a, Result<bool, ProviderError>> {
         async move {
-            let (key, id) = (certificate_public_key(&root.material.certificate)?, self.id.clone());
+            let key = certificate_public_key(&root.material.certificate)?;
+            let id = self.id.clone();
             self.with_hsm(move |hsm| match hsm.find_by_public_key(&key) {
                 Ok(_) => Ok(true),
                 Err(HsmError::NoKey { .. }) => Ok(false),
@@ -363,9 +384,11 @@ impl CaProvider for HsmProvider {
     fn request_root(&self, request: RootRequest) -> BoxFuture<'_, Result<RequestedRoot, ProviderError>> {
         async move {
             let key = self.next_key(&request).await?;
-            let (public_key, trust_domain) = (key.public_key().clone(), request.trust_domain.clone());
+            let public_key = key.public_key().clone();
+            let trust_domain = request.trust_domain.clone();
             let csr = self
                 .with_hsm(move |_| build_csr(&*key, &RequestedName::Root(&trust_domain)).map_err(certificate_error));
+
             Ok(RequestedRoot {
                 key: public_key.id,
                 provider: self.id.clone(),
@@ -390,6 +413,7 @@ impl CaProvider for HsmProvider {
         async move {
             let certificates =
                 chain_file::decode_text(pem).map_err(|error| SuppliedRootError::Certificates(error.into()))?;
+
             let keys = certificates.iter().map(certificate_public_key);
             let (keys, unreadable): (Vec<_>, Vec<_>) = keys.partition(Result::is_ok);
             let Some(key) = keys.into_iter().flatten().find(|key| key.id == requested.key) else {
@@ -400,7 +424,9 @@ impl CaProvider for HsmProvider {
                     .find_map(Result::err)
                     .unwrap_or_else(|| self.refused(missing.into())));
             };
-            let (serial, pem) = (random_serial(&*self.entropy), pem.to_owned());
+
+            let serial = random_serial(&*self.entropy);
+            let pem = pem.to_owned();
             let certified = self.with_key(key, move |signer| {
                 signing::import_signed_root(&signer, serial, &pem, &request, without_cross_signing)
             });
@@ -420,8 +446,9 @@ impl CaProvider for HsmProvider {
         trust_domain: &'a TrustDomain,
     ) -> BoxFuture<'a, Result<Option<Der>, ProviderError>> {
         async move {
-            let (key, root, trust_domain) =
-                (certificate_public_key(&root.material.certificate)?, root.clone(), trust_domain.clone());
+            let key = certificate_public_key(&root.material.certificate)?;
+            let root = root.clone();
+            let trust_domain = trust_domain.clone();
             let request = self.with_key(key, move |signer| signing::cross_sign_csr(&root, &trust_domain, &*signer));
             request.await.map(Some)
         }

@@ -34,8 +34,8 @@ const OPERATION_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 pub struct Providers {
     /// The providers that the server always has, regardless of the CA configuration.
-    own: Arc<BTreeMap<String, Arc<dyn CaProvider>>>,
-    outside: Arc<ExternalProviders>,
+    permanent: Arc<BTreeMap<String, Arc<dyn CaProvider>>>,
+    external: Arc<ExternalProviders>,
     /// The credentials from this server's last health check of the active provider.
     pub credentials: Arc<Mutex<Vec<WatchedCertificate>>>,
 }
@@ -43,27 +43,29 @@ pub struct Providers {
 impl Providers {
     /// Creates the registry. Every provider except `builtin` is wrapped with a timeout.
     pub fn new(builtin: Arc<BuiltinProvider>, others: &[Arc<dyn CaProvider>], ports: ExternalProviderPorts) -> Self {
-        let bounded =
+        let with_timeout =
             |provider: &Arc<dyn CaProvider>| Arc::new(TimeoutProvider(provider.clone())) as Arc<dyn CaProvider>;
-        let own = others.iter().map(|provider| (provider.name().to_owned(), bounded(provider)));
-        let own = own.chain([(BUILTIN.to_owned(), builtin.clone() as Arc<dyn CaProvider>)]).collect();
+        let permanent = others.iter().map(|provider| (provider.name().to_owned(), with_timeout(provider)));
+        let permanent = permanent.chain([(BUILTIN.to_owned(), builtin.clone() as Arc<dyn CaProvider>)]).collect();
+
         Self {
             credentials: Arc::default(),
-            own: Arc::new(own),
-            outside: Arc::new(ExternalProviders::new(builtin, ports)),
+            permanent: Arc::new(permanent),
+            external: Arc::new(ExternalProviders::new(builtin, ports)),
         }
     }
 
     /// Returns the provider with this name.
     pub fn by_name(&self, state: &State, name: &str) -> Result<Arc<dyn CaProvider>, ProviderError> {
-        if let Some(own) = self.own.get(name) {
-            return Ok(own.clone());
+        if let Some(permanent) = self.permanent.get(name) {
+            return Ok(permanent.clone());
         }
         if let Some(record) = state.roots().external_provider(name) {
-            return Ok(Arc::new(TimeoutProvider(self.outside.open(record)?)));
+            return Ok(Arc::new(TimeoutProvider(self.external.open(record)?)));
         }
-        let outside = state.roots().external_providers().map(|record| &record.id);
-        let known: Vec<String> = self.own.keys().chain(outside).map(|name| format!("`{name}`")).collect();
+
+        let external = state.roots().external_providers().map(|record| &record.id);
+        let known: Vec<String> = self.permanent.keys().chain(external).map(|name| format!("`{name}`")).collect();
         Err(ProviderError::Unknown { provider: name.to_owned(), known: known.join(", ") })
     }
 
@@ -89,12 +91,12 @@ impl Providers {
 
     /// Returns this server's cache of external CA providers, which is needed to configure one.
     pub fn external(&self) -> &ExternalProviders {
-        &self.outside
+        &self.external
     }
 
     /// Creates a provider from settings that are not stored yet.
     pub fn with_settings(&self, id: &str, settings: &Settings) -> Arc<dyn CaProvider> {
-        Arc::new(TimeoutProvider(self.outside.connect(id, settings)))
+        Arc::new(TimeoutProvider(self.external.connect(id, settings)))
     }
 }
 
@@ -102,10 +104,10 @@ impl Providers {
 struct TimeoutProvider(Arc<dyn CaProvider>);
 
 impl TimeoutProvider {
-    async fn with_timeout<T>(&self, doing: BoxFuture<'_, Result<T, ProviderError>>) -> Result<T, ProviderError> {
+    async fn with_timeout<T>(&self, operation: BoxFuture<'_, Result<T, ProviderError>>) -> Result<T, ProviderError> {
         let reason = || format!("the operation timed out after {} s", OPERATION_TIMEOUT.as_secs());
         let refused = |_| ProviderError::Refused { provider: self.0.name().to_owned(), reason: reason() };
-        timeout(OPERATION_TIMEOUT, doing).await.map_err(refused)?
+        timeout(OPERATION_TIMEOUT, operation).await.map_err(refused)?
     }
 }
 
@@ -137,9 +139,9 @@ impl CaProvider for TimeoutProvider {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        bridge: CrossCertToSign,
+        cross_cert: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
-        self.with_timeout(self.0.cross_sign(root, bridge)).boxed()
+        self.with_timeout(self.0.cross_sign(root, cross_cert)).boxed()
     }
 
     fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {

@@ -38,9 +38,11 @@ pub fn self_signed(
     serial: Serial,
     request: &RootRequest,
 ) -> Result<SignedCertificate, ProviderError> {
-    let (trust_domain, (now, ttl)) = (&request.trust_domain, request.validity());
+    let trust_domain = &request.trust_domain;
+    let (now, ttl) = request.validity();
     let key = signer.public_key();
     let key_id = if request.is_named_by_sha1 { sha1_key_id(key) } else { key.id };
+
     create_root_with_key_id(signer, &RootProfile { trust_domain, serial, now, ttl }, key_id).map_err(certificate_error)
 }
 
@@ -53,15 +55,15 @@ pub fn sha1_key_id(key: &PublicKey) -> KeyId {
 }
 
 /// Signs a server's issuer.
-pub fn issuer(authority: &CertificateAuthority, wanted: &IssuerToSign) -> Result<SignedCertificate, ProviderError> {
+pub fn issuer(authority: &CertificateAuthority, request: &IssuerToSign) -> Result<SignedCertificate, ProviderError> {
     let profile = IssuerProfile {
-        csr: &wanted.csr,
-        trust_domain: wanted.csr.trust_domain(),
-        datacenter: &wanted.datacenter,
-        server: &wanted.server,
-        serial: wanted.serial,
-        now: wanted.now,
-        ttl: wanted.ttl,
+        csr: &request.csr,
+        trust_domain: request.csr.trust_domain(),
+        datacenter: &request.datacenter,
+        server: &request.server,
+        serial: request.serial,
+        now: request.now,
+        ttl: request.ttl,
     };
     sign_issuer(authority, &profile).map_err(certificate_error)
 }
@@ -70,11 +72,12 @@ pub fn issuer(authority: &CertificateAuthority, wanted: &IssuerToSign) -> Result
 pub fn cross_cert(
     authority: &CertificateAuthority,
     root: &Root,
-    wanted: &CrossCertToSign,
+    request: &CrossCertToSign,
 ) -> Result<CrossCert, ProviderError> {
-    let new_root = CertificateFacts::read(wanted.next_root.as_bytes()).map_err(certificate_error)?;
-    let CrossCertToSign { trust_domain, now, serial, .. } = wanted;
+    let new_root = CertificateFacts::read(request.next_root.as_bytes()).map_err(certificate_error)?;
+    let CrossCertToSign { trust_domain, now, serial, .. } = request;
     let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
+
     let signed = sign_cross_cert(authority, &profile).map_err(certificate_error)?;
     let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;
     Ok(CrossCert { certificate, signed_by: root.material.id, not_before, not_after })
@@ -97,7 +100,7 @@ pub fn import_signed_root(
 ) -> Result<(SignedCertificate, Vec<Der>), ProviderError> {
     let bundle = request.bundle_facts().map_err(certificate_error)?;
     let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
-    let wanted = SuppliedRootRequirements {
+    let requirements = SuppliedRootRequirements {
         key: signer.public_key(),
         trust_domain: &request.trust_domain,
         leaf_ttl,
@@ -106,18 +109,21 @@ pub fn import_signed_root(
         bundle: &bundle,
         without_cross_signing,
     };
-    let supplied = check_supplied(pem, &wanted).map_err(SuppliedRootError::Certificates)?;
+
+    let supplied = check_supplied(pem, &requirements).map_err(SuppliedRootError::Certificates)?;
     request.dns_names.check(&supplied).map_err(SuppliedRootError::Certificates)?;
+
     let SuppliedCertificates { root, chain } = supplied;
     let (root, chain) = if root.facts.is_self_issued() {
         (root, chain)
     } else {
-        let above = std::iter::once(root.der.clone()).chain(chain).collect();
+        let full_chain = std::iter::once(root.der.clone()).chain(chain).collect();
         let constraints = name_constraints(&root.der);
-        let own = CertificateAuthority::new(root.der, signer.clone()).map_err(certificate_error)?;
-        let anchor = sign_anchor(&own, &request.trust_domain, serial, constraints);
-        (anchor.map_err(certificate_error)?, above)
+        let authority = CertificateAuthority::new(root.der, signer.clone()).map_err(certificate_error)?;
+        let anchor = sign_anchor(&authority, &request.trust_domain, serial, constraints);
+        (anchor.map_err(certificate_error)?, full_chain)
     };
+
     check_distinct_from_bundle(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
     Ok((root, chain))
 }

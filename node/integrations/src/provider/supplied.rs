@@ -112,14 +112,16 @@ pub enum SuppliedRootError {
 impl BuiltinProvider {
     /// Imports the root that an operator supplies, and seals its key. The key type in the request is ignored.
     pub fn import_root(&self, supplied: &SuppliedRoot, request: &RootRequest) -> Result<NewRoot, ProviderError> {
-        let key = read_key(&*self.maker, supplied)?;
-        let signer = self.maker.signer(&key).map_err(SuppliedRootError::Key)?;
+        let key = read_key(&*self.key_factory, supplied)?;
+        let signer = self.key_factory.signer(&key).map_err(SuppliedRootError::Key)?;
+
         let SuppliedRoot { leaf_ttl, intermediate_ttl, .. } = *supplied;
         let (root, chain) = if is_blank(&supplied.root_cert) {
             let root_ttl = request.ttl;
             if root_ttl < intermediate_ttl.saturating_add(leaf_ttl) {
                 return Err(SuppliedRootError::TooShort { root_ttl, intermediate_ttl, leaf_ttl }.into());
             }
+
             let root = signing::self_signed(&*signer, self.serial(), request)?;
             let bundle = request.bundle_facts().map_err(certificate_error)?;
             check_distinct_from_bundle(&root.facts, &bundle).map_err(SuppliedRootError::Certificates)?;
@@ -129,6 +131,7 @@ impl BuiltinProvider {
             let without_cross_signing = supplied.force_without_cross_signing;
             signing::import_signed_root(&signer, self.serial(), &supplied.root_cert, &request, without_cross_signing)?
         };
+
         Ok(NewRoot { chain, ..self.new_root(&key, &*signer, root, &request.seal_to)? })
     }
 }
@@ -138,18 +141,23 @@ fn is_blank(text: &str) -> bool {
 }
 
 /// Parses `PrivateKey`, which must contain exactly one PEM key and nothing else.
-fn read_key(maker: &dyn KeyFactory, supplied: &SuppliedRoot) -> Result<SecretKey, SuppliedRootError> {
+fn read_key(key_factory: &dyn KeyFactory, supplied: &SuppliedRoot) -> Result<SecretKey, SuppliedRootError> {
     let text: &str = &supplied.private_key;
     if is_blank(text) {
-        let is_alone = is_blank(&supplied.root_cert);
-        return Err(if is_alone { SuppliedRootError::Empty } else { SuppliedRootError::CertificateWithoutKey });
+        let has_no_certificate = is_blank(&supplied.root_cert);
+        return Err(if has_no_certificate {
+            SuppliedRootError::Empty
+        } else {
+            SuppliedRootError::CertificateWithoutKey
+        });
     }
     if text.len() > KEY_PEM_BYTES_MAX {
         return Err(KeyError::TooLarge { bytes: text.len(), bytes_max: KEY_PEM_BYTES_MAX }.into());
     }
+
     match count_keys(text)? {
         0 => Err(SuppliedRootError::NoBlock),
-        1 => Ok(maker.import(text)?),
+        1 => Ok(key_factory.import(text)?),
         count => Err(SuppliedRootError::SeveralKeys { count }),
     }
 }
@@ -166,17 +174,18 @@ fn count_keys(text: &str) -> Result<usize, SuppliedRootError> {
     if !text.contains("-----BEGIN ") {
         return Err(SuppliedRootError::NoBlock);
     }
+
     let mut count = 0;
-    let mut open: Option<&str> = None;
+    let mut open_label: Option<&str> = None;
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {
-        match (open, boundary(line)) {
+        match (open_label, boundary(line)) {
             (None, Some(("BEGIN", label))) => {
                 expect_key(label)?;
                 count += usize::from(PRIVATE_KEY_LABELS.contains(&label));
-                open = Some(label);
+                open_label = Some(label);
             }
             (None, None) if line.is_empty() => {}
-            (Some(label), Some(("END", end))) if label == end => open = None,
+            (Some(label), Some(("END", end))) if label == end => open_label = None,
             // The encryption header of the legacy PEM formats (RFC 1421 section 4.6.1.1).
             (Some(_), None) if line.starts_with("Proc-Type:") && line.contains("ENCRYPTED") => {
                 return Err(SuppliedRootError::Encrypted);
@@ -185,7 +194,8 @@ fn count_keys(text: &str) -> Result<usize, SuppliedRootError> {
             _ => return Err(SuppliedRootError::BadLine { line: number }),
         }
     }
-    match open {
+
+    match open_label {
         None => Ok(count),
         Some(_) => Err(SuppliedRootError::BadLine { line: text.lines().count() }),
     }

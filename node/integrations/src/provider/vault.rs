@@ -1,5 +1,8 @@
 //! Roots in Vault or OpenBao. A PKI mount holds the root keys and signs issuers and cross-signed certificates. It never
 //! signs leaves.
+//!
+//! Start at the `CaProvider` implementation of [`VaultProvider`]. `next_root` decides whether to adopt or generate a
+//! root, `session` keeps the Vault token valid, and `connection` sends the HTTP requests.
 
 mod connection;
 mod lockout;
@@ -21,7 +24,6 @@ use carrack_authority::{
     key::Der,
     root::{CrossCert, NewRoot, Root},
     rotation::CLOCK_SKEW,
-    time::Timestamp,
     x509::{
         CertificateFacts,
         authority::SignedCertificate,
@@ -79,7 +81,7 @@ pub struct VaultProvider {
     /// Cached Vault issuer references, by root ID.
     references: Mutex<BTreeMap<KeyId, String>>,
     /// The time of the last successful permission check.
-    tried_at: Mutex<Option<Instant>>,
+    permissions_checked_at: Mutex<Option<Instant>>,
 }
 
 /// An issuer in a Vault PKI mount. Vault also calls a root an issuer.
@@ -111,24 +113,24 @@ impl VaultProvider {
             session,
             entropy: ports.entropy.clone(),
             references: Mutex::default(),
-            tried_at: Mutex::default(),
+            permissions_checked_at: Mutex::default(),
         }
     }
 
     async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, VaultError> {
         let namespace = self.settings.root_namespace();
-        let mut is_first = true;
+        let mut is_first_attempt = true;
         loop {
             let token = self.session.token().await?;
-            let asked = VaultRequest { method: method.clone(), path, namespace, token: Some(token.expose()), body };
-            match self.connection.request(&asked).await {
+            let request = VaultRequest { method: method.clone(), path, namespace, token: Some(token.expose()), body };
+            match self.connection.request(&request).await {
                 // Vault rejects an expired token in the same way as a token that lacks the permission.
                 Err(VaultError::Unauthenticated { .. } | VaultError::Forbidden { .. })
-                    if is_first && self.session.invalidate(&token).await =>
+                    if is_first_attempt && self.session.invalidate(&token).await =>
                 {
-                    is_first = false;
+                    is_first_attempt = false;
                 }
-                answer => return answer,
+                response => return response,
             }
         }
     }
@@ -139,22 +141,23 @@ impl VaultProvider {
 
     /// Converts a Vault error to a provider error. A suggested policy comes last, on separate lines, so that it can be
     /// copied.
-    fn failed(&self, trouble: &VaultError) -> ProviderError {
-        let place = self.settings.location();
-        let VaultError::Forbidden { needs_mount, .. } = trouble else {
-            return self.refused(format!("{trouble} (Vault mount: {place})"));
+    fn failed(&self, error: &VaultError) -> ProviderError {
+        let location = self.settings.location();
+        let VaultError::Forbidden { needs_mount, .. } = error else {
+            return self.refused(format!("{error} (Vault mount: {location})"));
         };
+
         // Until a root is known in this mount, carrack may need to generate one.
-        let makes_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
-        let needs = RequiredPermissions {
+        let generates_root = self.references.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
+        let required = RequiredPermissions {
             mount: &self.settings.root_path,
-            makes_root,
-            makes_mount: *needs_mount,
+            generates_root,
+            creates_mount: *needs_mount,
             signs_crl: false,
         };
         self.refused(format!(
-            "{trouble} (Vault mount: {place}); the following Vault policy grants the required permissions:\n{}\n",
-            needs.policy()
+            "{error} (Vault mount: {location}); the following Vault policy grants the required permissions:\n{}\n",
+            required.policy()
         ))
     }
 
@@ -169,66 +172,70 @@ impl VaultProvider {
 
     async fn fetch_issuer(&self, reference: &str) -> Result<Option<Value>, ProviderError> {
         match self.request(Method::GET, &self.mount(&format!("issuer/{reference}/json")), None).await {
-            Ok(answer) => Ok(Some(answer["data"].clone())),
-            Err(VaultError::Refused { why, .. }) if is_absent(&why) => Ok(None),
-            Err(trouble) => Err(self.failed(&trouble)),
+            Ok(response) => Ok(Some(response["data"].clone())),
+            Err(VaultError::Refused { reason, .. }) if is_absent(&reason) => Ok(None),
+            Err(error) => Err(self.failed(&error)),
         }
     }
 
     fn parse_issuer(&self, reference: &str, data: &Value) -> Result<VaultIssuer, ProviderError> {
         let chain = data["ca_chain"].as_array().into_iter().flatten().filter_map(Value::as_str);
         let chain: Vec<&str> = chain.collect();
-        let own = data["certificate"].as_str().unwrap_or_default();
-        let chain = if chain.is_empty() { own.to_owned() } else { chain.join("\n") };
+        let certificate = data["certificate"].as_str().unwrap_or_default();
+        let chain = if chain.is_empty() { certificate.to_owned() } else { chain.join("\n") };
+
         let reference = data["issuer_id"].as_str().unwrap_or(reference).to_owned();
         let name = data["issuer_name"].as_str().unwrap_or_default().to_owned();
-        let facts = self.read(own)?;
+        let facts = self.read(certificate)?;
         Ok(VaultIssuer { reference, name, chain, facts })
     }
 
     fn read(&self, text: &str) -> Result<CertificateFacts, ProviderError> {
-        let read = pem::decode_certificates(text).map_err(|error| error.to_string()).and_then(|found| {
-            let first = found.first().ok_or("the response contains no certificate")?;
-            CertificateFacts::read(first.as_bytes()).map_err(|error| error.to_string())
-        });
-        read.map_err(|why| self.refused(format!("Vault returned a certificate that cannot be used: {why}")))
+        let unusable =
+            |reason: String| self.refused(format!("Vault returned a certificate that cannot be used: {reason}"));
+
+        let certificates = pem::decode_certificates(text).map_err(|error| unusable(error.to_string()))?;
+        let first = certificates.first().ok_or_else(|| unusable("the response contains no certificate".into()))?;
+        CertificateFacts::read(first.as_bytes()).map_err(|error| unusable(error.to_string()))
     }
 
     /// Lists the IDs of the mount's issuers, and whether the mount has the key of each.
     async fn issuers(&self) -> Result<Vec<(String, bool)>, VaultError> {
         // Many load balancers reject the `LIST` method.
         let listed = match self.request(Method::GET, &self.mount("issuers?list=true"), None).await {
-            Err(VaultError::Refused { why, is_empty_list, .. }) if is_empty_list || is_absent(&why) => {
+            Err(VaultError::Refused { reason, is_empty_list, .. }) if is_empty_list || is_absent(&reason) => {
                 return Ok(Vec::new());
             }
             listed => listed?,
         };
-        let (ids, about) = (listed["data"]["keys"].as_array(), &listed["data"]["key_info"]);
+
+        let ids = listed["data"]["keys"].as_array();
+        let key_info = &listed["data"]["key_info"];
         let ids = ids.into_iter().flatten().filter_map(Value::as_str);
-        Ok(ids.map(|id| (id.to_owned(), about[id]["key_id"] != "")).collect())
+        Ok(ids.map(|id| (id.to_owned(), key_info[id]["key_id"] != "")).collect())
     }
 
     /// Returns whether the mount has an issuer's key. A certificate can be imported without its key.
-    async fn has_key(&self, found: &VaultIssuer) -> Result<bool, ProviderError> {
+    async fn has_key(&self, issuer: &VaultIssuer) -> Result<bool, ProviderError> {
         match self.issuers().await {
-            Ok(issuers) => Ok(issuers.iter().all(|(id, has_key)| *id != found.reference || *has_key)),
+            Ok(issuers) => Ok(issuers.iter().all(|(id, has_key)| *id != issuer.reference || *has_key)),
             // The permission check reports all missing permissions together.
             Err(VaultError::Forbidden { .. }) => Ok(true),
-            Err(trouble) => Err(self.failed(&trouble)),
+            Err(error) => Err(self.failed(&error)),
         }
     }
 
-    async fn new_root(&self, found: &VaultIssuer, request: &RootRequest) -> Result<NewRoot, ProviderError> {
-        let SuppliedCertificates { root, chain } = self.check_root(found, request)?;
-        let (root, chain) = match root.facts.is_self_issued() {
-            true => (root, chain),
-            false => {
-                let above = std::iter::once(root.der.clone()).chain(chain).collect();
-                (self.anchor(found, &root, request).await?, above)
-            }
+    async fn new_root(&self, issuer: &VaultIssuer, request: &RootRequest) -> Result<NewRoot, ProviderError> {
+        let SuppliedCertificates { root, chain } = self.check_root(issuer, request)?;
+        let (root, chain) = if root.facts.is_self_issued() {
+            (root, chain)
+        } else {
+            let full_chain = std::iter::once(root.der.clone()).chain(chain).collect();
+            (self.anchor(issuer, &root, request).await?, full_chain)
         };
+
         let id = root_id(&root.facts);
-        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(id, found.reference.clone());
+        self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(id, issuer.reference.clone());
         Ok(NewRoot {
             id,
             provider: self.id.clone(),
@@ -241,11 +248,11 @@ impl VaultProvider {
         })
     }
 
-    fn check_root(&self, found: &VaultIssuer, request: &RootRequest) -> Result<SuppliedCertificates, ProviderError> {
+    fn check_root(&self, issuer: &VaultIssuer, request: &RootRequest) -> Result<SuppliedCertificates, ProviderError> {
         let bundle = request.bundle_facts().map_err(certificate_error)?;
         let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
-        let wanted = SuppliedRootRequirements {
-            key: &found.facts.public_key,
+        let requirements = SuppliedRootRequirements {
+            key: &issuer.facts.public_key,
             trust_domain: &request.trust_domain,
             leaf_ttl,
             intermediate_ttl,
@@ -253,9 +260,11 @@ impl VaultProvider {
             bundle: &bundle,
             without_cross_signing: true,
         };
-        let checked = check_supplied(&found.chain, &wanted);
+
+        let checked = check_supplied(&issuer.chain, &requirements);
         checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied)).map_err(|error| {
-            let (subject, place) = (name_text(&found.facts.subject), self.settings.location());
+            let subject = name_text(&issuer.facts.subject);
+            let location = self.settings.location();
             let reason = match error {
                 SuppliedError::ConflictsWithBundle { what: "subject", other } => format!(
                     "root {other} in the trust bundle has the same subject, and verifiers cannot build a path \
@@ -264,7 +273,7 @@ impl VaultProvider {
                 ),
                 error => describe_mount_error(&error),
             };
-            self.refused(format!("the root `{subject}` at {place} cannot be used: {reason}"))
+            self.refused(format!("the root `{subject}` at {location} cannot be used: {reason}"))
         })
     }
 
@@ -272,16 +281,17 @@ impl VaultProvider {
     /// trust anchor.
     async fn anchor(
         &self,
-        found: &VaultIssuer,
-        own: &SignedCertificate,
+        issuer: &VaultIssuer,
+        ca: &SignedCertificate,
         request: &RootRequest,
     ) -> Result<SignedCertificate, ProviderError> {
-        let constraints = name_constraints(&own.der);
-        let template = anchor_template(&own.facts, &request.trust_domain, self.serial(), constraints);
-        let der = self.sign_template(&found.reference, &template.map_err(certificate_error)?).await?;
+        let constraints = name_constraints(&ca.der);
+        let template = anchor_template(&ca.facts, &request.trust_domain, self.serial(), constraints);
+        let der = self.sign_template(&issuer.reference, &template.map_err(certificate_error)?).await?;
+
         let facts =
-            CertificateFacts::read_signed_by(der.as_bytes(), &own.facts.public_key).map_err(certificate_error)?;
-        if facts.subject != own.facts.subject || !facts.is_self_issued() || facts.key_id != own.facts.key_id {
+            CertificateFacts::read_signed_by(der.as_bytes(), &ca.facts.public_key).map_err(certificate_error)?;
+        if facts.subject != ca.facts.subject || !facts.is_self_issued() || facts.key_id != ca.facts.key_id {
             return Err(self.refused("the certificate that Vault signed does not match the request".into()));
         }
         Ok(SignedCertificate { der, facts })
@@ -290,13 +300,13 @@ impl VaultProvider {
     async fn sign_template(&self, reference: &str, template: &Der) -> Result<Der, ProviderError> {
         let body = json!({ "certificate": pem::encode(pem::CERTIFICATE, template) });
         let path = self.mount(&format!("issuer/{reference}/sign-self-issued"));
-        let answer = self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
-        self.certificate_from_response(&answer)
+        let response = self.request(Method::POST, &path, Some(&body)).await.map_err(|error| self.failed(&error))?;
+        self.certificate_from_response(&response)
     }
 
-    fn certificate_from_response(&self, answer: &Value) -> Result<Der, ProviderError> {
-        let text = answer["data"]["certificate"].as_str().unwrap_or_default();
-        let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
+    fn certificate_from_response(&self, response: &Value) -> Result<Der, ProviderError> {
+        let text = response["data"]["certificate"].as_str().unwrap_or_default();
+        let found = pem::decode_certificates(text).ok().and_then(|certificates| certificates.into_iter().next());
         found.ok_or_else(|| self.refused("Vault's signing response does not contain a certificate".into()))
     }
 
@@ -304,9 +314,10 @@ impl VaultProvider {
     async fn reference(&self, root: &Root) -> Result<String, ProviderError> {
         let found = self.find(root).await?;
         found.ok_or_else(|| {
-            let (id, place) = (root.material.id, self.settings.location());
+            let id = root.material.id;
+            let location = self.settings.location();
             self.refused(format!(
-                "the key of root {id} is no longer at {place}; restore the mount, or rotate with `carrack ca rotate \
+                "the key of root {id} is no longer at {location}; restore the mount, or rotate with `carrack ca rotate \
                  --without-cross-signing`"
             ))
         })
@@ -314,25 +325,28 @@ impl VaultProvider {
 
     /// Looks up the Vault issuer reference of a root. Returns `None` if the mount does not have the root and its key.
     async fn find(&self, root: &Root) -> Result<Option<String>, ProviderError> {
-        if let Some(known) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
-            return Ok(Some(known.clone()));
+        if let Some(cached) = self.references.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
+            return Ok(Some(cached.clone()));
         }
+
         let key = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?.public_key;
-        let mut found = self.issuer("default").await?.filter(|found| found.facts.public_key == key);
+        let mut found = self.issuer("default").await?.filter(|issuer| issuer.facts.public_key == key);
         if let Some(default) = &found
             && !self.has_key(default).await?
         {
             found = None;
         }
+
         if found.is_none() {
-            let issuers = self.issuers().await.map_err(|trouble| self.failed(&trouble))?;
+            let issuers = self.issuers().await.map_err(|error| self.failed(&error))?;
             for (id, _) in issuers.iter().filter(|(_, has_key)| *has_key).take(ISSUERS_MAX) {
-                found = self.issuer(id).await?.filter(|found| found.facts.public_key == key);
+                found = self.issuer(id).await?.filter(|issuer| issuer.facts.public_key == key);
                 if found.is_some() {
                     break;
                 }
             }
         }
+
         let Some(VaultIssuer { reference, .. }) = found else { return Ok(None) };
         self.references.lock().unwrap_or_else(PoisonError::into_inner).insert(root.material.id, reference.clone());
         Ok(Some(reference))
@@ -345,46 +359,50 @@ impl VaultProvider {
     /// Checks that the token has every permission that a rotation needs, without changing anything in Vault.
     async fn check_permissions(
         &self,
-        makes_root: bool,
-        makes_mount: bool,
+        generates_root: bool,
+        creates_mount: bool,
         signs_crl: bool,
     ) -> Result<(), ProviderError> {
-        let needs = RequiredPermissions { mount: &self.settings.root_path, makes_root, makes_mount, signs_crl };
-        let body = json!({ "paths": needs.paths() });
-        let answer = match self.request(Method::POST, "sys/capabilities-self", Some(&body)).await {
-            Err(VaultError::Forbidden { what, why, .. }) if !self.session.can_look_up_self().await => {
-                Err(VaultError::Unauthenticated { what, why })
+        let required =
+            RequiredPermissions { mount: &self.settings.root_path, generates_root, creates_mount, signs_crl };
+        let body = json!({ "paths": required.paths() });
+        let response = match self.request(Method::POST, "sys/capabilities-self", Some(&body)).await {
+            Err(VaultError::Forbidden { operation, reason, .. }) if !self.session.can_look_up_self().await => {
+                Err(VaultError::Unauthenticated { operation, reason })
             }
-            answer => answer,
+            response => response,
         };
-        let missing = needs.missing(&answer.map_err(|trouble| self.failed(&trouble))?);
+
+        let missing = required.missing(&response.map_err(|error| self.failed(&error))?);
         if missing.is_empty() {
             return Ok(());
         }
+
         Err(self.refused(format!(
             "the Vault token for {} may not {}; the following Vault policy grants the required permissions and \
              nothing more:\n{}\n",
             self.settings.location(),
             missing.join(", "),
-            needs.policy()
+            required.policy()
         )))
     }
 
     /// Checks the permissions that an existing root needs, unless a check succeeded recently.
     async fn recheck_permissions(&self) -> Result<(), ProviderError> {
-        let tried_at = || self.tried_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if tried_at().is_some_and(|at| at.elapsed() < PERMISSION_CHECK_INTERVAL) {
+        let permissions_checked_at = || self.permissions_checked_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if permissions_checked_at().is_some_and(|at| at.elapsed() < PERMISSION_CHECK_INTERVAL) {
             return Ok(());
         }
+
         self.check_permissions(false, false, false).await?;
-        *tried_at() = Some(Instant::now());
+        *permissions_checked_at() = Some(Instant::now());
         Ok(())
     }
 
     /// Returns whether a secrets engine is mounted at `RootPKIPath`.
     async fn is_mounted(&self) -> bool {
-        let answer = self.request(Method::GET, &self.mount("issuer/default/json"), None).await;
-        !matches!(answer, Err(VaultError::Refused { why, .. }) if why.contains(NO_MOUNT))
+        let response = self.request(Method::GET, &self.mount("issuer/default/json"), None).await;
+        !matches!(response, Err(VaultError::Refused { reason, .. }) if reason.contains(NO_MOUNT))
     }
 }
 
@@ -396,8 +414,8 @@ fn describe_mount_error(error: &SuppliedError) -> String {
 
 /// Returns whether a Vault error message means that the issuer does not exist. The status does not show it: Vault
 /// responds with 500.
-fn is_absent(why: &str) -> bool {
-    ["unable to find PKI issuer", "no default issuer", NO_MOUNT].iter().any(|text| why.contains(text))
+fn is_absent(message: &str) -> bool {
+    ["unable to find PKI issuer", "no default issuer", NO_MOUNT].iter().any(|text| message.contains(text))
 }
 
 impl CaProvider for VaultProvider {
@@ -407,11 +425,11 @@ impl CaProvider for VaultProvider {
 
     fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
-            let found = match self.select_next_root(&request).await? {
-                NextRoot::Existing(found) => *found,
+            let issuer = match self.select_next_root(&request).await? {
+                NextRoot::Existing(issuer) => *issuer,
                 NextRoot::Generate { name, after } => self.generate(&request, &name, after).await?,
             };
-            self.new_root(&found, &request).await
+            self.new_root(&issuer, &request).await
         }
         .boxed()
     }
@@ -419,33 +437,34 @@ impl CaProvider for VaultProvider {
     fn sign_issuer<'a>(
         &'a self,
         root: &'a Root,
-        wanted: IssuerToSign,
+        issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
             let reference = self.reference(root).await?;
-            let key = wanted.csr.public_key();
-            let trust_domain = wanted.csr.trust_domain();
-            let left = root.material.not_after.since(wanted.now).saturating_sub(EXPIRY_MARGIN);
-            let place = format!("{}/{}", wanted.datacenter, wanted.server);
+            let key = issuer.csr.public_key();
+            let trust_domain = issuer.csr.trust_domain();
+            let root_remaining = root.material.not_after.since(issuer.now).saturating_sub(EXPIRY_MARGIN);
+            let location = format!("{}/{}", issuer.datacenter, issuer.server);
             let body = json!({
-                "csr": pem::encode(pem::CERTIFICATE_REQUEST, wanted.csr.der()),
-                "common_name": ca_common_name("carrack issuer", &place, &key.id),
+                "csr": pem::encode(pem::CERTIFICATE_REQUEST, issuer.csr.der()),
+                "common_name": ca_common_name("carrack issuer", &location, &key.id),
                 "organization": trust_domain.as_str(),
                 "uri_sans": format!("spiffe://{trust_domain}"),
                 "exclude_cn_from_sans": true,
                 "max_path_length": 0,
                 "skid": key.id.to_string(),
-                "not_before_duration": backdating(root.material.not_before, wanted.now),
-                "ttl": format!("{}s", wanted.ttl.min(left).as_secs()),
+                "not_before_duration": backdating(root.material.not_before, issuer.now),
+                "ttl": format!("{}s", issuer.ttl.min(root_remaining).as_secs()),
             });
+
             let path = self.mount(&format!("issuer/{reference}/sign-intermediate"));
-            let answer =
-                self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
-            let der = self.certificate_from_response(&answer)?;
+            let response = self.request(Method::POST, &path, Some(&body)).await.map_err(|error| self.failed(&error))?;
+            let der = self.certificate_from_response(&response)?;
+
             let root_facts = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
             // Vault's clock may be ahead of ours. The server that gets the issuer waits until the certificate is valid.
             let now =
-                CertificateFacts::read(der.as_bytes()).map_or(wanted.now, |facts| facts.not_before.max(wanted.now));
+                CertificateFacts::read(der.as_bytes()).map_or(issuer.now, |facts| facts.not_before.max(issuer.now));
             let facts = check_issuer(der.as_bytes(), key, &root_facts, trust_domain, now);
             let facts = facts.map_err(|error| {
                 self.refused(format!(
@@ -490,14 +509,16 @@ impl CaProvider for VaultProvider {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        wanted: CrossCertToSign,
+        cross_cert: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
-            let (old_root, new_root) = (read(&root.material.certificate)?, read(&wanted.next_root)?);
-            let CrossCertToSign { trust_domain, now, serial, .. } = &wanted;
+            let old_root = read(&root.material.certificate)?;
+            let new_root = read(&cross_cert.next_root)?;
+            let CrossCertToSign { trust_domain, now, serial, .. } = &cross_cert;
             let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
             let template = cross_cert_template(&old_root, &profile).map_err(certificate_error)?;
+
             let certificate = self.sign_template(&self.reference(root).await?, &template).await?;
             let facts = check_cross_cert(certificate.as_bytes(), &old_root, &new_root).map_err(|error| {
                 self.refused(format!(
@@ -505,8 +526,12 @@ impl CaProvider for VaultProvider {
                     format_chain(&error)
                 ))
             })?;
-            let (not_before, not_after): (Timestamp, Timestamp) = (facts.not_before, facts.not_after);
-            Ok(CrossCert { certificate, signed_by: root.material.id, not_before, not_after })
+            Ok(CrossCert {
+                certificate,
+                signed_by: root.material.id,
+                not_before: facts.not_before,
+                not_after: facts.not_after,
+            })
         }
         .boxed()
     }
@@ -525,49 +550,55 @@ impl CaProvider for VaultProvider {
 
     fn check_next_root<'a>(&'a self, request: &'a RootRequest) -> BoxFuture<'a, Result<String, ProviderError>> {
         async move {
-            let place = self.settings.location();
-            let found = match self.select_next_root(request).await? {
-                NextRoot::Existing(found) => Some(found),
+            let location = self.settings.location();
+            let existing = match self.select_next_root(request).await? {
+                NextRoot::Existing(existing) => Some(existing),
                 NextRoot::Generate { .. } => None,
             };
-            let makes_mount = found.is_none() && !self.is_mounted().await;
-            self.check_permissions(found.is_none(), makes_mount, request.needs_crl).await?;
-            let Some(found) = found else {
+
+            let creates_mount = existing.is_none() && !self.is_mounted().await;
+            self.check_permissions(existing.is_none(), creates_mount, request.needs_crl).await?;
+
+            let Some(existing) = existing else {
                 self.check_mount(request).await?;
                 return Ok(format!(
-                    "a new root that is generated at {place}, self-signed, with an {} key",
+                    "a new root that is generated at {location}, self-signed, with an {} key",
                     request.key_kind
                 ));
             };
-            let checked = self.check_root(&found, request)?;
+
+            let checked = self.check_root(&existing, request)?;
             if request.needs_crl {
                 check_crl_signer(&checked.root.facts)?;
             }
-            Ok(format!("the root `{}` that already exists at {place}", name_text(&checked.root.facts.subject)))
+            Ok(format!("the root `{}` that already exists at {location}", name_text(&checked.root.facts.subject)))
         }
         .boxed()
     }
 
     fn check_health<'a>(&'a self, active: Option<&'a Root>) -> BoxFuture<'a, Result<ProviderCheck, ProviderError>> {
         async move {
-            self.session.renew_if_due().await.map_err(|trouble| self.failed(&trouble))?;
+            self.session.renew_if_due().await.map_err(|error| self.failed(&error))?;
             let warning = self.session.expiry_warning().await;
             let mut credentials = self.connection.certificates().await;
-            let token = self.session.final_expiry().await;
-            credentials
-                .extend(token.map(|at| WatchedCertificate::for_token(CertificateKind::ProviderToken, "Token", at)));
+            let token_expiry = self.session.final_expiry().await;
+            credentials.extend(
+                token_expiry.map(|at| WatchedCertificate::for_token(CertificateKind::ProviderToken, "Token", at)),
+            );
+
             let Some(active) = active else { return Ok(ProviderCheck { newer_root: None, warning, credentials }) };
             self.reference(active).await?;
             self.recheck_permissions().await?;
-            let found = self.issuer("default").await?;
-            let key =
+
+            let default = self.issuer("default").await?;
+            let active_key =
                 CertificateFacts::read(active.material.certificate.as_bytes()).map_err(certificate_error)?.public_key;
-            let newer = found.filter(|found| {
-                !found.is_generated()
-                    && found.facts.not_before > active.material.not_before
-                    && found.facts.public_key != key
+            let newer = default.filter(|default| {
+                !default.is_generated()
+                    && default.facts.not_before > active.material.not_before
+                    && default.facts.public_key != active_key
             });
-            Ok(ProviderCheck { newer_root: newer.map(|found| root_id(&found.facts)), warning, credentials })
+            Ok(ProviderCheck { newer_root: newer.map(|default| root_id(&default.facts)), warning, credentials })
         }
         .boxed()
     }

@@ -84,32 +84,36 @@ impl AwsProvider {
                 format_go_duration(SHORT_LIVED_TTL_MAX)
             )));
         }
+
         self.check(&self.certificate(arn).await?, request)
     }
 
     fn first_certificate(&self, text: &str) -> Result<SignedCertificate, ProviderError> {
-        let found = pem::decode_certificates(text).ok().and_then(|found| found.into_iter().next());
-        let der = found.ok_or_else(|| self.refused("the response from AWS does not contain a certificate".into()))?;
+        let first = pem::decode_certificates(text).ok().and_then(|certificates| certificates.into_iter().next());
+        let der = first.ok_or_else(|| self.refused("the response from AWS does not contain a certificate".into()))?;
         let facts = CertificateFacts::read(der.as_bytes()).map_err(certificate_error)?;
         Ok(SignedCertificate { der, facts })
     }
 
     /// Returns the ARN of the CA for the next root. That is the configured CA, unless it is already in the trust
-    /// bundle. Otherwise, creates a CA if `makes` is set, and returns `None` if it is not.
-    async fn next_root_arn(&self, request: &RootRequest, makes: bool) -> Result<Option<String>, ProviderError> {
+    /// bundle. Otherwise, creates a CA if `may_create` is set, and returns `None` if it is not.
+    async fn next_root_arn(&self, request: &RootRequest, may_create: bool) -> Result<Option<String>, ProviderError> {
         if let Some(arn) = &self.settings.existing_arn {
-            let found = self.first_certificate(&self.certificate(arn).await?.pem)?;
+            let existing = self.first_certificate(&self.certificate(arn).await?.pem)?;
             let bundle = request.bundle_facts().map_err(certificate_error)?;
-            if !bundle.iter().any(|root| root.public_key == found.facts.public_key) {
+            if !bundle.iter().any(|root| root.public_key == existing.facts.public_key) {
                 return Ok(Some(arn.clone()));
             }
         }
-        if !makes {
+
+        if !may_create {
             return Ok(None);
         }
-        let (key, ends) = (self.algorithm(request.key_kind)?, system_time(request.now.plus(request.ttl)));
-        let made = self.client().await?.create_root(&request.name, key, request.trust_domain.as_str(), ends).await;
-        made.map(Some).map_err(|error| self.failed(&error))
+        let algorithm = self.algorithm(request.key_kind)?;
+        let not_after = system_time(request.now.plus(request.ttl));
+        let created =
+            self.client().await?.create_root(&request.name, algorithm, request.trust_domain.as_str(), not_after).await;
+        created.map(Some).map_err(|error| self.failed(&error))
     }
 
     /// Lists the permissions that cannot be checked in advance. AWS Private CA has no dry run, and IAM policies may
@@ -147,31 +151,35 @@ impl AwsProvider {
 
     /// Returns the ARN of a root's CA.
     async fn arn(&self, root: &Root) -> Result<String, ProviderError> {
-        if let Some(known) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
-            return Ok(known.clone());
+        if let Some(cached) = self.arns.lock().unwrap_or_else(PoisonError::into_inner).get(&root.material.id) {
+            return Ok(cached.clone());
         }
+
         let facts = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
         let mut found = None;
         if let Some(arn) = &self.settings.existing_arn {
-            let is_it = self.first_certificate(&self.certificate(arn).await?.pem)?.facts.public_key == facts.public_key;
-            found = is_it.then(|| arn.clone());
+            let has_root_key =
+                self.first_certificate(&self.certificate(arn).await?.pem)?.facts.public_key == facts.public_key;
+            found = has_root_key.then(|| arn.clone());
         }
+
         if found.is_none() {
             let name = carrack_authority::x509::common_name(&facts.subject).unwrap_or_default();
             found = self.client().await?.find_by_common_name(&name).await.map_err(|error| self.failed(&error))?;
         }
         let arn = found
             .ok_or_else(|| self.refused(format!("the CA of root {} no longer exists in AWS", root.material.id)))?;
+
         self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.material.id, arn.clone());
         Ok(arn)
     }
 
     fn check(&self, certificate: &Certificate, request: &RootRequest) -> Result<NewRoot, ProviderError> {
-        let (own, bundle) =
-            (self.first_certificate(&certificate.pem)?, request.bundle_facts().map_err(certificate_error)?);
+        let ca = self.first_certificate(&certificate.pem)?;
+        let bundle = request.bundle_facts().map_err(certificate_error)?;
         let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
-        let wanted = SuppliedRootRequirements {
-            key: &own.facts.public_key,
+        let requirements = SuppliedRootRequirements {
+            key: &ca.facts.public_key,
             trust_domain: &request.trust_domain,
             leaf_ttl,
             intermediate_ttl,
@@ -179,16 +187,19 @@ impl AwsProvider {
             bundle: &bundle,
             without_cross_signing: true,
         };
+
         // Verifiers need a self-signed trust anchor, and AWS cannot issue a self-signed certificate for a subordinate
         // CA.
-        if !own.facts.is_self_issued() {
+        if !ca.facts.is_self_issued() {
             return Err(self.refused(
                 "the CA in AWS is signed by another CA; set ExistingARN to a root CA, or omit ExistingARN".into(),
             ));
         }
-        let checked = check_supplied(&certificate.pem, &wanted);
+
+        let checked = check_supplied(&certificate.pem, &requirements);
         let checked = checked.and_then(|supplied| request.dns_names.check(&supplied).map(|()| supplied));
         let root = checked.map_err(|error| self.refused(format!("the CA in AWS cannot be used: {error}")))?.root;
+
         Ok(NewRoot {
             id: root.facts.key_id.unwrap_or(root.facts.public_key.id),
             provider: self.id.clone(),
@@ -208,8 +219,11 @@ impl AwsProvider {
         path_length: PathLength,
         (not_before, not_after): (Option<Timestamp>, Timestamp),
     ) -> Result<Der, ProviderError> {
-        let (arn, csr) = (self.arn(root).await?, pem::encode(pem::CERTIFICATE_REQUEST, csr));
-        let (not_before, not_after) = (not_before.map(system_time), system_time(not_after));
+        let arn = self.arn(root).await?;
+        let csr = pem::encode(pem::CERTIFICATE_REQUEST, csr);
+        let not_before = not_before.map(system_time);
+        let not_after = system_time(not_after);
+
         let signed = self.client().await?.sign(&arn, &csr, path_length, not_before, not_after, "carrack").await;
         Ok(self.first_certificate(&signed.map_err(|error| self.failed(&error))?)?.der)
     }
@@ -230,9 +244,9 @@ impl CaProvider for AwsProvider {
                 .next_root_arn(&request, true)
                 .await?
                 .ok_or_else(|| self.refused("AWS did not create a CA".into()))?;
-            let made = self.adopt(&arn, &request).await?;
-            self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(made.id, arn);
-            Ok(made)
+            let root = self.adopt(&arn, &request).await?;
+            self.arns.lock().unwrap_or_else(PoisonError::into_inner).insert(root.id, arn);
+            Ok(root)
         }
         .boxed()
     }
@@ -240,14 +254,15 @@ impl CaProvider for AwsProvider {
     fn sign_issuer<'a>(
         &'a self,
         root: &'a Root,
-        wanted: IssuerToSign,
+        issuer: IssuerToSign,
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
-            let ends = wanted.now.plus(wanted.ttl).min(root.material.not_after.minus(EXPIRY_MARGIN));
-            let der = self.sign(root, wanted.csr.der(), PathLength::Zero, (None, ends)).await?;
+            let not_after = issuer.now.plus(issuer.ttl).min(root.material.not_after.minus(EXPIRY_MARGIN));
+            let der = self.sign(root, issuer.csr.der(), PathLength::Zero, (None, not_after)).await?;
+
             let root = CertificateFacts::read(root.material.certificate.as_bytes()).map_err(certificate_error)?;
             let checked =
-                check_issuer(der.as_bytes(), wanted.csr.public_key(), &root, wanted.csr.trust_domain(), wanted.now);
+                check_issuer(der.as_bytes(), issuer.csr.public_key(), &root, issuer.csr.trust_domain(), issuer.now);
             let facts = checked.map_err(|error| {
                 self.refused(format!("the issuer certificate that AWS signed cannot be used: {error}"))
             })?;
@@ -267,21 +282,24 @@ impl CaProvider for AwsProvider {
     fn cross_sign<'a>(
         &'a self,
         root: &'a Root,
-        wanted: CrossCertToSign,
+        cross_cert: CrossCertToSign,
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             let read = |der: &Der| CertificateFacts::read(der.as_bytes()).map_err(certificate_error);
-            let (old_root, new_root) = (read(&root.material.certificate)?, read(&wanted.next_root)?);
-            let request = wanted.request.ok_or_else(|| {
+            let old_root = read(&root.material.certificate)?;
+            let new_root = read(&cross_cert.next_root)?;
+            let csr = cross_cert.request.ok_or_else(|| {
                 self.refused(
                     "AWS can cross-sign the new root only if that root's CA provider can create a CSR; run \
                      `carrack ca rollback`, then rotate with `--without-cross-signing`"
                         .into(),
                 )
             })?;
-            let begins = old_root.not_before.max(new_root.not_before);
-            let ends = old_root.not_after.minus(EXPIRY_MARGIN).min(new_root.not_after);
-            let certificate = self.sign(root, &request, PathLength::One, (Some(begins), ends)).await?;
+
+            let not_before = old_root.not_before.max(new_root.not_before);
+            let not_after = old_root.not_after.minus(EXPIRY_MARGIN).min(new_root.not_after);
+            let certificate = self.sign(root, &csr, PathLength::One, (Some(not_before), not_after)).await?;
+
             let checked = check_cross_cert(certificate.as_bytes(), &old_root, &new_root);
             let facts = checked.map_err(|error| {
                 self.refused(format!("the cross-signed certificate from AWS cannot be used: {error}"))
@@ -303,6 +321,7 @@ impl CaProvider for AwsProvider {
                               crl-subscribers` lists them";
                 return Err(ProviderError::Refused { provider: self.name().to_owned(), reason: reason.into() });
             }
+
             match self.next_root_arn(request, false).await? {
                 Some(arn) => {
                     self.adopt(&arn, request).await?;
@@ -327,6 +346,7 @@ impl CaProvider for AwsProvider {
         async move {
             let arn = self.arn(root).await?;
             self.certificate(&arn).await?;
+
             if self.is_short_lived(&arn).await? {
                 return Err(self.refused(format!(
                     "the CA {arn} is in short-lived certificate mode, and a cross-signed certificate must be valid \
@@ -354,10 +374,12 @@ impl CaProvider for AwsProvider {
             if !self.settings.deletes_on_exit {
                 return Ok(());
             }
+
             let arn = self.arn(root).await?;
             if self.settings.existing_arn.as_ref() == Some(&arn) {
                 return Ok(());
             }
+
             self.client().await?.delete(&arn).await.map_err(|error| self.failed(&error))
         }
         .boxed()

@@ -58,45 +58,45 @@ pub(super) enum VaultError {
     Unavailable(String),
     /// Authentication failed, so changing the policy does not help.
     #[error(
-        "Vault rejected the credentials ({what}: {why}): they are wrong, revoked or expired; set new ones with \
+        "Vault rejected the credentials ({operation}: {reason}): they are wrong, revoked or expired; set new ones with \
          `carrack ca config`"
     )]
     Unauthenticated {
         /// The method and path of the request.
-        what: String,
+        operation: String,
         /// Vault's error message.
-        why: String,
+        reason: String,
     },
     /// Vault rejected a secret ID or a password, and counts that toward a lockout.
     #[error(
-        "Vault rejected the credentials ({what}: {why}); replace them. To avoid Vault's user lockout, unchanged \
-         credentials are retried only every {RETRY_MINUTES} minutes"
+        "Vault rejected the credentials ({operation}: {reason}); replace them. To avoid Vault's user lockout, \
+         unchanged credentials are retried only every {RETRY_MINUTES} minutes"
     )]
-    LoginRejected { what: String, why: String },
+    LoginRejected { operation: String, reason: String },
     /// Vault denied a login with a secret ID or a password, possibly because of a lockout.
     #[error(
-        "Vault denied the login ({what}: {why}), which it also does for valid credentials during a lockout. If `vault \
-         read sys/locked-users` lists the role or user, unlock it or wait (15 minutes by default). Otherwise, check \
-         the auth method's mount path and its allowed addresses"
+        "Vault denied the login ({operation}: {reason}), which it also does for valid credentials during a lockout. \
+         If `vault read sys/locked-users` lists the role or user, unlock it or wait (15 minutes by default). \
+         Otherwise, check the auth method's mount path and its allowed addresses"
     )]
-    LoginDenied { what: String, why: String },
+    LoginDenied { operation: String, reason: String },
     /// Vault denied the request, but did not report the token as invalid.
-    #[error("Vault does not allow {what}: {why}")]
+    #[error("Vault does not allow {operation}: {reason}")]
     Forbidden {
         /// The method and path of the request.
-        what: String,
+        operation: String,
         /// Vault's error message.
-        why: String,
+        reason: String,
         /// Whether the token needs permission to create the mount for this request to succeed.
         needs_mount: bool,
     },
     /// Vault rejected the request for another reason.
-    #[error("Vault rejected {what}: {why}")]
+    #[error("Vault rejected {operation}: {reason}")]
     Refused {
         /// The method and path of the request.
-        what: String,
+        operation: String,
         /// Vault's error message.
-        why: String,
+        reason: String,
         /// The HTTP status of the response.
         status: u16,
         /// Whether the response is a 404 without an error message, which is how Vault returns an empty list.
@@ -140,50 +140,50 @@ impl Connection {
     }
 
     /// Sends a request and returns the JSON body of the response, or null if it has no content.
-    pub(super) async fn request(&self, asked: &VaultRequest<'_>) -> Result<Value, VaultError> {
-        let mut answer = self.send_following_redirect(asked).await?;
+    pub(super) async fn request(&self, request: &VaultRequest<'_>) -> Result<Value, VaultError> {
+        let mut response = self.send_following_redirect(request).await?;
         for pause in STALE_RETRY_PAUSES_MS {
-            if answer.status() != StatusCode::PRECONDITION_FAILED {
+            if response.status() != StatusCode::PRECONDITION_FAILED {
                 break;
             }
             sleep(Duration::from_millis(pause)).await;
-            answer = self.send_following_redirect(asked).await?;
+            response = self.send_following_redirect(request).await?;
         }
-        let status = answer.status().as_u16();
-        let body = read_body(answer, RESPONSE_BYTES_MAX).await.map_err(VaultError::Unavailable)?;
-        let read = serde_json::from_slice::<Value>(&body);
-        let what = || format!("{} {}", asked.method, asked.path);
-        let message = || {
-            let errors = read.as_ref().ok().and_then(|body| body["errors"].as_array());
-            let errors = errors.into_iter().flatten().filter_map(Value::as_str);
-            let errors = errors.map(str::trim).collect::<Vec<_>>().join("; ");
-            let shown: String = errors.chars().filter(|it| !it.is_control()).take(ERROR_CHARACTERS_MAX).collect();
-            (!shown.is_empty()).then_some(shown)
-        };
-        let why = || message().unwrap_or_else(|| format!("status {status}"));
+
+        let status = response.status().as_u16();
+        let body = read_body(response, RESPONSE_BYTES_MAX).await.map_err(VaultError::Unavailable)?;
+        let json = serde_json::from_slice::<Value>(&body);
+
+        let operation = || format!("{} {}", request.method, request.path);
+        let message = || json.as_ref().ok().and_then(error_message);
+        let reason = || message().unwrap_or_else(|| format!("status {status}"));
         match status {
             204 => Ok(Value::Null),
-            200..=299 => read.map_err(|_| {
+            200..=299 => json.map_err(|_| {
                 VaultError::Unavailable(
                     "the response is not valid JSON; check that Address points to a Vault server".into(),
                 )
             }),
-            403 if asked.is_login() || why().contains("invalid token") => {
-                Err(VaultError::Unauthenticated { what: what(), why: why() })
+            403 if request.is_login() || reason().contains("invalid token") => {
+                Err(VaultError::Unauthenticated { operation: operation(), reason: reason() })
             }
-            403 => Err(VaultError::Forbidden { what: what(), why: why(), needs_mount: asked.needs_mount() }),
+            403 => Err(VaultError::Forbidden {
+                operation: operation(),
+                reason: reason(),
+                needs_mount: request.needs_mount(),
+            }),
             412 => Err(VaultError::Unavailable(format!(
                 "the Vault replica has not caught up with the active server ({})",
-                why()
+                reason()
             ))),
             429 => Err(VaultError::Unavailable("Vault is rate limiting requests; carrack will retry".into())),
             503 => Err(VaultError::Unavailable(format!(
                 "Vault is sealed or not ready ({}); ask a Vault operator to unseal it",
-                why()
+                reason()
             ))),
             _ => Err(VaultError::Refused {
-                what: what(),
-                why: why(),
+                operation: operation(),
+                reason: reason(),
                 status,
                 is_empty_list: status == 404 && message().is_none(),
             }),
@@ -192,15 +192,16 @@ impl Connection {
 
     /// Sends a request and follows one redirect. A Vault standby redirects clients to the active server, unless it
     /// forwards their requests.
-    async fn send_following_redirect(&self, asked: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
-        let url = Url::parse(&self.settings.address).and_then(|address| address.join(&format!("/v1/{}", asked.path)));
+    async fn send_following_redirect(&self, request: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
+        let url = Url::parse(&self.settings.address).and_then(|address| address.join(&format!("/v1/{}", request.path)));
         let url =
             url.map_err(|error| VaultError::Unavailable(format!("the configured Address cannot be used: {error}")))?;
-        let answer = self.send_to(url.clone(), asked).await?;
-        if !matches!(answer.status().as_u16(), 307 | 308) {
-            return Ok(answer);
+        let response = self.send_to(url.clone(), request).await?;
+        if !matches!(response.status().as_u16(), 307 | 308) {
+            return Ok(response);
         }
-        let location = answer.headers().get(LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
+
+        let location = response.headers().get(LOCATION).and_then(|location| url.join(location.to_str().ok()?).ok());
         let is_local_http = |url: &Url| url.scheme() == "http" && url.host_str().is_some_and(is_loopback_host);
         let target = location.filter(|to| to.scheme() == "https" || (is_local_http(&url) && is_local_http(to)));
         let target = target.ok_or_else(|| {
@@ -209,14 +210,17 @@ impl Connection {
                     .into(),
             )
         })?;
-        self.send_to(target, asked).await
+
+        self.send_to(target, request).await
     }
 
-    async fn send_to(&self, mut url: Url, asked: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
+    async fn send_to(&self, mut url: Url, request: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
         let files = self.files().await?;
         // The proxy depends on the real destination, not on `TLSServerName`.
         let proxy = proxy_for(&url);
-        let (key, host) = (url.origin().ascii_serialization(), url.host_str().unwrap_or_default().to_owned());
+        let origin = url.origin().ascii_serialization();
+        let host = url.host_str().unwrap_or_default().to_owned();
+
         // reqwest takes the SNI and the name to verify from the URL. So `TLSServerName` goes into the URL, and a custom
         // resolver maps it to the real host. That does not work for an IP address or through a proxy. With `CAFile`,
         // carrack's own verifier checks the name in those cases.
@@ -228,8 +232,10 @@ impl Connection {
             url.set_host(Some(name))
                 .map_err(|error| VaultError::Unavailable(format!("TLSServerName is invalid: {error}")))?;
         }
+
         let mut clients = self.clients.lock().await;
-        let cached = clients.get(&key).filter(|(read, _)| *read == files).map(|(_, client)| client.clone());
+        let cached =
+            clients.get(&origin).filter(|(cached_files, _)| *cached_files == files).map(|(_, client)| client.clone());
         let client = if let Some(client) = cached {
             client
         } else {
@@ -238,11 +244,12 @@ impl Connection {
             if clients.len() >= CLIENTS_MAX {
                 clients.clear();
             }
-            clients.insert(key, (files, client.clone()));
+            clients.insert(origin, (files, client.clone()));
             client
         };
         drop(clients);
-        send(&client, url, asked).await
+
+        send(&client, url, request).await
     }
 
     /// Builds an HTTP client. `real_host` is the host to connect to if the URL contains `TLSServerName` instead.
@@ -259,6 +266,7 @@ impl Connection {
         } else if let Some(host) = real_host {
             builder = builder.dns_resolver(Arc::new(FixedHostResolver(host.trim_matches(['[', ']']).to_owned())));
         }
+
         tls::configure(builder, files, self.settings.tls_server_name.as_deref())?
             .build()
             .map_err(describe_request_error)
@@ -269,6 +277,7 @@ impl Connection {
         let Ok(TlsFiles { authorities, identity }) = self.files().await else { return Vec::new() };
         let authority = authorities.and_then(|pem| validities(&pem).pop());
         let client = identity.and_then(|(chain, _)| validities(&chain).first().copied());
+
         let watch = |(setting, validity): (&str, Option<_>)| {
             Some(WatchedCertificate::new(CertificateKind::Provider, setting, validity?))
         };
@@ -282,6 +291,7 @@ impl Connection {
             authorities.push_str(&read(&path).await?);
             authorities.push('\n');
         }
+
         let identity = match (cert_file, key_file) {
             (Some(certificates), Some(key)) => Some((read(certificates.as_ref()).await?, read(key.as_ref()).await?)),
             _ => None,
@@ -290,18 +300,29 @@ impl Connection {
     }
 }
 
-async fn send(client: &reqwest::Client, url: Url, asked: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
-    let mut request = client.request(asked.method.clone(), url).header("X-Vault-Request", "true");
-    if let Some(token) = asked.token {
-        request = request.header("X-Vault-Token", token);
+/// Returns the errors in a response body as one truncated line, or `None` if there are none.
+fn error_message(body: &Value) -> Option<String> {
+    let errors: Vec<&str> = body["errors"].as_array()?.iter().filter_map(Value::as_str).map(str::trim).collect();
+    let joined = errors.join("; ");
+
+    let message: String =
+        joined.chars().filter(|character| !character.is_control()).take(ERROR_CHARACTERS_MAX).collect();
+    (!message.is_empty()).then_some(message)
+}
+
+async fn send(client: &reqwest::Client, url: Url, request: &VaultRequest<'_>) -> Result<reqwest::Response, VaultError> {
+    let mut builder = client.request(request.method.clone(), url).header("X-Vault-Request", "true");
+    if let Some(token) = request.token {
+        builder = builder.header("X-Vault-Token", token);
     }
-    if !asked.namespace.is_empty() {
-        request = request.header("X-Vault-Namespace", asked.namespace);
+    if !request.namespace.is_empty() {
+        builder = builder.header("X-Vault-Namespace", request.namespace);
     }
-    if let Some(body) = asked.body {
-        request = request.header(CONTENT_TYPE, "application/json").body(body.to_string());
+    if let Some(body) = request.body {
+        builder = builder.header(CONTENT_TYPE, "application/json").body(body.to_string());
     }
-    request.send().await.map_err(|error| {
+
+    builder.send().await.map_err(|error| {
         VaultError::Unavailable(tls::explain(&error).unwrap_or_else(|| {
             let cause = describe_request_error(error);
             format!("cannot reach Vault: {cause}; check that it is running and reachable from this server")
@@ -356,8 +377,8 @@ impl Resolve for FixedHostResolver {
     fn resolve(&self, _: Name) -> Resolving {
         let host = self.0.clone();
         Box::pin(async move {
-            let found = tokio::net::lookup_host((host.as_str(), 0)).await?;
-            Ok(Box::new(found.collect::<Vec<SocketAddr>>().into_iter()) as Addrs)
+            let addresses = tokio::net::lookup_host((host.as_str(), 0)).await?;
+            Ok(Box::new(addresses.collect::<Vec<SocketAddr>>().into_iter()) as Addrs)
         })
     }
 }

@@ -51,14 +51,16 @@ impl LockoutGuard {
         }
 
         match request.await {
-            Err(VaultError::Refused { what, why, status, .. }) if is_rejection(status, &why) => {
-                let error = VaultError::LoginRejected { what, why };
+            Err(VaultError::Refused { operation, reason, status, .. }) if is_rejection(status, &reason) => {
+                let error = VaultError::LoginRejected { operation, reason };
                 let retry_at = Instant::now() + RETRY_DELAY;
                 *last_rejected = Some(RejectedLogin { credentials, retry_at, error: error.clone() });
                 Err(error)
             }
             // Vault returns 403 during a lockout without checking the credentials, so a retry does not extend it.
-            Err(VaultError::Unauthenticated { what, why }) => Err(VaultError::LoginDenied { what, why }),
+            Err(VaultError::Unauthenticated { operation, reason }) => {
+                Err(VaultError::LoginDenied { operation, reason })
+            }
             result => result,
         }
     }
@@ -84,7 +86,7 @@ mod tests {
     use super::*;
 
     fn refused(status: u16, message: &str) -> VaultError {
-        VaultError::Refused { what: "POST login".into(), why: message.into(), status, is_empty_list: false }
+        VaultError::Refused { operation: "POST login".into(), reason: message.into(), status, is_empty_list: false }
     }
 
     async fn guard_after(method: &str, error: VaultError) -> LockoutGuard {
@@ -113,7 +115,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_lockout_does_not_blame_the_credentials() {
-        let denial = VaultError::Unauthenticated { what: "POST login".into(), why: "permission denied".into() };
+        let denial = VaultError::Unauthenticated { operation: "POST login".into(), reason: "permission denied".into() };
         let error = LockoutGuard::default().log_in("approle", &json!("valid"), ready(Err(denial))).await.unwrap_err();
 
         let message = error.to_string();
@@ -126,7 +128,10 @@ mod tests {
             ("approle", VaultError::Unavailable("Vault is sealed".into())),
             ("approle", refused(500, "internal error")),
             ("approle", refused(502, "status 502")),
-            ("approle", VaultError::Unauthenticated { what: "POST login".into(), why: "permission denied".into() }),
+            (
+                "approle",
+                VaultError::Unauthenticated { operation: "POST login".into(), reason: "permission denied".into() },
+            ),
             ("ldap", refused(400, "error connecting to host")),
             ("kubernetes", refused(400, "invalid role name")),
         ] {

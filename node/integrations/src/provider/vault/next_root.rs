@@ -54,48 +54,53 @@ impl VaultProvider {
     /// Selects the next root without changing anything in Vault. Dry runs and real rotations both call this, so a dry
     /// run predicts the rotation.
     pub(super) async fn select_next_root(&self, request: &RootRequest) -> Result<NextRoot, ProviderError> {
-        let (history, place) = (&request.history, self.settings.location());
+        let history = &request.history;
+        let location = self.settings.location();
         let bundle = request.bundle_facts().map_err(certificate_error)?;
         let was_used = |ca: &CertificateFacts| {
             history.is_former_root(ca) || bundle.iter().any(|root| root.public_key == ca.public_key)
         };
+
         let usage = self.mount_use(request, &was_used).await?;
         let after = usage.newest.unwrap_or(Timestamp::EPOCH);
         let own = self.own_issuer(request, after, &was_used).await?;
         if matches!(own, NextRoot::Existing(_)) {
             return Ok(own);
         }
-        let default = self.issuer("default").await?.filter(|found| !found.is_generated());
-        let is_new = |found: &VaultIssuer| {
-            !was_used(&found.facts) && usage.newest.is_none_or(|newest| found.facts.not_before > newest)
+
+        let default = self.issuer("default").await?.filter(|issuer| !issuer.is_generated());
+        let is_new = |issuer: &VaultIssuer| {
+            !was_used(&issuer.facts) && usage.newest.is_none_or(|newest| issuer.facts.not_before > newest)
         };
-        let is_default_company_signed = default.as_ref().is_some_and(|found| !found.facts.is_self_issued());
+        let is_default_company_signed = default.as_ref().is_some_and(|issuer| !issuer.facts.is_self_issued());
+
         let next = match default {
-            Some(found) if is_new(&found) => match self.check_adoptable(&found, request).await {
-                Ok(()) => NextRoot::Existing(Box::new(found)),
+            Some(issuer) if is_new(&issuer) => match self.check_adoptable(&issuer, request).await {
+                Ok(()) => NextRoot::Existing(Box::new(issuer)),
                 // The provider health task reports the unusable issuer.
                 Err(_) if history.adoption == Adoption::Optional => own,
                 Err(error) => return Err(error),
             },
             default if history.adoption == Adoption::Required => {
-                let reason = if default.is_some_and(|found| history.is_banned(&found.facts)) {
+                let reason = if default.is_some_and(|issuer| history.is_banned(&issuer.facts)) {
                     "has a key that was revoked or tainted"
                 } else {
                     "is not a new CA"
                 };
                 return Err(self.refused(format!(
-                    "the default issuer at {place} {reason}; set the mount's default to an issuer with a new key, \
+                    "the default issuer at {location} {reason}; set the mount's default to an issuer with a new key, \
                      or run `carrack ca rotate`"
                 )));
             }
             _ => own,
         };
-        if history.allows_self_signed || matches!(&next, NextRoot::Existing(found) if !found.facts.is_self_issued()) {
+
+        if history.allows_self_signed || matches!(&next, NextRoot::Existing(issuer) if !issuer.facts.is_self_issued()) {
             return Ok(next);
         }
         if usage.has_active_root && history.active.as_ref().is_some_and(has_parent_ca) {
             return Err(self.refused(format!(
-                "the active root at {place} is signed by your company's CA, but the next root would be \
+                "the active root at {location} is signed by your company's CA, but the next root would be \
                  self-signed; to keep chaining to that CA, have it sign a new intermediate and set that as the \
                  mount's default issuer; to switch to a self-signed root, run `carrack ca rotate \
                  --allow-self-signed` (API: AllowSelfSigned)"
@@ -103,11 +108,12 @@ impl VaultProvider {
         }
         if is_default_company_signed && !usage.has_active_root && !usage.has_generated_root {
             return Err(self.refused(format!(
-                "the default issuer at {place}, which your company's CA signed, cannot become the next root, \
+                "the default issuer at {location}, which your company's CA signed, cannot become the next root, \
                  because carrack has already used it or a newer issuer in that mount; have a new intermediate \
                  signed and make it the default, or use an empty mount for a self-signed root"
             )));
         }
+
         Ok(next)
     }
 
@@ -122,10 +128,11 @@ impl VaultProvider {
             let name = if attempt == 0 { request.name.clone() } else { format!("{}-{attempt}", request.name) };
             match self.issuer(&name).await? {
                 None => return Ok(NextRoot::Generate { name, after }),
-                Some(found) if was_used(&found.facts) || found.facts.not_before < after => {}
-                Some(found) => return Ok(NextRoot::Existing(Box::new(found))),
+                Some(issuer) if was_used(&issuer.facts) || issuer.facts.not_before < after => {}
+                Some(issuer) => return Ok(NextRoot::Existing(Box::new(issuer))),
             }
         }
+
         Err(self.refused(format!(
             "cannot name the new root: {NAMES_MAX} outdated Vault issuers at {} already use the name {} and its \
              numbered variants; run `carrack ca rollback` and rotate again",
@@ -143,50 +150,57 @@ impl VaultProvider {
         if let Some(active) = active.filter(|active| active.provider == self.id) {
             return Ok(MountUse { newest: Some(active.not_before), has_active_root: true, has_generated_root: false });
         }
+
         let mut usage = MountUse { newest: None, has_active_root: false, has_generated_root: false };
         // A mount without a default issuer has no CA to adopt.
         if self.fetch_issuer("default").await?.is_none() {
             return Ok(usage);
         }
+
         let issuers = match self.issuers().await {
             Ok(issuers) => issuers,
-            Err(trouble) => {
+            Err(error) => {
                 // Prefer the permission check's error, which lists all missing permissions together.
                 self.check_permissions(false, false, false).await?;
-                return Err(self.failed(&trouble));
+                return Err(self.failed(&error));
             }
         };
+
         let active = active.map(|active| CertificateFacts::read(active.certificate.as_bytes()));
         let active_key = active.transpose().map_err(certificate_error)?.map(|active| active.public_key);
         // Issuer names have the form `carrack-CLUSTER-ROTATION`.
         let cluster = |name: &str| Some(name.strip_prefix(GENERATED_NAME_PREFIX)?.split('-').next()?.to_owned());
+
         let with_key = issuers.into_iter().filter_map(|(id, has_key)| has_key.then_some(id));
         let ids: Vec<String> = with_key.take(ISSUERS_MAX).collect();
         for ids in ids.chunks(CONCURRENT_READS) {
             let reads: Vec<_> = ids.iter().map(|id| self.fetch_issuer(id)).collect();
             for (id, data) in ids.iter().zip(try_join_all(reads).await?) {
                 // A certificate that carrack cannot parse has never been its root.
-                let Some(found) = data.and_then(|data| self.parse_issuer(id, &data).ok()) else { continue };
-                let is_own = found.is_generated() && cluster(&found.name) == cluster(&request.name);
+                let Some(issuer) = data.and_then(|data| self.parse_issuer(id, &data).ok()) else { continue };
+                let is_own = issuer.is_generated() && cluster(&issuer.name) == cluster(&request.name);
                 usage.has_generated_root |= is_own;
-                usage.has_active_root |= active_key.as_ref() == Some(&found.facts.public_key);
-                if is_own || was_used(&found.facts) {
-                    usage.newest = usage.newest.max(Some(found.facts.not_before));
+                usage.has_active_root |= active_key.as_ref() == Some(&issuer.facts.public_key);
+                if is_own || was_used(&issuer.facts) {
+                    usage.newest = usage.newest.max(Some(issuer.facts.not_before));
                 }
             }
         }
+
         Ok(usage)
     }
 
-    async fn check_adoptable(&self, found: &VaultIssuer, request: &RootRequest) -> Result<(), ProviderError> {
-        if !self.has_key(found).await? {
-            let (subject, place) = (name_text(&found.facts.subject), self.settings.location());
+    async fn check_adoptable(&self, issuer: &VaultIssuer, request: &RootRequest) -> Result<(), ProviderError> {
+        if !self.has_key(issuer).await? {
+            let subject = name_text(&issuer.facts.subject);
+            let location = self.settings.location();
             return Err(self.refused(format!(
-                "the default issuer `{subject}` at {place} is a certificate without its key, so it cannot sign; \
+                "the default issuer `{subject}` at {location} is a certificate without its key, so it cannot sign; \
                  import the key, or make another issuer the default"
             )));
         }
-        self.check_root(found, request).map(drop)
+
+        self.check_root(issuer, request).map(drop)
     }
 
     /// Fails if the mount's maximum TTL is too short for a root.
@@ -195,15 +209,18 @@ impl VaultProvider {
         // If the mount does not exist yet or the token cannot read it, validating the generated root catches a short
         // TTL.
         let Ok(mount) = self.request(Method::GET, &path, None).await else { return Ok(()) };
-        let longest = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
+
+        let max_ttl_seconds = mount["data"]["config"]["max_lease_ttl"].as_u64().filter(|seconds| *seconds > 0);
         let (leaf_ttl, intermediate_ttl) = request.subordinate_ttls;
-        let needed = leaf_ttl.saturating_add(intermediate_ttl);
-        if longest.is_none_or(|longest| Duration::from_secs(longest) >= needed) {
+        let required_ttl = leaf_ttl.saturating_add(intermediate_ttl);
+        if max_ttl_seconds.is_none_or(|max_ttl_seconds| Duration::from_secs(max_ttl_seconds) >= required_ttl) {
             return Ok(());
         }
-        let (place, hours) = (self.settings.location(), longest.unwrap_or_default() / 3600);
+
+        let location = self.settings.location();
+        let hours = max_ttl_seconds.unwrap_or_default() / 3600;
         Err(self.refused(format!(
-            "the mount at {place} limits certificates to {hours} h, which is too short for a root that must outlive \
+            "the mount at {location} limits certificates to {hours} h, which is too short for a root that must outlive \
              issuers and leaves; first run `vault secrets tune -max-lease-ttl={}h {}`",
             request.ttl.as_secs() / 3600,
             self.settings.root_path
@@ -219,8 +236,10 @@ impl VaultProvider {
         after: Timestamp,
     ) -> Result<VaultIssuer, ProviderError> {
         self.check_mount(request).await?;
+
         let delay = BACKDATING_MIN.saturating_mul(2).saturating_sub(request.now.since(after));
         sleep(delay).await;
+
         let (key_type, key_bits) = match request.key_kind {
             KeyKind::EcP256 => ("ec", 256),
             KeyKind::EcP384 => ("ec", 384),
@@ -234,12 +253,13 @@ impl VaultProvider {
                 );
             }
         };
+
         let ttl = format!("{}s", request.ttl.as_secs());
         // Give each root a unique subject, because verifiers look up issuers by name.
-        let mut short = KeyId([0; 20]);
-        self.entropy.fill(&mut short.0);
+        let mut random_id = KeyId([0; 20]);
+        self.entropy.fill(&mut random_id.0);
         let body = json!({
-            "common_name": ca_common_name("carrack root", "", &short),
+            "common_name": ca_common_name("carrack root", "", &random_id),
             "organization": request.trust_domain.as_str(),
             "uri_sans": format!("spiffe://{}", request.trust_domain),
             "exclude_cn_from_sans": true,
@@ -249,19 +269,21 @@ impl VaultProvider {
             "issuer_name": name,
             "not_before_duration": backdating(after, request.now.plus(delay)),
         });
+
         let path = self.mount("root/generate/internal");
         match self.request(Method::POST, &path, Some(&body)).await {
-            Err(VaultError::Refused { why, .. }) if why.contains(NO_MOUNT) => {
+            Err(VaultError::Refused { reason, .. }) if reason.contains(NO_MOUNT) => {
                 let mount =
                     json!({ "type": "pki", "description": "roots of carrack", "config": { "max_lease_ttl": ttl } });
-                let at = format!("sys/mounts/{}", self.settings.root_path);
-                self.request(Method::POST, &at, Some(&mount)).await.map_err(|trouble| self.failed(&trouble))?;
-                self.request(Method::POST, &path, Some(&body)).await.map_err(|trouble| self.failed(&trouble))?;
+                let mount_path = format!("sys/mounts/{}", self.settings.root_path);
+                self.request(Method::POST, &mount_path, Some(&mount)).await.map_err(|error| self.failed(&error))?;
+                self.request(Method::POST, &path, Some(&body)).await.map_err(|error| self.failed(&error))?;
             }
-            made => drop(made.map_err(|trouble| self.failed(&trouble))?),
+            result => drop(result.map_err(|error| self.failed(&error))?),
         }
-        let made = self.issuer(name).await?;
-        made.ok_or_else(|| {
+
+        let generated = self.issuer(name).await?;
+        generated.ok_or_else(|| {
             self.refused(
                 "Vault generated a root, but looking up the new root by its issuer name returned nothing".into(),
             )

@@ -6,9 +6,9 @@ use serde_json::Value;
 pub(super) struct RequiredPermissions<'a> {
     pub(super) mount: &'a str,
     /// Whether carrack must generate a root. Adopting an existing root does not need that permission.
-    pub(super) makes_root: bool,
+    pub(super) generates_root: bool,
     /// Whether carrack must create the mount first.
-    pub(super) makes_mount: bool,
+    pub(super) creates_mount: bool,
     /// Whether the root must sign a CRL. A policy without that permission is sufficient until a verifier subscribes.
     pub(super) signs_crl: bool,
 }
@@ -23,13 +23,14 @@ impl RequiredPermissions<'_> {
             (format!("{mount}/issuer/+/sign-intermediate"), "update", "signs each server's issuer certificate"),
             (format!("{mount}/issuer/+/sign-self-issued"), "update", "cross-signs the next root"),
         ];
+
         if self.signs_crl {
             all.push((format!("{mount}/issuer/+/sign-revocation-list"), "update", "signs the root's CRL"));
         }
-        if self.makes_root {
+        if self.generates_root {
             all.push((format!("{mount}/root/generate/internal"), "update", "generates a root"));
         }
-        if self.makes_mount {
+        if self.creates_mount {
             all.push((format!("sys/mounts/{mount}"), "update", "mounts the engine"));
         }
         all
@@ -41,13 +42,14 @@ impl RequiredPermissions<'_> {
     }
 
     /// Returns the required permissions that are missing from a `sys/capabilities-self` response.
-    pub(super) fn missing(&self, answer: &Value) -> Vec<String> {
-        let lacks = |(path, capability, _): &(String, &str, &str)| {
-            let granted = answer[path.replace('+', "default")].as_array();
-            !granted.is_some_and(|granted| granted.iter().any(|it| it == capability || it == "root"))
+    pub(super) fn missing(&self, response: &Value) -> Vec<String> {
+        let is_missing = |(path, capability, _): &(String, &str, &str)| {
+            let granted = response[path.replace('+', "default")].as_array();
+            !granted.is_some_and(|granted| granted.iter().any(|grant| grant == capability || grant == "root"))
         };
-        let missing = self.all().into_iter().filter(lacks);
-        missing.map(|(path, capability, what)| format!("{capability} {path} (which {what})")).collect()
+
+        let missing = self.all().into_iter().filter(is_missing);
+        missing.map(|(path, capability, purpose)| format!("{capability} {path} (which {purpose})")).collect()
     }
 
     /// Returns a Vault policy that grants all required permissions.
@@ -55,9 +57,11 @@ impl RequiredPermissions<'_> {
         let rule = |path: &str, capability: &str| format!("path \"{path}\" {{ capabilities = [\"{capability}\"] }}");
         let all = self.all();
         let rules = all.iter().map(|(path, capability, _)| rule(path, capability));
-        let own = ["auth/token/lookup-self", "auth/token/renew-self", "sys/capabilities-self"].into_iter();
-        let own = own.zip(["read", "update", "update"]).map(|(path, capability)| rule(path, capability));
-        rules.chain(own).collect::<Vec<_>>().join("\n")
+
+        let token_rules = ["auth/token/lookup-self", "auth/token/renew-self", "sys/capabilities-self"].into_iter();
+        let token_rules =
+            token_rules.zip(["read", "update", "update"]).map(|(path, capability)| rule(path, capability));
+        rules.chain(token_rules).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -68,19 +72,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_missing_right_is_named_with_what_it_is_for() {
-        let needs =
-            RequiredPermissions { mount: "connect-root", makes_root: false, makes_mount: false, signs_crl: false };
-        let all = json!({
+    fn missing_permission_is_reported_with_its_purpose() {
+        let required = RequiredPermissions {
+            mount: "connect-root",
+            generates_root: false,
+            creates_mount: false,
+            signs_crl: false,
+        };
+        let capabilities = json!({
             "connect-root/issuers": ["list"],
             "connect-root/issuer/default/json": ["read"],
             "connect-root/issuer/default/sign-intermediate": ["create", "update"],
             "connect-root/issuer/default/sign-self-issued": ["deny"],
         });
-        let missing = needs.missing(&all);
+
+        let missing = required.missing(&capabilities);
         assert_eq!(missing, ["update connect-root/issuer/+/sign-self-issued (which cross-signs the next root)"]);
-        let needs = RequiredPermissions { makes_root: true, makes_mount: true, ..needs };
-        assert_eq!(needs.missing(&all)[2], "update sys/mounts/connect-root (which mounts the engine)");
-        assert!(needs.policy().contains("path \"sys/mounts/connect-root\" { capabilities = [\"update\"] }\n"));
+
+        let required = RequiredPermissions { generates_root: true, creates_mount: true, ..required };
+        assert_eq!(required.missing(&capabilities)[2], "update sys/mounts/connect-root (which mounts the engine)");
+        assert!(required.policy().contains("path \"sys/mounts/connect-root\" { capabilities = [\"update\"] }\n"));
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct Session {
     settings: Arc<VaultSettings>,
     connection: Arc<Connection>,
     lockout: Arc<LockoutGuard>,
-    held: Mutex<Option<SessionToken>>,
+    current: Mutex<Option<SessionToken>>,
 }
 
 struct SessionToken {
@@ -40,7 +40,7 @@ struct SessionToken {
     /// The time at which half of the token's TTL has elapsed. `None` if the token does not expire or is renewed
     /// externally.
     renew_at: Option<Instant>,
-    ends_at: Option<Instant>,
+    expires_at: Option<Instant>,
     is_renewable: bool,
     /// Whether this session has created the token, and Vault keeps it after its use.
     needs_revocation: bool,
@@ -69,35 +69,36 @@ fn seconds(value: &Value) -> Duration {
 }
 
 impl SessionToken {
-    fn new(token: Arc<Secret>, life: &Value, is_renewable: bool) -> Self {
-        let life = seconds(life);
+    fn new(token: Arc<Secret>, ttl: &Value, is_renewable: bool) -> Self {
+        let ttl = seconds(ttl);
         let now = Instant::now();
-        let (renew_at, ends_at) = match life.is_zero() {
-            true => (None, None),
-            false => (Some(now + life / 2), Some(now + life)),
-        };
-        Self { token, renew_at, ends_at, is_renewable, needs_revocation: false, full_ttl: life, limit: None }
+        let renew_at = (!ttl.is_zero()).then(|| now + ttl / 2);
+        let expires_at = (!ttl.is_zero()).then(|| now + ttl);
+        Self { token, renew_at, expires_at, is_renewable, needs_revocation: false, full_ttl: ttl, limit: None }
     }
 
     /// Builds the state of a configured token from the `data` of a `lookup-self` response.
     fn from_lookup(token: Arc<Secret>, data: &Value) -> Self {
-        let mut held = Self::new(token, &data["ttl"], data["renewable"] == true);
-        let (remaining, period, max_ttl) =
-            (held.full_ttl, seconds(&data["period"]), seconds(&data["explicit_max_ttl"]));
+        let mut current = Self::new(token, &data["ttl"], data["renewable"] == true);
+        let remaining = current.full_ttl;
+        let period = seconds(&data["period"]);
+        let max_ttl = seconds(&data["explicit_max_ttl"]);
         if remaining.is_zero() {
-            return held;
+            return current;
         }
+
         let granted = if period.is_zero() { seconds(&data["creation_ttl"]) } else { period };
-        held.full_ttl = if granted.is_zero() { remaining } else { granted };
+        current.full_ttl = if granted.is_zero() { remaining } else { granted };
         // A restart or a new leader must not postpone the renewal that reveals the max TTL.
-        held.renew_at = Some(Instant::now() + remaining.saturating_sub(held.full_ttl / 2));
-        held.limit = if held.is_renewable {
+        current.renew_at = Some(Instant::now() + remaining.saturating_sub(current.full_ttl / 2));
+
+        current.limit = if current.is_renewable {
             let created = data["creation_time"].as_u64().filter(|_| !max_ttl.is_zero());
             created.map(|created| FinalExpiry::new(Timestamp::from_seconds(created).plus(max_ttl), max_ttl))
         } else {
-            Some(FinalExpiry::new(SystemClock.now().plus(remaining), held.full_ttl))
+            Some(FinalExpiry::new(SystemClock.now().plus(remaining), current.full_ttl))
         };
-        held
+        current
     }
 
     /// Returns the token's state after a renewal. A shortened lease is the only sign of a max TTL that is set on the
@@ -106,6 +107,7 @@ impl SessionToken {
         let renewed = Self::new(self.token.clone(), &auth["lease_duration"], auth["renewable"] == true);
         let lease = renewed.full_ttl;
         let expires_at = SystemClock.now().plus(lease);
+
         let limit = match self.limit {
             limit if lease + LEASE_ROUNDING >= self.full_ttl => limit,
             // Keeping the first estimate keeps the text of the warning stable, so it is logged once.
@@ -113,13 +115,14 @@ impl SessionToken {
             _ => Some(FinalExpiry { expires_at, notice: EXPIRY_NOTICE }),
         };
         let limit = limit.filter(|limit| expires_at <= limit.expires_at.plus(RENEWED_TTL_MIN));
+
         Self { needs_revocation: self.needs_revocation, full_ttl: self.full_ttl, limit, ..renewed }
     }
 }
 
 impl Session {
     pub(super) fn new(settings: Arc<VaultSettings>, connection: Arc<Connection>, lockout: Arc<LockoutGuard>) -> Self {
-        Self { settings, connection, lockout, held: Mutex::const_new(None) }
+        Self { settings, connection, lockout, current: Mutex::const_new(None) }
     }
 
     /// Returns the current token, logging in first if necessary.
@@ -128,21 +131,23 @@ impl Session {
             let text = read(path.as_ref()).await?;
             return Ok(Arc::new(text.trim().to_owned().into()));
         }
-        let mut held = self.held.lock().await;
-        if let Some(held) = held.as_ref() {
-            return Ok(held.token.clone());
+
+        let mut current = self.current.lock().await;
+        if let Some(current) = current.as_ref() {
+            return Ok(current.token.clone());
         }
+
         let new = self.log_in().await?;
         let token = new.token.clone();
-        *held = Some(new);
+        *current = Some(new);
         Ok(token)
     }
 
     /// Discards a token that Vault rejected. Returns `true` if an auth method can obtain a new token without an
     /// operator.
     pub(super) async fn invalidate(&self, refused: &Arc<Secret>) -> bool {
-        let mut held = self.held.lock().await;
-        held.take_if(|held| Arc::ptr_eq(&held.token, refused));
+        let mut current = self.current.lock().await;
+        current.take_if(|current| Arc::ptr_eq(&current.token, refused));
         matches!(self.settings.login, Login::Method { .. })
     }
 
@@ -156,28 +161,31 @@ impl Session {
     /// Renews or replaces the token once half of its TTL has elapsed.
     pub(super) async fn renew_if_due(&self) -> Result<(), VaultError> {
         let token = self.token().await?;
-        let mut held = self.held.lock().await;
-        let Some(due) = held.as_ref().filter(|held| held.renew_at.is_some_and(|at| at <= Instant::now())) else {
+        let mut current = self.current.lock().await;
+        let Some(due) = current.as_ref().filter(|current| current.renew_at.is_some_and(|at| at <= Instant::now()))
+        else {
             return Ok(());
         };
-        let is_own = matches!(self.settings.login, Login::Method { .. });
+
+        let can_log_in = matches!(self.settings.login, Login::Method { .. });
         if due.is_renewable {
             match self.request("auth/token/renew-self", Some(&token), Some(&json!({}))).await {
-                Ok(answer) => {
-                    let renewed = due.renewed(&answer["auth"]);
-                    let is_ending = renewed.ends_at.is_some_and(|at| at <= Instant::now() + RENEWED_TTL_MIN);
-                    *held = Some(renewed);
-                    if !is_ending || !is_own {
+                Ok(response) => {
+                    let renewed = due.renewed(&response["auth"]);
+                    let expires_soon = renewed.expires_at.is_some_and(|at| at <= Instant::now() + RENEWED_TTL_MIN);
+                    *current = Some(renewed);
+                    if !expires_soon || !can_log_in {
                         return Ok(());
                     }
                 }
                 Err(VaultError::Unauthenticated { .. } | VaultError::Forbidden { .. } | VaultError::Refused { .. })
-                    if is_own => {}
-                Err(trouble) => return Err(trouble),
+                    if can_log_in => {}
+                Err(error) => return Err(error),
             }
         }
-        if is_own {
-            *held = Some(self.log_in().await?);
+
+        if can_log_in {
+            *current = Some(self.log_in().await?);
         }
         Ok(())
     }
@@ -185,19 +193,21 @@ impl Session {
     /// Returns the time beyond which the configured `Token` cannot be renewed, once that is known.
     pub(super) async fn final_expiry(&self) -> Option<Timestamp> {
         let Login::Token(_) = self.settings.login else { return None };
-        Some(self.held.lock().await.as_ref()?.limit?.expires_at)
+        Some(self.current.lock().await.as_ref()?.limit?.expires_at)
     }
 
     /// Returns a warning if the configured `Token` is close to its final expiry. Tokens from an auth method or a Vault
     /// agent are replaced automatically.
     pub(super) async fn expiry_warning(&self) -> Option<String> {
         let Login::Token(_) = self.settings.login else { return None };
-        let held = self.held.lock().await;
-        let (held, place) = (held.as_ref()?, self.settings.location());
-        let limit = held.limit.filter(|limit| limit.expires_at.since(SystemClock.now()) <= limit.notice)?;
-        let cause = if held.is_renewable { "reaches its max TTL" } else { "cannot be renewed" };
+        let current = self.current.lock().await;
+        let current = current.as_ref()?;
+        let location = self.settings.location();
+        let limit = current.limit.filter(|limit| limit.expires_at.since(SystemClock.now()) <= limit.notice)?;
+
+        let cause = if current.is_renewable { "reaches its max TTL" } else { "cannot be renewed" };
         Some(format!(
-            "the Vault token for {place} {cause} and expires at {}; replace it with `carrack ca config \
+            "the Vault token for {location} {cause} and expires at {}; replace it with `carrack ca config \
              Token=@FILE`, preferably with a periodic token, or use AuthMethod",
             limit.expires_at.floor_to_second()
         ))
@@ -212,12 +222,12 @@ impl Session {
             }
             Login::Token(token) => {
                 let token = Arc::new(token.clone());
-                let found = self.request("auth/token/lookup-self", Some(&token), None).await;
-                match found {
-                    Ok(found) => Ok(SessionToken::from_lookup(token, &found["data"])),
+                let lookup = self.request("auth/token/lookup-self", Some(&token), None).await;
+                match lookup {
+                    Ok(lookup) => Ok(SessionToken::from_lookup(token, &lookup["data"])),
                     // A token can be valid even if it may not look itself up.
                     Err(VaultError::Forbidden { .. }) => Ok(SessionToken::new(token, &Value::Null, false)),
-                    Err(trouble) => Err(trouble),
+                    Err(error) => Err(error),
                 }
             }
             Login::Method { kind, .. } => self.log_in_with_method(kind).await,
@@ -228,7 +238,7 @@ impl Session {
         let login = self.settings.login.method().map_err(VaultError::Unavailable)?;
         let login = login.ok_or_else(|| VaultError::Unavailable("no AuthMethod is configured".into()))?;
 
-        let literals = login.given.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
+        let literals = login.literals.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));
         let mut body: Map<String, Value> = literals.collect();
         for (name, path) in login.in_files {
             body.insert(name.into(), read(path.as_ref()).await?.trim().into());
@@ -252,9 +262,9 @@ impl Session {
 
     /// Revokes the token from this session's login, which Vault would otherwise store until it expires.
     pub(super) async fn log_out(&self) -> Result<(), VaultError> {
-        let held = self.held.lock().await.take();
-        if let Some(held) = held.filter(|held| held.needs_revocation) {
-            self.request("auth/token/revoke-self", Some(&held.token), Some(&json!({}))).await?;
+        let current = self.current.lock().await.take();
+        if let Some(current) = current.filter(|current| current.needs_revocation) {
+            self.request("auth/token/revoke-self", Some(&current.token), Some(&json!({}))).await?;
         }
         Ok(())
     }
@@ -266,7 +276,8 @@ impl Session {
         body: Option<&Value>,
     ) -> Result<Value, VaultError> {
         let method = if body.is_some() { Method::POST } else { Method::GET };
-        let (namespace, token) = (self.settings.namespace.as_str(), token.map(|token| token.expose()));
+        let namespace = self.settings.namespace.as_str();
+        let token = token.map(|token| token.expose());
         self.connection.request(&VaultRequest { method, path, namespace, token, body }).await
     }
 }

@@ -68,7 +68,7 @@ pub(super) struct MethodLogin<'a> {
     /// The path of the login endpoint.
     pub(super) path: String,
     /// Parameters with literal values.
-    pub(super) given: BTreeMap<&'a str, &'a str>,
+    pub(super) literals: BTreeMap<&'a str, &'a str>,
     /// Parameters whose values are read from files, with the path of each file.
     pub(super) in_files: BTreeMap<&'a str, &'a str>,
 }
@@ -90,14 +90,20 @@ impl VaultSettings {
     /// Restores the stored Vault credentials if the new settings omit them and are otherwise identical.
     pub(crate) fn with_secrets_of(mut self, stored: &Self) -> Self {
         let is_same_but_for_login = Self { login: stored.login.clone(), ..self.clone() } == *stored;
-        let is_left_out = match (&self.login, &stored.login) {
+        let omits_credentials = match (&self.login, &stored.login) {
             (Login::Unset, _) => true,
-            (Login::Method { kind, mount, parameters }, Login::Method { kind: of, mount: at, parameters: all }) => {
-                kind == of && mount == at && parameters.iter().all(|(name, value)| all.get(name) == Some(value))
+            (
+                Login::Method { kind, mount, parameters },
+                Login::Method { kind: stored_kind, mount: stored_mount, parameters: stored_parameters },
+            ) => {
+                kind == stored_kind
+                    && mount == stored_mount
+                    && parameters.iter().all(|(name, value)| stored_parameters.get(name) == Some(value))
             }
             _ => false,
         };
-        if is_same_but_for_login && is_left_out {
+
+        if is_same_but_for_login && omits_credentials {
             self.login = stored.login.clone();
         }
         self
@@ -110,11 +116,12 @@ impl VaultSettings {
                  https://vault.internal:8200"
             )
         })?;
+
         let host = url.host_str().map(|host| host.trim_matches(['[', ']']));
-        let is_here = host.is_some_and(|host| {
+        let is_loopback = host.is_some_and(|host| {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         });
-        if url.scheme() != "https" && !(url.scheme() == "http" && is_here) {
+        if url.scheme() != "https" && !(url.scheme() == "http" && is_loopback) {
             return Err("Address must begin with https://, because plain HTTP would expose the token on the network; \
                  http:// is only allowed for a Vault agent on the same machine"
                 .into());
@@ -124,10 +131,12 @@ impl VaultSettings {
                  https://vault.internal:8200"
                 .into());
         }
+
         check_path("RootPKIPath", &self.root_path)?;
         if self.cert_file.is_some() != self.key_file.is_some() {
             return Err("CertFile and KeyFile must be set together, but one of them is missing".into());
         }
+
         match &self.login {
             Login::Unset => {
                 Err("Token, TokenFile and AuthMethod are all missing; set one of them (stored credentials are not \
@@ -140,14 +149,15 @@ impl VaultSettings {
                 if kind == "cert" && self.cert_file.is_none() {
                     return Err("AuthMethod `cert` needs CertFile and KeyFile".into());
                 }
-                let known = METHODS.iter().chain(&USERNAME_METHODS);
-                match known.clone().any(|known| known == kind) {
-                    true => self.login.method().map(drop),
-                    false => Err(format!(
+
+                let supported: Vec<&str> = METHODS.iter().chain(&USERNAME_METHODS).copied().collect();
+                if !supported.contains(&kind.as_str()) {
+                    return Err(format!(
                         "the Type of AuthMethod is not supported; use one of {}",
-                        known.copied().collect::<Vec<_>>().join(", ")
-                    )),
+                        supported.join(", ")
+                    ));
                 }
+                self.login.method().map(drop)
             }
         }
     }
@@ -157,18 +167,20 @@ impl Login {
     /// Builds the login request for the auth method. Returns `None` if no auth method is configured.
     pub(super) fn method(&self) -> Result<Option<MethodLogin<'_>>, String> {
         let Self::Method { kind, mount, parameters } = self else { return Ok(None) };
+
         let mut login =
-            MethodLogin { path: format!("auth/{mount}/login"), given: BTreeMap::new(), in_files: BTreeMap::new() };
+            MethodLogin { path: format!("auth/{mount}/login"), literals: BTreeMap::new(), in_files: BTreeMap::new() };
         for (name, value) in parameters {
             match FILE_PARAMETERS.iter().find(|(file, _)| file == name) {
-                Some((_, held)) => login.in_files.insert(held, value.expose()),
-                None => login.given.insert(name, value.expose()),
+                Some((_, parameter)) => login.in_files.insert(parameter, value.expose()),
+                None => login.literals.insert(name, value.expose()),
             };
         }
-        if kind == "kubernetes" && !login.given.contains_key("jwt") {
+        if kind == "kubernetes" && !login.literals.contains_key("jwt") {
             login.in_files.entry("jwt").or_insert(POD_TOKEN);
         }
-        let needed: &[&str] = match kind.as_str() {
+
+        let required: &[&str] = match kind.as_str() {
             "kubernetes" => &["role"],
             "approle" => &["role_id"],
             "jwt" => &["role", "jwt"],
@@ -176,12 +188,13 @@ impl Login {
             _ => &[],
         };
         if let Some(missing) =
-            needed.iter().find(|name| !login.given.contains_key(**name) && !login.in_files.contains_key(**name))
+            required.iter().find(|name| !login.literals.contains_key(**name) && !login.in_files.contains_key(**name))
         {
             return Err(format!("AuthMethod `{kind}` needs `{missing}` in its Params"));
         }
+
         if USERNAME_METHODS.contains(&kind.as_str()) {
-            let user = login.given.remove("username").unwrap_or_default();
+            let user = login.literals.remove("username").unwrap_or_default();
             check_path("username of AuthMethod", user)?;
             login.path = format!("auth/{mount}/login/{user}");
         }
@@ -190,14 +203,15 @@ impl Login {
 }
 
 /// Validates a Vault path, which is inserted into URLs without escaping.
-pub(super) fn check_path(what: &str, path: &str) -> Result<(), String> {
-    let is_good = |part: &str| {
-        !matches!(part, "" | "." | "..") && part.chars().all(|it| it.is_ascii_alphanumeric() || "-_.@".contains(it))
+pub(super) fn check_path(setting: &str, path: &str) -> Result<(), String> {
+    let is_valid_segment = |segment: &str| {
+        !matches!(segment, "" | "." | "..")
+            && segment.chars().all(|character| character.is_ascii_alphanumeric() || "-_.@".contains(character))
     };
-    if path.len() <= 256 && path.split('/').all(is_good) {
+    if path.len() <= 256 && path.split('/').all(is_valid_segment) {
         return Ok(());
     }
-    Err(format!("{what} is not a valid Vault path; write it as `vault secrets list` shows it, such as connect-root"))
+    Err(format!("{setting} is not a valid Vault path; write it as `vault secrets list` shows it, such as connect-root"))
 }
 
 #[cfg(test)]
@@ -205,7 +219,8 @@ mod tests {
     use super::*;
 
     fn settings(login: Login) -> VaultSettings {
-        let (address, root_path) = ("https://vault:8200".into(), "connect-root".into());
+        let address = "https://vault:8200".into();
+        let root_path = "connect-root".into();
         VaultSettings { address, root_path, login, ..VaultSettings::default() }
     }
 
@@ -215,50 +230,54 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_work_is_refused_before_anybody_is_asked() {
+    fn invalid_settings_are_rejected_without_contacting_vault() {
         let token = || Login::Token("hvs.1".to_owned().into());
         assert_eq!(settings(token()).check(), Ok(()));
-        let with = |change: fn(&mut VaultSettings)| {
+
+        let error_after = |change: fn(&mut VaultSettings)| {
             let mut settings = settings(token());
             change(&mut settings);
             settings.check().unwrap_err()
         };
-        for (why, part) in [
-            (with(|it| it.address = "http://vault:8200".into()), "https://"),
-            (with(|it| it.address = "https://vault:8200/ui".into()), "must not contain a path"),
-            (with(|it| it.address = "vault".into()), "not a valid URL"),
-            (with(|it| it.root_path = "../sys".into()), "not a valid Vault path"),
-            (with(|it| it.root_path = String::new()), "not a valid Vault path"),
-            (with(|it| it.cert_file = Some("a".into())), "KeyFile"),
-            (with(|it| it.login = Login::Unset), "TokenFile"),
-            (with(|it| it.login = method("aws", &[])), "kubernetes"),
-            (with(|it| it.login = method("approle", &[])), "role_id"),
-            (with(|it| it.login = method("cert", &[])), "CertFile"),
+        for (error, expected) in [
+            (error_after(|settings| settings.address = "http://vault:8200".into()), "https://"),
+            (error_after(|settings| settings.address = "https://vault:8200/ui".into()), "must not contain a path"),
+            (error_after(|settings| settings.address = "vault".into()), "not a valid URL"),
+            (error_after(|settings| settings.root_path = "../sys".into()), "not a valid Vault path"),
+            (error_after(|settings| settings.root_path = String::new()), "not a valid Vault path"),
+            (error_after(|settings| settings.cert_file = Some("a".into())), "KeyFile"),
+            (error_after(|settings| settings.login = Login::Unset), "TokenFile"),
+            (error_after(|settings| settings.login = method("aws", &[])), "kubernetes"),
+            (error_after(|settings| settings.login = method("approle", &[])), "role_id"),
+            (error_after(|settings| settings.login = method("cert", &[])), "CertFile"),
         ] {
-            assert!(why.contains(part), "{why}");
+            assert!(error.contains(expected), "{error}");
         }
+
         assert_eq!(VaultSettings { address: "http://127.0.0.1:8200".into(), ..settings(token()) }.check(), Ok(()));
     }
 
     #[test]
-    fn what_was_read_without_its_secrets_and_written_back_keeps_them() {
+    fn settings_written_back_without_secrets_keep_the_stored_secrets() {
         let stored = settings(method("approle", &[("role_id", "a"), ("secret_id", "b")]));
         let read = settings(method("approle", &[("role_id", "a")]));
         assert_eq!(read.clone().with_secrets_of(&stored), stored);
         assert_eq!(settings(Login::Unset).with_secrets_of(&stored), stored);
+
         // A stored secret is never sent to a different Vault server.
         let elsewhere = VaultSettings { address: "https://other:8200".into(), ..read };
         assert_eq!(elsewhere.clone().with_secrets_of(&stored), elsewhere);
     }
 
     #[test]
-    fn logins_have_their_parameters_from_the_settings_and_from_files() {
+    fn login_parameters_come_from_settings_and_files() {
         let login = method("kubernetes", &[("role", "carrack")]);
         let login = login.method().unwrap().unwrap();
         assert_eq!((login.path.as_str(), login.in_files.get("jwt")), ("auth/kubernetes/login", Some(&POD_TOKEN)));
+
         let login = method("userpass", &[("username", "ca"), ("password", "p")]);
         let login = login.method().unwrap().unwrap();
         assert_eq!(login.path, "auth/userpass/login/ca");
-        assert_eq!(login.given, BTreeMap::from([("password", "p")]));
+        assert_eq!(login.literals, BTreeMap::from([("password", "p")]));
     }
 }

@@ -40,14 +40,16 @@ pub(super) fn configure(
         // An error means that a crypto provider is already installed.
         let _ = default_provider().install_default();
         let Some((chain, key)) = &files.identity else { return Ok(builder) };
-        let both = Zeroizing::new(format!("{}\n{}", chain.as_str(), key.as_str()));
-        let identity =
-            Identity::from_pem(both.as_bytes()).map_err(|error| invalid_identity(&describe_request_error(error)))?;
+        let identity_pem = Zeroizing::new(format!("{}\n{}", chain.as_str(), key.as_str()));
+        let identity = Identity::from_pem(identity_pem.as_bytes())
+            .map_err(|error| invalid_identity(&describe_request_error(error)))?;
         return Ok(builder.identity(identity));
     };
+
     let server_name = server_name.map(|name| ServerName::try_from(name.to_owned())).transpose();
     let server_name = server_name.map_err(|_| "TLSServerName is neither a DNS name nor an IP address")?;
     let verifier = Verifier::new(authorities, server_name).map_err(|error| format!("CAFile or CAPath: {error}"))?;
+
     let config =
         ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
     let config = config.map_err(|error| error.to_string())?;
@@ -100,10 +102,12 @@ struct Verifier {
 
 impl Verifier {
     fn new(authorities: &str, server_name: Option<ServerName<'static>>) -> Result<Self, String> {
-        let (trusted, mut roots) = (decode(authorities)?, RootCertStore::empty());
+        let trusted = decode(authorities)?;
+        let mut roots = RootCertStore::empty();
         for (number, certificate) in (1..).zip(&trusted) {
             roots.add(certificate.clone()).map_err(|_| format!("certificate {number} is not valid X.509"))?;
         }
+
         let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
         Ok(Self { trusted, server_name, webpki: webpki.build().map_err(|error| error.to_string())? })
     }
@@ -122,14 +126,17 @@ impl ServerCertVerifier for Verifier {
         if !self.trusted.iter().any(|trusted| trusted.as_ref() == end_entity.as_ref()) {
             return self.webpki.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
         }
+
         let (_, parsed) = x509_parser::parse_x509_certificate(end_entity).map_err(|_| CertificateError::BadEncoding)?;
-        let (validity, now) = (parsed.validity(), i64::try_from(now.as_secs()).unwrap_or(i64::MAX));
+        let validity = parsed.validity();
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
         if now < validity.not_before.timestamp() {
             return Err(CertificateError::NotValidYet.into());
         }
         if now > validity.not_after.timestamp() {
             return Err(CertificateError::Expired.into());
         }
+
         verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
         Ok(ServerCertVerified::assertion())
     }

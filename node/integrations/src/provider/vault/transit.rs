@@ -44,9 +44,11 @@ impl TransitWrapper {
             tls_server_name: get("TLSServerName"),
         };
         let key_name = get("KeyName").unwrap_or_default();
+
         check_path("TransitPath", &settings.root_path)?;
         check_path("KeyName", &key_name)?;
         settings.check()?;
+
         Ok(Self {
             settings,
             key_name,
@@ -94,16 +96,19 @@ impl TransitWrapper {
     }
 
     fn failed(&self, error: &VaultError) -> WrapError {
-        let (location, mount, name) = (self.location(), &self.settings.root_path, &self.key_name);
+        let location = self.location();
+        let mount = &self.settings.root_path;
+        let name = &self.key_name;
+
         match error {
-            VaultError::Refused { why, .. } if WRONG_KEY.iter().any(|phrase| why.contains(phrase)) => {
-                WrapError::Refused(format!("{location} is missing or is a different key ({why})"))
+            VaultError::Refused { reason, .. } if WRONG_KEY.iter().any(|phrase| reason.contains(phrase)) => {
+                WrapError::Refused(format!("{location} is missing or is a different key ({reason})"))
             }
-            VaultError::Refused { why, .. } if why.contains("too old") => WrapError::Unavailable(format!(
-                "{location}: {why}; lower its min_decryption_version until every server has restarted"
+            VaultError::Refused { reason, .. } if reason.contains("too old") => WrapError::Unavailable(format!(
+                "{location}: {reason}; lower its min_decryption_version until every server has restarted"
             )),
-            VaultError::Unauthenticated { what, why } => WrapError::Unavailable(format!(
-                "{location}: Vault rejected the credentials ({what}: {why}); replace them in their file"
+            VaultError::Unauthenticated { operation, reason } => WrapError::Unavailable(format!(
+                "{location}: Vault rejected the credentials ({operation}: {reason}); replace them in their file"
             )),
             VaultError::Forbidden { .. } => WrapError::Unavailable(format!(
                 "{location}: {error}; check that the token is valid, that the key exists, and that the policy grants \
@@ -125,6 +130,7 @@ fn login(key: &WrappingKey) -> Result<Login, String> {
         (None, Some(kind)) => kind,
         _ => return Err("set either TokenFile or AuthMethod".into()),
     };
+
     let required: &[&str] = match kind {
         "kubernetes" => &["Role"],
         "approle" => &["RoleIDFile"],
@@ -135,6 +141,7 @@ fn login(key: &WrappingKey) -> Result<Login, String> {
     if let Some(missing) = required.iter().find(|name| key.attribute(name).is_none()) {
         return Err(format!("AuthMethod={kind} requires {missing}"));
     }
+
     let names = [
         ("Role", if kind == "cert" { "name" } else { "role" }),
         ("RoleIDFile", "role_id_file_path"),
@@ -154,6 +161,7 @@ impl KeyWrapper for TransitWrapper {
         async move {
             let body = json!({ "plaintext": BASE64_STANDARD.encode(data_key) });
             let data = self.call("encrypt", &body).await.map_err(|error| self.failed(&error))?;
+
             // The ciphertext has the form `vault:v1:BASE64`.
             let ciphertext = data["ciphertext"].as_str().unwrap_or_default();
             let version = ciphertext.split(':').nth(1).ok_or_else(|| self.invalid_response())?;
@@ -195,8 +203,9 @@ mod tests {
             let error = parse(rest).err().unwrap();
             assert!(error.contains(reason), "{rest}: {error}");
         }
+
         let wrapper = parse("Address=https://vault,AuthMethod=kubernetes,Role=r,MountPath=k8s").ok().unwrap();
         let login = wrapper.settings.login.method().unwrap().unwrap();
-        assert_eq!((login.path.as_str(), login.given["role"]), ("auth/k8s/login", "r"));
+        assert_eq!((login.path.as_str(), login.literals["role"]), ("auth/k8s/login", "r"));
     }
 }
