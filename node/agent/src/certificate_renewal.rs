@@ -72,21 +72,25 @@ impl CertificateRenewalTask {
         let mut bundles = self.state_cache.bundles();
         let mut spread = jitter::spread(&*self.entropy);
         let mut backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX);
-        let kept = self.directory.credential(&*self.key_factory);
-        let mut root = kept.ok().and_then(|kept| chain_root_id(&kept.chain_pem));
+        let credential = self.directory.credential(&*self.key_factory);
+        let mut root = credential.ok().and_then(|credential| chain_root_id(&credential.chain_pem));
         // The time at which the certificate was first seen to need an early renewal.
-        let mut left_at = None;
+        let mut early_since = None;
         // If the clock is far ahead, a new certificate is due immediately. Its renewal is deferred until this time.
-        let mut rests_until = Timestamp::EPOCH;
+        let mut deferred_until = Timestamp::EPOCH;
+
         loop {
             let bundle = bundles.borrow_and_update().clone();
-            let due = bundle.as_ref().and_then(|bundle| self.due_at(bundle, root, spread, rests_until, &mut left_at));
-            let left = due.map_or(CHECK_INTERVAL, |due| due.since(self.state_cache.now()).min(CHECK_INTERVAL));
+            let due =
+                bundle.as_ref().and_then(|bundle| self.due_at(bundle, root, spread, deferred_until, &mut early_since));
+            let remaining = due.map_or(CHECK_INTERVAL, |due| due.since(self.state_cache.now()).min(CHECK_INTERVAL));
+
             // Subscribe before checking the certificate, so that no revocation is missed.
             let trust_change = self.https_problem.as_ref().map(|_| self.state_cache.next_trust_change());
-            let is_due = due.is_some() && (left.is_zero() || bundle.is_some_and(|it| self.is_revoked_for_https(&it)));
-            let lacks_names = self.https_problem.as_ref().is_some_and(|problem| problem.borrow().is_some());
-            if due.is_none() || !(is_due || lacks_names) {
+            let is_due = due.is_some()
+                && (remaining.is_zero() || bundle.is_some_and(|bundle| self.is_revoked_for_https(&bundle)));
+            let needs_loopback_names = self.https_problem.as_ref().is_some_and(|problem| problem.borrow().is_some());
+            if due.is_none() || !(is_due || needs_loopback_names) {
                 let changed = async {
                     match trust_change {
                         Some(change) => drop(tokio::join!(change, sleep(REVOCATION_CHECK_INTERVAL))),
@@ -95,17 +99,20 @@ impl CertificateRenewalTask {
                     }
                 };
                 // The certificate is checked again after a timeout too.
-                let _ = timeout(left.max(Duration::from_millis(10)), changed).await;
+                let _ = timeout(remaining.max(Duration::from_millis(10)), changed).await;
                 continue;
             }
+
             match self.renew(is_due).await {
                 Ok(chain_pem) => {
                     root = chain_root_id(&chain_pem);
-                    (spread, left_at) = (jitter::spread(&*self.entropy), None);
+                    spread = jitter::spread(&*self.entropy);
+                    early_since = None;
                     backoff.reset();
+
                     let now = self.state_cache.now();
                     let facts = self.tls_identity.facts().filter(|facts| regular_renewal_time(facts, spread) <= now);
-                    rests_until = facts.map_or(Timestamp::EPOCH, |facts| now.plus(facts.not_after.since(now) / 2));
+                    deferred_until = facts.map_or(Timestamp::EPOCH, |facts| now.plus(facts.not_after.since(now) / 2));
                     sleep(DELAY_AFTER_RENEWAL).await;
                 }
                 Err(error) => {
@@ -123,8 +130,8 @@ impl CertificateRenewalTask {
         bundle: &CachedBundle,
         root: Option<KeyId>,
         spread: u8,
-        rests_until: Timestamp,
-        left_at: &mut Option<Timestamp>,
+        deferred_until: Timestamp,
+        early_since: &mut Option<Timestamp>,
     ) -> Option<Timestamp> {
         let active = bundle.roots().iter().find(|root| root.phase == RootPhase::Active)?;
         let facts = self.tls_identity.facts()?;
@@ -132,37 +139,39 @@ impl CertificateRenewalTask {
             return Some(self.state_cache.now());
         }
 
-        let in_time = regular_renewal_time(&facts, spread);
+        let regular = regular_renewal_time(&facts, spread);
         // Ignore the deferral if the clock has since moved back, because the regular schedule applies again.
-        let in_time = if in_time <= self.state_cache.now() { in_time.max(rests_until) } else { in_time };
+        let regular = if regular <= self.state_cache.now() { regular.max(deferred_until) } else { regular };
 
-        let within = self.tls_identity.issuer().and_then(|issuer| bundle.update.leaving.get(&issuer).copied());
-        if root == Some(active.material.id) && within.is_none() {
-            return Some(in_time);
+        let window = self.tls_identity.issuer().and_then(|issuer| bundle.update.leaving.get(&issuer).copied());
+        if root == Some(active.material.id) && window.is_none() {
+            return Some(regular);
         }
 
         // Spread the renewals like those of leaves, because all agents of the datacenter renew now.
-        let left_at = *left_at.get_or_insert(self.state_cache.now());
-        let paced = left_at.plus(within.unwrap_or_default() / u32::from(u8::MAX) * u32::from(spread));
-        Some(paced.min(in_time))
+        let early_since = *early_since.get_or_insert(self.state_cache.now());
+        let paced = early_since.plus(window.unwrap_or_default() / u32::from(u8::MAX) * u32::from(spread));
+        Some(paced.min(regular))
     }
 
     /// Returns whether HTTPS clients that check CRLs would reject the certificate. The servers check only its key.
     fn is_revoked_for_https(&self, bundle: &CachedBundle) -> bool {
-        self.https_problem.is_some()
-            && (self.tls_identity.facts().is_some_and(|facts| self.state_cache.is_revoked(&facts.serial))
-                || self
-                    .tls_identity
-                    .issuer()
-                    .is_some_and(|issuer| bundle.update.revoked_issuers.find(&issuer).is_some()))
+        if self.https_problem.is_none() {
+            return false;
+        }
+
+        self.tls_identity.facts().is_some_and(|facts| self.state_cache.is_revoked(&facts.serial))
+            || self.tls_identity.issuer().is_some_and(|issuer| bundle.update.revoked_issuers.find(&issuer).is_some())
     }
 
     /// Requests a new certificate, starts presenting it, and returns its chain. If the servers refuse the loopback
     /// names, a certificate without them is requested only if the renewal `is_due`.
     async fn renew(&self, is_due: bool) -> Result<String, Box<dyn Error + Send + Sync>> {
-        let (key, identity) = (self.directory.load_or_generate_key(&*self.key_factory)?, self.identity.spiffe());
+        let key = self.directory.load_or_generate_key(&*self.key_factory)?;
+        let identity = self.identity.spiffe();
         let csr = |name| build_agent_csr(&name, &key, &*self.key_factory);
-        let mut named = None;
+
+        let mut with_loopback_names = None;
         if let Some(problem) = &self.https_problem {
             match self.link.renew(&csr(RequestedName::LoopbackLeaf(&identity))?).await {
                 Err(status) if status.code() == Code::InvalidArgument => {
@@ -176,20 +185,22 @@ impl CertificateRenewalTask {
                         return Err(reason.into());
                     }
                 }
-                response => named = Some((response?, problem)),
+                response => with_loopback_names = Some((response?, problem)),
             }
         }
-        let (answer, solved) = match named {
+        let (response, resolved_problem) = match with_loopback_names {
             Some((response, problem)) => (response, Some(problem)),
             None => (self.link.renew(&csr(RequestedName::Leaf(&identity))?).await?, None),
         };
-        let chain_pem = chain_from_response(&answer, &key, &*self.key_factory)?;
+
+        let chain_pem = chain_from_response(&response, &key, &*self.key_factory)?;
         let chain_pem = chain_pem.ok_or("the certificate from the server does not match this agent's key")?;
         self.tls_identity.set_credential(&ServerCredential { key, chain_pem: chain_pem.clone() })?;
-        if let Some(problem) = solved {
+        if let Some(problem) = resolved_problem {
             problem.send_replace(None);
         }
         log::info!("renewed the agent's client certificate");
+
         // For example, the disk is full. After a restart the agent presents its previous certificate, and the servers
         // still recognize its key.
         if let Err(error) = self.directory.save_certificate(&chain_pem) {

@@ -24,6 +24,7 @@ pub async fn report_crl_subscribers(link: &ServerLink, state_cache: &StateCache)
 async fn send(link: &ServerLink, report: SubscriberReport) -> Result<Revision, ReportError> {
     let channel = link.channel(CONNECTION_TIMEOUT).await;
     let channel = channel.ok_or_else(|| ReportError::Unavailable("no server is reachable".into()))?;
+
     let request =
         CrlSubscriber { name: report.name, acknowledged: report.acknowledged.0, expires_at_ms: report.expires_at.0 };
     let call = |request| async move { AgentsClient::new(channel).subscribe_to_crls(request).await };

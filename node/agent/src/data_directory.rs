@@ -113,15 +113,15 @@ pub struct AgentDirectory {
     files: Arc<dyn Files>,
     keys: Arc<dyn KeyStore>,
     /// Holds the directory lock.
-    _place: Arc<dyn StorageBackend>,
+    _backend: Arc<dyn StorageBackend>,
 }
 
 impl AgentDirectory {
     /// Opens and locks the directory.
     pub fn open(root: &Path, open: &OpenStorageBackend) -> Result<Self, AgentDirectoryError> {
-        let place = open(root)?;
-        let keys = place.keys().map_err(|source| AgentDirectoryError::Keys { path: root.into(), source })?;
-        Ok(Self { root: root.into(), files: place.files(), keys, _place: place })
+        let backend = open(root)?;
+        let keys = backend.keys().map_err(|source| AgentDirectoryError::Keys { path: root.into(), source })?;
+        Ok(Self { root: root.into(), files: backend.files(), keys, _backend: backend })
     }
 
     /// Returns the path of the directory.
@@ -135,6 +135,7 @@ impl AgentDirectory {
         let read = self.files.read(AGENT_FILE);
         let bytes = read.map_err(|source| AgentDirectoryError::Io { what: "read", path: path.clone(), source })?;
         let Some(bytes) = bytes else { return Ok(None) };
+
         let damaged = |reason: String| AgentDirectoryError::Damaged { path: path.clone(), reason };
         let text = String::from_utf8(bytes).map_err(|error| damaged(error.to_string()))?;
         carrack_base::toml_limits::check(&text).map_err(|error| damaged(error.to_string()))?;
@@ -145,11 +146,12 @@ impl AgentDirectory {
                 file.format
             )));
         }
-        let named = |error: SpiffeError| damaged(error.to_string());
+
+        let invalid_name = |error: SpiffeError| damaged(error.to_string());
         let identity = AgentIdentity {
-            datacenter: Name::parse("datacenter", &file.datacenter).map_err(named)?,
-            trust_domain: file.trust_domain.parse().map_err(named)?,
-            node: Name::parse("node name", &file.node_name).map_err(named)?,
+            datacenter: Name::parse("datacenter", &file.datacenter).map_err(invalid_name)?,
+            trust_domain: file.trust_domain.parse().map_err(invalid_name)?,
+            node: Name::parse("node name", &file.node_name).map_err(invalid_name)?,
         };
         let server_roots = pem::decode_certificates(&file.server_roots).map_err(|error| damaged(error.to_string()))?;
         Ok(Some((identity, ServerContacts { servers: file.servers, server_roots })))
@@ -166,9 +168,10 @@ impl AgentDirectory {
             servers: contacts.servers.clone(),
             server_roots: pem::encode_certificates(contacts.server_roots.iter()),
         };
+
         let text = toml::to_string(&file).map_err(io::Error::other);
-        let kept = text.and_then(|text| self.files.replace(AGENT_FILE, text.as_bytes()));
-        kept.map_err(|source| AgentDirectoryError::Io { what: "write", path, source })
+        let saved = text.and_then(|text| self.files.replace(AGENT_FILE, text.as_bytes()));
+        saved.map_err(|source| AgentDirectoryError::Io { what: "write", path, source })
     }
 
     /// Reads the revocations that the agent has received in earlier runs.
@@ -199,32 +202,32 @@ impl AgentDirectory {
     }
 
     /// Returns the private key that identifies the agent to the servers. The first call generates it.
-    pub fn load_or_generate_key(&self, maker: &dyn KeyFactory) -> Result<SecretKey, AgentDirectoryError> {
-        if let Some(key) = self.key(maker)? {
+    pub fn load_or_generate_key(&self, key_factory: &dyn KeyFactory) -> Result<SecretKey, AgentDirectoryError> {
+        if let Some(key) = self.key(key_factory)? {
             return Ok(key);
         }
-        self.generate_key(maker)
+        self.generate_key(key_factory)
     }
 
     /// Discards the identity and the key of an agent that the servers have rejected. The agent may have been removed
     /// because of that key, so the key must not become valid again.
-    pub fn reset(&self, maker: &dyn KeyFactory) -> Result<(), AgentDirectoryError> {
+    pub fn reset(&self, key_factory: &dyn KeyFactory) -> Result<(), AgentDirectoryError> {
         // This order ensures that a crash never leaves a joined directory whose certificate does not match its key.
         self.delete_identity()?;
-        self.generate_key(maker).map(drop)
+        self.generate_key(key_factory).map(drop)
     }
 
-    fn generate_key(&self, maker: &dyn KeyFactory) -> Result<SecretKey, AgentDirectoryError> {
-        let key = maker.generate(AGENT_KEY_KIND).map_err(|source| self.bad_key(source))?;
-        self.keys.write(KeySlot::Agent, key.to_pem().as_bytes()).map_err(|source| self.bad_store(source))?;
+    fn generate_key(&self, key_factory: &dyn KeyFactory) -> Result<SecretKey, AgentDirectoryError> {
+        let key = key_factory.generate(AGENT_KEY_KIND).map_err(|source| self.key_error(source))?;
+        self.keys.write(KeySlot::Agent, key.to_pem().as_bytes()).map_err(|source| self.store_error(source))?;
         Ok(key)
     }
 
     /// Reads the agent's certificate and key.
-    pub fn credential(&self, maker: &dyn KeyFactory) -> Result<ServerCredential, AgentDirectoryError> {
+    pub fn credential(&self, key_factory: &dyn KeyFactory) -> Result<ServerCredential, AgentDirectoryError> {
         let missing = || AgentDirectoryError::CredentialMissing { path: self.root.clone() };
-        let key = self.key(maker)?.ok_or_else(missing)?;
-        let chain = self.keys.read(KeySlot::AgentCertificate).map_err(|source| self.bad_store(source))?;
+        let key = self.key(key_factory)?.ok_or_else(missing)?;
+        let chain = self.keys.read(KeySlot::AgentCertificate).map_err(|source| self.store_error(source))?;
         let chain = chain.ok_or_else(missing)?;
         let chain_pem = String::from_utf8(chain.to_vec()).map_err(|_| missing())?;
         Ok(ServerCredential { key, chain_pem })
@@ -233,22 +236,22 @@ impl AgentDirectory {
     /// Saves the agent's new certificate.
     pub fn save_certificate(&self, chain_pem: &str) -> Result<(), AgentDirectoryError> {
         let written = self.keys.write(KeySlot::AgentCertificate, chain_pem.as_bytes());
-        written.map_err(|source| self.bad_store(source))
+        written.map_err(|source| self.store_error(source))
     }
 
-    fn key(&self, maker: &dyn KeyFactory) -> Result<Option<SecretKey>, AgentDirectoryError> {
-        let Some(bytes) = self.keys.read(KeySlot::Agent).map_err(|source| self.bad_store(source))? else {
+    fn key(&self, key_factory: &dyn KeyFactory) -> Result<Option<SecretKey>, AgentDirectoryError> {
+        let Some(bytes) = self.keys.read(KeySlot::Agent).map_err(|source| self.store_error(source))? else {
             return Ok(None);
         };
-        let text = std::str::from_utf8(&bytes).map_err(|_| self.bad_key(KeyError::NoPem))?;
-        maker.import(text).map(Some).map_err(|source| self.bad_key(source))
+        let text = std::str::from_utf8(&bytes).map_err(|_| self.key_error(KeyError::NoPem))?;
+        key_factory.import(text).map(Some).map_err(|source| self.key_error(source))
     }
 
-    fn bad_store(&self, source: KeyStoreError) -> AgentDirectoryError {
+    fn store_error(&self, source: KeyStoreError) -> AgentDirectoryError {
         AgentDirectoryError::Keys { path: self.root.clone(), source }
     }
 
-    fn bad_key(&self, source: KeyError) -> AgentDirectoryError {
+    fn key_error(&self, source: KeyError) -> AgentDirectoryError {
         AgentDirectoryError::Key { path: self.root.clone(), source }
     }
 }

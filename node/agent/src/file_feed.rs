@@ -79,6 +79,7 @@ impl FileFeed {
                 return Err(FileFeedError::NotFresh(reason));
             }
         }
+
         let bundle = self.state_cache.bundle();
         Ok(bundle.map(|bundle| bundle.anchors().into_iter().cloned().collect()).unwrap_or_default())
     }
@@ -91,19 +92,23 @@ impl LeafFeed for FileFeed {
         loop {
             let mut bundles = self.state_cache.bundles();
             let roots = self.roots().await?;
+
             let secret = self.token().await?;
-            let rights = self.state_cache.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
-            let rights = rights.map_err(|error| FileFeedError::PermissionsUnknown(self.token_file.clone(), error))?;
-            let service = self.service.within(&rights.namespace);
-            if !rights.authorizer.service_write(&service) {
+            let permissions = self.state_cache.permissions(secret, Instant::now() + SERVER_RESPONSE_TIMEOUT).await;
+            let permissions =
+                permissions.map_err(|error| FileFeedError::PermissionsUnknown(self.token_file.clone(), error))?;
+            let service = self.service.within(&permissions.namespace);
+            if !permissions.authorizer.service_write(&service) {
                 return Err(FileFeedError::NotAuthorized(self.token_file.clone(), service));
             }
-            let leaf = self.leaves.leaf(rights.accessor, &service).await?.leaf;
-            let found = Some((leaf.serial, roots));
-            if found != self.last_returned {
-                self.last_returned = found;
+
+            let leaf = self.leaves.leaf(permissions.accessor, &service).await?.leaf;
+            let current = Some((leaf.serial, roots));
+            if current != self.last_returned {
+                self.last_returned = current;
                 let roots = self.last_returned.iter().flat_map(|(_, roots)| roots.iter().cloned()).collect();
-                let (key, not_after) = (clone_key(&leaf.key), leaf.not_after);
+                let key = clone_key(&leaf.key);
+                let not_after = leaf.not_after;
                 return Ok(LeafFileContents {
                     key,
                     leaf: leaf.certificate.clone(),
@@ -112,9 +117,10 @@ impl LeafFeed for FileFeed {
                     not_after,
                 });
             }
+
             let deadline = Instant::now() + CHECK_INTERVAL;
             tokio::select! {
-                () = self.leaves.wait_newer(rights.accessor, &service, leaf.index, deadline) => {}
+                () = self.leaves.wait_newer(permissions.accessor, &service, leaf.index, deadline) => {}
                 () = self.state_cache.wait_for_permission_change(secret) => {}
                 // Check again after either a change or the timeout.
                 changed = timeout(CHECK_INTERVAL, bundles.changed()) => drop(changed),

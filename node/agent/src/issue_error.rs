@@ -80,8 +80,8 @@ pub enum IssueError {
 
 impl IssueError {
     /// Creates a permission error whose message starts with Consul's prefix.
-    pub fn denied(why: impl Display) -> Self {
-        Self::PermissionDenied { text: format!("{PERMISSION_DENIED}{why}"), reason: None }
+    pub fn denied(reason: impl Display) -> Self {
+        Self::PermissionDenied { text: format!("{PERMISSION_DENIED}{reason}"), reason: None }
     }
 
     pub fn token_not_found() -> Self {

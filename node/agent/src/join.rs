@@ -76,7 +76,7 @@ impl From<FirstContactError> for AgentJoinError {
 pub async fn join(
     token: &AgentTokenText,
     directory: &AgentDirectory,
-    maker: &dyn KeyFactory,
+    key_factory: &dyn KeyFactory,
     network: &Arc<dyn Network>,
     clock: &TlsClock,
 ) -> Result<(AgentIdentity, ServerContacts), AgentJoinError> {
@@ -85,28 +85,31 @@ pub async fn join(
         trust_domain: token.trust_domain.clone(),
         node: token.node.clone(),
     };
-    let key = directory.load_or_generate_key(maker)?;
-    let csr = build_agent_csr(&RequestedName::Leaf(&identity.spiffe()), &key, maker)?;
+    let key = directory.load_or_generate_key(key_factory)?;
+    let csr = build_agent_csr(&RequestedName::Leaf(&identity.spiffe()), &key, key_factory)?;
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
         node_name: token.node.to_string(),
         csr: csr.as_bytes().to_vec().into(),
     };
+
     let servers = FirstContact { addresses: &token.addresses, pin: token.pin, network, clock };
     let joined = servers.try_servers(|channel| {
         let mut client = AgentsClient::new(channel);
         call_with_timeout(JOIN_TIMEOUT, request.clone(), |request| async move { client.join(request).await })
     });
-    let (address, answer) = joined.await?;
-    let bad = |what| AgentJoinError::InvalidResponse { address: address.clone(), what };
-    let contacts = contacts(&answer);
+    let (address, response) = joined.await?;
+
+    let invalid = |what| AgentJoinError::InvalidResponse { address: address.clone(), what };
+    let contacts = contacts(&response);
     // The response need not contain the pinned root: that root authenticated the server, but may have been retired
     // since.
     if contacts.server_roots.is_empty() {
-        return Err(bad("server CA: the bundle has no root certificates"));
+        return Err(invalid("server CA: the bundle has no root certificates"));
     }
-    let chain = chain_from_response(&answer, &key, maker)?
-        .ok_or_else(|| bad("certificate: the public key does not match this agent's key"))?;
+    let chain = chain_from_response(&response, &key, key_factory)?
+        .ok_or_else(|| invalid("certificate: the public key does not match this agent's key"))?;
+
     directory.save_certificate(&chain)?;
     directory.save(&identity, &contacts)?;
     Ok((identity, contacts))
@@ -116,29 +119,30 @@ pub async fn join(
 pub(super) fn build_agent_csr(
     name: &RequestedName<'_>,
     key: &SecretKey,
-    maker: &dyn KeyFactory,
+    key_factory: &dyn KeyFactory,
 ) -> Result<Der, AgentJoinError> {
-    let bad = |error: &dyn std::error::Error| AgentJoinError::Key(format_chain(error));
-    let signer = maker.signer(key).map_err(|error: KeyError| bad(&error))?;
-    build_csr(&*signer, name).map_err(|error| bad(&error))
+    let key_error = |error: &dyn std::error::Error| AgentJoinError::Key(format_chain(error));
+    let signer = key_factory.signer(key).map_err(|error: KeyError| key_error(&error))?;
+    build_csr(&*signer, name).map_err(|error| key_error(&error))
 }
 
 /// Returns the certificate chain from a response as PEM, or `None` if the certificate does not match the agent's key.
 pub(super) fn chain_from_response(
-    answer: &OwnCertificate,
+    response: &OwnCertificate,
     key: &SecretKey,
-    maker: &dyn KeyFactory,
+    key_factory: &dyn KeyFactory,
 ) -> Result<Option<String>, AgentJoinError> {
-    let signer = maker.signer(key).map_err(|error| AgentJoinError::Key(format_chain(&error)))?;
-    let facts = CertificateFacts::read(&answer.certificate).ok();
-    let is_own = facts.is_some_and(|facts| facts.public_key.digest() == signer.public_key().digest());
-    let all = std::iter::once(&answer.certificate).chain(&answer.chain).map(|der| Der::from(der.as_ref()));
-    let all: Vec<Der> = all.collect();
-    Ok(is_own.then(|| pem::encode_certificates(all.iter())))
+    let signer = key_factory.signer(key).map_err(|error| AgentJoinError::Key(format_chain(&error)))?;
+    let facts = CertificateFacts::read(&response.certificate).ok();
+    let matches_key = facts.is_some_and(|facts| facts.public_key.digest() == signer.public_key().digest());
+
+    let chain = std::iter::once(&response.certificate).chain(&response.chain).map(|der| Der::from(der.as_ref()));
+    let chain: Vec<Der> = chain.collect();
+    Ok(matches_key.then(|| pem::encode_certificates(chain.iter())))
 }
 
 /// Extracts the servers' addresses and roots from a response.
-pub(super) fn contacts(answer: &OwnCertificate) -> ServerContacts {
-    let server_roots = answer.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
-    ServerContacts { servers: answer.servers.clone(), server_roots }
+pub(super) fn contacts(response: &OwnCertificate) -> ServerContacts {
+    let server_roots = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
+    ServerContacts { servers: response.servers.clone(), server_roots }
 }

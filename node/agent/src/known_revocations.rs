@@ -41,19 +41,20 @@ impl KnownRevocations {
         {
             self.keys.remove(&first);
         }
+
         bundle.revoked_keys.clone_from(&self.keys);
         bundle.jwt_keys.retain(|key| !self.keys.contains_key(&key.id));
         let mut disputed = self.replace_revoked_roots(&mut bundle.roots);
 
-        let is_omitted = |it: &RevokedIssuer| {
-            bundle.revoked_issuers.find(&it.issuer).is_none()
-                && bundle.roots.iter().any(|root| root.material.id == it.root)
-                && is_lost(it.until, bundle.expiry_cutoff, now)
+        let is_omitted = |revoked: &RevokedIssuer| {
+            bundle.revoked_issuers.find(&revoked.issuer).is_none()
+                && bundle.roots.iter().any(|root| root.material.id == revoked.root)
+                && is_lost(revoked.until, bundle.expiry_cutoff, now)
         };
         self.issuers.retain(is_omitted);
         self.issuers.truncate(REVOKED_ISSUERS_MAX);
-        disputed.extend(self.issuers.iter().map(|it| it.root));
-        self.issuers.extend(bundle.revoked_issuers.all().map(|it| RevokedIssuer::clone(it)));
+        disputed.extend(self.issuers.iter().map(|revoked| revoked.root));
+        self.issuers.extend(bundle.revoked_issuers.all().map(|revoked| RevokedIssuer::clone(revoked)));
         bundle.revoked_issuers = self.issuers.iter().cloned().collect();
         disputed
     }
@@ -76,6 +77,7 @@ impl KnownRevocations {
                 }
             }
         }
+
         self.roots.clone_from(roots);
         revoked
     }
@@ -103,7 +105,7 @@ mod tests {
     const NOW: Timestamp = Timestamp(100);
 
     fn root(number: u8, phase: RootPhase) -> Root {
-        let made = NewRoot {
+        let material = NewRoot {
             id: KeyId([number; 20]),
             provider: String::new(),
             certificate: Der::from(vec![number]),
@@ -114,12 +116,13 @@ mod tests {
             sealed_key: None,
         };
         let (created, modified) = Default::default();
-        Root { material: made, phase, activation: 0, cross_cert: None, phase_since: NOW, created, modified }
+        Root { material, phase, activation: 0, cross_cert: None, phase_since: NOW, created, modified }
     }
 
     #[test]
     fn a_lost_issuer_revocation_is_kept_until_it_expires_or_its_root_leaves() {
-        let (trusted, issuer) = (root(1, RootPhase::Active), KeyId([9; 20]));
+        let trusted = root(1, RootPhase::Active);
+        let issuer = KeyId([9; 20]);
         let revoked = RevokedIssuer {
             issuer,
             root: trusted.material.id,
@@ -136,6 +139,7 @@ mod tests {
             assert_eq!(older.revoked_issuers.find(&issuer).is_some(), is_disputed);
             is_disputed
         };
+
         assert!(is_kept(vec![trusted.clone()], Some(NOW)));
         assert!(!is_kept(vec![trusted.clone()], Some(Timestamp(201))), "the server has dropped it as expired");
         assert!(!is_kept(vec![trusted.clone()], None), "an older server does not report its cutoff");
@@ -156,9 +160,11 @@ mod tests {
 
     #[test]
     fn a_lost_leaf_revocation_is_kept_until_it_expires() {
-        let (mut known, [early, late]) = (KnownRevocations::default(), [1, 2].map(|number| Serial([number; 20])));
+        let mut known = KnownRevocations::default();
+        let [early, late] = [1, 2].map(|number| Serial([number; 20]));
         let leaves = [(early, Timestamp(150)), (late, Timestamp(250))].into();
         known.apply_to_leaves(RevokedLeaves { leaves, expiry_cutoff: Some(NOW) }, NOW);
+
         let empty = RevokedLeaves { leaves: BTreeMap::new(), expiry_cutoff: Some(Timestamp(200)) };
         assert_eq!(known.apply_to_leaves(empty, NOW), [late].into());
     }

@@ -109,25 +109,26 @@ pub struct CachedLeafInfo {
 /// The leaves that an agent or a server caches for local clients.
 pub struct LeafCache {
     source: Arc<dyn LeafSource>,
-    kept: Mutex<LruSlots>,
-    woken: Notify,
+    lru: Mutex<LruSlots>,
+    wakeup: Notify,
     log_limiter: LogLimiter,
     metrics: Arc<Metrics>,
 }
 
 /// Returns the renewal time of a leaf that has just been issued. `spread` is a random byte that adds jitter.
 pub fn renewal_time(not_before: Timestamp, not_after: Timestamp, now: Timestamp, spread: u8) -> Timestamp {
-    let in_time = renew_at(not_before, not_after, &[spread]);
+    let regular = renew_at(not_before, not_after, &[spread]);
+
     // If the clock is far ahead, a new leaf is due immediately. Use its remaining lifetime instead, to avoid a renewal
     // loop.
     let soonest = now.plus(RENEWAL_INTERVAL_MIN.min(not_after.since(now) / 2));
-    let by_the_rest = || renew_at(now.minus(BACKDATING), not_after, &[spread]).max(soonest);
-    if in_time >= soonest { in_time } else { by_the_rest() }
+    let by_remaining_lifetime = || renew_at(now.minus(BACKDATING), not_after, &[spread]).max(soonest);
+    if regular >= soonest { regular } else { by_remaining_lifetime() }
 }
 
 impl LeafCache {
     pub fn new(source: Arc<dyn LeafSource>, metrics: Arc<Metrics>) -> Self {
-        Self { source, kept: Mutex::default(), woken: Notify::new(), log_limiter: LogLimiter::default(), metrics }
+        Self { source, lru: Mutex::default(), wakeup: Notify::new(), log_limiter: LogLimiter::default(), metrics }
     }
 
     /// Returns a token's leaf for a service, and has one issued if necessary. The caller must have checked against the
@@ -138,10 +139,12 @@ impl LeafCache {
         if let Some(leaf) = self.servable(&slot) {
             return Ok(self.hit(leaf));
         }
-        let _turn = slot.fetching.lock().await;
+
+        let _fetch_guard = slot.fetching.lock().await;
         if let Some(leaf) = self.servable(&slot) {
             return Ok(self.hit(leaf));
         }
+
         self.metrics.count_leaf_request(LeafRequest::Miss);
         match self.source.issue(token, service).await {
             Ok(leaf) => Ok(LeafLookup { leaf: self.store(&slot, leaf), is_hit: false }),
@@ -163,26 +166,27 @@ impl LeafCache {
 
     /// Wakes the renewal loop, so that it immediately finds the leaves that a change of roots has made due.
     pub fn wake(&self) {
-        self.woken.notify_one();
+        self.wakeup.notify_one();
     }
 
     /// Lists the cached leaves with their service and token.
     pub fn list(&self) -> Vec<CachedLeafInfo> {
         let now = self.source.now();
-        let listed = self.all().into_iter().filter_map(|(key, slot)| {
-            let (leaf, plan) = (slot.leaf.borrow().clone()?, slot.plan(now));
-            let LeafKey { token, service } = key;
-            let RenewalSchedule { failures, told, .. } = plan;
-            Some(CachedLeafInfo {
+        let mut leaves = Vec::new();
+
+        for (LeafKey { token, service }, slot) in self.all() {
+            let Some(leaf) = slot.leaf.borrow().clone() else { continue };
+            let plan = slot.plan(now);
+            leaves.push(CachedLeafInfo {
                 service,
                 token,
                 renew_at: plan.renew_at,
                 leaf,
-                failures,
-                is_renewal_requested: told.is_some(),
-            })
-        });
-        listed.collect()
+                failures: plan.failures,
+                is_renewal_requested: plan.told.is_some(),
+            });
+        }
+        leaves
     }
 
     /// Returns the roots of the cached leaves.
@@ -211,17 +215,21 @@ impl LeafCache {
         loop {
             let (due, next) = self.plan_renewals();
             stream::iter(&due).for_each_concurrent(CONCURRENT_RENEWALS_MAX, |(key, slot)| self.renew(key, slot)).await;
+
             let now = self.source.now();
             let next = due.into_iter().filter_map(|(_, slot)| self.due_at(&slot, now)).chain(next).min();
             let delay = next.map_or(CHECK_INTERVAL_MAX, |next| next.since(now));
             // A timeout only means that the next check is due.
-            drop(timeout(delay.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), self.woken.notified()).await);
+            drop(timeout(delay.clamp(CHECK_INTERVAL_MIN, CHECK_INTERVAL_MAX), self.wakeup.notified()).await);
         }
     }
 
     /// Scans the cache once. Returns the entries that are due for renewal, and the earliest due time of the others.
     fn plan_renewals(&self) -> (Vec<(LeafKey, Arc<Slot>)>, Option<Timestamp>) {
-        let (now, mut due, mut next) = (self.source.now(), Vec::new(), None);
+        let now = self.source.now();
+        let mut due = Vec::new();
+        let mut next = None;
+
         for (key, slot) in self.all() {
             self.schedule_early_renewal(&slot, now);
             match self.due_at(&slot, now) {
@@ -236,11 +244,15 @@ impl LeafCache {
     fn schedule_early_renewal(&self, slot: &Slot, now: Timestamp) {
         let within = slot.leaf.borrow().as_ref().and_then(|leaf| self.source.renew_within(leaf));
         let Some(within) = within else { return };
+
         // A rotation's window shrinks as it progresses. A new time at each change would exceed the renewal rate.
         let plan = slot.plan(now);
-        if plan.told.is_none_or(|told| within < told && plan.renew_at > now.plus(within)) {
+        if plan.told.is_none_or(|requested| within < requested && plan.renew_at > now.plus(within)) {
             let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
-            slot.change_plan(|plan| (plan.told, plan.renew_at) = (Some(within), plan.renew_at.min(at)));
+            slot.change_plan(|plan| {
+                plan.told = Some(within);
+                plan.renew_at = plan.renew_at.min(at);
+            });
         }
     }
 
@@ -248,13 +260,13 @@ impl LeafCache {
     fn due_at(&self, slot: &Slot, now: Timestamp) -> Option<Timestamp> {
         let leaf = slot.leaf.borrow().clone()?;
         let plan = slot.plan(now);
-        let must_move = plan.failures == 0
+        let must_renew_now = plan.failures == 0
             && match self.source.trust_status(&leaf) {
                 LeafTrust::Active => false,
                 LeafTrust::Retiring => plan.told.is_none(),
                 LeafTrust::Untrusted => true,
             };
-        Some(if must_move { now } else { plan.renew_at })
+        Some(if must_renew_now { now } else { plan.renew_at })
     }
 
     async fn renew(&self, key: &LeafKey, slot: &Slot) {
@@ -265,10 +277,12 @@ impl LeafCache {
         if now.since(slot.plan(now).used_at) >= IDLE_MAX {
             return self.evict(key, EvictionReason::Idle);
         }
-        let _turn = slot.fetching.lock().await;
+
+        let _fetch_guard = slot.fetching.lock().await;
         if self.due_at(slot, now).is_none_or(|due| due > now) {
             return;
         }
+
         match self.source.issue(key.token, &key.service).await {
             Ok(leaf) => {
                 self.store(slot, leaf);
@@ -291,6 +305,7 @@ impl LeafCache {
         let renew_at = renewal_time(leaf.not_before, leaf.not_after, now, spread);
         slot.change_plan(|plan| *plan = RenewalSchedule { renew_at, spread, failures: 0, told: None, ..*plan });
         self.metrics.count_leaf_cached();
+
         let leaf = Arc::new(leaf);
         slot.leaf.send_replace(Some(leaf.clone()));
         leaf
@@ -314,10 +329,10 @@ impl LeafCache {
     /// cache is full.
     fn slot(&self, key: &LeafKey) -> Arc<Slot> {
         let now = self.source.now();
-        let mut kept = self.lock();
-        let slot = kept.touch(key, now);
-        if kept.slots.len() > LEAVES_MAX {
-            kept.drop_oldest();
+        let mut lru = self.lock();
+        let slot = lru.touch(key, now);
+        if lru.slots.len() > LEAVES_MAX {
+            lru.drop_oldest();
             self.metrics.count_eviction(EvictionReason::Full);
         }
         slot
@@ -338,7 +353,7 @@ impl LeafCache {
 
     fn lock(&self) -> MutexGuard<'_, LruSlots> {
         // Poisoning is harmless: at worst, a panic leaves an entry out of the LRU order.
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
+        self.lru.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -348,7 +363,9 @@ impl LruSlots {
         let used = self.uses;
         let (former, slot) = self.slots.entry(key.clone()).or_insert_with(|| (used, Arc::new(Slot::new(now))));
         slot.change_plan(|plan| plan.used_at = now);
-        let (former, slot) = (std::mem::replace(former, used), slot.clone());
+
+        let former = std::mem::replace(former, used);
+        let slot = slot.clone();
         self.by_use.remove(&former);
         self.by_use.insert(used, key.clone());
         slot
@@ -372,14 +389,16 @@ impl LruSlots {
 impl RenewalSchedule {
     /// Returns the latest acceptable renewal time, regardless of what the clock showed when the renewal was scheduled.
     fn latest(&self, leaf: &CachedLeaf, now: Timestamp) -> Option<Timestamp> {
-        let in_time = renew_at(leaf.not_before, leaf.not_after, &[self.spread]);
+        let regular = renew_at(leaf.not_before, leaf.not_after, &[self.spread]);
         let after_failure = (self.failures > 0).then(|| now.plus(BACKOFF_MAX));
+
         // A window of zero must not cancel the backoff, or every leaf would be retried at each check.
         let delay_min = if self.failures > 0 { BACKOFF_MIN } else { Duration::ZERO };
-        let as_told = self.told.map(|within| now.plus(within.max(delay_min)));
+        let as_requested = self.told.map(|within| now.plus(within.max(delay_min)));
+
         // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_time`].
-        let is_long = in_time >= leaf.not_before.plus(BACKDATING + RENEWAL_INTERVAL_MIN);
-        [(is_long && now < in_time).then_some(in_time), after_failure, as_told].into_iter().flatten().min()
+        let is_long_lived = regular >= leaf.not_before.plus(BACKDATING + RENEWAL_INTERVAL_MIN);
+        [(is_long_lived && now < regular).then_some(regular), after_failure, as_requested].into_iter().flatten().min()
     }
 }
 
@@ -406,9 +425,9 @@ impl Slot {
     /// Postpones the renewal after a failure, with exponential backoff and jitter over half of the delay.
     fn postpone(&self, now: Timestamp, spread: u8) {
         self.change_plan(|plan| {
-            let pause = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(plan.failures);
+            let delay = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(plan.failures);
             plan.failures += 1;
-            plan.renew_at = now.plus(pause / 2 + pause / 2 / u32::from(u8::MAX) * u32::from(spread));
+            plan.renew_at = now.plus(delay / 2 + delay / 2 / u32::from(u8::MAX) * u32::from(spread));
         });
     }
 }

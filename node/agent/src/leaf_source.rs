@@ -59,8 +59,8 @@ impl CachedLeaf {
         renamed: Option<Revision>,
         leaving: Option<Duration>,
     ) -> Option<Duration> {
-        let is_other = is_rejected || renamed.is_some_and(|at| at > self.named_at);
-        is_other.then_some(REPLACEMENT_WINDOW).into_iter().chain(leaving).min()
+        let needs_replacement = is_rejected || renamed.is_some_and(|at| at > self.named_at);
+        needs_replacement.then_some(REPLACEMENT_WINDOW).into_iter().chain(leaving).min()
     }
 }
 

@@ -1,5 +1,12 @@
 //! The per-host agent. It serves local workloads from memory, receives updates from its servers in the background, and
 //! keeps serving while they are unreachable. A server uses the same leaf cache to act as the agent for its own host.
+//!
+//! Read the modules in this order:
+//!
+//! 1. [`join`] exchanges a one-time token for the agent's client certificate, which [`data_directory`] stores.
+//! 2. [`server_connection`] keeps one stream open to a server, and applies its updates to the [`state_cache`].
+//! 3. [`leaf_cache`] serves and renews the workloads' leaves, which [`remote_leaf_source`] has a server sign.
+//! 4. [`certificate_renewal`] renews the agent's own certificate.
 
 pub mod certificate_renewal;
 pub mod crl_report;

@@ -32,17 +32,20 @@ pub async fn is_rejected(
     let probe = async |server: &String| {
         let roots =
             ServerRoots::from_bundle(&contacts.server_roots).map_err(|error| Status::internal(format_chain(&error)))?;
-        let (dialer, address) =
-            (ClientDialer::with_client_identity(network.clone(), roots, clock, identity.clone()), server.clone());
+        let dialer = ClientDialer::with_client_identity(network.clone(), roots, clock, identity.clone());
+        let address = server.clone();
         let dial = move || {
-            let (dialer, address) = (dialer.clone(), address.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
             async move { dialer.dial(&address).await.map(|stream| Box::new(stream) as BoxedStream) }
         };
+
         let channel =
             connect(|endpoint| endpoint, dial).await.map_err(|error| Status::unavailable(format_chain(&error)))?;
         // An empty traffic report is authenticated like every other call, and changes nothing.
         AgentsClient::new(channel).report(Traffic::default()).await
     };
+
     let mut probes: FuturesUnordered<_> =
         contacts.servers.iter().map(|server| timeout(PROBE_TIMEOUT, probe(server))).collect();
     let mut is_rejected = false;

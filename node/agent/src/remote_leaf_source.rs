@@ -71,25 +71,32 @@ pub struct RemoteLeafSource {
 
 impl RemoteLeafSource {
     async fn sign(&self, token: AccessorId, service: &Name) -> Result<CachedLeaf, IssueError> {
-        let (secret, rights) = self.state_cache.token_by_accessor(token).ok_or_else(IssueError::token_not_found)?;
+        let (secret, permissions) =
+            self.state_cache.token_by_accessor(token).ok_or_else(IssueError::token_not_found)?;
+
         // With a slow clock, every attempt would be recorded in the issuance log, but no certificate would be valid
         // here.
-        self.state_cache.slow_clock().map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
+        if let Some(reason) = self.state_cache.slow_clock() {
+            return Err(IssueError::Unavailable(reason));
+        }
         // The same applies to a certificate under a revoked root.
         let revoked = self.state_cache.bundle().filter(|bundle| bundle.is_active_root_revoked);
-        revoked
-            .and_then(|bundle| bundle.lost_revocation())
-            .map_or(Ok(()), |text| Err(IssueError::Unavailable(text)))?;
-        let own = &self.identity;
-        let id = SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
-        if let Err(lacks) = rights.authorizer.check_identity(&id.path) {
-            return Err(IssueError::denied(lacks.message_for(token)));
+        if let Some(reason) = revoked.and_then(|bundle| bundle.lost_revocation()) {
+            return Err(IssueError::Unavailable(reason));
         }
+
+        let agent = &self.identity;
+        let id = SpiffeId::service(agent.trust_domain.clone(), agent.datacenter.clone(), service.clone());
+        if let Err(denial) = permissions.authorizer.check_identity(&id.path) {
+            return Err(IssueError::denied(denial.message_for(token)));
+        }
+
         let unavailable = |error: &dyn std::error::Error| IssueError::Unavailable(format_chain(error));
         let (key, signer) =
             self.key_factory.generate_with_signer(self.key_kind).map_err(|error| unavailable(&error))?;
         let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id.clone())));
         let csr = csr.map_err(|error| unavailable(&error))?;
+
         // A new leaf supersedes the previous one in the same slot of the issuance log, so each token gets its own slot.
         let request = SignRequest { csr: csr.as_bytes().to_vec().into(), slot: token.to_string() };
         let secret = MetadataValue::try_from(secret.to_string()).map_err(|error| unavailable(&error))?;
@@ -98,8 +105,10 @@ impl RemoteLeafSource {
     }
 
     fn is_in_deleted_namespace(&self, service: &Name) -> bool {
-        let is_own = |deleted: &Name| deleted.as_str() == service.namespace();
-        self.state_cache.bundle().is_some_and(|bundle| bundle.update.deleted_namespaces.iter().any(is_own))
+        let is_service_namespace = |deleted: &Name| deleted.as_str() == service.namespace();
+        self.state_cache
+            .bundle()
+            .is_some_and(|bundle| bundle.update.deleted_namespaces.iter().any(is_service_namespace))
     }
 
     async fn request_signature(
@@ -108,10 +117,11 @@ impl RemoteLeafSource {
         secret: &MetadataValue<Ascii>,
     ) -> Result<SignResponse, IssueError> {
         let connection = self.link.connection(CONNECTION_WAIT).await.ok_or_else(|| {
-            let trouble =
+            let last_error =
                 self.state_cache.last_contact().last_error.unwrap_or_else(|| "no server has responded".into());
-            IssueError::Unavailable(format!("no server is reachable to sign the certificate: {trouble}"))
+            IssueError::Unavailable(format!("no server is reachable to sign the certificate: {last_error}"))
         })?;
+
         let send = |channel| {
             call_with_timeout(SIGN_TIMEOUT, request.clone(), |mut request: Request<SignRequest>| {
                 request.metadata_mut().insert("x-consul-token", secret.clone());
@@ -135,6 +145,7 @@ impl RemoteLeafSource {
             IssueError::NoDiskSpace(_) => NO_ROOM,
             _ => "unavailable",
         };
+
         self.metrics.count_agent_issuance_failure(reason);
         if let Some(suppressed) = self.log_limiter.admit(reason) {
             log::warn!(%service, %error, suppressed, "certificate issuance failed");
@@ -147,6 +158,7 @@ impl RemoteLeafSource {
         if let Some(known) = issuers.get(&der) {
             return known.clone();
         }
+
         if issuers.len() >= ISSUERS_MAX {
             issuers.clear();
         }
@@ -163,37 +175,43 @@ impl RemoteLeafSource {
         key: SecretKey,
         public_key: carrack_authority::id::Digest,
     ) -> Result<CachedLeaf, IssueError> {
-        let wrong = |what: String| {
-            IssueError::Unavailable(format!("the agent discarded the certificate that a server signed: {what}"))
+        let discarded = |reason: String| {
+            IssueError::Unavailable(format!("the agent discarded the certificate that a server signed: {reason}"))
         };
-        let facts = CertificateFacts::read(&signed.certificate).map_err(|error| wrong(format_chain(&error)))?;
+
+        let facts = CertificateFacts::read(&signed.certificate).map_err(|error| discarded(format_chain(&error)))?;
         if facts.public_key.digest() != public_key {
-            return Err(wrong("the certificate does not match the key that this agent generated".into()));
+            return Err(discarded("the certificate does not match the key that this agent generated".into()));
         }
         if !self.state_cache.record_leaf_validity(facts.not_before) {
-            return Err(wrong(
+            return Err(discarded(
                 self.state_cache
                     .slow_clock()
                     .unwrap_or_else(|| "the certificate was not yet valid when the agent received it".into()),
             ));
         }
-        let bundle = self.state_cache.bundle().ok_or_else(|| wrong("the agent has no trust bundle yet".into()))?;
+
+        let bundle = self.state_cache.bundle().ok_or_else(|| discarded("the agent has no trust bundle yet".into()))?;
         let anchors: Vec<&[u8]> = bundle.anchors().into_iter().map(Der::as_bytes).collect();
         let chain: Vec<&[u8]> = signed.chain.iter().map(|der| &**der).collect();
-        let named = verify_chain_for_both_roles(&signed.certificate, &chain, &anchors, self.now(), &self.signatures);
-        let named = named.map_err(|error| wrong(format_chain(&error)))?;
-        if named != *id {
-            return Err(wrong(format!("the certificate has the wrong SPIFFE ID `{named}`")));
+        let verified_id =
+            verify_chain_for_both_roles(&signed.certificate, &chain, &anchors, self.now(), &self.signatures);
+        let verified_id = verified_id.map_err(|error| discarded(format_chain(&error)))?;
+        if verified_id != *id {
+            return Err(discarded(format!("the certificate has the wrong SPIFFE ID `{verified_id}`")));
         }
-        let above = signed.chain.first().and_then(|issuer| CertificateFacts::read(issuer).ok());
-        let signed_by = above.and_then(|above| Some((above.public_key.id, above.authority_key_id?)));
+
+        let issuer_facts = signed.chain.first().and_then(|issuer| CertificateFacts::read(issuer).ok());
+        let signed_by =
+            issuer_facts.and_then(|issuer_facts| Some((issuer_facts.public_key.id, issuer_facts.authority_key_id?)));
         let (issuer, root) = signed_by
-            .ok_or_else(|| wrong("the issuer certificate is missing or has no authority key identifier".into()))?;
+            .ok_or_else(|| discarded("the issuer certificate is missing or has no authority key identifier".into()))?;
+
         Ok(CachedLeaf {
             certificate: Der::from(&*signed.certificate),
             chain: signed.chain.iter().map(|der| self.intern_issuer(Der::from(&**der))).collect(),
             serial: facts.serial,
-            identity: Arc::new(Identity::Spiffe(named)),
+            identity: Arc::new(Identity::Spiffe(verified_id)),
             not_before: facts.not_before,
             not_after: facts.not_after,
             issuer,
@@ -214,7 +232,7 @@ impl LeafSource for RemoteLeafSource {
 
     fn is_authorized(&self, token: AccessorId, service: &Name) -> bool {
         let found = self.state_cache.token_by_accessor(token);
-        found.is_some_and(|(_, rights)| rights.authorizer.service_write(service))
+        found.is_some_and(|(_, permissions)| permissions.authorizer.service_write(service))
             && !self.is_in_deleted_namespace(service)
     }
 
@@ -223,6 +241,7 @@ impl LeafSource for RemoteLeafSource {
         if leaf.service().is_some_and(|service| self.is_in_deleted_namespace(service)) {
             return LeafTrust::Untrusted;
         }
+
         let is_revoked = bundle.update.revoked_issuers.find(&leaf.issuer).is_some()
             || bundle.update.revoked_keys.contains_key(&leaf.issuer);
         let root = bundle.roots().iter().find(|known| known.material.id == leaf.root);
@@ -288,8 +307,10 @@ mod tests {
         let mut current = Status::permission_denied("any wording");
         current.metadata_mut().insert(ERROR_REASON, MetadataValue::from_static("namespace_not_found"));
         let released = Status::permission_denied("Permission denied: namespace `shop` not found");
+
         for status in [current, released] {
-            let (text, reason) = (status.message().into(), Some(ErrorReason::NamespaceNotFound));
+            let text = status.message().into();
+            let reason = Some(ErrorReason::NamespaceNotFound);
             assert_eq!(issue_error_from_status(&status), IssueError::PermissionDenied { text, reason });
         }
     }

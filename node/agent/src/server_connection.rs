@@ -1,6 +1,9 @@
 //! The agent's single connection to a server. One stream carries updates to the trust bundle and the tokens, and
 //! signing requests share the connection. The agent switches servers if the current one stops responding, shuts down,
 //! loses its leader, or cannot sign.
+//!
+//! Start at [`ServerLink::run`], which tries the servers in random order. `session` drives one open stream, and
+//! `failover` looks for another server when a signing request fails.
 
 mod failover;
 mod session;
@@ -100,7 +103,7 @@ pub struct ServerLink {
     network: Arc<dyn Network>,
     entropy: Arc<dyn Entropy>,
     clock: TlsClock,
-    shown: Arc<ServerIdentity>,
+    tls_identity: Arc<ServerIdentity>,
     state_cache: Arc<StateCache>,
     metrics: Arc<Metrics>,
     contacts: Mutex<ServerContacts>,
@@ -114,7 +117,7 @@ pub struct ServerLink {
     search_backoff: tokio::sync::Mutex<SearchBackoff>,
     log_limiter: LogLimiter,
     /// Counts the times that the agent has resumed from a suspension. Each one closes the current stream.
-    slept: watch::Sender<u64>,
+    resumptions: watch::Sender<u64>,
 }
 
 impl ServerLink {
@@ -122,21 +125,26 @@ impl ServerLink {
         network: Arc<dyn Network>,
         entropy: Arc<dyn Entropy>,
         clock: TlsClock,
-        shown: Arc<ServerIdentity>,
+        tls_identity: Arc<ServerIdentity>,
         state_cache: Arc<StateCache>,
         metrics: Arc<Metrics>,
         contacts: ServerContacts,
     ) -> Self {
-        let (contacts, current, slept) = (Mutex::new(contacts), watch::Sender::new(None), watch::Sender::new(0));
-        let (node, configured) = (String::new(), Vec::new());
-        let mut number = [0; 8];
-        entropy.fill(&mut number);
-        let process = format!("{:x}", u64::from_le_bytes(number)).parse().expect("hexadecimal digits are ASCII");
+        let contacts = Mutex::new(contacts);
+        let current = watch::Sender::new(None);
+        let resumptions = watch::Sender::new(0);
+        let node = String::new();
+        let configured = Vec::new();
+
+        let mut random = [0; 8];
+        entropy.fill(&mut random);
+        let process = format!("{:x}", u64::from_le_bytes(random)).parse().expect("hexadecimal digits are ASCII");
+
         Self {
             network,
             entropy,
             clock,
-            shown,
+            tls_identity,
             state_cache,
             metrics,
             contacts,
@@ -146,7 +154,7 @@ impl ServerLink {
             current,
             search_backoff: tokio::sync::Mutex::default(),
             log_limiter: LogLimiter::default(),
-            slept,
+            resumptions,
         }
     }
 
@@ -157,7 +165,10 @@ impl ServerLink {
 
     /// Returns the agent's own certificate, for the expiry metrics.
     pub fn certificate(&self) -> Option<WatchedCertificate> {
-        let validity = self.shown.facts().map(|it| Validity { not_before: it.not_before, not_after: it.not_after })?;
+        let validity = self
+            .tls_identity
+            .facts()
+            .map(|facts| Validity { not_before: facts.not_before, not_after: facts.not_after })?;
         Some(WatchedCertificate::new(CertificateKind::Agent, &self.node, validity))
     }
 
@@ -186,13 +197,14 @@ impl ServerLink {
     /// Marks the cached state as stale after a suspension, and opens a new stream to fetch it again.
     pub fn resync_after_suspend(&self) {
         self.state_cache.mark_stale();
-        self.slept.send_modify(|count| *count += 1);
+        self.resumptions.send_modify(|count| *count += 1);
     }
 
     /// Requests a new client certificate for the agent.
     pub(super) async fn renew(&self, csr: &Der) -> Result<OwnCertificate, Status> {
         let connection = self.connection(RENEW_TIMEOUT).await;
         let connection = connection.ok_or_else(|| Status::unavailable("no server is reachable"))?;
+
         let send = |channel| {
             let request = RenewRequest { csr: csr.as_bytes().to_vec().into() };
             call_with_timeout(RENEW_TIMEOUT, request, |request| async move {
@@ -215,73 +227,93 @@ impl ServerLink {
 
     /// Streams updates from one server, and reconnects to another when the stream ends, until the future is dropped.
     pub async fn run(&self) {
-        let (mut backoff, mut logged_refusal) =
-            (Backoff::new(RECONNECT_BACKOFF_MIN, RECONNECT_BACKOFF_MAX), String::new());
+        let mut backoff = Backoff::new(RECONNECT_BACKOFF_MIN, RECONNECT_BACKOFF_MAX);
+        let mut logged_refusal = String::new();
+
         loop {
-            let (mut troubles, mut behind) = (Vec::new(), Vec::new());
-            let (mut is_any_there, mut has_any_expired) = (false, false);
+            let mut errors = Vec::new();
+            let mut stale_revisions = Vec::new();
+            let mut is_any_reachable = false;
+            let mut has_any_expired = false;
+
             let servers = self.shuffled_servers();
             for first in &servers {
-                let began = Instant::now();
+                let started_at = Instant::now();
                 let (server, ended) = self.stream_from(first).await;
                 let is_expired = matches!(ended, StreamEnd::Expired(_));
                 has_any_expired |= is_expired;
-                is_any_there |= !is_expired && !matches!(ended, StreamEnd::Unreachable(_));
-                let ended = match ended {
+                is_any_reachable |= !is_expired && !matches!(ended, StreamEnd::Unreachable(_));
+
+                let status = match ended {
                     StreamEnd::Behind(server_revision) => {
                         // Count each server only once. Otherwise the agent could accept an old state while another
                         // server has the current one.
-                        behind.extend((server == *first).then_some(server_revision));
-                        let level = self.state_cache.newest();
+                        stale_revisions.extend((server == *first).then_some(server_revision));
+                        let agent_revision = self.state_cache.newest();
                         Status::unavailable(format!(
                             "the server's state is stale: it is at revision {server_revision}, but another server has \
-                             already sent revision {level}"
+                             already sent revision {agent_revision}"
                         ))
                     }
                     StreamEnd::Failed(status) | StreamEnd::Unreachable(status) | StreamEnd::Expired(status) => status,
                 };
+
                 self.current.send_replace(None);
-                let reason = failure_reason(&ended);
+                let reason = failure_reason(&status);
                 log::info!(%server, %reason, "disconnected from the server");
-                if ended.code() == Code::PermissionDenied {
-                    self.state_cache.record_removal(format!("server {server} reports: {reason}"));
-                }
-                if ended.code() == Code::PermissionDenied || ended.code() == Code::Unauthenticated {
-                    // The servers no longer accept this agent, so it must not use the state that they sent earlier.
-                    self.state_cache.mark_stale();
-                    // A new reason is always logged, because it may name the cause.
-                    let admitted = self.log_limiter.admit("serves_nothing");
-                    if let Some(suppressed) = admitted.or((reason != logged_refusal).then_some(0)) {
-                        log::error!(%server, %reason, suppressed, "a server rejected this agent; the agent is not serving requests");
-                        logged_refusal.clone_from(&reason);
-                    }
-                }
-                troubles.push(match is_expired {
-                    true => format!("{server}: the server's certificate has expired according to this host's clock"),
-                    false => format!("{server}: {reason}"),
+                self.handle_rejection(&server, status.code(), &reason, &mut logged_refusal);
+
+                errors.push(if is_expired {
+                    format!("{server}: the server's certificate has expired according to this host's clock")
+                } else {
+                    format!("{server}: {reason}")
                 });
-                self.state_cache.record_disconnect(troubles.join("; "));
-                if began.elapsed() > STREAM_IDLE_TIMEOUT && behind.is_empty() {
+                self.state_cache.record_disconnect(errors.join("; "));
+                if started_at.elapsed() > STREAM_IDLE_TIMEOUT && stale_revisions.is_empty() {
                     backoff.reset();
-                    troubles.clear();
+                    errors.clear();
                 }
             }
-            if let Some(newest) = behind.iter().max().filter(|_| behind.len() == servers.len()) {
-                let (level, newest) = (self.state_cache.newest(), *newest);
-                log::warn!(%level, %newest, "every server has an older state than this agent has already received; fetching all state again");
+
+            if let Some(newest) = stale_revisions.iter().max().filter(|_| stale_revisions.len() == servers.len()) {
+                let agent_revision = self.state_cache.newest();
+                let newest = *newest;
+                log::warn!(level = %agent_revision, %newest, "every server has an older state than this agent has already received; fetching all state again");
                 self.state_cache.roll_back_to(newest);
             }
-            if !is_any_there && has_any_expired {
+
+            if !is_any_reachable && has_any_expired {
                 let now = self.state_cache.now();
-                troubles.push(format!(
+                errors.push(format!(
                     "this host's clock shows {now}; if that is wrong, correct it (`timedatectl` shows whether it is \
                      synchronised)"
                 ));
-            } else if !is_any_there && self.configured.is_empty() {
-                troubles.push(SERVERS_MOVED_HINT.into());
+            } else if !is_any_reachable && self.configured.is_empty() {
+                errors.push(SERVERS_MOVED_HINT.into());
             }
-            self.state_cache.record_disconnect(troubles.join("; "));
+            self.state_cache.record_disconnect(errors.join("; "));
+
             sleep(self.with_jitter(backoff.next_delay())).await;
+        }
+    }
+
+    /// Stops serving requests if `code` means that a server has rejected this agent. `logged_refusal` is the last
+    /// reason that was logged.
+    fn handle_rejection(&self, server: &str, code: Code, reason: &str, logged_refusal: &mut String) {
+        match code {
+            Code::PermissionDenied => self.state_cache.record_removal(format!("server {server} reports: {reason}")),
+            Code::Unauthenticated => {}
+            _ => return,
+        }
+
+        // The servers no longer accept this agent, so it must not use the state that they sent earlier.
+        self.state_cache.mark_stale();
+
+        // A new reason is always logged, because it may name the cause.
+        let admitted = self.log_limiter.admit("serves_nothing");
+        if let Some(suppressed) = admitted.or((reason != logged_refusal.as_str()).then_some(0)) {
+            log::error!(%server, %reason, suppressed, "a server rejected this agent; the agent is not serving requests");
+            reason.clone_into(logged_refusal);
         }
     }
 
@@ -292,6 +324,7 @@ impl ServerLink {
             Ok(channel) => Connection { server: server.to_owned(), channel },
             Err(ended) => return (server.to_owned(), ended),
         };
+
         loop {
             match self.run_stream(&connection).await {
                 Ok(next) => {
@@ -309,21 +342,25 @@ impl ServerLink {
     /// Processes one stream. Returns the next connection after a failover.
     async fn run_stream(&self, connection: &Connection) -> Result<Connection, StreamEnd> {
         let Connection { server, channel } = connection;
-        let (asks, asked) = mpsc::channel(PENDING_REQUESTS_MAX);
+        let (requests, request_receiver) = mpsc::channel(PENDING_REQUESTS_MAX);
         let mut client = AgentsClient::new(channel.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX);
-        let mut stream = Request::new(ReceiverStream::new(asked));
+        let mut stream = Request::new(ReceiverStream::new(request_receiver));
         stream.metadata_mut().insert(READS_KEY, MetadataValue::from(FeatureLevel::SUPPORTED.0));
         self.add_process_id(stream.metadata_mut());
         if let Ok(node) = self.node.parse() {
             stream.metadata_mut().insert(NODE_KEY, node);
         }
+
         let opened = timeout(OPEN_TIMEOUT, client.follow(stream)).await;
-        let told = match opened.unwrap_or_else(|_| {
+        let opened = opened.unwrap_or_else(|_| {
             Err(Status::deadline_exceeded("timed out waiting for the server to open the update stream"))
-        }) {
+        });
+        let responses = match opened {
             Ok(opened) => {
                 let date = opened.metadata().get(http_date::HEADER).and_then(|date| date.to_str().ok());
-                date.and_then(http_date::read).into_iter().for_each(|time| self.state_cache.record_server_time(time));
+                if let Some(time) = date.and_then(http_date::read) {
+                    self.state_cache.record_server_time(time);
+                }
                 opened.into_inner()
             }
             Err(status) => {
@@ -334,36 +371,43 @@ impl ServerLink {
             }
         };
         self.metrics.count_stream_opened();
+
         let mut session = Session {
             server,
             channel: channel.clone(),
             link: self,
-            asks,
-            numbers: BTreeMap::new(),
+            requests,
+            by_number: BTreeMap::new(),
             by_topic: BTreeMap::new(),
             next: BUNDLE_SUBSCRIPTION,
             outgoing: VecDeque::new(),
             reported_file_problems: None,
             changed_crls: Vec::new(),
         };
-        session.run(told).await
+        session.run(responses).await
     }
 
     async fn dial(&self, server: &str) -> Result<Channel, StreamEnd> {
         let roots = ServerRoots::from_bundle(&self.contacts().server_roots);
         let roots = roots.map_err(|error| StreamEnd::Unreachable(Status::internal(format_chain(&error))))?;
-        let dialer = ClientDialer::with_client_identity(self.network.clone(), roots, &self.clock, self.shown.clone());
-        let (address, has_expired) = (server.to_owned(), Arc::new(AtomicBool::new(false)));
-        let seen = has_expired.clone();
+        let dialer =
+            ClientDialer::with_client_identity(self.network.clone(), roots, &self.clock, self.tls_identity.clone());
+
+        let address = server.to_owned();
+        let has_expired = Arc::new(AtomicBool::new(false));
+        let expiry_flag = has_expired.clone();
         let dial = move || {
-            let (dialer, address, seen) = (dialer.clone(), address.clone(), seen.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
+            let expiry_flag = expiry_flag.clone();
             async move {
                 let dialled = dialer.dial(&address).await;
                 let refusal = dialled.as_ref().err().and_then(PeerRefusal::find_in);
-                seen.store(matches!(refusal, Some(PeerRefusal::Expired { .. })), Ordering::Release);
+                expiry_flag.store(matches!(refusal, Some(PeerRefusal::Expired { .. })), Ordering::Release);
                 dialled.map(|stream| Box::new(stream) as carrack_ports::BoxedStream)
             }
         };
+
         let settings = |endpoint: Endpoint| {
             endpoint.http2_keep_alive_interval(KEEP_ALIVE).keep_alive_timeout(KEEP_ALIVE).keep_alive_while_idle(true)
         };
@@ -382,19 +426,21 @@ impl ServerLink {
         let mut servers = self.contacts().servers;
         let configured = self.configured.iter().filter(|server| !servers.contains(server)).cloned();
         let configured: Vec<String> = configured.collect();
-        for place in (1..servers.len()).rev() {
+
+        for index in (1..servers.len()).rev() {
             let mut random = [0; 4];
             self.entropy.fill(&mut random);
-            let other = usize::try_from(u32::from_le_bytes(random)).unwrap_or_default() % (place + 1);
-            servers.swap(place, other);
+            let other = usize::try_from(u32::from_le_bytes(random)).unwrap_or_default() % (index + 1);
+            servers.swap(index, other);
         }
+
         servers.extend(configured);
         servers
     }
 
     /// Adds jitter over half of a delay, so that agents that lost the same server do not reconnect at the same time.
-    fn with_jitter(&self, pause: Duration) -> Duration {
-        pause / 2 + up_to_half(pause, &*self.entropy)
+    fn with_jitter(&self, delay: Duration) -> Duration {
+        delay / 2 + up_to_half(delay, &*self.entropy)
     }
 }
 
@@ -403,8 +449,8 @@ struct Session<'a> {
     server: &'a str,
     channel: Channel,
     link: &'a ServerLink,
-    asks: mpsc::Sender<FollowRequest>,
-    numbers: BTreeMap<u32, Topic>,
+    requests: mpsc::Sender<FollowRequest>,
+    by_number: BTreeMap<u32, Topic>,
     by_topic: BTreeMap<Topic, u32>,
     next: u32,
     /// The requests that are waiting to be sent. Sending and receiving are concurrent, because a server that is blocked

@@ -140,10 +140,10 @@ struct Slot {
     /// The ACL token secret that authorizes this subscription. For a token's permissions, it is that token's secret.
     /// For a service's intentions, it is the secret of the client that requested them.
     secret: Option<Uuid>,
-    known: watch::Sender<TopicState>,
+    state: watch::Sender<TopicState>,
     /// Whether the entry is stale, for example after a suspension. A stale entry is not used until a server has sent it
     /// again.
-    is_doubted: bool,
+    is_stale: bool,
     /// The token's accessor ID, once a server has sent it.
     accessor: Option<AccessorId>,
     used: u64,
@@ -176,17 +176,17 @@ pub struct StateCache {
     bundle: watch::Sender<Option<Arc<CachedBundle>>>,
     revocations: watch::Sender<KnownRevocations>,
     topics: Mutex<Topics>,
-    asked: Notify,
+    request_queued: Notify,
     /// Whether the agent has received the trust bundle since it started or resumed. It serves no requests until then.
     is_fresh: AtomicBool,
     /// The time at which the agent was last seen running, in milliseconds since the Unix epoch. Zero means never.
     awake_at: AtomicU64,
     /// The last contact with a server, and the last failure.
-    heard: watch::Sender<LastContact>,
+    contact: watch::Sender<LastContact>,
     /// The newest revision that any server has sent.
     newest: AtomicU64,
     /// Tracks whether the latest leaf shows that this host's clock is behind.
-    early: NotYetValidLeaf,
+    not_yet_valid: NotYetValidLeaf,
     /// The time that the servers last reported.
     servers_time: ServersTime,
     /// Problems with the certificate files that this agent writes.
@@ -204,12 +204,12 @@ impl StateCache {
             revocations: watch::Sender::new(revocations),
             bundle: watch::Sender::new(None),
             topics: Mutex::default(),
-            asked: Notify::new(),
+            request_queued: Notify::new(),
             is_fresh: AtomicBool::new(false),
             awake_at: AtomicU64::new(0),
-            heard: watch::Sender::new(LastContact::default()),
+            contact: watch::Sender::new(LastContact::default()),
             newest: AtomicU64::new(0),
-            early: NotYetValidLeaf::default(),
+            not_yet_valid: NotYetValidLeaf::default(),
             servers_time: ServersTime::default(),
             files: Arc::default(),
             crls: CrlSubscriptions::default(),
@@ -251,7 +251,7 @@ impl StateCache {
     /// servers have lost, or a problem with the certificate files.
     pub fn last_contact(&self) -> LastContact {
         let problem = self.bundle().and_then(|bundle| bundle.lost_revocation()).or_else(|| self.files.text());
-        self.heard.borrow().clone().with_problem(problem)
+        self.contact.borrow().clone().with_problem(problem)
     }
 
     pub const fn crls(&self) -> &CrlSubscriptions {
@@ -265,8 +265,8 @@ impl StateCache {
     /// Returns the maximum age of the cached state: zero while a server is connected, and otherwise the time since the
     /// last contact.
     pub fn staleness(&self) -> Duration {
-        let heard = self.heard.borrow();
-        match (&heard.server, heard.at) {
+        let contact = self.contact.borrow();
+        match (&contact.server, contact.at) {
             (Some(_), _) | (None, None) => Duration::ZERO,
             (None, Some(at)) => at.elapsed(),
         }
@@ -281,25 +281,27 @@ impl StateCache {
         if self.is_fresh.load(Ordering::Acquire) && !self.was_suspended() {
             return None;
         }
-        let LastContact { last_error: trouble, removal, .. } = self.last_contact();
+
+        let LastContact { last_error, removal, .. } = self.last_contact();
         if let Some(removal) = removal {
             return Some(format!("this agent was removed or replaced, and no longer serves requests; {removal}"));
         }
-        let trouble = trouble.unwrap_or_else(|| "no connection has been attempted yet".into());
+
+        let last_error = last_error.unwrap_or_else(|| "no connection has been attempted yet".into());
         Some(format!(
             "this agent has just started or resumed from a suspension, and cannot serve requests until a server has \
-             sent it the trust bundle; server status: {trouble}"
+             sent it the trust bundle; server status: {last_error}"
         ))
     }
 
     /// Records a new leaf's `not_before`, and returns whether the leaf is valid by this host's clock.
     pub(super) fn record_leaf_validity(&self, not_before: Timestamp) -> bool {
-        self.early.record_leaf(not_before, self.now())
+        self.not_yet_valid.record_leaf(not_before, self.now())
     }
 
     /// Returns an error message if the latest leaf shows that this host's clock is behind.
     pub fn slow_clock(&self) -> Option<String> {
-        self.early.slow_clock(self.now())
+        self.not_yet_valid.slow_clock(self.now())
     }
 
     /// Records the time that a server has just reported.
@@ -333,12 +335,12 @@ impl StateCache {
 
     /// Records that the agent is running, and returns whether it had been suspended for too long.
     pub fn detect_suspend(&self) -> bool {
-        let has_slept = self.was_suspended();
-        if has_slept {
+        let was_suspended = self.was_suspended();
+        if was_suspended {
             self.mark_stale();
         }
         self.awake_at.store(self.now().0.max(1), Ordering::Release);
-        has_slept
+        was_suspended
     }
 
     /// Returns the permissions of a token. Waits for a server's response if the token is not cached yet.
@@ -349,10 +351,14 @@ impl StateCache {
     ) -> Result<Arc<TokenPermissions>, CacheLookupError> {
         let topic = Topic::Token(secret_digest(&secret));
         match self.fetch_topic(&topic, Some(secret), deadline).await? {
-            TopicState::Permissions(rights) if rights.expires_at.is_none_or(|end| self.now() < end) => Ok(rights),
+            TopicState::Permissions(permissions)
+                if permissions.expires_at.is_none_or(|expires_at| self.now() < expires_at) =>
+            {
+                Ok(permissions)
+            }
             _ => {
                 self.lock().unsubscribe(&topic);
-                self.asked.notify_one();
+                self.request_queued.notify_one();
                 Err(CacheLookupError::TokenNotFound)
             }
         }
@@ -388,33 +394,35 @@ impl StateCache {
         secret: Option<Uuid>,
         deadline: Instant,
     ) -> Result<TopicState, CacheLookupError> {
-        let mut known = self.subscribe(topic, secret);
+        let mut state = self.subscribe(topic, secret);
         // If clients disconnect before the response arrives, the last one cancels the subscription.
-        let _unanswered = PendingLookup { state_cache: self, topic };
+        let _pending = PendingLookup { state_cache: self, topic };
+
         loop {
-            known.mark_unchanged();
+            state.mark_unchanged();
             // The order matters: a change since `mark_unchanged` is read below, and a later one wakes this task.
-            let is_doubted = self.is_stale(topic);
-            let now = known.borrow().clone();
-            match now {
+            let is_stale = self.is_stale(topic);
+            let current = state.borrow().clone();
+            match current {
                 // The topic has already been removed, so the next request queries a server again.
                 TopicState::TokenNotFound => return Err(CacheLookupError::TokenNotFound),
                 TopicState::Refused(reason) => return Err(CacheLookupError::Refused(reason)),
                 TopicState::Unavailable(reason) => return Err(CacheLookupError::Unavailable(reason)),
-                known if known.has_data() && !is_doubted => return Ok(known),
+                current if current.has_data() && !is_stale => return Ok(current),
                 _ => {}
             }
-            match timeout_at(deadline, known.changed()).await {
+
+            match timeout_at(deadline, state.changed()).await {
                 Ok(Ok(())) => {}
                 // The topic was evicted, or no server responded.
                 Ok(Err(_)) | Err(_) => {
-                    let trouble = self
-                        .heard
+                    let last_error = self
+                        .contact
                         .borrow()
                         .last_error
                         .clone()
                         .unwrap_or_else(|| "no connection error was recorded".into());
-                    return Err(CacheLookupError::NoResponse(trouble));
+                    return Err(CacheLookupError::NoResponse(last_error));
                 }
             }
         }
@@ -423,10 +431,10 @@ impl StateCache {
     /// Waits until the token's permissions change or the agent unsubscribes from the token.
     pub async fn wait_for_permission_change(&self, secret: Uuid) {
         let topic = Topic::Token(secret_digest(&secret));
-        let known = self.lock().slots.get(&topic).map(|slot| slot.known.subscribe());
-        if let Some(mut known) = known {
+        let state = self.lock().slots.get(&topic).map(|slot| slot.state.subscribe());
+        if let Some(mut state) = state {
             // An error means that the agent has unsubscribed, which also counts as a change.
-            drop(known.changed().await);
+            drop(state.changed().await);
         }
     }
 
@@ -434,12 +442,13 @@ impl StateCache {
     pub fn token_by_accessor(&self, accessor: AccessorId) -> Option<(Uuid, Arc<TokenPermissions>)> {
         let topics = self.lock();
         let slot = topics.slots.get(topics.by_accessor.get(&accessor)?)?;
-        let rights = match &*slot.known.borrow() {
-            TopicState::Permissions(rights) => rights.clone(),
+        let permissions = match &*slot.state.borrow() {
+            TopicState::Permissions(permissions) => permissions.clone(),
             _ => return None,
         };
+
         let secret = slot.secret?;
-        rights.expires_at.is_none_or(|end| self.now() < end).then_some((secret, rights))
+        permissions.expires_at.is_none_or(|expires_at| self.now() < expires_at).then_some((secret, permissions))
     }
 
     pub fn token_count(&self) -> usize {
@@ -449,7 +458,7 @@ impl StateCache {
     /// Returns the number of subscribed topics of each kind.
     pub fn topic_counts(&self) -> [(TopicKind, usize); 3] {
         let topics = self.lock();
-        let count = |is_one: fn(&Topic) -> bool| topics.slots.keys().filter(|topic| is_one(topic)).count();
+        let count = |is_of_kind: fn(&Topic) -> bool| topics.slots.keys().filter(|topic| is_of_kind(topic)).count();
         [
             (TopicKind::Token, count(|topic| matches!(topic, Topic::Token(_)))),
             (TopicKind::Destination, count(|topic| matches!(topic, Topic::Destination(_)))),
@@ -462,28 +471,30 @@ impl StateCache {
         let mut topics = self.lock();
         topics.uses += 1;
         let used = topics.uses;
+
         if let Some(slot) = topics.slots.get_mut(topic) {
             let former = std::mem::replace(&mut slot.used, used);
             slot.used_at = now;
-            let known = slot.known.subscribe();
+            let state = slot.state.subscribe();
             topics.by_use.remove(&former);
             topics.by_use.insert(used, topic.clone());
-            return known;
+            return state;
         }
+
         if topics.slots.len() >= TOPICS_MAX
             && let Some(oldest) = topics.by_use.first_key_value().map(|(_, topic)| topic.clone())
         {
             topics.unsubscribe(&oldest);
         }
-        let known = watch::Sender::new(TopicState::Pending);
-        let receiver = known.subscribe();
-        topics
-            .slots
-            .insert(topic.clone(), Slot { secret, known, is_doubted: false, accessor: None, used, used_at: now });
+
+        let state = watch::Sender::new(TopicState::Pending);
+        let receiver = state.subscribe();
+        topics.slots.insert(topic.clone(), Slot { secret, state, is_stale: false, accessor: None, used, used_at: now });
         topics.by_use.insert(used, topic.clone());
         topics.enqueue(TopicRequest::Subscribe(topic.clone(), secret));
         drop(topics);
-        self.asked.notify_one();
+
+        self.request_queued.notify_one();
         receiver
     }
 
@@ -491,7 +502,7 @@ impl StateCache {
     fn cancel_pending(&self, topic: &Topic) {
         let mut topics = self.lock();
         let is_last =
-            |slot: &Slot| matches!(*slot.known.borrow(), TopicState::Pending) && slot.known.receiver_count() <= 1;
+            |slot: &Slot| matches!(*slot.state.borrow(), TopicState::Pending) && slot.state.receiver_count() <= 1;
         if topics.slots.get(topic).is_some_and(is_last) {
             topics.unsubscribe(topic);
         }
@@ -511,9 +522,9 @@ impl StateCache {
     /// Queues a subscription to every topic for a newly connected server.
     pub(super) fn resubscribe_all(&self) {
         let mut topics = self.lock();
-        let all =
+        let requests =
             topics.slots.iter().map(|(topic, slot)| TopicRequest::Subscribe(topic.clone(), slot.secret)).collect();
-        topics.asks = Some(all);
+        topics.asks = Some(requests);
     }
 
     pub(super) fn next_request(&self) -> Option<TopicRequest> {
@@ -522,12 +533,12 @@ impl StateCache {
 
     /// Waits until another request may have been queued.
     pub(super) async fn wait_for_request(&self) {
-        self.asked.notified().await;
+        self.request_queued.notified().await;
     }
 
     /// Returns whether a topic is stale or no longer subscribed.
     fn is_stale(&self, topic: &Topic) -> bool {
-        self.lock().slots.get(topic).is_none_or(|slot| slot.is_doubted)
+        self.lock().slots.get(topic).is_none_or(|slot| slot.is_stale)
     }
 
     fn lock(&self) -> MutexGuard<'_, Topics> {
@@ -555,15 +566,16 @@ impl Topics {
         }
     }
 
-    fn enqueue(&mut self, ask: TopicRequest) {
-        if let Some(asks) = &mut self.asks {
-            asks.push_back(ask);
+    fn enqueue(&mut self, request: TopicRequest) {
+        if let Some(requests) = &mut self.asks {
+            requests.push_back(request);
         }
     }
 
     fn remove(&mut self, topic: &Topic) -> bool {
         let Some(slot) = self.slots.remove(topic) else { return false };
         self.by_use.remove(&slot.used);
+
         // A new token with the same accessor ID may have replaced this entry.
         if let Some(accessor) = slot.accessor
             && self.by_accessor.get(&accessor) == Some(topic)

@@ -28,20 +28,22 @@ pub async fn report(link: &ServerLink, traffic: &Traffic) {
             traffic.wait_for_new_flow().await;
         }
         sleep(BATCH_INTERVAL).await;
-        let seen = traffic.take(FLOWS_PER_REPORT_MAX, |_| true);
-        let told =
+
+        let flows = traffic.take(FLOWS_PER_REPORT_MAX, |_| true);
+        let send =
             async {
                 let channel = link.channel(REPORT_TIMEOUT).await;
                 let channel = channel.ok_or_else(|| Status::unavailable("no server is reachable"))?;
                 let mut client = AgentsClient::new(channel);
-                call_with_timeout(REPORT_TIMEOUT, traffic_to_wire(&seen), |request| async move {
+                call_with_timeout(REPORT_TIMEOUT, traffic_to_wire(&flows), |request| async move {
                     client.report(request).await
                 })
                 .await
             };
-        if let Err(status) = told.await {
+
+        if let Err(status) = send.await {
             log::debug!(reason = failure_reason(&status), "cannot send the traffic report; retrying later");
-            seen.into_iter().for_each(|seen| traffic.add(seen));
+            flows.into_iter().for_each(|flow| traffic.add(flow));
             if status.code() == Code::Unimplemented {
                 sleep(UNSUPPORTED_RETRY_DELAY).await;
             }

@@ -78,7 +78,7 @@ mod tests {
     use super::{super::token_format::SECRET_BYTES, *};
 
     #[test]
-    fn a_token_survives_its_text_and_shows_no_secret() {
+    fn token_round_trips_and_debug_output_omits_the_secret() {
         let token = AgentTokenText {
             secret: Zeroizing::new([7; SECRET_BYTES]),
             pin: Digest([9; 32]),
@@ -87,11 +87,13 @@ mod tests {
             datacenter: Name::parse("datacenter", "dc1").unwrap(),
             node: Name::parse("node name", "n1").unwrap(),
         };
+
         let text = token.expose_text();
         assert!(text.starts_with(KIND.prefix));
         assert_eq!(format!(" {}\n", *text).parse::<AgentTokenText>(), Ok(token.clone()));
         assert_eq!(format!("{token:?}"), "AgentTokenText(for n1 in dc1, ...)");
-        let cut = text[..text.len() - 3].parse::<AgentTokenText>().unwrap_err();
-        assert!(matches!(cut, BadToken::Damaged { .. }), "{cut}");
+
+        let error = text[..text.len() - 3].parse::<AgentTokenText>().unwrap_err();
+        assert!(matches!(error, BadToken::Damaged { .. }), "{error}");
     }
 }

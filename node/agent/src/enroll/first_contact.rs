@@ -47,9 +47,11 @@ impl FirstContact<'_> {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (mut tried, mut is_untrusted) = (Vec::new(), false);
+        let mut tried = Vec::new();
+        let mut is_untrusted = false;
+
         for address in self.addresses {
-            let answer = match self.channel(address).await {
+            let response = match self.channel(address).await {
                 Ok(channel) => call(channel).await,
                 Err(error) => {
                     let refusal = find_cause::<PeerRefusal>(&error);
@@ -57,15 +59,17 @@ impl FirstContact<'_> {
                     Err(Status::unavailable(refusal.map_or_else(|| format_chain(&error), ToString::to_string)))
                 }
             };
+
             let address = address.clone();
-            match answer {
-                Ok(answer) => return Ok((address, answer)),
+            match response {
+                Ok(response) => return Ok((address, response)),
                 Err(status) if is_final(&status) => {
                     return Err(FirstContactError::Refused { address, reason: status.message().into() });
                 }
                 Err(status) => tried.push(format!("{address}: {}", failure_reason(&status))),
             }
         }
+
         let tried = tried.join("; ");
         Err(if is_untrusted {
             FirstContactError::Untrusted { tried }
@@ -79,7 +83,8 @@ impl FirstContact<'_> {
         let dialer = ClientDialer::new(self.network.clone(), roots, self.clock, Alpn::Http2);
         let address = address.to_owned();
         let dial = move || {
-            let (dialer, address) = (dialer.clone(), address.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
             async move { dialer.dial(&address).await.map(|stream| Box::new(stream) as BoxedStream) }
         };
         connect(|endpoint| endpoint, dial).await
@@ -88,6 +93,6 @@ impl FirstContact<'_> {
 
 /// Returns whether every other server would return the same error, so that trying another one is pointless.
 fn is_final(status: &Status) -> bool {
-    let finals = [Code::PermissionDenied, Code::InvalidArgument, Code::FailedPrecondition, Code::AlreadyExists];
-    finals.contains(&status.code())
+    let final_codes = [Code::PermissionDenied, Code::InvalidArgument, Code::FailedPrecondition, Code::AlreadyExists];
+    final_codes.contains(&status.code())
 }

@@ -98,6 +98,7 @@ impl TokenKind {
             datacenter: parts.datacenter.to_string(),
             node: parts.node.as_ref().map(ToString::to_string),
         };
+
         let json = Zeroizing::new(serde_json::to_vec(&fields).expect("strings always serialize to JSON"));
         Zeroizing::new(format!("{}{}", self.prefix, URL_SAFE_NO_PAD.encode(&*json)))
     }
@@ -108,6 +109,7 @@ impl TokenKind {
         if text.len() > TOKEN_TEXT_BYTES_MAX {
             return Err(BadToken::TooLong { kind: self.kind, bytes: text.len() });
         }
+
         let Self { kind, prefix, command } = self;
         let encoded = text.strip_prefix(prefix).ok_or(BadToken::Prefix { kind, prefix, command })?;
         let json = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| self.damaged("the token is not valid base64url"))?;
@@ -116,6 +118,7 @@ impl TokenKind {
         if fields.addresses.is_empty() {
             return Err(self.damaged("the token lists no server address"));
         }
+
         let name = |what, text: &str| Name::parse(what, text).map_err(|error| self.damaged(&error.to_string()));
         let trust_domain = fields.trust_domain.map(|text| text.parse()).transpose();
         Ok(TokenParts {
@@ -152,7 +155,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_are_those_that_other_releases_read_and_write() {
+    fn json_fields_are_compatible_with_other_releases() {
         let kind = TokenKind { kind: "join", prefix: "carrack-join-1.", command: "" };
         let mut parts = TokenParts {
             secret: Zeroizing::new([7; SECRET_BYTES]),
@@ -167,13 +170,18 @@ mod tests {
             let text = kind.encode(parts);
             String::from_utf8(URL_SAFE_NO_PAD.decode(text.strip_prefix(kind.prefix).unwrap()).unwrap()).unwrap()
         };
-        let (secret, pin) = (URL_SAFE_NO_PAD.encode([7; SECRET_BYTES]), Digest([9; 32]));
+        let secret = URL_SAFE_NO_PAD.encode([7; SECRET_BYTES]);
+        let pin = Digest([9; 32]);
         let shared = format!(r#"{{"secret":"{secret}","pin":"{pin}","addresses":["10.0.0.1:8503"],"#);
+
         assert_eq!(json(&parts), format!(r#"{shared}"datacenter":"dc2","node":"b"}}"#), "a join token");
+
         parts.trust_domain = Some("example.org".parse().unwrap());
         let agent = format!(r#"{shared}"trust_domain":"example.org","datacenter":"dc2","node":"b"}}"#);
         assert_eq!(json(&parts), agent, "an agent token");
-        (parts.primary, parts.node) = (Some(Name::parse("datacenter", "dc1").unwrap()), None);
+
+        parts.primary = Some(Name::parse("datacenter", "dc1").unwrap());
+        parts.node = None;
         let federation = format!(r#"{shared}"primary":"dc1","trust_domain":"example.org","datacenter":"dc2"}}"#);
         assert_eq!(json(&parts), federation, "a federation token");
     }

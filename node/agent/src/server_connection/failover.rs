@@ -37,7 +37,7 @@ impl ServerLink {
     /// time out after `request_timeout`. If no server signs, returns the connected server's error.
     pub(crate) async fn request_certificate<T, F>(
         &self,
-        state_cache: Connection,
+        connection: Connection,
         request_timeout: Duration,
         send: impl Fn(Channel) -> F,
     ) -> Result<T, Status>
@@ -45,27 +45,30 @@ impl ServerLink {
         F: Future<Output = Result<T, Status>>,
     {
         let deadline = Instant::now() + request_timeout + FAILOVER_EXTRA_TIME;
-        let failure = match send(state_cache.channel).await {
+        let failure = match send(connection.channel).await {
             Err(status) if is_server_local(&status) => status,
             result => return result,
         };
+
         // Only one request searches at a time. The others wait here, and then use the server that it found.
         let Ok(mut backoff) = timeout_at(deadline, self.search_backoff.lock()).await else { return Err(failure) };
         let current = self.current.borrow().clone();
-        if let Some(current) = current.filter(|current| current.server != state_cache.server) {
+        if let Some(current) = current.filter(|current| current.server != connection.server) {
             drop(backoff);
             return timeout_at(deadline, send(current.channel)).await.unwrap_or(Err(failure));
         }
         if backoff.next_search_at.is_some_and(|at| Instant::now() < at) {
             return Err(failure);
         }
-        let found = timeout_at(deadline, self.find_signer(&state_cache.server, &send)).await.ok().flatten();
-        let earlier = if found.is_some() { 0 } else { backoff.searches };
-        backoff.searches = earlier.saturating_add(1);
-        let delay = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(earlier);
+
+        let found = timeout_at(deadline, self.find_signer(&connection.server, &send)).await.ok().flatten();
+        let failed_searches = if found.is_some() { 0 } else { backoff.searches };
+        backoff.searches = failed_searches.saturating_add(1);
+        let delay = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay_after(failed_searches);
         backoff.next_search_at = Some(Instant::now() + self.with_jitter(delay));
+
         let Some((signer, response)) = found else { return Err(failure) };
-        self.fail_over(&state_cache.server, signer, &failure);
+        self.fail_over(&connection.server, signer, &failure);
         Ok(response)
     }
 
@@ -84,6 +87,7 @@ impl ServerLink {
                     continue;
                 }
             };
+
             match send(channel.clone()).await {
                 Ok(response) => return Some((Connection { server, channel }, response)),
                 Err(status) => {
@@ -99,8 +103,11 @@ impl ServerLink {
     fn fail_over(&self, failed: &str, signer: Connection, failure: &Status) {
         let to = signer.server.clone();
         let has_moved = self.current.send_if_modified(|current| {
-            current.as_mut().filter(|current| current.server == failed).map(|current| *current = signer).is_some()
+            let Some(current) = current.as_mut().filter(|current| current.server == failed) else { return false };
+            *current = signer;
+            true
         });
+
         if has_moved {
             self.metrics.count_failover();
             log::warn!(from = failed, %to, reason = failure_reason(failure), "the server cannot sign certificates; failing over to another server");

@@ -29,59 +29,65 @@ use super::{
 };
 
 impl Session<'_> {
-    pub(super) async fn run(&mut self, mut told: Streaming<FollowResponse>) -> Result<Connection, StreamEnd> {
+    pub(super) async fn run(&mut self, mut responses: Streaming<FollowResponse>) -> Result<Connection, StreamEnd> {
         let state_cache = &self.link.state_cache;
-        let (mut slept, mut current) = (self.link.slept.subscribe(), self.link.current.subscribe());
+        let mut resumptions = self.link.resumptions.subscribe();
+        let mut current = self.link.current.subscribe();
         // A failover may have happened while the stream was being opened.
         current.mark_changed();
-        wait_until_caught_up(&mut told, state_cache.newest(), self.server).await?;
+        wait_until_caught_up(&mut responses, state_cache.newest(), self.server).await?;
+
         let bundle = Subscribe { number: BUNDLE_SUBSCRIPTION, what: Some(subscribe::What::Bundle(Nothing {})), by: 0 };
         self.outgoing.push_back(follow_request::Payload::Subscribe(bundle));
         state_cache.resubscribe_all();
-        let asks = self.asks.clone();
+
+        let requests = self.requests.clone();
         let mut has_requested_crls = false;
         let mut trust_reports = state_cache.trust_report().subscribe();
         trust_reports.mark_changed();
-        let (mut heard_at, mut sent_at) = (Instant::now(), Instant::now());
+        let mut received_at = Instant::now();
+        let mut sent_at = Instant::now();
+
         loop {
             while self.outgoing.is_empty()
-                && let Some(ask) = state_cache.next_request()
+                && let Some(request) = state_cache.next_request()
             {
-                self.enqueue(ask)?;
+                self.enqueue(request)?;
             }
-            let is_asking = !self.outgoing.is_empty();
-            if !is_asking {
+            let has_outgoing = !self.outgoing.is_empty();
+            if !has_outgoing {
                 sent_at = Instant::now();
             }
+
             tokio::select! {
                 // Check for a suspension first, because messages that were in flight during it are stale.
                 biased;
                 // This cannot fail, because the client owns the sender.
-                _ = slept.changed() => return Err(Status::aborted("the agent has resumed from a suspension and is \
-                    fetching its state from the servers again").into()),
+                _ = resumptions.changed() => return Err(Status::aborted("the agent has resumed from a suspension \
+                    and is fetching its state from the servers again").into()),
                 Ok(()) = current.changed() => {
                     if let Some(next) = current.borrow().clone().filter(|next| next.server != self.server) {
                         return Ok(next);
                     }
                 }
-                response = next_response(&mut told, heard_at + STREAM_IDLE_TIMEOUT) => {
-                    heard_at = Instant::now();
+                response = next_response(&mut responses, received_at + STREAM_IDLE_TIMEOUT) => {
+                    received_at = Instant::now();
                     self.handle_response(response?)?;
                 }
                 Ok(()) = trust_reports.changed() => {
                     let report = trust_reports.borrow_and_update().as_ref().map(loaded_trust_to_wire);
-                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Payload::LoadedTrust(_)));
+                    self.outgoing.retain(|request| !matches!(request, follow_request::Payload::LoadedTrust(_)));
                     self.outgoing.extend(report.map(follow_request::Payload::LoadedTrust));
                 }
-                place = asks.reserve(), if is_asking => {
-                    let place = place.map_err(|_| Status::unavailable("the server closed the stream"))?;
-                    place.send(FollowRequest { payload: self.outgoing.pop_front() });
+                permit = requests.reserve(), if has_outgoing => {
+                    let permit = permit.map_err(|_| Status::unavailable("the server closed the stream"))?;
+                    permit.send(FollowRequest { payload: self.outgoing.pop_front() });
                     sent_at = Instant::now();
                 }
-                () = sleep_until(sent_at + STREAM_IDLE_TIMEOUT), if is_asking => {
+                () = sleep_until(sent_at + STREAM_IDLE_TIMEOUT), if has_outgoing => {
                     return Err(Status::deadline_exceeded("the server stopped reading requests").into());
                 }
-                () = state_cache.wait_for_request(), if !is_asking => {}
+                () = state_cache.wait_for_request(), if !has_outgoing => {}
                 () = state_cache.crls().wait_for_verifier(), if !has_requested_crls => {
                     has_requested_crls = true;
                     self.outgoing.push_back(follow_request::Payload::WantsCrls(Nothing {}));
@@ -90,8 +96,8 @@ impl Session<'_> {
         }
     }
 
-    fn enqueue(&mut self, ask: TopicRequest) -> Result<(), Status> {
-        match ask {
+    fn enqueue(&mut self, request: TopicRequest) -> Result<(), Status> {
+        match request {
             TopicRequest::Subscribe(topic, secret) => {
                 self.unsubscribe(&topic);
                 self.next = self
@@ -99,8 +105,10 @@ impl Session<'_> {
                     .checked_add(1)
                     .ok_or_else(|| Status::aborted("the agent's update stream has run out of subscription IDs"))?;
                 let number = self.next;
-                let asks_by = secret.filter(|_| matches!(topic, Topic::Destination(_)));
-                let by = asks_by.and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
+
+                let authorizing_secret = secret.filter(|_| matches!(topic, Topic::Destination(_)));
+                let token_subscription = authorizing_secret
+                    .and_then(|secret| self.by_topic.get(&Topic::Token(secret_digest(&secret))).copied());
                 let what = match (&topic, secret) {
                     (Topic::Token(_), secret) => {
                         subscribe::What::Token(secret.unwrap_or_default().as_bytes().to_vec().into())
@@ -108,9 +116,10 @@ impl Session<'_> {
                     (Topic::Destination(name), _) => subscribe::What::Destination(name.to_string()),
                     (Topic::Revoked, _) => subscribe::What::Revoked(Nothing {}),
                 };
-                self.numbers.insert(number, topic.clone());
+
+                self.by_number.insert(number, topic.clone());
                 self.by_topic.insert(topic, number);
-                let subscribe = Subscribe { number, what: Some(what), by: by.unwrap_or_default() };
+                let subscribe = Subscribe { number, what: Some(what), by: token_subscription.unwrap_or_default() };
                 self.outgoing.push_back(follow_request::Payload::Subscribe(subscribe));
             }
             TopicRequest::Unsubscribe(topic) => self.unsubscribe(&topic),
@@ -120,7 +129,7 @@ impl Session<'_> {
 
     fn unsubscribe(&mut self, topic: &Topic) {
         if let Some(number) = self.by_topic.remove(topic) {
-            self.numbers.remove(&number);
+            self.by_number.remove(&number);
             self.outgoing.push_back(follow_request::Payload::Leave(number));
         }
     }
@@ -130,9 +139,10 @@ impl Session<'_> {
         let state_cache = self.link.state_cache.clone();
         let revision = Revision(response.revision);
         state_cache.record_contact(self.server, revision);
-        let Some(told) = response.update else { return Ok(()) };
-        let topic = self.numbers.get(&response.number).cloned();
-        match (told, topic) {
+
+        let Some(update) = response.update else { return Ok(()) };
+        let topic = self.by_number.get(&response.number).cloned();
+        match (update, topic) {
             (Update::Alive(heartbeat), _) => {
                 if let Some(time) = heartbeat.server_time {
                     state_cache.record_server_time(Timestamp(time));
@@ -149,15 +159,17 @@ impl Session<'_> {
                     ServerContacts { servers: bundle.servers.clone(), server_roots: bundle.server_roots.clone() };
                 if state_cache.update_bundle(revision, bundle) {
                     *self.link.contacts.lock().unwrap_or_else(PoisonError::into_inner) = contacts;
-                    self.outgoing.retain(|ask| !matches!(ask, follow_request::Payload::DisputedRoots(_)));
+
+                    self.outgoing.retain(|request| !matches!(request, follow_request::Payload::DisputedRoots(_)));
                     if let Some(bundle) = state_cache.bundle().filter(|bundle| !bundle.disputed_roots.is_empty()) {
                         let roots = bundle.disputed_roots.iter().map(|id| id.0.to_vec().into()).collect();
                         self.outgoing.push_back(follow_request::Payload::DisputedRoots(DisputedRoots { roots }));
                     }
                     self.outgoing.push_front(follow_request::Payload::HasBundle(revision.0));
+
                     // Request leaves from a server only after it has sent the trust bundle that verifies them.
-                    let own = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
-                    self.link.current.send_modify(|current| *current = current.take().or(Some(own)));
+                    let connection = Connection { server: self.server.to_owned(), channel: self.channel.clone() };
+                    self.link.current.send_modify(|current| *current = current.take().or(Some(connection)));
                 }
             }
             (Update::Crl(_), _) if self.changed_crls.len() >= CRLS_MAX => {
@@ -167,15 +179,18 @@ impl Session<'_> {
             (Update::CrlsComplete(_), _) => state_cache.update_crls(revision, std::mem::take(&mut self.changed_crls)),
             // The subscription was cancelled in the meantime.
             (_, None) => {}
-            (Update::Permissions(rights), Some(topic)) => {
+            (Update::Permissions(permissions), Some(topic)) => {
+                state_cache.update_permissions(
+                    &topic,
+                    permissions_from_wire(permissions).map_err(|error| unreadable(&error))?,
+                );
+            }
+            (Update::Intentions(intentions), Some(topic)) => {
                 state_cache
-                    .update_permissions(&topic, permissions_from_wire(rights).map_err(|error| unreadable(&error))?);
+                    .update_intentions(&topic, intentions_from_wire(&intentions).map_err(|error| unreadable(&error))?);
             }
-            (Update::Intentions(told), Some(topic)) => {
-                state_cache.update_intentions(&topic, intentions_from_wire(&told).map_err(|error| unreadable(&error))?);
-            }
-            (Update::Revoked(told), Some(topic)) => {
-                state_cache.update_revoked(&topic, revoked_from_wire(&told).map_err(|error| unreadable(&error))?);
+            (Update::Revoked(revoked), Some(topic)) => {
+                state_cache.update_revoked(&topic, revoked_from_wire(&revoked).map_err(|error| unreadable(&error))?);
             }
             (Update::NoToken(_), Some(topic)) => {
                 self.remove_subscription(response.number, &topic);
@@ -195,7 +210,7 @@ impl Session<'_> {
 
     /// Removes a subscription that the server has ended.
     fn remove_subscription(&mut self, number: u32, topic: &Topic) {
-        self.numbers.remove(&number);
+        self.by_number.remove(&number);
         self.by_topic.remove(topic);
     }
 }
@@ -204,32 +219,33 @@ impl Session<'_> {
 /// intention or a permission that has since been revoked. Each server reports its revision immediately, and then every
 /// few seconds.
 pub(super) async fn wait_until_caught_up(
-    told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
-    level: Revision,
+    responses: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
+    agent_revision: Revision,
     server: &str,
 ) -> Result<(), StreamEnd> {
-    let until = Instant::now() + STREAM_IDLE_TIMEOUT;
+    let deadline = Instant::now() + STREAM_IDLE_TIMEOUT;
     loop {
-        let server_revision = Revision(next_response(told, until).await?.revision);
-        if server_revision >= level {
+        let server_revision = Revision(next_response(responses, deadline).await?.revision);
+        if server_revision >= agent_revision {
             return Ok(());
         }
-        log::debug!(%server, %server_revision, agent_revision = %level, "a server's state is stale: this agent has \
+
+        log::debug!(%server, %server_revision, %agent_revision, "a server's state is stale: this agent has \
             already received a newer revision");
         // The server reports again in a few seconds. Give up if that would be past the deadline.
-        if Instant::now() + REVISION_REPORT_INTERVAL > until {
+        if Instant::now() + REVISION_REPORT_INTERVAL > deadline {
             return Err(StreamEnd::Behind(server_revision));
         }
     }
 }
 
 async fn next_response(
-    told: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
-    until: Instant,
+    responses: &mut (impl Stream<Item = Result<FollowResponse, Status>> + Unpin),
+    deadline: Instant,
 ) -> Result<FollowResponse, Status> {
-    let silent = || {
+    let timed_out = || {
         Status::deadline_exceeded(format!("the server sent no usable message for {} s", STREAM_IDLE_TIMEOUT.as_secs()))
     };
-    let message = timeout_at(until, told.next()).await.map_err(|_| silent())?;
+    let message = timeout_at(deadline, responses.next()).await.map_err(|_| timed_out())?;
     message.ok_or_else(|| Status::unavailable("the server ended the stream"))?
 }

@@ -33,10 +33,11 @@ impl StateCache {
     pub fn decision_changes(&self, target: &Name, secret: Uuid) -> DecisionChanges {
         let topics = [Topic::Destination(target.clone()), Topic::Revoked];
         let topics = topics.map(|topic| {
-            let mut known = self.subscribe(&topic, Some(secret));
-            known.mark_unchanged();
-            known
+            let mut state = self.subscribe(&topic, Some(secret));
+            state.mark_unchanged();
+            state
         });
+
         let mut bundle = self.bundles();
         bundle.mark_unchanged();
         DecisionChanges { topics, bundle }
@@ -45,7 +46,8 @@ impl StateCache {
     /// Subscribes to the trust bundle and the revoked leaves. The future completes at the first change after this call,
     /// or when the agent stops watching the revoked leaves.
     pub fn next_trust_change(&self) -> impl Future<Output = ()> + use<> {
-        let (mut revoked, mut bundle) = (self.subscribe(&Topic::Revoked, None), self.bundles());
+        let mut revoked = self.subscribe(&Topic::Revoked, None);
+        let mut bundle = self.bundles();
         async move {
             tokio::select! {
                 _ = revoked.changed() => {}

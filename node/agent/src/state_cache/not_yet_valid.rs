@@ -20,19 +20,19 @@ pub(super) struct NotYetValidLeaf(Mutex<Option<(Timestamp, Instant)>>);
 impl NotYetValidLeaf {
     /// Records a new leaf's `not_before`, and returns whether the leaf is valid at `now` on this host's clock.
     pub(super) fn record_leaf(&self, not_before: Timestamp, now: Timestamp) -> bool {
-        let has_begun = not_before <= now;
-        let early = (!has_begun).then(|| (not_before, Instant::now()));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = early;
-        has_begun
+        let is_valid = not_before <= now;
+        let evidence = (!is_valid).then(|| (not_before, Instant::now()));
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = evidence;
+        is_valid
     }
 
     /// Returns an error message if the latest leaf shows that this host's clock (`now`) is behind.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
-        let early = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let (not_before, _) = early.filter(|(_, came_at)| came_at.elapsed() < SKEW_EVIDENCE_TTL)?;
-        let early = not_before.since(now);
+        let evidence = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let (not_before, _) = evidence.filter(|(_, received_at)| received_at.elapsed() < SKEW_EVIDENCE_TTL)?;
+        let until_valid = not_before.since(now);
         // Leaves are backdated, so the actual skew is larger by that amount.
-        (!early.is_zero()).then(|| slow_clock_message(early + BACKDATING))
+        (!until_valid.is_zero()).then(|| slow_clock_message(until_valid + BACKDATING))
     }
 }
 
@@ -50,13 +50,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_leaf_that_begins_hours_later_is_asked_for_again_after_a_minute() {
-        let (early, now) = (NotYetValidLeaf::default(), Timestamp(1_800_000_000_000));
-        assert!(early.record_leaf(now, now) && early.slow_clock(now).is_none());
-        assert!(!early.record_leaf(now.plus(SKEW_EVIDENCE_TTL * 300), now));
-        let said = early.slow_clock(now).unwrap();
-        assert!(said.contains("about 5h1m behind"), "{said}");
+    async fn not_yet_valid_leaf_reports_a_slow_clock_for_one_minute() {
+        let detector = NotYetValidLeaf::default();
+        let now = Timestamp(1_800_000_000_000);
+        assert!(detector.record_leaf(now, now) && detector.slow_clock(now).is_none());
+
+        assert!(!detector.record_leaf(now.plus(SKEW_EVIDENCE_TTL * 300), now));
+        let message = detector.slow_clock(now).unwrap();
+        assert!(message.contains("about 5h1m behind"), "{message}");
+
         tokio::time::advance(SKEW_EVIDENCE_TTL).await;
-        assert_eq!(early.slow_clock(now), None, "the servers' clocks may have been ahead, and be right now");
+        assert_eq!(detector.slow_clock(now), None, "the servers' clocks may have been corrected since");
     }
 }

@@ -8,17 +8,17 @@ impl StateCache {
     /// Returns whether a leaf is revoked, according to the latest list from a server.
     pub(crate) fn is_revoked(&self, serial: &Serial) -> bool {
         let topics = self.lock();
-        let known = topics.slots.get(&Topic::Revoked).map(|slot| slot.known.borrow());
-        known.is_some_and(|known| matches!(&*known, TopicState::Revoked(revoked) if revoked.contains(serial)))
+        let state = topics.slots.get(&Topic::Revoked).map(|slot| slot.state.borrow());
+        state.is_some_and(|state| matches!(&*state, TopicState::Revoked(revoked) if revoked.contains(serial)))
     }
 
-    /// Subscribes to the revoked leaves and calls `look` to check the current list. Then waits until the list changes
+    /// Subscribes to the revoked leaves and calls `check` to check the current list. Then waits until the list changes
     /// or the agent stops watching it.
-    pub async fn wait_for_revocation_change(&self, look: impl FnOnce()) {
+    pub async fn wait_for_revocation_change(&self, check: impl FnOnce()) {
         // Subscribe before checking, so that a change in between wakes this task.
-        let mut known = self.subscribe(&Topic::Revoked, None);
-        look();
+        let mut state = self.subscribe(&Topic::Revoked, None);
+        check();
         // An error means that the agent no longer watches the list.
-        drop(known.changed().await);
+        drop(state.changed().await);
     }
 }

@@ -35,8 +35,8 @@ impl ServersTime {
 
     /// Returns an error message if this host's clock (`now`) is so far behind that new leaves are not valid here.
     pub(super) fn slow_clock(&self, now: Timestamp) -> Option<String> {
-        let (time, heard_at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
-        let span = time.plus(heard_at.elapsed()).since(now);
+        let (time, received_at) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let span = time.plus(received_at.elapsed()).since(now);
         (span > BACKDATING).then(|| slow_clock_message(span))
     }
 }
@@ -63,22 +63,25 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_clock_that_is_behind_is_known_before_any_leaf_and_until_it_is_set() {
-        let (servers, time) = (ServersTime::default(), Timestamp(1_800_000_000_000));
+    async fn slow_clock_is_reported_from_server_time_until_it_is_corrected() {
+        let servers = ServersTime::default();
+        let time = Timestamp(1_800_000_000_000);
         let late = Duration::from_secs(30);
-        assert_eq!(servers.slow_clock(time), None, "no server has said anything");
+        assert_eq!(servers.slow_clock(time), None, "no server has reported its time");
+
         servers.record(time);
-        assert_eq!(servers.slow_clock(time.minus(BACKDATING)), None, "a new leaf is valid there");
-        let said = servers.slow_clock(time.minus(BACKDATING + late)).unwrap();
+        assert_eq!(servers.slow_clock(time.minus(BACKDATING)), None, "backdating covers this skew");
+        let message = servers.slow_clock(time.minus(BACKDATING + late)).unwrap();
         assert!(
-            said.contains(&format!(
+            message.contains(&format!(
                 "about {} behind",
                 carrack_authority::time::format_short_duration(BACKDATING + late)
             )),
-            "{said}"
+            "{message}"
         );
+
         tokio::time::advance(late).await;
-        assert!(servers.slow_clock(time.minus(BACKDATING)).is_some(), "it stands still");
-        assert_eq!(servers.slow_clock(time.plus(late)), None, "it was set");
+        assert!(servers.slow_clock(time.minus(BACKDATING)).is_some(), "the host's clock has stopped");
+        assert_eq!(servers.slow_clock(time.plus(late)), None, "the host's clock was corrected");
     }
 }

@@ -19,26 +19,28 @@ use super::{CachedBundle, LastContact, StateCache, Topic, TopicState, Topics};
 
 impl StateCache {
     /// Stores a trust bundle. Returns `false` if it is older than the current one, because its server is lagging.
-    pub(crate) fn update_bundle(&self, revision: Revision, mut told: BundleUpdate) -> bool {
-        self.bundle.send_if_modified(|held| {
-            let is_older = held.as_ref().is_some_and(|held| held.revision > revision);
-            if !is_older {
-                let active =
-                    told.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.material.id);
-                let mut disputed_roots = BTreeSet::new();
-                self.revocations.send_modify(|known| disputed_roots = known.apply_to_bundle(&mut told, self.now()));
-                let is_active_root_revoked =
-                    active.is_some_and(|id| told.roots.iter().all(|root| root.material.id != id));
-                let bundle = CachedBundle { revision, update: told, disputed_roots, is_active_root_revoked };
-                let is_new = held.as_ref().is_none_or(|held| held.disputed_roots != bundle.disputed_roots);
-                if let Some(problem) = bundle.lost_revocation().filter(|_| is_new) {
-                    log::error!("{problem}");
-                }
-                *held = Some(Arc::new(bundle));
-                // Set this before waking the subscribers. Otherwise they would wait for the next bundle.
-                self.is_fresh.store(true, Ordering::Release);
+    pub(crate) fn update_bundle(&self, revision: Revision, mut update: BundleUpdate) -> bool {
+        self.bundle.send_if_modified(|cached| {
+            if cached.as_ref().is_some_and(|cached| cached.revision > revision) {
+                return false;
             }
-            !is_older
+
+            let active = update.roots.iter().find(|root| root.phase == RootPhase::Active).map(|root| root.material.id);
+            let mut disputed_roots = BTreeSet::new();
+            self.revocations.send_modify(|known| disputed_roots = known.apply_to_bundle(&mut update, self.now()));
+            let is_active_root_revoked =
+                active.is_some_and(|id| update.roots.iter().all(|root| root.material.id != id));
+            let bundle = CachedBundle { revision, update, disputed_roots, is_active_root_revoked };
+
+            let is_new = cached.as_ref().is_none_or(|cached| cached.disputed_roots != bundle.disputed_roots);
+            if let Some(problem) = bundle.lost_revocation().filter(|_| is_new) {
+                log::error!("{problem}");
+            }
+
+            *cached = Some(Arc::new(bundle));
+            // Set this before waking the subscribers. Otherwise they would wait for the next bundle.
+            self.is_fresh.store(true, Ordering::Release);
+            true
         })
     }
 
@@ -57,14 +59,14 @@ impl StateCache {
         self.crls.update(revision, changed, &trusted);
     }
 
-    pub(crate) fn update_permissions(&self, topic: &Topic, rights: TokenPermissions) {
+    pub(crate) fn update_permissions(&self, topic: &Topic, permissions: TokenPermissions) {
         let mut topics = self.lock();
         let Topics { slots, by_accessor, .. } = &mut *topics;
         if let Some(slot) = slots.get_mut(topic) {
-            slot.accessor = Some(rights.accessor);
-            by_accessor.insert(rights.accessor, topic.clone());
-            slot.is_doubted = false;
-            slot.known.send_replace(TopicState::Permissions(Arc::new(rights)));
+            slot.accessor = Some(permissions.accessor);
+            by_accessor.insert(permissions.accessor, topic.clone());
+            slot.is_stale = false;
+            slot.state.send_replace(TopicState::Permissions(Arc::new(permissions)));
         }
     }
 
@@ -98,26 +100,26 @@ impl StateCache {
     /// used.
     pub(crate) fn roll_back_to(&self, revision: Revision) {
         self.newest.store(revision.0, Ordering::Release);
-        self.bundle.send_modify(|held| {
+        self.bundle.send_modify(|cached| {
             // Reset the revision to zero, so that the next bundle is accepted.
-            *held = held
+            *cached = cached
                 .as_ref()
-                .map(|held| Arc::new(CachedBundle { revision: Revision::default(), ..CachedBundle::clone(held) }));
+                .map(|cached| Arc::new(CachedBundle { revision: Revision::default(), ..CachedBundle::clone(cached) }));
         });
         self.mark_stale();
     }
 
-    fn update_topic(&self, topic: &Topic, known: TopicState) {
+    fn update_topic(&self, topic: &Topic, state: TopicState) {
         if let Some(slot) = self.lock().slots.get_mut(topic) {
-            slot.is_doubted = false;
-            slot.known.send_replace(known);
+            slot.is_stale = false;
+            slot.state.send_replace(state);
         }
     }
 
-    fn close_topic(&self, topic: &Topic, end: TopicState) {
+    fn close_topic(&self, topic: &Topic, final_state: TopicState) {
         let mut topics = self.lock();
         if let Some(slot) = topics.slots.get(topic) {
-            slot.known.send_replace(end);
+            slot.state.send_replace(final_state);
         }
         topics.remove(topic);
     }
@@ -132,20 +134,20 @@ impl StateCache {
     pub(crate) fn record_contact(&self, server: &str, revision: Revision) {
         self.newest.fetch_max(revision.0, Ordering::AcqRel);
         let at = Some(Instant::now());
-        self.heard.send_replace(LastContact { at, server: Some(server.to_owned()), ..LastContact::default() });
+        self.contact.send_replace(LastContact { at, server: Some(server.to_owned()), ..LastContact::default() });
     }
 
     /// Records that a server no longer accepts this agent's key.
     pub(crate) fn record_removal(&self, message: String) {
-        self.heard.send_modify(|heard| heard.removal = Some(message));
+        self.contact.send_modify(|contact| contact.removal = Some(message));
     }
 
     /// Records that no server is connected.
-    pub(crate) fn record_disconnect(&self, trouble: String) {
+    pub(crate) fn record_disconnect(&self, error: String) {
         self.lock().asks = None;
-        self.heard.send_modify(|heard| {
-            heard.server = None;
-            heard.last_error = Some(trouble);
+        self.contact.send_modify(|contact| {
+            contact.server = None;
+            contact.last_error = Some(error);
         });
     }
 
@@ -153,6 +155,6 @@ impl StateCache {
     /// server has sent the state again.
     pub(crate) fn mark_stale(&self) {
         self.is_fresh.store(false, Ordering::Release);
-        self.lock().slots.values_mut().for_each(|slot| slot.is_doubted = true);
+        self.lock().slots.values_mut().for_each(|slot| slot.is_stale = true);
     }
 }
