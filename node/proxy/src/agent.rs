@@ -55,7 +55,7 @@ const AUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct AgentClient {
     socket: PathBuf,
     /// The service to represent, if the agent provides several identities.
-    wanted: Option<Name>,
+    requested: Option<Name>,
     /// The namespace that the user specified, unless it is `default`.
     namespace: Option<Name>,
     ports: ProxyPorts,
@@ -67,7 +67,7 @@ pub(super) struct AgentClient {
     /// The connection to the agent, while the agent is reachable.
     channel: watch::Sender<Option<Channel>>,
     /// The last error from the agent or from connecting to it.
-    trouble: Mutex<String>,
+    last_error: Mutex<String>,
 }
 
 /// The agent's authorization decision for a client.
@@ -77,20 +77,21 @@ pub(super) struct Verdict {
 }
 
 impl AgentClient {
-    pub(super) fn new(socket: PathBuf, wanted: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
+    pub(super) fn new(socket: PathBuf, requested: Option<Name>, namespace: Option<Name>, ports: ProxyPorts) -> Self {
         let clock = ports.wall_clock.clone();
         let mesh = MeshTls::new(TlsClock::new(move || clock.now()));
-        let (service, channel) = (watch::Sender::new(None), watch::Sender::new(None));
+        let service = watch::Sender::new(None);
+        let channel = watch::Sender::new(None);
         Self {
             socket,
-            wanted,
+            requested,
             namespace,
             ports,
             mesh,
             service,
             not_after: watch::Sender::new(None),
             channel,
-            trouble: Mutex::default(),
+            last_error: Mutex::default(),
         }
     }
 
@@ -117,60 +118,65 @@ impl AgentClient {
 
     /// Watches the proxy's certificate. While the agent is unreachable, the proxy keeps using the last one.
     pub(super) async fn watch_certificate(&self) {
-        let mut said = String::new();
+        let mut last_logged = String::new();
         loop {
-            let why = match self.watch_certificate_once(&mut said).await {
+            let reason = match self.watch_certificate_once(&mut last_logged).await {
                 Ok(()) => "the agent ended the stream".to_owned(),
                 Err(status) => failure_reason(&status),
             };
-            self.last_error().clone_from(&why);
-            if why != said {
+
+            self.last_error().clone_from(&reason);
+            if reason != last_logged {
                 let socket = self.socket.display();
-                log::warn!("cannot get a certificate from the agent at {socket}; retrying: {why}");
-                said = why;
+                log::warn!("cannot get a certificate from the agent at {socket}; retrying: {reason}");
+                last_logged = reason;
             }
+
             sleep(RETRY_DELAY).await;
         }
     }
 
     fn last_error(&self) -> MutexGuard<'_, String> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+        self.last_error.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Opens a new connection to the agent.
     pub(super) async fn connect(&self) -> Result<Channel, Status> {
-        let (path, sockets) = (self.socket.clone(), self.ports.sockets.clone());
+        let path = self.socket.clone();
+        let sockets = self.ports.sockets.clone();
         let channel = connect(|endpoint| endpoint, move || sockets.connect(&path)).await;
         channel.map_err(|error| Status::unavailable(format_chain(&error)))
     }
 
-    async fn watch_certificate_once(&self, said: &mut String) -> Result<(), Status> {
+    async fn watch_certificate_once(&self, last_logged: &mut String) -> Result<(), Status> {
         // Authorization must not depend on issuance: open connections must be deniable even while the agent cannot
         // provide a certificate.
         let connected = self.connect().await;
         self.channel.send_replace(connected.as_ref().ok().cloned());
-        let (channel, request) = (connected?, workload_request(X509svidRequest {}));
-        let mut answers = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
-        while let Some(answer) = answers.message().await? {
-            self.install_svid(answer.svids)?;
-            said.clear();
+
+        let channel = connected?;
+        let request = workload_request(X509svidRequest {});
+        let mut responses = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
+        while let Some(response) = responses.message().await? {
+            self.install_svid(response.svids)?;
+            last_logged.clear();
         }
         Ok(())
     }
 
-    fn is_wanted(&self, service: &Name) -> bool {
-        match (&self.wanted, &self.namespace) {
-            (Some(wanted), _) => wanted == service,
+    fn is_requested(&self, service: &Name) -> bool {
+        match (&self.requested, &self.namespace) {
+            (Some(requested), _) => requested == service,
             (None, Some(namespace)) => service.namespace() == namespace.as_str(),
             (None, None) => true,
         }
     }
 
     /// Describes the requested identity as the user would type it.
-    fn describe_wanted(&self) -> String {
-        match (&self.wanted, &self.namespace) {
-            (Some(wanted), Some(_)) => format!("{}/{}", wanted.namespace(), wanted.local()),
-            (Some(wanted), None) => wanted.to_string(),
+    fn describe_requested(&self) -> String {
+        match (&self.requested, &self.namespace) {
+            (Some(requested), Some(_)) => format!("{}/{}", requested.namespace(), requested.local()),
+            (Some(requested), None) => requested.to_string(),
             (None, Some(namespace)) => format!("a service of the namespace `{namespace}`"),
             (None, None) => "a service".into(),
         }
@@ -178,13 +184,14 @@ impl AgentClient {
 
     /// Installs the leaf of the requested service.
     fn install_svid(&self, svids: Vec<X509svid>) -> Result<(), Status> {
-        let is_it = |svid: &X509svid| {
+        let requested_service = |svid: &X509svid| {
             let service = service_from_id(&svid.spiffe_id);
-            service.filter(|service| self.is_wanted(service))
+            service.filter(|service| self.is_requested(service))
         };
         let names: Vec<String> = svids.iter().map(|svid| svid.spiffe_id.clone()).collect();
-        let mut fitting = svids.into_iter().filter_map(|svid| Some((is_it(&svid)?, svid)));
-        let (service, svid) = match (fitting.next(), fitting.next()) {
+        let mut matching = svids.into_iter().filter_map(|svid| Some((requested_service(&svid)?, svid)));
+
+        let (service, svid) = match (matching.next(), matching.next()) {
             (Some(only), None) => only,
             (Some(_), Some(_)) => {
                 let names = names.join(", ");
@@ -193,9 +200,9 @@ impl AgentClient {
                 )));
             }
             (None, _) => {
-                let wanted = self.describe_wanted();
+                let requested = self.describe_requested();
                 return Err(Status::failed_precondition(format!(
-                    "this process has the identity {}, not {wanted}. A binding rule that was created after the \
+                    "this process has the identity {}, not {requested}. A binding rule that was created after the \
                      process logged in applies only to the next login; delete the login's token, which `carrack acl \
                      token list` shows",
                     names.join(", ")
@@ -203,14 +210,14 @@ impl AgentClient {
             }
         };
 
-        let wrong = |error: &dyn std::error::Error| Status::internal(format_chain(error));
-        let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| wrong(&error))?;
+        let internal = |error: &dyn std::error::Error| Status::internal(format_chain(error));
+        let id: SpiffeId = svid.spiffe_id.parse().map_err(|error| internal(&error))?;
         let chain = certificates(&svid.x509_svid)?;
         let leaf = chain.first().ok_or_else(|| Status::internal("the agent sent an empty certificate chain"))?;
-        let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(|error| wrong(&error))?.not_after;
+        let not_after = CertificateFacts::read(leaf.as_bytes()).map_err(|error| internal(&error))?.not_after;
 
         let credential = ServerCredential { key: key(&svid)?, chain_pem: encode_certificates(&chain) };
-        self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| wrong(&error))?;
+        self.mesh.set_identity(&credential, id.trust_domain.clone()).map_err(|error| internal(&error))?;
         self.not_after.send_replace(Some(not_after));
 
         let identity = (service, id.trust_domain);
@@ -255,8 +262,9 @@ impl AgentClient {
         // This cannot fail, because `self` owns the sender.
         let channel = channels.wait_for(Option::is_some).await.ok().and_then(|channel| channel.clone());
         let channel = channel.ok_or_else(|| Status::unavailable("the proxy is shutting down"))?;
-        let question = ChangesRequest { service: service.to_string() };
-        Ok(ConnectionsClient::new(channel).changes(question).await?.into_inner())
+
+        let request = ChangesRequest { service: service.to_string() };
+        Ok(ConnectionsClient::new(channel).changes(request).await?.into_inner())
     }
 
     /// Waits until the wall clock reaches `time`.

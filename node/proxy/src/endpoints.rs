@@ -151,10 +151,12 @@ impl State {
             let is_skipped = health.down.is_some_and(|(retry_at, _)| now < retry_at);
             (is_skipped, target.group, if selection == Selection::First { 0 } else { health.picked })
         })?;
+
         self.picks += 1;
         let latency = if selection == Selection::Distant { self.latencies[target.group] } else { Duration::ZERO };
         let health = self.health.entry(target).or_default();
         health.picked = self.picks;
+
         // This connection probes the address. Other connections keep skipping it unless the probe succeeds.
         if let Some((_, mut backoff)) = health.down.filter(|(retry_at, _)| now >= *retry_at) {
             health.down = Some((now + backoff.next_delay(), backoff));
@@ -182,6 +184,7 @@ impl Endpoints {
             hosts.flat_map(|(group, (_, names))| names.iter().map(move |name| Host::new(group, name))).collect();
         let latencies = vec![Duration::ZERO; groups.len()];
         let state = Mutex::new(State { hosts, health: BTreeMap::new(), picks: 0, latencies });
+
         let groups = groups.iter().map(|(name, _)| (*name).to_owned()).collect();
         Arc::new(Self { network, selection, groups, state, resolved: watch::Sender::new(()) })
     }
@@ -201,40 +204,52 @@ impl Endpoints {
         let deadline = Instant::now() + CONNECT_TIMEOUT;
         let mut resolved = self.resolved.subscribe();
         self.start_lookups();
+
         // Cached addresses can be arbitrarily old, so they are used only if DNS is slow or fails.
         let running_since = self.lock().lookup_running_since();
         if let Some(since) = running_since {
             let finished = resolved.wait_for(|()| self.lock().lookup_running_since().is_none());
             let _ = timeout_at(since + ATTEMPT_DELAY, finished).await;
         }
-        let (mut tried, mut running) = (Vec::<Target>::new(), Vec::<Target>::new());
-        let (mut failures, mut attempts) = (Vec::new(), FuturesUnordered::new());
-        let (mut next_at, mut failover_at) = (Instant::now(), Instant::now() + FAILOVER_DELAY);
+
+        let mut tried = Vec::<Target>::new();
+        let mut running = Vec::<Target>::new();
+        let mut failures = Vec::new();
+        let mut attempts = FuturesUnordered::new();
+        let mut next_at = Instant::now();
+        let mut failover_at = Instant::now() + FAILOVER_DELAY;
         let attempts_max = REMOTES_MAX * self.groups.len();
+
         loop {
-            let (now, is_resolving) = (Instant::now(), self.lock().lookup_running_since().is_some());
-            let current = tried.last().map(|target| target.group);
+            let now = Instant::now();
+            let is_resolving = self.lock().lookup_running_since().is_some();
+            let current_group = tried.last().map(|target| target.group);
+
             // Until `failover_at`, the other groups wait for a running attempt or lookup.
-            let groups = match current {
+            let allowed_groups = match current_group {
                 Some(group) => running.iter().any(|target| target.group == group).then_some(group..=group),
                 None => self.lock().unresolved_group().map(|group| 0..=group),
             };
-            let groups = groups.filter(|_| now < failover_at);
-            let is_eligible =
-                |it: &Target| !tried.contains(it) && groups.as_ref().is_none_or(|all| all.contains(&it.group));
+            let allowed_groups = allowed_groups.filter(|_| now < failover_at);
+            let is_eligible = |target: &Target| {
+                !tried.contains(target) && allowed_groups.as_ref().is_none_or(|groups| groups.contains(&target.group))
+            };
+
             let is_due = now >= next_at && tried.len() < attempts_max;
             if let Some((target, delay)) = is_due.then(|| self.lock().pick(self.selection, is_eligible)).flatten() {
                 tried.push(target);
                 running.push(target);
                 attempts.push(self.attempt(target, &handshake));
                 next_at = now + delay;
-                if current != Some(target.group) {
+                if current_group != Some(target.group) {
                     failover_at = now + FAILOVER_DELAY;
                 }
             }
+
             if attempts.is_empty() && !is_resolving {
                 return Err(self.error(failures));
             }
+
             tokio::select! {
                 biased;
                 Some((target, result)) = attempts.next() => match result {
@@ -253,6 +268,7 @@ impl Endpoints {
                         if error.kind() == io::ErrorKind::ConnectionRefused {
                             self.reset_backoff(target);
                         }
+
                         failures.push(format!("{}: {error}", self.describe(target)));
                         running.retain(|other| *other != target);
                         next_at = Instant::now();
@@ -301,6 +317,7 @@ impl Endpoints {
     fn error(&self, mut failures: Vec<String>) -> io::Error {
         let lookup_error = |host: &Host| Some(format!("cannot resolve {}: {}", host.name, host.lookup_error.as_ref()?));
         failures.extend(self.lock().hosts.iter().filter_map(lookup_error));
+
         if failures.len() > REPORTED_FAILURES_MAX {
             let more = failures.split_off(REPORTED_FAILURES_MAX).len();
             failures.push(format!("and {more} more"));
@@ -313,6 +330,7 @@ impl Endpoints {
         let Some(health) = state.health.get_mut(&target).filter(|health| health.down.is_none()) else { return };
         health.start_backoff();
         drop(state);
+
         if self.selection != Selection::First {
             let address = self.describe(target);
             log::warn!(%address, reason, "an upstream address is down; other addresses are preferred until it works again");
@@ -332,6 +350,7 @@ impl Endpoints {
         state.latencies[target.group] = latency;
         let was_down = state.health.get_mut(&target).and_then(|health| health.down.take()).is_some();
         drop(state);
+
         if was_down && self.selection != Selection::First {
             log::info!(address = %self.describe(target), "an upstream address is up again");
         }
@@ -344,7 +363,8 @@ impl Endpoints {
         for (index, host) in self.lock().hosts.iter_mut().enumerate() {
             if matches!(host.lookup, Lookup::DueAt(due) if now >= due) {
                 host.lookup = Lookup::RunningSince(now);
-                let (endpoints, lookup) = (self.clone(), self.network.resolve(&host.name));
+                let endpoints = self.clone();
+                let lookup = self.network.resolve(&host.name);
                 tokio::spawn(async move { endpoints.finish_lookup(index, within_timeout(lookup).await) });
             }
         }
@@ -355,10 +375,16 @@ impl Endpoints {
         let State { hosts, health, .. } = &mut *state;
         let host = &mut hosts[index];
         host.lookup = Lookup::DueAt(Instant::now() + LOOKUP_TTL);
-        match result.and_then(|found| if found.is_empty() { Err(io::Error::other("no address")) } else { Ok(found) }) {
-            Ok(mut found) => {
-                found.truncate(REMOTES_MAX);
-                (host.addresses, host.lookup_error) = (found, None);
+
+        let result = match result {
+            Ok(addresses) if addresses.is_empty() => Err(io::Error::other("no address")),
+            result => result,
+        };
+        match result {
+            Ok(mut addresses) => {
+                addresses.truncate(REMOTES_MAX);
+                host.addresses = addresses;
+                host.lookup_error = None;
             }
             Err(error) => {
                 if host.lookup_error.replace(error.to_string()).is_none() {
@@ -366,6 +392,7 @@ impl Endpoints {
                 }
             }
         }
+
         health.retain(|target, _| hosts.iter().flat_map(Host::targets).any(|other| other == *target));
         drop(state);
         self.resolved.send_replace(());

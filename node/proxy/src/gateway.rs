@@ -142,6 +142,7 @@ impl Gateway {
             (name.clone(), route)
         });
         let routes: BTreeMap<_, _> = routes.collect();
+
         former.keys().filter(|name| !routes.contains_key(*name)).for_each(|name| self.metrics.remove_route(name));
         self.metrics.set_route_table(Some(routes.len()));
         self.routes.store(Arc::new(routes));
@@ -172,7 +173,8 @@ impl Gateway {
 
     /// Returns the router for `/metrics`, `/livez` and `/readyz`.
     pub fn monitoring_router(self: &Arc<Self>) -> Router {
-        let (gateway, permits) = (self.clone(), self.permits.clone());
+        let gateway = self.clone();
+        let permits = self.permits.clone();
         let ready = move || {
             std::future::ready(if permits.is_closed() || permits.available_permits() == 0 {
                 (StatusCode::SERVICE_UNAVAILABLE, "the gateway is stopping, or has reached its connection limit\n")
@@ -180,6 +182,7 @@ impl Gateway {
                 (StatusCode::OK, "ok\n")
             })
         };
+
         let router = super::metrics::router(move || gateway.metrics.text());
         router.route("/livez", get(async || "ok\n")).route("/readyz", get(ready))
     }
@@ -260,7 +263,9 @@ impl Gateway {
 }
 
 async fn read_hello(client: &mut BoxedRelayStream) -> Result<ClientHello, Refusal> {
-    let (mut parser, mut buffer) = (ClientHelloParser::default(), Vec::with_capacity(FIRST_READ_BYTES));
+    let mut parser = ClientHelloParser::default();
+    let mut buffer = Vec::with_capacity(FIRST_READ_BYTES);
+
     while client.read_buf(&mut buffer).await.is_ok_and(|count| count > 0) {
         if let Some(hello) = parser.push(&buffer)? {
             return Ok(hello);
@@ -274,6 +279,7 @@ async fn read_hello(client: &mut BoxedRelayStream) -> Result<ClientHello, Refusa
 /// cannot forward it. Its refusal says nothing about the other names of a wildcard route.
 async fn send_hello(mut destination: BoxedRelayStream, records: &[u8]) -> io::Result<(BoxedRelayStream, Vec<u8>)> {
     destination.write_all(records).await?;
+
     let mut response = Vec::with_capacity(FIRST_READ_BYTES);
     if !destination.read_buf(&mut response).await.is_ok_and(|count| count > 0) {
         Err(io::Error::other(Declined("the destination closed the connection without a response")))

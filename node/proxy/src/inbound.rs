@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 struct OpenConnection {
     peer: MeshPeer,
     /// The reason for closing the connection. Empty while it may stay open.
-    ended: watch::Sender<String>,
+    close_reason: watch::Sender<String>,
 }
 
 /// The listener through which other services reach the local program.
@@ -51,7 +51,7 @@ pub(super) struct Inbound {
     to: String,
     program: Arc<Endpoints>,
     open: Mutex<BTreeMap<u64, Arc<OpenConnection>>>,
-    numbers: AtomicU64,
+    next_number: AtomicU64,
     metrics: Arc<ProxyMetrics>,
     health: Arc<Health>,
 }
@@ -84,7 +84,7 @@ impl Inbound {
             to,
             program,
             open: Mutex::default(),
-            numbers: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             metrics,
             health,
         })
@@ -136,10 +136,10 @@ impl Inbound {
         let name = peer.id.to_string();
 
         // Register the connection before authorizing it, so that a concurrent change is not missed.
-        let open = Arc::new(OpenConnection { peer, ended: watch::Sender::new(String::new()) });
-        let number = self.numbers.fetch_add(1, Ordering::Relaxed);
+        let open = Arc::new(OpenConnection { peer, close_reason: watch::Sender::new(String::new()) });
+        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         self.lock().insert(number, open.clone());
-        let _entered = ConnectionGuard { inbound: self, number };
+        let _registration = ConnectionGuard { inbound: self, number };
 
         let outcome = self.authorize(&open.peer, &name).await;
         self.metrics.count(Direction::In, &name, outcome);
@@ -155,15 +155,15 @@ impl Inbound {
         let _open = self.metrics.track_open(Direction::In, &name);
 
         let relay = Relay::new(&mut *client, &mut program);
-        let mut ended = open.ended.subscribe();
+        let mut close_reason = open.close_reason.subscribe();
         let reason = tokio::select! {
             // A denial that arrived while the proxy was connecting must be seen before the first byte is relayed.
             biased;
             // This cannot fail, because `open` owns the sender.
-            Ok(why) = ended.wait_for(|why| !why.is_empty()) => why.clone(),
+            Ok(reason) = close_reason.wait_for(|reason| !reason.is_empty()) => reason.clone(),
             // The agent does not verify a federation partner's leaf that has no intermediates, so the proxy checks the
             // trust bundle itself.
-            why = self.agent.mesh().wait_until_distrusted(&open.peer) => why,
+            reason = self.agent.mesh().wait_until_distrusted(&open.peer) => reason,
             () = self.agent.sleep_until(open.peer.not_after) => {
                 log::info!(client = name, "closing a connection because the client's certificate has expired; the client must reconnect \
                      with its current certificate");
@@ -234,14 +234,17 @@ impl Inbound {
             let leaf = open.peer.chain.first().map(|leaf| leaf.as_bytes().to_vec()).unwrap_or_default();
             by_leaf.entry(leaf).or_default().push(open.clone());
         }
-        let mut is_whole = true;
-        for all in by_leaf.into_values() {
-            match self.agent.authorize(&self.service, &all[0].peer, true).await {
+
+        let mut all_decided = true;
+        for connections in by_leaf.into_values() {
+            match self.agent.authorize(&self.service, &connections[0].peer, true).await {
                 Ok(verdict) if verdict.is_allowed => {}
-                Ok(verdict) => all.iter().for_each(|open| drop(open.ended.send_replace(verdict.reason.clone()))),
-                Err(_) => is_whole = false,
+                Ok(verdict) => {
+                    connections.iter().for_each(|open| drop(open.close_reason.send_replace(verdict.reason.clone())))
+                }
+                Err(_) => all_decided = false,
             }
         }
-        is_whole
+        all_decided
     }
 }

@@ -1,6 +1,12 @@
 //! A sidecar proxy for programs that do not speak TLS. It represents a service in mTLS connections with the agent's
 //! current leaf, and has the agent authorize each client. Local traffic is plaintext, on addresses that the operator
 //! configures.
+//!
+//! Start at [`Proxy::start`]. `inbound` accepts mTLS connections for the local program, and `upstream` opens them on
+//! its behalf. Both select an address with `endpoints` and copy bytes with `relay`. `agent` and `trust` watch the agent
+//! for the proxy's leaf, the trust bundles and the revocations.
+//!
+//! The [`gateway`] uses the same relay to forward TLS connections by SNI, without terminating them.
 
 mod accept;
 mod agent;

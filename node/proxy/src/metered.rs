@@ -20,24 +20,24 @@ const UNREPORTED_BYTES_MAX: u64 = 1 << 20;
 pub(super) struct Metered {
     stream: BoxedRelayStream,
     bytes: Counter,
-    untold: u64,
+    unreported: u64,
 }
 
 impl Metered {
     pub(super) fn new(stream: BoxedRelayStream, bytes: Counter) -> Self {
-        Self { stream, bytes, untold: 0 }
+        Self { stream, bytes, unreported: 0 }
     }
 
     fn add_bytes(&mut self, bytes: usize) {
-        self.untold += bytes as u64;
-        if self.untold >= UNREPORTED_BYTES_MAX {
+        self.unreported += bytes as u64;
+        if self.unreported >= UNREPORTED_BYTES_MAX {
             self.flush_count();
         }
     }
 
     fn flush_count(&mut self) {
-        if self.untold > 0 {
-            self.bytes.inc_by(std::mem::take(&mut self.untold));
+        if self.unreported > 0 {
+            self.bytes.inc_by(std::mem::take(&mut self.unreported));
         }
     }
 }
@@ -66,9 +66,10 @@ impl AsyncRead for Metered {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        match read.is_pending() {
-            true => self.flush_count(),
-            false => self.add_bytes(buffer.filled().len() - before),
+        if read.is_pending() {
+            self.flush_count();
+        } else {
+            self.add_bytes(buffer.filled().len() - before);
         }
         read
     }
@@ -100,17 +101,19 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn bytes_count_while_a_connection_is_open_and_when_it_is_ended() {
+    async fn bytes_are_counted_while_the_connection_is_open_and_on_drop() {
         let (near, mut far) = duplex(100);
         let bytes = Counter::default();
         let mut metered = Metered::new(Box::new(Box::new(near) as BoxedStream), bytes.clone());
+
         metered.write_all(b"hello").await.unwrap();
         far.write_all(b"you").await.unwrap();
         metered.read_exact(&mut [0; 3]).await.unwrap();
         assert!(futures::poll!(std::pin::pin!(metered.read_u8())).is_pending());
-        assert_eq!(bytes.get(), 8, "it is still open");
+        assert_eq!(bytes.get(), 8, "a pending read must update the counter");
+
         metered.write_all(b"more").await.unwrap();
         drop(metered);
-        assert_eq!(bytes.get(), 12, "nobody has read what was written last");
+        assert_eq!(bytes.get(), 12, "dropping the connection must count the last write");
     }
 }

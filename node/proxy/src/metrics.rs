@@ -111,6 +111,7 @@ impl ProxyMetrics {
             Outcome::Refused => "refused",
             Outcome::Unavailable => "unavailable",
         };
+
         let PeerLabels { direction, peer } = self.peer_labels(direction, peer);
         self.connections.get_or_create(&OutcomeLabels { direction, peer, outcome }).inc();
     }
@@ -164,15 +165,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_are_told_apart_up_to_a_bound() {
+    fn peers_beyond_the_limit_share_the_overflow_label() {
         let metrics = ProxyMetrics::default();
         for number in 0..PEERS_MAX + 5 {
             metrics.count(Direction::In, &format!("peer-{number}"), Outcome::Denied);
         }
         let open = metrics.track_open(Direction::Out, "peer-1");
+
         let text = metrics.text();
         assert!(text.contains(r#"connections_total{direction="in",peer="other",outcome="denied"} 5"#), "{text}");
         assert!(text.contains(r#"open_connections{direction="out",peer="peer-1"} 1"#));
+
         drop(open);
         assert!(metrics.text().contains(r#"open_connections{direction="out",peer="peer-1"} 0"#));
     }

@@ -98,6 +98,7 @@ impl Upstream {
         else {
             return Ok(group.sni.clone());
         };
+
         let name = format!("{}.{}.{datacenter}.{suffix}", service.local(), service.namespace()).parse();
         name.map(Some).map_err(|reason| SniRequired {
             service: service.clone(),
@@ -112,6 +113,7 @@ impl Upstream {
         let listen = listen.parse().map_err(|_| format!("`{listen}` is not an IP address with a port"))?;
         let groups = lists.split('@').map(RemoteGroup::parse).collect::<Result<Vec<_>, _>>()?.concat();
         let target = target.parse()?;
+
         if groups.len() > DATACENTERS_MAX {
             return Err(format!("an upstream can have at most {DATACENTERS_MAX} datacenters"));
         }
@@ -127,6 +129,7 @@ impl Upstream {
                 _ => {}
             }
         }
+
         Ok(Self { target, listen, groups })
     }
 }
@@ -138,6 +141,7 @@ impl RemoteGroup {
             Some((datacenters, list)) if !datacenters.contains(':') => (Some(datacenters), list),
             _ => (None, text),
         };
+
         let has_port = |address: &str| Address::split(address).is_host_with_port();
         let mut group = Self { datacenter: None, addresses: Vec::new(), sni: None };
         for item in list.split(',').map(str::trim) {
@@ -159,9 +163,11 @@ impl RemoteGroup {
                 return Err(format!("a list can have at most {REMOTES_MAX} addresses"));
             }
         }
+
         if group.addresses.is_empty() {
             return Err(format!("`{text}` has no address"));
         }
+
         let Some(datacenters) = datacenters else { return Ok(vec![group]) };
         let in_datacenter = |name: &str| {
             let datacenter = Name::parse("datacenter", name.trim()).map_err(|error| error.to_string())?;
@@ -209,6 +215,7 @@ mod tests {
             assert_eq!(upstream.to_string(), text);
             assert_eq!(matches!(upstream.target, UpstreamTarget::Id(_)), text.starts_with("spiffe://"));
         }
+
         assert_eq!("db=127.0.0.1:1@a:1, b:1,a:1".parse::<Upstream>().unwrap().groups[0].addresses, ["a:1", "b:1"]);
     }
 
@@ -241,26 +248,30 @@ mod tests {
         ] {
             assert!(bad.parse::<Upstream>().unwrap_err().contains("SERVICE=LISTEN@REMOTE"), "{bad}");
         }
-        let with = |count: usize| {
+
+        let with_addresses = |count: usize| {
             let remotes: Vec<String> = (1..=count).map(|port| format!("a:{port}")).collect();
             format!("db=127.0.0.1:1@{}", remotes.join(",")).parse::<Upstream>()
         };
-        assert_eq!(with(REMOTES_MAX).unwrap().groups[0].addresses.len(), REMOTES_MAX);
-        assert!(with(REMOTES_MAX + 1).unwrap_err().contains("at most"));
+        assert_eq!(with_addresses(REMOTES_MAX).unwrap().groups[0].addresses.len(), REMOTES_MAX);
+        assert!(with_addresses(REMOTES_MAX + 1).unwrap_err().contains("at most"));
     }
 
     #[test]
     fn an_upstream_with_a_datacenter_sends_consuls_sni_or_the_configured_one() {
         let names = |text: &str, trust_domain: &str| {
-            let (upstream, trust_domain) = (text.parse::<Upstream>().unwrap(), trust_domain.parse().unwrap());
+            let upstream = text.parse::<Upstream>().unwrap();
+            let trust_domain = trust_domain.parse().unwrap();
             let names = upstream.groups.iter().map(|group| upstream.sni(group, &trust_domain));
             names
-                .map(|name| Ok(name?.map_or_else(String::new, |it| it.to_string())))
+                .map(|name| Ok(name?.map_or_else(String::new, |sni| sni.to_string())))
                 .collect::<Result<Vec<_>, SniRequired>>()
         };
+
         assert_eq!(names("db=127.0.0.1:1@a:1", "x.test").unwrap(), [""]);
         let expected = ["my_db.shop.dc2.internal.x.test", "my_db.shop.dc3.internal.x.test", "other.test"];
         assert_eq!(names("shop/my_db=127.0.0.1:1@dc2,dc3/a:1@dc4/a:1,sni=other.test", "x.test").unwrap(), expected);
+
         for (service, trust_domain) in [("-db", "x.test"), (&"a".repeat(64), "x.test"), ("db", "x.1"), ("db", "x.")] {
             let error = names(&format!("{service}=127.0.0.1:1@dc2/a:1"), trust_domain).unwrap_err();
             assert!(error.to_string().contains("sni=NAME"), "{error}");

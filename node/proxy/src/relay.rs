@@ -202,14 +202,18 @@ mod tests {
 
     #[tokio::test]
     async fn after_a_failed_write_the_received_data_is_relayed_without_a_clean_end() {
-        let ((mut client, one), (mut server, other)) = (duplex(100), duplex(1));
-        let (mut one, mut other): (BoxedStream, BoxedStream) = (Box::new(one), Box::new(other));
+        let (mut client, client_side) = duplex(100);
+        let (mut server, server_side) = duplex(1);
+        let mut client_side: BoxedStream = Box::new(client_side);
+        let mut server_side: BoxedStream = Box::new(server_side);
         client.write_all(b"last words").await.unwrap();
         drop(client);
         server.write_all(b"x").await.unwrap();
+
         let mut received = [0; 10];
-        let relay = Relay::new(&mut one, &mut other);
+        let relay = Relay::new(&mut client_side, &mut server_side);
         let (relayed, read) = tokio::join!(relay.run(), server.read_exact(&mut received));
+
         assert_eq!((relayed.unwrap_err().kind(), read.unwrap()), (io::ErrorKind::BrokenPipe, 10));
         assert!(futures::poll!(pin!(server.read_u8())).is_pending(), "the server must not see a clean end");
     }

@@ -36,6 +36,7 @@ pub(super) async fn watch(agent: &AgentClient, has_trust: watch::Sender<bool>) {
             Ok(()) => "the agent closed the stream".to_owned(),
             Err(status) => failure_reason(&status),
         };
+
         if logged.as_ref() != Some(&reason) {
             log::warn!(reason, "cannot receive trust bundles and revocations from the agent; retrying");
             logged = Some(reason);
@@ -51,6 +52,7 @@ async fn watch_once(agent: &AgentClient, apply: &mut (impl FnMut(TrustUpdate) + 
         Err(status) if status.code() == Code::Unimplemented => return watch_bundles(channel, apply).await,
         response => response?.into_inner(),
     };
+
     while let Some(Trust { bundles, revoked_serials, revoked_issuers, revoked_keys }) = updates.message().await? {
         apply(TrustUpdate {
             bundles: parse_bundles(&bundles)?,
@@ -76,6 +78,7 @@ async fn watch_bundles(channel: Channel, apply: &mut (impl FnMut(TrustUpdate) + 
         "the agent is an older release that does not report revocations, so the proxy cannot detect a revoked \
          upstream; upgrade the agent"
     );
+
     while let Some(update) = updates.message().await? {
         apply(TrustUpdate { bundles: parse_bundles(&update.bundles)?, ..TrustUpdate::default() });
     }

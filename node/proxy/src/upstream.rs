@@ -42,7 +42,10 @@ impl Outbound {
         network: Arc<dyn RelayNetwork>,
         metrics: Arc<ProxyMetrics>,
     ) -> Result<Arc<Self>, SniRequired> {
-        let (mut dialers, mut groups, mut selection) = (Vec::new(), Vec::new(), Selection::RoundRobin);
+        let mut dialers = Vec::new();
+        let mut groups = Vec::new();
+        let mut selection = Selection::RoundRobin;
+
         for group in &upstream.groups {
             let expected = match (upstream.target.clone(), group.datacenter.clone()) {
                 (UpstreamTarget::Id(id), _) => ExpectedPeer::Id(id),
@@ -55,10 +58,13 @@ impl Outbound {
             if sni.is_some() {
                 selection = Selection::Distant;
             }
+
             dialers.push((agent.mesh().dialer(expected, sni), group.datacenter.clone()));
             groups.push((group.datacenter.as_ref().map_or("", Name::as_str), &group.addresses[..]));
         }
-        let (name, endpoints) = (upstream.target.to_string(), Endpoints::new(network, &groups, selection));
+
+        let name = upstream.target.to_string();
+        let endpoints = Endpoints::new(network, &groups, selection);
         Ok(Arc::new(Self { agent, name, dialers, endpoints, metrics }))
     }
 
@@ -72,7 +78,9 @@ impl Outbound {
     }
 
     async fn serve(&self, program: BoxedRelayStream) {
-        let (name, metrics) = (self.name.as_str(), &self.metrics);
+        let name = self.name.as_str();
+        let metrics = &self.metrics;
+
         let handshake = |stream, group: usize| {
             let (dialer, datacenter) = &self.dialers[group];
             dialer.connect(stream).map_ok(move |connection| (connection, datacenter))
@@ -85,10 +93,12 @@ impl Outbound {
                 return;
             }
         };
+
         metrics.count(Direction::Out, name, Outcome::Allowed);
         if let Some(datacenter) = datacenter {
             metrics.count_datacenter(name, datacenter);
         }
+
         let _open = metrics.track_open(Direction::Out, name);
         let mut program = Metered::new(program, metrics.bytes(Direction::Out, name));
         let relay = Relay::new(&mut program, &mut *service);

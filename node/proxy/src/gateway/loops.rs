@@ -38,13 +38,16 @@ pub(super) struct ForwardingGuard<'a> {
 impl LoopDetector {
     /// Returns `None` if this ClientHello is already being forwarded, or has just failed.
     pub(super) fn enter(&self, hello: &[u8]) -> Option<ForwardingGuard<'_>> {
-        let (fingerprint, mut state) = (Sha256::digest(hello).into(), self.lock());
+        let fingerprint = Sha256::digest(hello).into();
+        let mut state = self.lock();
+
         while let Some(&(at, oldest)) = state.failed.front()
             && (state.failed.len() > FAILURES_MAX || at.elapsed() >= FAILURE_TTL)
         {
             state.failed.pop_front();
             state.known.remove(&oldest);
         }
+
         state.known.insert(fingerprint).then(|| ForwardingGuard { detector: self, fingerprint, has_succeeded: false })
     }
 
@@ -79,11 +82,14 @@ mod tests {
         let detector = LoopDetector::default();
         let first = detector.enter(b"a").unwrap();
         assert!(detector.enter(b"a").is_none());
+
         first.succeed();
         drop(detector.enter(b"a").unwrap());
         assert!(detector.enter(b"a").is_none());
+
         tokio::time::advance(FAILURE_TTL).await;
         assert!(detector.enter(b"a").is_some());
+
         (0..FAILURES_MAX + 9).for_each(|number| drop(detector.enter(&number.to_be_bytes())));
         assert_eq!(detector.lock().known.len(), FAILURES_MAX + 1);
     }

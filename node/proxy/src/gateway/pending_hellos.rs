@@ -73,8 +73,10 @@ mod tests {
         for waiter in &mut waiters {
             assert!(futures::poll!(waiter).is_pending());
         }
+
         assert_eq!(futures::poll!(&mut waiters[0]), Poll::Ready(None));
         assert!(futures::poll!(&mut waiters[1]).is_pending());
+
         drop(waiters);
         assert!(hellos.lock().senders.is_empty());
     }

@@ -123,6 +123,7 @@ mod tests {
         let text = "[routes]\n'Web.dc1.test' = 'a:1'\n'*.dc1.test' = ['b:1', '[::1]:2']\n'*.test' = ['c:1']";
         let table: RouteTable = text.parse().unwrap();
         let first_address = |name| find(&table.0, name).map_or("", |addresses| &addresses[0]);
+
         let names = ["web.dc1.test", "v1.web.dc1.test", "dc1.test", "xdc1.test", "test", "web.dc1.test.org"];
         assert_eq!(names.map(first_address), ["a:1", "b:1", "c:1", "c:1", "", ""]);
         assert_eq!("[routes]".parse::<RouteTable>().unwrap(), RouteTable::default());
