@@ -1,5 +1,8 @@
 //! The ACME server (RFC 8555, with the renewal information of RFC 9773). An account stands for one service through
 //! external account binding, so there are no challenges, and the server never connects to a client.
+//!
+//! Start at [`handle`], which routes each request. A client registers in `accounts`, creates an order in `orders`,
+//! submits its CSR in `finalize`, and downloads the result from `certificates`. `request` authenticates these calls.
 
 mod accounts;
 mod certificates;
@@ -65,8 +68,9 @@ pub fn directory_url(context: &ServerContext, state: &State, credential: &AcmeCr
     let (certificate, address) = context.acme.listener.get()?;
     let bound = Some(address.ip()).filter(|ip| !ip.is_unspecified()).map(|ip| ip.to_string());
     let advertised =
-        state.cluster().member(context.identity.node).and_then(|it| it.addresses.grpc.parse::<HostPort>().ok());
-    let mut hosts = bound.into_iter().chain(advertised.map(|it| it.host));
+        state.cluster().member(context.identity.node).and_then(|member| member.addresses.grpc.parse::<HostPort>().ok());
+
+    let mut hosts = bound.into_iter().chain(advertised.map(|grpc| grpc.host));
     let host = hosts.find(|host| certificate.is_valid_for(host)).or_else(|| certificate.first_dns_name())?;
     Some(format!("https://{}{PREFIX}{}/directory", HostPort { host, port: address.port() }, credential.id))
 }
@@ -83,6 +87,7 @@ pub fn mac_key(
         let cause = format_chain(&error);
         Problem::unavailable(format!("cannot unseal the key for ACME credentials ({cause}); retry on another server"))
     })?;
+
     let mut mac_key = Zeroizing::new(hmac_sha256(&key, &[&credential.id.0.as_bytes()[..], &credential.salt].concat()));
     // In base64url, the key then starts with a letter. Command-line clients would read `-` as the start of a flag.
     mac_key[0] &= 0x7f;
@@ -134,6 +139,7 @@ pub async fn handle(context: &ServerContext, call: AcmeCall<'_>) -> Result<AcmeR
         |_| Problem::rate_limited("this server is at its limit of concurrent ACME requests", Duration::from_secs(1));
     let _permit = context.acme.permits.try_acquire().map_err(busy)?;
     check_available(context)?;
+
     let segments = Vec::from_iter(call.path.split('/'));
     let action = match segments[..] {
         ["new-account" | "key-change"] | ["account", _] => "acme-account.write",
@@ -142,6 +148,7 @@ pub async fn handle(context: &ServerContext, call: AcmeCall<'_>) -> Result<AcmeR
     };
     let trail = RequestTrail::new(call.source.clone(), AuditAction::IfDenied(action));
     trail.set_target(PREFIX, None);
+
     let request = AcmeRequest { context, call: &call, trail: &trail, deadline: Instant::now() + REQUEST_TIMEOUT };
     let result = route(&request, &segments).await;
     if let Some(problem) = result.as_ref().err().filter(|problem| problem.is_denial()) {
@@ -155,6 +162,7 @@ fn check_available(context: &ServerContext) -> Result<(), Problem> {
     let superseded =
         state.cluster().superseded_by().map(|promoted| format!("the datacenter `{promoted}` has replaced this one"));
     let too_old = state.cluster().require(ACME).err().map(|rejection| format!("ACME is not available: {rejection}"));
+
     let reason = context.removal_reason().map(str::to_owned).or(superseded).or(too_old);
     reason.map_or(Ok(()), |reason| Err(Problem::unavailable(reason)))
 }
@@ -170,6 +178,7 @@ async fn route(request: &AcmeRequest<'_>, segments: &[&str]) -> Result<AcmeRespo
     if method == "POST" && matches!(segments, ["directory" | "new-nonce"]) {
         request.authenticate().await?;
     }
+
     match (method, segments) {
         ("GET" | "HEAD" | "POST", ["directory"]) => Ok(directory(request)),
         ("HEAD" | "POST", ["new-nonce"]) => Ok(AcmeResponse::new(200, AcmeBody::Empty)),

@@ -1,4 +1,8 @@
 //! Streams state to agents, and tracks their connections, acknowledgements and traffic reports.
+//!
+//! Start at [`shared_messages`], which builds the trust bundle that every agent receives. [`topics`] serves each
+//! agent's own subscriptions. [`connections`] records which bundle each agent uses, and [`acknowledge`] commits that to
+//! the Raft log.
 
 pub mod acknowledge;
 pub mod connections;

@@ -2,6 +2,9 @@
 //!
 //! Every server records a committed change when it applies the Raft entry. Only the server that handles a request
 //! records an event that commits nothing, such as a denial. One worker thread owns the files.
+//!
+//! Start at `trail`, which attributes a request, and at `committed`, which turns an applied command into records.
+//! `writer` is the worker, and `segments` appends the records to the hash chain in a log's files.
 
 mod committed;
 mod copies;
@@ -111,11 +114,17 @@ impl AuditLog {
         if settings.is_disabled {
             return Ok(None);
         }
-        let ((jobs, queue), health) = (mpsc::channel(QUEUE_MAX), Arc::<Health>::default());
-        let (workers, copies) = (ports.workers.clone(), Arc::new(Copies::start(settings, &*ports.workers)?));
+
+        let (jobs, queue) = mpsc::channel(QUEUE_MAX);
+        let health = Arc::<Health>::default();
+        let workers = ports.workers.clone();
+        let copies = Arc::new(Copies::start(settings, &*ports.workers)?);
+
         let writer = Writer::new(settings.size_max, identity.clone(), ports, health.clone(), copies.clone());
         workers.run("audit-log", Box::pin(writer.run(queue)))?;
-        let (refusals, reads) = (Mutex::default(), Semaphore::new(READS_MAX));
+
+        let refusals = Mutex::default();
+        let reads = Semaphore::new(READS_MAX);
         Ok(Some(Arc::new(Self {
             jobs,
             health,
@@ -131,6 +140,7 @@ impl AuditLog {
     pub fn problem(&self) -> Option<String> {
         let stalled = self.health.is_stalled.load(Ordering::Relaxed).then(|| UNRESPONSIVE.to_owned());
         let Some(error) = stalled.or_else(|| lock(&self.health.error).clone()) else { return self.copies.problem() };
+
         let effect =
             if self.blocks_on_failure { "refuses changes, logins and joins" } else { "may lose audit records" };
         Some(format!(
@@ -192,8 +202,10 @@ impl AuditLog {
         if !records.is_empty() {
             self.submit(Job::Records(records)).await;
         }
+
         let (reply, response) = oneshot::channel();
         self.submit(job(reply)).await;
+
         let response = timeout(WORKER_TIMEOUT, response).await.ok().and_then(Result::ok);
         self.health.is_stalled.store(response.is_none(), Ordering::Relaxed);
         response.unwrap_or_else(|| Err(UNRESPONSIVE.into()))
@@ -202,10 +214,11 @@ impl AuditLog {
     /// Queues a job. While the worker is stalled, a job that does not fit is dropped without waiting, so that an
     /// unresponsive audit disk cannot stop the state machine.
     async fn submit(&self, job: Job) {
-        let patience = if self.health.is_stalled.load(Ordering::Relaxed) { Duration::ZERO } else { WORKER_TIMEOUT };
-        if let Ok(Ok(slot)) = timeout(patience, self.jobs.reserve()).await {
+        let wait_max = if self.health.is_stalled.load(Ordering::Relaxed) { Duration::ZERO } else { WORKER_TIMEOUT };
+        if let Ok(Ok(slot)) = timeout(wait_max, self.jobs.reserve()).await {
             return slot.send(job);
         }
+
         self.health.is_stalled.store(true, Ordering::Relaxed);
         self.health.dropped.fetch_add(job.record_count(), Ordering::Relaxed);
     }

@@ -1,4 +1,7 @@
 //! Backups of a datacenter's replicated state: their file format, and how a server saves, schedules and restores them.
+//!
+//! Start at [`save`]. `file` encodes and signs the state, and `archive` wraps it in Consul's snapshot layout.
+//! [`restore`] applies a backup to the running datacenter, and [`recover`] rebuilds a lost datacenter on a new server.
 
 pub(crate) mod archive;
 pub mod directory;
@@ -32,13 +35,13 @@ const QUEUE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Backups {
     workers: Arc<dyn Workers>,
     /// Allows one backup to be encoded or decoded at a time, because each holds a copy of the state in memory.
-    turn: Arc<Semaphore>,
+    permit: Arc<Semaphore>,
     pub schedule: ScheduleStatus,
 }
 
 impl Backups {
     pub fn new(workers: Arc<dyn Workers>) -> Self {
-        Self { workers, turn: Arc::new(Semaphore::new(1)), schedule: ScheduleStatus::default() }
+        Self { workers, permit: Arc::new(Semaphore::new(1)), schedule: ScheduleStatus::default() }
     }
 
     /// Runs the encoding or decoding of a backup on a worker thread, after any earlier one has finished.
@@ -46,9 +49,10 @@ impl Backups {
         &self,
         work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
     ) -> Result<T, BackupError> {
-        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, self.turn.clone().acquire_owned()).await else {
+        let Ok(Ok(permit)) = timeout(QUEUE_TIMEOUT, self.permit.clone().acquire_owned()).await else {
             return Err(BackupError::Busy);
         };
+
         self.on_worker(move || {
             let _permit = permit;
             work()
@@ -73,6 +77,7 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
     let (Some(cluster), Some(root)) = (state.cluster().identity(), state.roots().server().active().cloned()) else {
         return Err(BackupError::Save("this server has not received the datacenter's state yet".into()));
     };
+
     let head = BackupHead {
         cluster: cluster.id,
         datacenter: cluster.datacenter.clone(),
@@ -83,7 +88,9 @@ pub async fn save(context: &Arc<ServerContext>, state: State) -> Result<Vec<u8>,
         feature_level: state.cluster().feature_level(),
         signer: root.material.certificate.clone(),
     };
-    let (builtin, kubernetes) = (context.builtin.clone(), context.kubernetes.clone());
+
+    let builtin = context.builtin.clone();
+    let kubernetes = context.kubernetes.clone();
     let encode = move || {
         let signer = builtin.signer(&root).map_err(|error| BackupError::Save(error.into()))?;
         file::write(&head, &state, &*signer, &secrets::unseal_on_server(&state, &builtin, &kubernetes)?)

@@ -202,6 +202,7 @@ impl ServerContext {
         if self.removal_reason().is_some() || self.replica.exclusion_reason().is_some() {
             return Err(ReadError::NoLeader);
         }
+
         if !self.has_caught_up.load(Ordering::Acquire) {
             self.replica.read_linearizable(deadline).await?;
             self.has_caught_up.store(true, Ordering::Release);

@@ -1,5 +1,8 @@
 //! The background tasks that sign CRLs, exchange them with the primary, and release the issuers that wait for
 //! subscribers. docs/internals/crls.md describes the protocol.
+//!
+//! Start at [`tasks`]. Each server signs its issuers' CRLs in `signing`, and the primary's leader has the roots' CRLs
+//! signed in `roots`. `sync` exchanges them with the primary, and `delivery` releases the pending issuers.
 
 mod delivery;
 mod roots;
@@ -66,12 +69,14 @@ impl Task for OptInTask {
             if !observed.state.cluster().supports(CRLS) {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
+
             let has_subscribers = observed.state.revocation().has_crl_subscribers(observed.state.cluster());
             match self.task.step(observed).await {
                 Err(error) if !has_subscribers => {
                     let earlier = self.failures.fetch_add(1, Ordering::Relaxed);
                     if earlier == FAILURES_BEFORE_LOGGING {
-                        let (task, error) = (self.name(), format_chain(&*error));
+                        let task = self.name();
+                        let error = format_chain(&*error);
                         log::info!(task, %error, "verifiers cannot subscribe to CRLs until this task succeeds");
                     }
                     Ok(Step::Idle(RETRY_BACKOFF.delay_after(earlier)))

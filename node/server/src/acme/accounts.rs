@@ -39,7 +39,8 @@ fn account_url(request: &AcmeRequest<'_>, account: &AcmeAccount) -> String {
 }
 
 fn respond(request: &AcmeRequest<'_>, account: &AcmeAccount) -> AcmeResponse {
-    let (url, status) = (account_url(request, account), if account.is_deactivated { "deactivated" } else { "valid" });
+    let url = account_url(request, account);
+    let status = if account.is_deactivated { "deactivated" } else { "valid" };
     let mut body = json!({ "status": status, "contact": account.contacts, "orders": format!("{url}/orders") });
 
     let applied = request.context.replica.state();
@@ -68,6 +69,7 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     let jws = request.jws()?;
     let (key, payload) = AcmeRequest::verify_self_signed(&jws)?;
     let fields: AccountFields = parse_json("payload", &payload)?;
+
     let applied = request.read().await?;
     if let Some(account) = applied.state.access().acme().account_by_key(&key) {
         request.admit(&jws, &applied.state, account).await?;
@@ -76,8 +78,10 @@ pub(super) async fn create(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     if fields.only_return_existing == Some(true) {
         return Err(ProblemType::AccountDoesNotExist.with("no account has this key; register it with a credential"));
     }
+
     let credential = verify_binding(request, &applied.state, &fields.external_account_binding, &key)?;
-    let (id, contacts) = (random_uuid(request.context), check_contacts(fields.contact.unwrap_or_default())?);
+    let id = random_uuid(request.context);
+    let contacts = check_contacts(fields.contact.unwrap_or_default())?;
     let account = AcmeAccount { id, credential, key, contacts, is_deactivated: false, busy_until: Timestamp::EPOCH };
     request.admit(&jws, &applied.state, &account).await?;
 
@@ -112,6 +116,7 @@ fn verify_binding(
              `carrack acme credential create SERVICE`",
         ));
     }
+
     let invalid = |reason: &dyn ToString| {
         ProblemType::Malformed.with(format!("the external account binding is invalid: {}", reason.to_string()))
     };
@@ -120,6 +125,7 @@ fn verify_binding(
     if !binding.header("nonce").is_null() {
         return Err(invalid(&"it must not have a nonce"));
     }
+
     let id = binding.header("kid").as_str().and_then(parse_uuid).map(AccessorId);
     let credential = id.and_then(|id| state.access().acme().credential(id)).ok_or_else(|| {
         ProblemType::Unauthorized.with(format!(
@@ -127,6 +133,7 @@ fn verify_binding(
             request.context.identity.datacenter
         ))
     })?;
+
     let payload = binding.verify_mac(&*mac_key(request.context, state, credential)?).map_err(|error| match error {
         JwsError::Signature => ProblemType::Unauthorized.with("the MAC key does not belong to this key ID; check both"),
         error => invalid(&error),
@@ -172,6 +179,7 @@ async fn replace(
 pub(super) async fn change_key(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Problem> {
     let outer = request.jws()?;
     let AccountRequest { applied, account, payload, .. } = request.authenticate_account(&outer).await?;
+
     let inner = FlattenedJws::parse(&parse_json("payload", &payload)?)?;
     request.check_url(&inner)?;
     let (key, payload) = AcmeRequest::verify_self_signed(&inner)?;
@@ -181,6 +189,7 @@ pub(super) async fn change_key(request: &AcmeRequest<'_>) -> Result<AcmeResponse
             ProblemType::Malformed.with("`account` and `oldKey` must be those of the account that signs the request")
         );
     }
+
     if let Some(other) = applied.state.access().acme().account_by_key(&key) {
         let conflict = ProblemType::Malformed.with("an account already has the new key; generate another key");
         return Err(Problem { location: Some(account_url(request, other)), ..conflict.status(409) });

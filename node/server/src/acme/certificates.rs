@@ -33,6 +33,7 @@ pub(super) async fn download(request: &AcmeRequest<'_>, id: &str) -> Result<Acme
     let signed = request.authenticate().await?;
     let not_finalized = || Problem::not_found("the order has no certificate; finalize it first");
     let (serial, leaf) = signed.order(id)?.leaf.as_ref().ok_or_else(not_finalized)?;
+
     let unusable = || Problem::not_found("the certificate has expired, or its CA was revoked; create a new order");
     let chain = chain(&signed.applied.state, serial).ok_or_else(unusable)?;
     Ok(AcmeResponse::new(
@@ -42,7 +43,8 @@ pub(super) async fn download(request: &AcmeRequest<'_>, id: &str) -> Result<Acme
 }
 
 fn chain(state: &State, serial: &Serial) -> Option<Vec<Der>> {
-    let (issuance, roots) = (&state.issuance().log().find(serial)?.issuance, state.roots().mesh());
+    let issuance = &state.issuance().log().find(serial)?.issuance;
+    let roots = state.roots().mesh();
     let issuer = state.issuance().issuer(&issuance.issuer)?;
     let parents = ParentCertificates::among(roots, roots.find(&issuer.root)?).ok()?;
     Some(parents.chain_for_leaf(&issuer.certificate, issuance.not_after))
@@ -80,10 +82,12 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
         (signed.applied, Some(signed.credential.service.clone()), None, signed.payload)
     };
 
-    let (state, fields) = (&applied.state, parse_json::<RevocationFields>("payload", &payload)?);
+    let state = &applied.state;
+    let fields = parse_json::<RevocationFields>("payload", &payload)?;
     let der = BASE64_URL.decode(&fields.certificate).ok().map(Der::from);
     let der = der.ok_or_else(|| ProblemType::Malformed.with("`certificate` must be DER in base64url, not PEM"))?;
     let facts = CertificateFacts::read(der.as_bytes()).map_err(|error| ProblemType::Malformed.with(error))?;
+
     let record =
         state.issuance().log().find(&facts.serial).filter(|record| record.issuance.certificate == der.digest());
     let (_, owner) = record.and_then(|record| record.issuance.acme_owner()).ok_or_else(|| {
@@ -92,6 +96,7 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
              lost in a recovery; an operator can revoke any certificate with `carrack leaf revoke`",
         )
     })?;
+
     if service.as_ref() != Some(owner) && key != Some(account_key(&facts.public_key)) {
         let detail = "sign the request with the certificate's key, or with an account of the certificate's service";
         return Err(ProblemType::Unauthorized.with(detail));
@@ -105,6 +110,7 @@ pub(super) async fn revoke(request: &AcmeRequest<'_>) -> Result<AcmeResponse, Pr
     if !bans_key && state.revocation().revoked_leaves().find_by_serial(&facts.serial).is_some() {
         return Err(ProblemType::AlreadyRevoked.with("the certificate is already revoked"));
     }
+
     request.commit(AcmeCommand::Revoke { serial: facts.serial, reason: format!("{reason} (ACME)") }).await?;
     Ok(AcmeResponse::new(200, AcmeBody::Empty))
 }
@@ -124,6 +130,7 @@ fn check_permission(request: &AcmeRequest<'_>, signed: &AccountRequest) -> Resul
 pub(super) fn parse_certificate_id(id: &str) -> Option<(KeyId, Option<Serial>)> {
     let (issuer, serial) = id.split_once('.')?;
     let decode = |text| BASE64_URL.decode(text).ok().filter(|bytes| !bytes.is_empty());
+
     let digits = Vec::from_iter(decode(serial)?.into_iter().skip_while(|byte| *byte == 0));
     let padded = 20_usize.checked_sub(digits.len()).and_then(|zeros| [vec![0; zeros], digits].concat().try_into().ok());
     Some((KeyId::from_identifier(&decode(issuer)?), padded.map(Serial)))
@@ -144,16 +151,20 @@ pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> 
         ProblemType::Malformed
             .with("expected the authority key identifier and the serial in base64url, joined by a dot")
     })?;
+
     let applied = request.read().await?;
-    let (state, now) = (&applied.state, request.context.now());
+    let state = &applied.state;
+    let now = request.context.now();
     let leaf = serial.and_then(|serial| state.issuance().log().find(&serial)).map(|record| &record.issuance);
     let leaf = leaf.filter(|leaf| leaf.issuer == issuer);
+
     let lifetime = leaf.map_or(state.roots().default_leaf_ttl(), |leaf| leaf.not_after.since(leaf.not_before));
     let window = match leaf.filter(|leaf| !needs_replacement(state, leaf, now)) {
         Some(leaf) => [45, 55].map(|percent| leaf.not_before.plus(lifetime * percent / 100)),
         // An unknown serial may have been lost in a recovery, together with its revocation.
         None => [2 * HOUR, HOUR].map(|age| state.cluster().clock().to_wall_time(now).minus(age)),
     };
+
     let [start, end] = window.map(|at| at.floor_to_second().to_string());
     let retry_after = Some((lifetime / POLLS_PER_LIFETIME).min(HOUR));
     Ok(AcmeResponse { retry_after, ..AcmeResponse::json(json!({ "suggestedWindow": { "start": start, "end": end } })) })

@@ -52,7 +52,8 @@ struct FinalizeJob {
 /// Finalizes an order. A retry with the same key returns the order unchanged.
 pub(super) async fn finalize(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {
     let signed = request.authenticate().await?;
-    let (context, order) = (request.context, signed.order(id)?);
+    let context = request.context;
+    let order = signed.order(id)?;
     if order.leaf.is_none() {
         signed.check_ready(context, order).map_err(|problem| ProblemType::OrderNotReady.with(problem.detail))?;
     }
@@ -112,16 +113,19 @@ async fn issue_on_any_server(context: &ServerContext, state: &State, job: &Final
     if context.issuance_service.issuer().is_some() || !local.as_ref().is_err_and(Problem::is_transient) {
         return local;
     }
+
     let has_issuer =
         |node| state.issuance().issuers().any(|issuer| issuer.node == node && issuer.phase == IssuerPhase::Live);
     for peer in state.cluster().members().filter(|peer| peer.node != context.identity.node && has_issuer(peer.node)) {
         let response = peer_calls::call(context, peer, peer_request(PEER_FINALIZE_PATH, json!(job).to_string())).await;
-        let result = response.ok().and_then(|it| serde_json::from_slice::<Result<u64, Problem>>(&it.body).ok());
+        let result =
+            response.ok().and_then(|response| serde_json::from_slice::<Result<u64, Problem>>(&response.body).ok());
         // If no other server can issue either, the client gets this server's reason.
         if let Some(result) = result.filter(|result| !result.as_ref().is_err_and(Problem::is_transient)) {
             return result;
         }
     }
+
     local
 }
 
@@ -137,8 +141,12 @@ async fn issue(context: &ServerContext, state: &State, job: &FinalizeJob) -> Res
     if order.leaf.is_some() {
         return Ok(state.index());
     }
-    let credential =
-        state.access().acme().account(order.account).and_then(|it| state.access().acme().credential(it.credential));
+
+    let credential = state
+        .access()
+        .acme()
+        .account(order.account)
+        .and_then(|account| state.access().acme().credential(account.credential));
     let token = credential.and_then(|credential| state.access().acl().token(credential.id, state.now()));
     let (credential, token) = credential.zip(token).ok_or_else(missing_order)?;
 
@@ -191,6 +199,7 @@ fn check_csr(
             ordered()
         ));
     }
+
     if state.access().acme().account_by_key(&account_key(csr.public_key())).is_some() {
         return Err("the CSR's key is an account key; generate a separate key for the certificate".into());
     }

@@ -16,12 +16,11 @@ const NAMED_MAX: usize = 10;
 
 /// Returns the ACME leaves in use that are past 80 % of their lifetime.
 fn overdue_leaves(state: &State, now: Timestamp) -> impl Iterator<Item = (&AcmeCredential, &IssuanceRecord)> {
-    let all = state
-        .access()
-        .acme()
-        .credentials()
-        .flat_map(|it| state.issuance().acme_leaves_in_use(it).map(move |leaf| (&**it, leaf)));
-    all.filter(move |(_, IssuanceRecord { issuance, .. })| {
+    let in_use =
+        state.access().acme().credentials().flat_map(|credential| {
+            state.issuance().acme_leaves_in_use(credential).map(move |leaf| (&**credential, leaf))
+        });
+    in_use.filter(move |(_, IssuanceRecord { issuance, .. })| {
         !is_dry_run_slot(&issuance.holder.slot)
             && now > issuance.not_before.plus(issuance.not_after.since(issuance.not_before) * 4 / 5)
     })
@@ -30,23 +29,20 @@ fn overdue_leaves(state: &State, now: Timestamp) -> impl Iterator<Item = (&AcmeC
 /// Returns the number of overdue leaves of each service that has any.
 pub fn overdue_counts(state: &State, now: Timestamp) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
-    overdue_leaves(state, now)
-        .for_each(|(credential, _)| *counts.entry(credential.service.to_string()).or_default() += 1);
+    for (credential, _) in overdue_leaves(state, now) {
+        *counts.entry(credential.service.to_string()).or_default() += 1;
+    }
     counts
 }
 
 pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     let mut overdue = overdue_leaves(state, now);
-    let mut messages = Vec::from_iter(overdue.by_ref().take(NAMED_MAX).map(|(credential, record)| {
-        let names = state
-            .issuance()
-            .log()
-            .names_of(record.sequence)
-            .into_iter()
-            .flatten()
-            .filter(|name| name.as_common().is_none())
-            .map(|name| name.value());
-        let (serial, not_after) = (record.issuance.serial, record.issuance.not_after);
+    let named = overdue.by_ref().take(NAMED_MAX);
+    let mut messages = Vec::from_iter(named.map(|(credential, record)| {
+        let names = state.issuance().log().names_of(record.sequence).into_iter().flatten();
+        let names = names.filter(|name| name.as_common().is_none()).map(|name| name.value());
+        let serial = record.issuance.serial;
+        let not_after = record.issuance.not_after;
         format!(
             "the ACME client of service {} has not renewed its certificate for {}, which expires at {not_after}: check \
              its renewal schedule and its log. If the client no longer exists, run `carrack leaf revoke {serial}`",
@@ -56,16 +52,18 @@ pub fn problems(state: &State, now: Timestamp) -> Vec<Problem> {
     }));
     let more = Some(overdue.count()).filter(|count| *count > 0);
     messages.extend(more.map(|count| format!("{count} more ACME certificates are overdue: see `carrack leaf list`")));
-    let exposed =
-        state.access().acme().credentials().filter(|credential| credential.is_exposed).take(NAMED_MAX).map(|it| {
-            format!(
-                "a compromised server had the MAC key of the ACME credential {0} of service {1}: after that server is \
+
+    let exposed = state.access().acme().credentials().filter(|credential| credential.is_exposed);
+    let exposed = exposed.take(NAMED_MAX).map(|credential| {
+        format!(
+            "a compromised server had the MAC key of the ACME credential {0} of service {1}: after that server is \
              removed, create a new credential, and run `carrack acme credential delete {0}` and `carrack leaf revoke \
              --accessor {0}`",
-                it.id, it.service
-            )
-        });
+            credential.id, credential.service
+        )
+    });
     let exposed = exposed.chain(exposed_leaves(state));
+
     ProblemCode::AcmeCertificateOverdue.each(messages).chain(ProblemCode::AcmeCredentialExposed.each(exposed)).collect()
 }
 
@@ -76,22 +74,26 @@ fn exposed_leaves(state: &State) -> impl Iterator<Item = String> {
         let mut records = state.issuance().log().for_grant(&Grant::Token(credential.id));
         records.any(|record| state.revocation().revoked_leaves().find_by_serial(&record.issuance.serial).is_none())
     };
-    let of_credentials = state.access().acme().deleted_credentials().filter(has_valid_leaf).take(NAMED_MAX).map(|it| {
+    let deleted = state.access().acme().deleted_credentials().filter(has_valid_leaf);
+    let of_credentials = deleted.take(NAMED_MAX).map(|credential| {
         format!(
             "a compromised server had the MAC key of the deleted ACME credential {0} of service {1}, whose certificates \
              are still valid: run `carrack leaf revoke --accessor {0}`",
-            it.id, it.service
+            credential.id, credential.service
         )
     });
-    let leaves =
-        state.access().acme().services_with_compromised_keys().into_iter().flat_map(|it| state.valid_acme_leaves(it));
-    let with_keys = leaves.filter(|leaf| state.access().acme().is_compromised(leaf.public_key)).take(NAMED_MAX).map(|leaf| {
+
+    let services = state.access().acme().services_with_compromised_keys();
+    let leaves = services.into_iter().flat_map(|service| state.valid_acme_leaves(service));
+    let compromised = leaves.filter(|leaf| state.access().acme().is_compromised(leaf.public_key));
+    let with_keys = compromised.take(NAMED_MAX).map(|leaf| {
         format!(
             "the ACME certificate {0} of {1} is still valid, but its key was revoked as compromised: run `carrack leaf \
              revoke {0}`",
             leaf.serial, leaf.identity
         )
     });
+
     of_credentials.chain(with_keys)
 }
 
@@ -100,6 +102,7 @@ pub fn rotation_warning(state: &State) -> Option<Warning> {
     let roots = state.access().acme().key().map(|_| state.roots().mesh().bundle())?;
     let leaves = roots.iter().flat_map(|root| state.issuance().in_use_under(root.material.id));
     let count = leaves.filter(|leaf| leaf.issuance.acme_owner().is_some()).count();
+
     let message = format!(
         "ACME certificates in use in this datacenter: {count}. ACME delivers no roots, so update the trust bundle of \
          the programs that verify them. A fixed root file survives one cross-signed rotation, but not two."

@@ -61,6 +61,7 @@ impl Nonces {
             entropy.fill(&mut key);
             key
         });
+
         let mut counters = lock(&self.counters);
         counters.last += 1;
         encode(key, node, counters.last)
@@ -72,6 +73,7 @@ impl Nonces {
         if verify_slices_are_equal(encode(key, node, counter).as_bytes(), nonce.as_bytes()).is_err() {
             return false;
         }
+
         let mut counters = lock(&self.counters);
         let is_unused = counter > counters.floor && counters.redeemed.insert(counter);
         if counters.redeemed.len() > REDEEMED_MAX {
@@ -94,6 +96,7 @@ pub(super) async fn redeem(context: &ServerContext, state: &State, nonce: &str) 
             }
         },
     };
+
     // acme.sh retries only if the detail contains the first seven words.
     let detail = "JWS has an invalid anti-replay nonce; retry with the nonce from this response";
     is_redeemed.then_some(()).ok_or_else(|| ProblemType::BadNonce.with(detail))
@@ -117,8 +120,10 @@ mod tests {
     fn a_nonce_is_redeemed_once_even_after_it_is_forgotten() {
         let nonces = Nonces { key: OnceLock::from([1; 32]), counters: Mutex::default() };
         let nonce = |counter: usize| encode(&[1; 32], NodeId(1), counter as u64);
+
         assert!(!nonces.redeem(&encode(&[2; 32], NodeId(1), 1)) && !nonces.redeem(""));
         assert!(nonces.redeem(&nonce(2)) && nonces.redeem(&nonce(1)) && !nonces.redeem(&nonce(1)));
+
         assert!((3..=REDEEMED_MAX + 2).all(|counter| nonces.redeem(&nonce(counter))));
         assert_eq!(lock(&nonces.counters).redeemed.len(), REDEEMED_MAX);
         assert!((1..=3).all(|counter| !nonces.redeem(&nonce(counter))));

@@ -57,7 +57,8 @@ impl AccountRequest {
     /// Returns one of the account's unexpired orders.
     pub(super) fn order(&self, id: &str) -> Result<&Arc<AcmeOrder>, Problem> {
         let order = parse_uuid(id).and_then(|id| self.applied.state.access().acme().order(id));
-        let order = order.filter(|it| it.account == self.account.id && it.expires_at > self.applied.state.now());
+        let order =
+            order.filter(|order| order.account == self.account.id && order.expires_at > self.applied.state.now());
         order.ok_or_else(missing_order)
     }
 
@@ -99,7 +100,8 @@ fn identifier(name: &LeafName) -> Value {
 }
 
 pub(super) fn respond(request: &AcmeRequest<'_>, signed: &AccountRequest, order: &AcmeOrder) -> AcmeResponse {
-    let (id, url) = (order.id, request.url(&format!("order/{}", order.id)));
+    let id = order.id;
+    let url = request.url(&format!("order/{}", order.id));
     let names = signed.applied.state.access().acme().names_of(order);
     let authorizations = (0..names.len()).map(|position| request.url(&format!("authorization/{id}/{position}")));
     let mut body = json!({
@@ -111,13 +113,18 @@ pub(super) fn respond(request: &AcmeRequest<'_>, signed: &AccountRequest, order:
     });
 
     if order.leaf.is_some() {
-        (body["status"], body["certificate"]) = ("valid".into(), request.url(&format!("certificate/{id}")).into());
+        body["status"] = "valid".into();
+        body["certificate"] = request.url(&format!("certificate/{id}")).into();
     } else if let Err(problem) = signed.check_ready(request.context, order) {
-        (body["status"], body["error"]) = ("invalid".into(), problem.document());
+        body["status"] = "invalid".into();
+        body["error"] = problem.document();
     }
-    for (field, value) in [("notAfter", order.not_after.map(|it| it.to_string())), ("replaces", order.replaces.clone())]
-    {
-        value.into_iter().for_each(|value| body[field] = value.into());
+
+    if let Some(not_after) = order.not_after {
+        body["notAfter"] = not_after.to_string().into();
+    }
+    if let Some(replaces) = &order.replaces {
+        body["replaces"] = replaces.as_str().into();
     }
     AcmeResponse { location: Some(url), ..AcmeResponse::json(body) }
 }

@@ -89,16 +89,18 @@ impl AcmeRequest<'_> {
         let no_kid = || ProblemType::Malformed.with("the JWS header must have the account's URL in `kid`");
         // The host is ignored, so an account works through every name of the datacenter.
         let id = jws.header("kid").as_str().ok_or_else(no_kid)?.rsplit_once("/acme/account/");
+
         let applied = self.read().await?;
         let account = id.and_then(|(_, id)| applied.state.access().acme().account(parse_uuid(id)?)).cloned();
         let credential =
-            account.as_ref().and_then(|it| applied.state.access().acme().credential(it.credential)).cloned();
+            account.as_ref().and_then(|account| applied.state.access().acme().credential(account.credential)).cloned();
         let (account, credential) = account.zip(credential).ok_or_else(|| {
             ProblemType::AccountDoesNotExist.with(
                 "this datacenter has no such account: its credential was deleted, or it was evicted or lost in a \
                  recovery; delete the client's stored account, and register again with a valid credential",
             )
         })?;
+
         let payload = jws.verify(&account.key)?;
         self.admit(jws, &applied.state, &account).await?;
         Ok(AccountRequest { applied, account, credential, payload })

@@ -59,17 +59,20 @@ pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
     let mut stopped = context.stopped.clone();
     let now = Instant::now();
     let unknown_until = if is_first { now } else { now + disconnect_grace() };
-    let (newest, holders) = ((Revision::default(), now), BTreeSet::new());
-    let mut memory = AckTimers { newest, reported: None, unknown_until, holders, query_at: now };
+    let newest = (Revision::default(), now);
+    let holders = BTreeSet::new();
+    let mut timers = AckTimers { newest, reported: None, unknown_until, holders, query_at: now };
+
     let work = async {
         loop {
-            if let Err(error) = acknowledge_or_wait(&context, &mut memory).await {
+            if let Err(error) = acknowledge_or_wait(&context, &mut timers).await {
                 log::debug!(error = %format_chain(&*error), "cannot record that this server's agents have applied the \
                     trust bundle; retrying");
                 sleep(RETRY_DELAY).await;
             }
         }
     };
+
     tokio::select! {
         () = work => {}
         // An error means that the server was dropped, which also ends this task.
@@ -78,46 +81,54 @@ pub async fn acknowledge_bundles(context: Arc<ServerContext>, is_first: bool) {
 }
 
 /// Runs one iteration: proposes an acknowledgement if one is due, and otherwise waits for a change.
-async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) -> Result<(), StepError> {
-    let (replica, node) = (&context.replica, context.identity.node);
+async fn acknowledge_or_wait(context: &ServerContext, timers: &mut AckTimers) -> Result<(), StepError> {
+    let replica = &context.replica;
+    let node = context.identity.node;
     let state = replica.state().state.clone();
     let newest = state.revisions().bundle_revision();
-    if memory.newest.0 != newest {
-        (memory.newest, memory.holders) = ((newest, Instant::now()), BTreeSet::new());
+    if timers.newest.0 != newest {
+        timers.newest = (newest, Instant::now());
+        timers.holders.clear();
     }
-    let is_owed = state.roots().acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
+
+    let is_unacknowledged = state.roots().acknowledgement(node).is_none_or(|acknowledged| acknowledged.bundle < newest);
     let awaits_all = awaits_every_agent(&state);
-    let is_waiting = is_owed && (awaits_all || Instant::now() < memory.unknown_until);
-    let missing = if is_waiting { agents_without_bundle(context, &state, memory).await } else { Vec::new() };
-    let is_held = is_waiting && missing.is_empty();
-    let (agents, left) = context.agents.live(|key| state.cluster().agent_by_key(key).is_some());
-    let agents = agents.into_iter().map(|agent| {
-        let (has, known_for) = (agent.has_bundle, agent.since.elapsed());
-        ObservedAgent { node: agent.node, bundle_revision: has, known_for }
+    let is_waiting = is_unacknowledged && (awaits_all || Instant::now() < timers.unknown_until);
+    let missing = if is_waiting { agents_without_bundle(context, &state, timers).await } else { Vec::new() };
+    let all_have_bundle = is_waiting && missing.is_empty();
+
+    let (agents, next_grace_expiry) = context.agents.live(|key| state.cluster().agent_by_key(key).is_some());
+    let agents = agents.into_iter().map(|agent| ObservedAgent {
+        node: agent.node,
+        bundle_revision: agent.has_bundle,
+        known_for: agent.since.elapsed(),
     });
     let mut agents: Vec<ObservedAgent> = agents.collect();
     if awaits_all {
-        let (has, known_for) = (Revision::default(), Duration::MAX);
-        agents.extend(missing.into_iter().map(|node| ObservedAgent { node, bundle_revision: has, known_for }));
+        let without_bundle =
+            |node| ObservedAgent { node, bundle_revision: Revision::default(), known_for: Duration::MAX };
+        agents.extend(missing.into_iter().map(without_bundle));
     }
     agents.retain(|agent| agent.bundle_revision >= newest || !is_dismissed(&state, &agent.node));
     agents.sort_by(|one, other| one.node.cmp(&other.node));
     agents.dedup_by(|later, earlier| later.node == earlier.node);
-    let seen = AgentsView {
+
+    let view = AgentsView {
         agents,
-        newest_for: memory.newest.1.elapsed(),
-        reported: memory.reported.map(|at| at.elapsed()),
-        unknown_for: if is_held {
+        newest_for: timers.newest.1.elapsed(),
+        reported: timers.reported.map(|at| at.elapsed()),
+        unknown_for: if all_have_bundle {
             Duration::ZERO
         } else {
-            memory.unknown_until.saturating_duration_since(Instant::now())
+            timers.unknown_until.saturating_duration_since(Instant::now())
         },
     };
-    match acknowledge(&state, node, &seen) {
+
+    match acknowledge(&state, node, &view) {
         AcknowledgeStep::Wait(next) => {
             let wait = next
                 .into_iter()
-                .chain(left)
+                .chain(next_grace_expiry)
                 .chain(is_waiting.then_some(QUERY_INTERVAL))
                 .fold(CHECK_INTERVAL, Duration::min);
             wait_for_change(context, &state, wait).await;
@@ -125,16 +136,18 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
         }
         AcknowledgeStep::Report { bundle, lagging } => {
             if lagging.count > 0 {
-                memory.reported = Some(Instant::now());
+                timers.reported = Some(Instant::now());
                 log::warn!(
                     count = lagging.count,
                     bundle = newest.0,
                     "some agents have not adopted the newest trust bundle"
                 );
             }
+
             let command = Command::AcknowledgeBundle { node, bundle, lagging };
             let proposed = replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
             proposed.outcome.into_result()?;
+
             // Wait until the command is applied locally. Otherwise the next iteration would propose it again.
             replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
             Ok(())
@@ -143,23 +156,27 @@ async fn acknowledge_or_wait(context: &ServerContext, memory: &mut AckTimers) ->
 }
 
 /// Returns the registered agents that have not reported the newest trust bundle to this server or to another one.
-async fn agents_without_bundle(context: &ServerContext, state: &State, memory: &mut AckTimers) -> Vec<Name> {
-    let bundle = memory.newest.0;
-    let is_unknown = |key: &Digest| !memory.holders.contains(key) && !context.agents.has_bundle(key, bundle);
+async fn agents_without_bundle(context: &ServerContext, state: &State, timers: &mut AckTimers) -> Vec<Name> {
+    let bundle = timers.newest.0;
+    let is_unknown = |key: &Digest| !timers.holders.contains(key) && !context.agents.has_bundle(key, bundle);
     let mut unknown = Vec::from_iter(state.cluster().agents().filter(|agent| is_unknown(&agent.public_key)));
     unknown.retain(|agent| !is_dismissed(state, &agent.node));
-    if state.cluster().supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= memory.query_at {
+
+    if state.cluster().supports(AGENT_BUNDLE_QUERIES) && Instant::now() >= timers.query_at {
         for agents in unknown.chunks(ANNOUNCED_MAX) {
             let bundle_holders = agents.iter().map(|agent| agent.public_key.0.to_vec().into()).collect();
             let query = AgentsHere { agents: Vec::new(), bundle_holders, bundle: bundle.0 };
-            let holders = context.replica.broadcast_agents(&query).await.into_iter().flat_map(|it| it.bundle_holders);
-            memory.holders.extend(holders.filter_map(|key| key.as_ref().try_into().ok().map(Digest)));
+            let holders =
+                context.replica.broadcast_agents(&query).await.into_iter().flat_map(|response| response.bundle_holders);
+            timers.holders.extend(holders.filter_map(|key| key.as_ref().try_into().ok().map(Digest)));
         }
-        unknown.retain(|agent| !memory.holders.contains(&agent.public_key));
+
+        unknown.retain(|agent| !timers.holders.contains(&agent.public_key));
         if !unknown.is_empty() {
-            memory.query_at = Instant::now() + QUERY_INTERVAL;
+            timers.query_at = Instant::now() + QUERY_INTERVAL;
         }
     }
+
     unknown.into_iter().map(|agent| agent.node.clone()).collect()
 }
 
@@ -183,5 +200,6 @@ async fn wait_for_change(context: &ServerContext, state: &State, wait: Duration)
         context.agents.changed().await;
         sleep(DEBOUNCE).await;
     };
+
     select_all(changes.chain([agents.boxed(), sleep_until(deadline).boxed()])).await;
 }

@@ -59,7 +59,7 @@ pub struct ConnectedAgent {
     has_file_problems: bool,
     streams: Vec<StreamOwner>,
     /// The time at which the agent's last stream ended.
-    gone_at: Option<Instant>,
+    disconnected_at: Option<Instant>,
     /// Whether the agent has moved to another server, which now acknowledges bundles for it.
     is_elsewhere: bool,
 }
@@ -77,10 +77,10 @@ struct StreamOwner {
 struct CloneRecord {
     addresses: (IpAddr, IpAddr),
     /// The first and last times at which this server observed both processes itself.
-    seen: Option<(Instant, Instant)>,
+    observed: Option<(Instant, Instant)>,
     /// The time at which another server last confirmed the cloned agent. The confirmation is not forwarded to other
     /// servers, because it would circulate for as long as an agent keeps switching servers.
-    heard_at: Option<Instant>,
+    peer_confirmed_at: Option<Instant>,
     is_reported: bool,
 }
 
@@ -109,12 +109,12 @@ pub struct ConnectedAgents {
     changed: Notify,
     /// The total number of topic subscriptions, excluding the trust bundle.
     topics: AtomicUsize,
-    twins: Mutex<BTreeMap<Digest, CloneRecord>>,
-    untold: Mutex<PendingAnnouncements>,
+    clones: Mutex<BTreeMap<Digest, CloneRecord>>,
+    announcements: Mutex<PendingAnnouncements>,
     /// Signals that there are agents to announce to the other servers.
-    has_untold: Notify,
+    announcement_queued: Notify,
     /// Signals that an announcement to the other servers has completed.
-    has_told: Notify,
+    announcement_sent: Notify,
 }
 
 /// The agents to announce to the other servers, each with whether it has the newest trust bundle.
@@ -122,32 +122,34 @@ pub struct ConnectedAgents {
 struct PendingAnnouncements {
     next: BTreeMap<Digest, bool>,
     /// The announcements that are in flight.
-    now: BTreeMap<Digest, bool>,
+    in_flight: BTreeMap<Digest, bool>,
 }
 
 impl PendingAnnouncements {
     fn has(&self, public_key: &Digest) -> bool {
-        self.next.contains_key(public_key) || self.now.contains_key(public_key)
+        self.next.contains_key(public_key) || self.in_flight.contains_key(public_key)
     }
 }
 
 /// Announces this server's agents to the other servers, until `stopped` becomes true.
 pub async fn announce_agents(replica: Replica, agents: Arc<ConnectedAgents>, mut stopped: watch::Receiver<bool>) {
     let work = async {
-        let mut look_at = Instant::now() + REANNOUNCE_INTERVAL;
+        let mut scan_at = Instant::now() + REANNOUNCE_INTERVAL;
         loop {
             tokio::select! {
-                () = agents.has_untold.notified() => {}
-                () = sleep_until(look_at) => {
+                () = agents.announcement_queued.notified() => {}
+                () = sleep_until(scan_at) => {
                     agents.scan_for_clones();
-                    look_at = Instant::now() + REANNOUNCE_INTERVAL;
+                    scan_at = Instant::now() + REANNOUNCE_INTERVAL;
                 }
             }
-            while let Some(here) = agents.next_announcement() {
-                agents.handle_responses(replica.broadcast_agents(&here).await);
+
+            while let Some(batch) = agents.next_announcement() {
+                agents.handle_responses(replica.broadcast_agents(&batch).await);
             }
         }
     };
+
     tokio::select! {
         () = work => {}
         // An error means that the server was dropped, which also ends this task.
@@ -159,7 +161,7 @@ impl ConnectedAgents {
     /// Returns the agents that currently have a stream, indexed by public key.
     pub fn by_key(&self) -> BTreeMap<Digest, ConnectedAgent> {
         let agents = self.lock();
-        let connected = agents.iter().filter(|(_, agent)| agent.gone_at.is_none());
+        let connected = agents.iter().filter(|(_, agent)| agent.disconnected_at.is_none());
         connected.map(|(key, agent)| (*key, agent.clone())).collect()
     }
 
@@ -167,11 +169,15 @@ impl ConnectedAgents {
     /// agents that are past their grace period or no longer registered.
     pub(crate) fn live(&self, is_known: impl Fn(&Digest) -> bool) -> (Vec<ConnectedAgent>, Option<Duration>) {
         let mut agents = self.lock();
-        agents.retain(|key, agent| agent.gone_at.is_none_or(|at| at.elapsed() < disconnect_grace() && is_known(key)));
-        let left =
-            agents.values().filter_map(|agent| agent.gone_at.map(|at| disconnect_grace().saturating_sub(at.elapsed())));
-        let left = left.min();
-        (agents.values().filter(|agent| !agent.is_elsewhere).cloned().collect(), left)
+        agents.retain(|key, agent| {
+            agent.disconnected_at.is_none_or(|at| at.elapsed() < disconnect_grace() && is_known(key))
+        });
+
+        let grace_remaining = agents
+            .values()
+            .filter_map(|agent| agent.disconnected_at.map(|at| disconnect_grace().saturating_sub(at.elapsed())));
+        let grace_remaining = grace_remaining.min();
+        (agents.values().filter(|agent| !agent.is_elsewhere).cloned().collect(), grace_remaining)
     }
 
     /// Returns whether an agent has reported to this server that it uses the trust bundle at `revision`, or a later
@@ -190,8 +196,10 @@ impl ConnectedAgents {
     /// Describes the connected agents that cannot update certificate files, or have a failing reload hook.
     pub(crate) fn files_problem(&self) -> Option<String> {
         let agents = self.lock();
-        let mut failing = agents.values().filter(|agent| agent.has_file_problems && agent.gone_at.is_none());
-        let (first, others) = (&failing.next()?.node, failing.count());
+        let mut failing = agents.values().filter(|agent| agent.has_file_problems && agent.disconnected_at.is_none());
+        let first = &failing.next()?.node;
+        let others = failing.count();
+
         let others = if others > 0 { format!(" (and {others} more)") } else { String::new() };
         Some(format!(
             "the agent `{first}`{others} cannot update certificate files or run their reload hook; `carrack agent \
@@ -222,17 +230,20 @@ impl ConnectedAgents {
             disputed_roots: Vec::new(),
             has_file_problems: false,
             streams: Vec::new(),
-            gone_at: None,
+            disconnected_at: None,
             is_elsewhere: false,
         });
-        let holder = StreamOwner { process, address };
-        let other = agent.streams.iter().find(|other| other.differs(&holder)).copied();
-        agent.streams.push(holder);
-        (agent.address, agent.is_elsewhere) = (address, false);
-        if agent.gone_at.take().is_some() {
+
+        let owner = StreamOwner { process, address };
+        let other = agent.streams.iter().find(|other| other.differs(&owner)).copied();
+        agent.streams.push(owner);
+        agent.address = address;
+        agent.is_elsewhere = false;
+        if agent.disconnected_at.take().is_some() {
             agent.since = Instant::now();
         }
         drop(agents);
+
         self.changed.notify_one();
         if let Some(other) = other {
             self.record_clone(public_key, address.ip(), other.address.ip(), CloneEvidence::Observed);
@@ -240,10 +251,11 @@ impl ConnectedAgents {
         if process != 0 {
             self.queue_announcement(public_key, false);
         }
+
         AgentPresence {
             agents: self.clone(),
             public_key,
-            holder,
+            owner,
             topics: AtomicUsize::new(0),
             is_settled: AtomicBool::new(false),
         }
@@ -266,113 +278,119 @@ impl ConnectedAgents {
 
     /// Returns the confirmed cloned agents.
     pub fn cloned_agents(&self) -> Vec<ClonedAgent> {
-        let twins = self.lock_clones();
-        let sure = twins.iter().filter(|(_, twins)| twins.is_confirmed());
-        sure.map(|(key, twins)| ClonedAgent { public_key: *key, addresses: twins.addresses }).collect()
+        let clones = self.lock_clones();
+        let confirmed = clones.iter().filter(|(_, record)| record.is_confirmed());
+        confirmed.map(|(key, record)| ClonedAgent { public_key: *key, addresses: record.addresses }).collect()
     }
 
     /// Waits, with a short timeout, until the other servers have reported whether a process with this key is also
     /// connected to them.
     pub async fn wait_until_announced(&self, public_key: &Digest) {
-        let told = async {
+        let announced = async {
             loop {
-                let has_told = self.has_told.notified();
+                let announcement_sent = self.announcement_sent.notified();
                 if !self.lock_announcements().has(public_key) {
                     return;
                 }
-                has_told.await;
+                announcement_sent.await;
             }
         };
+
         // An unreachable server must not block agents from getting certificates.
-        drop(timeout(ANNOUNCE_TIMEOUT, told).await);
+        drop(timeout(ANNOUNCE_TIMEOUT, announced).await);
     }
 
     /// Scans for cloned agents again, and queues another announcement of the known ones.
     fn scan_for_clones(&self) {
-        let held: Vec<(Digest, Vec<StreamOwner>)> =
+        let agents: Vec<(Digest, Vec<StreamOwner>)> =
             self.lock().iter().map(|(key, agent)| (*key, agent.streams.clone())).collect();
-        for (key, streams) in held {
-            let other =
-                streams.split_first().and_then(|(one, rest)| Some((one, rest.iter().find(|it| it.differs(one))?)));
-            if let Some((one, other)) = other {
-                self.record_clone(key, one.address.ip(), other.address.ip(), CloneEvidence::Observed);
+        for (key, streams) in agents {
+            let Some((first, rest)) = streams.split_first() else { continue };
+            if let Some(other) = rest.iter().find(|stream| stream.differs(first)) {
+                self.record_clone(key, first.address.ip(), other.address.ip(), CloneEvidence::Observed);
             }
         }
-        self.lock_clones().retain(|_, twins| twins.is_suspected());
+
+        self.lock_clones().retain(|_, record| record.is_suspected());
         let known: Vec<Digest> = self.lock_clones().keys().copied().collect();
-        known
-            .into_iter()
-            .filter(|key| self.lock().contains_key(key))
-            .for_each(|key| self.queue_announcement(key, false));
+        for key in known {
+            if self.lock().contains_key(&key) {
+                self.queue_announcement(key, false);
+            }
+        }
     }
 
     /// Returns the next batch of announcements for the other servers, or `None` if there is none.
     fn next_announcement(&self) -> Option<AgentsHere> {
-        let told = {
-            let mut untold = self.lock_announcements();
-            let rest = untold.next.keys().nth(ANNOUNCED_MAX).copied();
-            let rest = rest.map(|first| untold.next.split_off(&first)).unwrap_or_default();
-            untold.now = std::mem::replace(&mut untold.next, rest);
-            untold.now.clone()
+        let batch = {
+            let mut announcements = self.lock_announcements();
+            let rest = announcements.next.keys().nth(ANNOUNCED_MAX).copied();
+            let rest = rest.map(|first| announcements.next.split_off(&first)).unwrap_or_default();
+            announcements.in_flight = std::mem::replace(&mut announcements.next, rest);
+            announcements.in_flight.clone()
         };
-        if told.is_empty() {
+        if batch.is_empty() {
             return None;
         }
-        let (agents, twins) = (self.lock(), self.lock_clones());
-        let tell = |(key, is_current): (Digest, bool)| {
-            let holder = *agents.get(&key)?.streams.last()?;
-            let other = twins
-                .get(&key)
-                .filter(|twins| twins.is_observed_long_enough())
-                .map(|twins| twins.other_than(holder.address.ip()));
-            Some(announcement(&key, holder, is_current, other))
+
+        let agents = self.lock();
+        let clones = self.lock_clones();
+        let announce = |(key, is_current): (Digest, bool)| {
+            let owner = *agents.get(&key)?.streams.last()?;
+            let record = clones.get(&key).filter(|record| record.is_observed_long_enough());
+            let other = record.map(|record| record.other_than(owner.address.ip()));
+            Some(announcement(&key, owner, is_current, other))
         };
-        Some(AgentsHere { agents: told.into_iter().filter_map(tell).collect(), ..AgentsHere::default() })
+        Some(AgentsHere { agents: batch.into_iter().filter_map(announce).collect(), ..AgentsHere::default() })
     }
 
     /// Processes the other servers' responses to an announcement.
-    fn handle_responses(&self, answers: Vec<AgentsHere>) {
-        for there in answers.into_iter().flat_map(|answer| answer.agents).take(ANNOUNCED_MAX) {
-            let (Some(key), Ok(other)) = (announced_key(&there), there.address.parse()) else { continue };
+    fn handle_responses(&self, responses: Vec<AgentsHere>) {
+        for remote in responses.into_iter().flat_map(|response| response.agents).take(ANNOUNCED_MAX) {
+            let (Some(key), Ok(other)) = (announced_key(&remote), remote.address.parse()) else { continue };
             let own = self
                 .lock()
                 .get(&key)
-                .and_then(|agent| agent.streams.iter().find(|it| it.process != there.process).copied());
+                .and_then(|agent| agent.streams.iter().find(|stream| stream.process != remote.process).copied());
             if let Some(own) = own {
                 self.record_clone(key, own.address.ip(), other, CloneEvidence::Observed);
             }
         }
-        self.lock_announcements().now.clear();
-        self.has_told.notify_waiters();
+
+        self.lock_announcements().in_flight.clear();
+        self.announcement_sent.notify_waiters();
     }
 
     fn queue_announcement(&self, public_key: Digest, is_current: bool) {
         *self.lock_announcements().next.entry(public_key).or_default() |= is_current;
-        self.has_untold.notify_one();
+        self.announcement_queued.notify_one();
     }
 
     fn record_clone(&self, public_key: Digest, one: IpAddr, other: IpAddr, evidence: CloneEvidence) {
         let now = Instant::now();
-        let mut twins = self.lock_clones();
-        if twins.len() >= ANNOUNCED_MAX && !twins.contains_key(&public_key) {
+        let mut clones = self.lock_clones();
+        if clones.len() >= ANNOUNCED_MAX && !clones.contains_key(&public_key) {
             return;
         }
+
         let addresses = (one.min(other), one.max(other));
-        let new = CloneRecord { addresses, seen: None, heard_at: None, is_reported: false };
-        let pair = twins.entry(public_key).or_insert(new);
-        if !pair.is_suspected() {
-            *pair = new;
+        let new = CloneRecord { addresses, observed: None, peer_confirmed_at: None, is_reported: false };
+        let record = clones.entry(public_key).or_insert(new);
+        if !record.is_suspected() {
+            *record = new;
         }
-        pair.addresses = addresses;
+
+        record.addresses = addresses;
         match evidence {
             CloneEvidence::Observed => {
-                pair.seen = Some((pair.recent_observation().map_or(now, |(first, _)| first), now))
+                record.observed = Some((record.recent_observation().map_or(now, |(first, _)| first), now))
             }
-            CloneEvidence::Reported => pair.heard_at = Some(now),
+            CloneEvidence::Reported => record.peer_confirmed_at = Some(now),
         }
-        if pair.is_confirmed() && !pair.is_reported {
-            pair.is_reported = true;
-            drop(twins);
+
+        if record.is_confirmed() && !record.is_reported {
+            record.is_reported = true;
+            drop(clones);
             let node = self.lock().get(&public_key).map(|agent| agent.node.to_string()).unwrap_or_default();
             log::error!(%node, from = %one, and = %other, "two processes run with the same agent key; the agent's data directory was copied");
         }
@@ -384,40 +402,43 @@ impl ConnectedAgents {
     }
 
     fn lock_clones(&self) -> MutexGuard<'_, BTreeMap<Digest, CloneRecord>> {
-        self.twins.lock().unwrap_or_else(PoisonError::into_inner)
+        self.clones.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock_announcements(&self) -> MutexGuard<'_, PendingAnnouncements> {
-        self.untold.lock().unwrap_or_else(PoisonError::into_inner)
+        self.announcements.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl AgentRegistry for ConnectedAgents {
-    fn find_cloned_agents(&self, told: AgentsHere) -> AgentsHere {
-        let mut both = Vec::new();
-        for there in told.agents.into_iter().take(ANNOUNCED_MAX) {
-            let (Some(key), Ok(address)) = (announced_key(&there), there.address.parse::<IpAddr>()) else { continue };
-            let process = StreamOwner { process: there.process, address: SocketAddr::new(address, 0) };
+    fn find_cloned_agents(&self, request: AgentsHere) -> AgentsHere {
+        let mut cloned = Vec::new();
+        for remote in request.agents.into_iter().take(ANNOUNCED_MAX) {
+            let (Some(key), Ok(address)) = (announced_key(&remote), remote.address.parse::<IpAddr>()) else { continue };
+            let process = StreamOwner { process: remote.process, address: SocketAddr::new(address, 0) };
             let own = self.lock().get_mut(&key).and_then(|agent| {
                 let own = agent.streams.iter().find(|own| own.differs(&process)).copied();
                 // The agent already has the newest bundle from the other server. But while it has a stream here, it
                 // still counts here, because the other server's report may be stale.
-                agent.is_elsewhere |= there.is_current && agent.streams.is_empty();
+                agent.is_elsewhere |= remote.is_current && agent.streams.is_empty();
                 own
             });
             self.changed.notify_one();
+
             if let Some(own) = own {
-                both.push(announcement(&key, own, false, Some(address)));
+                cloned.push(announcement(&key, own, false, Some(address)));
                 self.record_clone(key, address, own.address.ip(), CloneEvidence::Observed);
             }
-            if let Ok(other) = there.other.parse() {
+            if let Ok(other) = remote.other.parse() {
                 self.record_clone(key, address, other, CloneEvidence::Reported);
             }
         }
-        let has_bundle =
-            |key: &Bytes| key.as_ref().try_into().is_ok_and(|key| self.has_bundle(&Digest(key), Revision(told.bundle)));
-        let bundle_holders = told.bundle_holders.into_iter().take(ANNOUNCED_MAX).filter(has_bundle).collect();
-        AgentsHere { agents: both, bundle_holders, bundle: told.bundle }
+
+        let has_bundle = |key: &Bytes| {
+            key.as_ref().try_into().is_ok_and(|key| self.has_bundle(&Digest(key), Revision(request.bundle)))
+        };
+        let bundle_holders = request.bundle_holders.into_iter().take(ANNOUNCED_MAX).filter(has_bundle).collect();
+        AgentsHere { agents: cloned, bundle_holders, bundle: request.bundle }
     }
 }
 
@@ -430,11 +451,11 @@ impl StreamOwner {
 
 impl CloneRecord {
     fn recent_observation(&self) -> Option<(Instant, Instant)> {
-        self.seen.filter(|(_, last)| last.elapsed() < CLONE_EVIDENCE_TTL)
+        self.observed.filter(|(_, last)| last.elapsed() < CLONE_EVIDENCE_TTL)
     }
 
     fn is_reported_by_peer(&self) -> bool {
-        self.heard_at.is_some_and(|at| at.elapsed() < CLONE_EVIDENCE_TTL)
+        self.peer_confirmed_at.is_some_and(|at| at.elapsed() < CLONE_EVIDENCE_TTL)
     }
 
     fn is_observed_long_enough(&self) -> bool {
@@ -454,25 +475,25 @@ impl CloneRecord {
     }
 }
 
-fn announcement(public_key: &Digest, holder: StreamOwner, is_current: bool, other: Option<IpAddr>) -> AgentHere {
+fn announcement(public_key: &Digest, owner: StreamOwner, is_current: bool, other: Option<IpAddr>) -> AgentHere {
     AgentHere {
         public_key: public_key.0.to_vec().into(),
-        process: holder.process,
-        address: holder.address.ip().to_string(),
+        process: owner.process,
+        address: owner.address.ip().to_string(),
         is_current,
         other: other.map(|other| other.to_string()).unwrap_or_default(),
     }
 }
 
-fn announced_key(told: &AgentHere) -> Option<Digest> {
-    Some(Digest(told.public_key.as_ref().try_into().ok()?))
+fn announced_key(agent: &AgentHere) -> Option<Digest> {
+    Some(Digest(agent.public_key.as_ref().try_into().ok()?))
 }
 
 /// A guard that represents one agent stream.
 pub struct AgentPresence {
     agents: Arc<ConnectedAgents>,
     public_key: Digest,
-    holder: StreamOwner,
+    owner: StreamOwner,
     topics: AtomicUsize,
     /// Whether the other servers have been notified that the agent has the newest trust bundle.
     is_settled: AtomicBool,
@@ -487,6 +508,7 @@ impl AgentPresence {
             agent.disputed_roots.clear();
         }
         self.agents.changed.notify_one();
+
         if revision >= newest && !self.is_settled.swap(true, Ordering::Relaxed) {
             self.agents.queue_announcement(self.public_key, true);
         }
@@ -517,15 +539,18 @@ impl AgentPresence {
 impl Drop for AgentPresence {
     fn drop(&mut self) {
         self.set_topic_count(0);
+
         let mut agents = self.agents.lock();
         if let Some(agent) = agents.get_mut(&self.public_key) {
-            let place = agent.streams.iter().position(|holder| *holder == self.holder);
-            place.map(|place| agent.streams.swap_remove(place));
+            if let Some(position) = agent.streams.iter().position(|owner| *owner == self.owner) {
+                agent.streams.swap_remove(position);
+            }
             if agent.streams.is_empty() {
-                agent.gone_at = Some(Instant::now());
+                agent.disconnected_at = Some(Instant::now());
             }
         }
         drop(agents);
+
         self.agents.changed.notify_one();
     }
 }

@@ -35,36 +35,36 @@ impl OverdueAgents {
     pub fn check(&self, state: &State, now: Timestamp) {
         let overdue =
             state.cluster().agents().filter(|agent| now.since(agent.joined_at) >= JOIN_GRACE).filter_map(|agent| {
-                let own = state.issuance().log().for_grant(&Grant::Agent(agent.node.clone())).last();
-                let dates = own.map(|record| Validity {
+                let latest = state.issuance().log().for_grant(&Grant::Agent(agent.node.clone())).last();
+                let validity = latest.map(|record| Validity {
                     not_before: record.issuance.not_before,
                     not_after: record.issuance.not_after,
                 });
-                is_late(dates, now).then(|| (agent.node.clone(), dates.map(|dates| dates.not_after)))
+                is_late(validity, now).then(|| (agent.node.clone(), validity.map(|validity| validity.not_after)))
             });
-        self.note(overdue, now);
+        self.record(overdue, now);
     }
 
     /// Returns the agents that have been overdue for longer than the grace period, sorted by name.
     pub fn past_grace(&self, now: Timestamp) -> Vec<OverdueAgent> {
         let overdue = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let lasting = overdue.iter().filter(|(_, (since, _))| now.since(*since) >= OVERDUE_GRACE);
-        lasting
+        let past_grace = overdue.iter().filter(|(_, (since, _))| now.since(*since) >= OVERDUE_GRACE);
+        past_grace
             .map(|(node, (_, until))| OverdueAgent { node: node.clone(), until: until.filter(|until| *until > now) })
             .collect()
     }
 
-    fn note(&self, overdue: impl Iterator<Item = (Name, Option<Timestamp>)>, now: Timestamp) {
+    fn record(&self, overdue: impl Iterator<Item = (Name, Option<Timestamp>)>, now: Timestamp) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let since = |node: &Name| known.get(node).map_or(now, |(since, _)| *since);
         *known = overdue.map(|(node, until)| (node.clone(), (since(&node), until))).collect();
     }
 }
 
-/// Returns whether a certificate is long overdue for renewal. `dates` is `None` once it has expired, because its record
-/// is then gone.
-fn is_late(dates: Option<Validity>, now: Timestamp) -> bool {
-    dates.is_none_or(|Validity { not_before, not_after }| {
+/// Returns whether a certificate is long overdue for renewal. `validity` is `None` once it has expired, because its
+/// record is then gone.
+fn is_late(validity: Option<Validity>, now: Timestamp) -> bool {
+    validity.is_none_or(|Validity { not_before, not_after }| {
         now.since(not_before).as_millis() * 100 >= not_after.since(not_before).as_millis() * LATE_PERCENT
     })
 }
@@ -74,25 +74,29 @@ mod tests {
     use super::*;
 
     fn name(text: &str) -> Name {
-        Name::parse("node name", text).expect("a name")
+        Name::parse("node name", text).expect("the node name is valid")
     }
 
     #[test]
-    fn an_agent_is_late_when_four_fifths_of_its_certificates_life_are_over() {
+    fn agent_is_overdue_after_80_percent_of_its_certificate_lifetime() {
         let at = |hours: u64| Timestamp(hours * 3_600_000);
-        let dates = Some(Validity { not_before: at(0), not_after: at(72) });
-        assert!(!is_late(dates, at(57)));
-        assert!(is_late(dates, at(58)));
-        assert!(is_late(None, at(0)), "it has ended, and its record with it");
+        let validity = Some(Validity { not_before: at(0), not_after: at(72) });
+
+        assert!(!is_late(validity, at(57)));
+        assert!(is_late(validity, at(58)));
+        assert!(is_late(None, at(0)), "an expired certificate has no issuance record");
     }
 
     #[test]
-    fn one_that_comes_back_in_time_is_not_told() {
-        let (agents, at) = (OverdueAgents::default(), |seconds: u64| Timestamp(1_000_000 + seconds * 1000));
+    fn agent_that_renews_within_the_grace_period_is_not_reported() {
+        let agents = OverdueAgents::default();
+        let at = |seconds: u64| Timestamp(1_000_000 + seconds * 1000);
         let until = at(1000);
-        agents.note([(name("web-1"), Some(until)), (name("web-2"), None)].into_iter(), at(0));
+
+        agents.record([(name("web-1"), Some(until)), (name("web-2"), None)].into_iter(), at(0));
         assert_eq!(agents.past_grace(at(299)), []);
-        agents.note([(name("web-1"), Some(until))].into_iter(), at(240));
+
+        agents.record([(name("web-1"), Some(until))].into_iter(), at(240));
         assert_eq!(agents.past_grace(at(300)), [OverdueAgent { node: name("web-1"), until: Some(until) }]);
         assert_eq!(agents.past_grace(at(1000)), [OverdueAgent { node: name("web-1"), until: None }]);
     }

@@ -56,14 +56,15 @@ const RENAMED_MAX: usize = 256;
 /// Keeps the shared messages up to date until `stopped` becomes true.
 pub async fn publish_shared_messages(
     context: Arc<ServerContext>,
-    told: watch::Sender<Arc<SharedMessages>>,
+    sender: watch::Sender<Arc<SharedMessages>>,
     mut stopped: watch::Receiver<bool>,
 ) {
     let replica = &context.replica;
     let work = async {
         loop {
             let state = replica.state().state.clone();
-            publish(&told, &state, &context);
+            publish(&sender, &state, &context);
+
             let deadline = Instant::now() + WATCH_TIMEOUT;
             let keys = WATCHED.iter().chain(&[WatchKey::Crls]);
             let changes = keys.map(|key| Box::pin(replica.wait_for(*key, state.modified(key), deadline)));
@@ -73,33 +74,35 @@ pub async fn publish_shared_messages(
             }
         }
     };
+
     tokio::select! {
         () = work => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
     }
 }
 
-fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &ServerContext) {
+fn publish(sender: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &ServerContext) {
     let bundle = bundle(state, context).map(|bundle| Arc::new(bundle_to_wire(&bundle)));
     let revision = WATCHED.iter().map(|key| state.modified(key)).max().unwrap_or_default();
     let bundle = bundle.map(|bundle| (revision, bundle));
     let is_leaving = state.cluster().member(context.identity.node).is_some_and(|member| member.is_leaving);
-    told.send_if_modified(|told| {
+
+    sender.send_if_modified(|messages| {
         // The revision comes from the tables, so every server reports the same revision for the same bundle. An agent
         // that switches servers uses it to detect a lagging server.
         let revision_of =
             |bundle: &Option<(Revision, Arc<agent::Bundle>)>| bundle.as_ref().map(|(revision, _)| *revision);
-        let is_news =
-            revision_of(&told.bundle) != revision_of(&bundle) || told.crl_revision != state.revisions().crl_revision();
-        if is_news {
-            *told = Arc::new(SharedMessages {
+        let has_changed = revision_of(&messages.bundle) != revision_of(&bundle)
+            || messages.crl_revision != state.revisions().crl_revision();
+        if has_changed {
+            *messages = Arc::new(SharedMessages {
                 bundle,
                 is_leaving,
                 crls: state.revocation().crls().clone(),
                 crl_revision: state.revisions().crl_revision(),
             });
         }
-        is_news
+        has_changed
     });
 }
 
@@ -107,20 +110,21 @@ fn publish(told: &watch::Sender<Arc<SharedMessages>>, state: &State, context: &S
 /// `None` until the datacenter is initialized.
 pub fn bundle(state: &State, context: &ServerContext) -> Option<BundleUpdate> {
     let cluster = state.cluster().identity()?;
-    let stays = |member: &&Arc<Member>| !member.is_leaving;
-    let bare = |root: &Arc<Root>| {
+    let is_staying = |member: &&Arc<Member>| !member.is_leaving;
+    let without_key = |root: &Arc<Root>| {
         let mut root = Root::clone(root);
         root.material.sealed_key = None;
         root
     };
+
     Some(BundleUpdate {
         default_policy: context.default_policy,
         cluster: cluster.id,
         trust_domain: cluster.trust_domain.clone(),
         primary: state.cluster().primary().unwrap_or(&cluster.datacenter).clone(),
-        roots: state.roots().mesh().bundle().iter().map(bare).collect(),
+        roots: state.roots().mesh().bundle().iter().map(without_key).collect(),
         server_roots: state.roots().server_trust_anchors(),
-        servers: state.cluster().members().filter(stays).map(|member| member.addresses.grpc.clone()).collect(),
+        servers: state.cluster().members().filter(is_staying).map(|member| member.addresses.grpc.clone()).collect(),
         revoked_issuers: state.revocation().revoked_issuers().clone(),
         issuers: state.shared_issuer_certificates(),
         leaving: early_renewal_windows(state, context.renewals_per_second),

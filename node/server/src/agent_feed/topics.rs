@@ -72,36 +72,36 @@ impl TopicValue {
 pub struct Topics {
     replica: Replica,
     token_staleness_max: Option<Duration>,
-    board: Mutex<TopicRegistry>,
+    registry: Mutex<TopicRegistry>,
 }
 
 #[derive(Default)]
 struct TopicRegistry {
     feeds: BTreeMap<Arc<Topic>, Feed>,
     by_key: BTreeMap<WatchKey, BTreeSet<Arc<Topic>>>,
-    followed: usize,
+    subscription_count: usize,
     streams: u64,
 }
 
 /// A topic that has subscribers.
 struct Feed {
-    found: Arc<TopicValue>,
+    value: Arc<TopicValue>,
     /// The revision at which the topic was last evaluated.
-    looked_at: u64,
+    evaluated_at: u64,
     /// The parts of the replicated state that the topic's value depends on.
     keys: Vec<WatchKey>,
     /// The subscribers, keyed by stream ID and subscription number.
-    followers: BTreeMap<(u64, u32), Arc<Notifier>>,
+    subscribers: BTreeMap<(u64, u32), Arc<Notifier>>,
 }
 
 impl Topics {
     pub fn new(replica: Replica, token_staleness_max: Option<Duration>) -> Self {
-        Self { replica, token_staleness_max, board: Mutex::default() }
+        Self { replica, token_staleness_max, registry: Mutex::default() }
     }
 
     /// Returns the total number of subscriptions across all streams.
     pub fn subscription_count(&self) -> usize {
-        self.lock().followed
+        self.lock().subscription_count
     }
 
     /// Re-evaluates topics as the state changes, until `stopped` becomes true.
@@ -110,6 +110,7 @@ impl Topics {
             let mut changes = self.replica.changes();
             // Streams that subscribed before this task started may have missed changes.
             self.refresh_matching(|_| true).await;
+
             let mut staleness_checks = interval(TOKEN_STALENESS_CHECK_INTERVAL);
             staleness_checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
@@ -126,6 +127,7 @@ impl Topics {
                 }
             }
         };
+
         tokio::select! {
             () = work => {}
             _ = stopped.wait_for(|stopped| *stopped) => {}
@@ -134,15 +136,15 @@ impl Topics {
 
     async fn refresh_keys(&self, keys: &BTreeSet<WatchKey>) {
         let touched = {
-            let board = self.lock();
-            keys.iter().filter_map(|key| board.by_key.get(key)).flatten().cloned().collect()
+            let registry = self.lock();
+            keys.iter().filter_map(|key| registry.by_key.get(key)).flatten().cloned().collect()
         };
         self.refresh_topics(touched).await;
     }
 
-    async fn refresh_matching(&self, is_asked: impl Fn(&Topic) -> bool) {
-        let asked = self.lock().feeds.keys().filter(|topic| is_asked(topic)).cloned().collect();
-        self.refresh_topics(asked).await;
+    async fn refresh_matching(&self, is_selected: impl Fn(&Topic) -> bool) {
+        let selected = self.lock().feeds.keys().filter(|topic| is_selected(topic)).cloned().collect();
+        self.refresh_topics(selected).await;
     }
 
     async fn refresh_topics(&self, topics: BTreeSet<Arc<Topic>>) {
@@ -162,27 +164,28 @@ impl Topics {
         if feed.is_current(topic, &state) {
             return;
         }
-        feed.looked_at = state.index();
-        let told = self.evaluate(&state, topic);
-        if told != feed.found.update {
-            feed.found = Arc::new(TopicValue { revision: state.index(), update: told });
+
+        feed.evaluated_at = state.index();
+        let update = self.evaluate(&state, topic);
+        if update != feed.value.update {
+            feed.value = Arc::new(TopicValue { revision: state.index(), update });
             feed.notify_subscribers();
         }
     }
 
     fn new_feed(&self, topic: &Topic) -> Feed {
         let state = self.replica.state().state.clone();
-        let told = self.evaluate(&state, topic);
+        let update = self.evaluate(&state, topic);
         let keys = match topic {
             Topic::Agent(key) => vec![WatchKey::Agent(*key)],
-            Topic::Token(_) => {
-                accessor_of(&told).map_or_else(Vec::new, |it| vec![WatchKey::Token(it), WatchKey::Policies])
-            }
+            Topic::Token(_) => accessor_of(&update)
+                .map_or_else(Vec::new, |accessor| vec![WatchKey::Token(accessor), WatchKey::Policies]),
             Topic::Destination(name) | Topic::DestinationAt(name, _) => WatchKey::intentions_matching(name).to_vec(),
             Topic::Revoked => vec![WatchKey::Revocations],
         };
-        let found = Arc::new(TopicValue { revision: state.index(), update: told });
-        Feed { found, looked_at: state.index(), keys, followers: BTreeMap::new() }
+
+        let value = Arc::new(TopicValue { revision: state.index(), update });
+        Feed { value, evaluated_at: state.index(), keys, subscribers: BTreeMap::new() }
     }
 
     /// Computes the message for a topic from the given state.
@@ -212,6 +215,7 @@ impl Topics {
         if state.is_stale(token, now, self.token_staleness_max) {
             return Update::Refused(format!("{PERMISSION_DENIED}{}", crate::issuance::service::TOKEN_IS_STALE));
         }
+
         Update::Permissions(permissions_to_wire(&TokenPermissions {
             accessor: token.accessor,
             expires_at: token.expires_at,
@@ -223,7 +227,7 @@ impl Topics {
 
     fn lock(&self) -> MutexGuard<'_, TopicRegistry> {
         // Poisoning is harmless: at worst, a panic leaves a topic without subscribers.
-        self.board.lock().unwrap_or_else(PoisonError::into_inner)
+        self.registry.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -236,7 +240,7 @@ impl TopicRegistry {
     /// Stores a topic's value and subscribers. A topic without subscribers is removed from the index instead.
     fn store(&mut self, topic: Arc<Topic>, feed: Feed) {
         for key in &feed.keys {
-            if !feed.followers.is_empty() {
+            if !feed.subscribers.is_empty() {
                 self.by_key.entry(*key).or_default().insert(topic.clone());
             } else if let Some(topics) = self.by_key.get_mut(key) {
                 topics.remove(&topic);
@@ -245,15 +249,16 @@ impl TopicRegistry {
                 }
             }
         }
-        if !feed.followers.is_empty() {
+
+        if !feed.subscribers.is_empty() {
             self.feeds.insert(topic, feed);
         }
     }
 
-    fn unsubscribe(&mut self, topic: &Arc<Topic>, place: (u64, u32)) {
+    fn unsubscribe(&mut self, topic: &Arc<Topic>, subscriber: (u64, u32)) {
         let Some(mut feed) = self.feeds.remove(topic) else { return };
-        if feed.followers.remove(&place).is_some() {
-            self.followed -= 1;
+        if feed.subscribers.remove(&subscriber).is_some() {
+            self.subscription_count -= 1;
         }
         self.store(topic.clone(), feed);
     }
@@ -263,21 +268,21 @@ impl Feed {
     /// Returns whether the topic's inputs are unchanged since its last evaluation. Always `false` for a token, whose
     /// permissions also depend on time.
     fn is_current(&self, topic: &Topic, state: &State) -> bool {
-        let is_changed = || self.keys.iter().any(|key| state.modified(key) > Revision(self.looked_at));
+        let is_changed = || self.keys.iter().any(|key| state.modified(key) > Revision(self.evaluated_at));
         !matches!(topic, Topic::Token(_)) && !is_changed()
     }
 
     fn notify_subscribers(&self) {
-        for ((_, number), notifier) in &self.followers {
-            notifier.notify(*number, self.found.clone());
+        for ((_, number), notifier) in &self.subscribers {
+            notifier.notify(*number, self.value.clone());
         }
     }
 }
 
 /// Returns the accessor ID of the token in a permissions message.
-fn accessor_of(told: &Update) -> Option<AccessorId> {
-    match told {
-        Update::Permissions(rights) => Uuid::from_slice(&rights.accessor).ok().map(AccessorId),
+fn accessor_of(update: &Update) -> Option<AccessorId> {
+    match update {
+        Update::Permissions(permissions) => Uuid::from_slice(&permissions.accessor).ok().map(AccessorId),
         _ => None,
     }
 }

@@ -36,6 +36,7 @@ pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Recei
             record(&context).await;
         }
     };
+
     tokio::select! {
         () = work => {}
         _ = stopped.wait_for(|stopped| *stopped) => {}
@@ -43,14 +44,17 @@ pub async fn record_flows(context: Arc<ServerContext>, mut stopped: watch::Recei
 }
 
 async fn record(context: &ServerContext) {
-    let (state, now) = (context.replica.state().state.clone(), context.replica.cluster_time());
+    let state = context.replica.state().state.clone();
+    let now = context.replica.cluster_time();
     if !state.cluster().supports(FLOWS) {
         return;
     }
-    let due = context.traffic.take(FLOWS_PER_REPORT_MAX, |seen| is_due(&state, seen, now));
+
+    let due = context.traffic.take(FLOWS_PER_REPORT_MAX, |flow| is_due(&state, flow, now));
     if due.is_empty() {
         return;
     }
+
     let deadline = Instant::now() + PROPOSE_TIMEOUT;
     let outcome = match context.replica.propose(Command::NoteFlows(due.clone()), deadline).await {
         Ok(proposed) => proposed.outcome.into_result().map_err(|rejection| rejection.to_string()),
@@ -58,12 +62,12 @@ async fn record(context: &ServerContext) {
     };
     if let Err(reason) = outcome {
         log::debug!(reason, "cannot record the traffic flows; retrying later");
-        due.into_iter().for_each(|seen| context.traffic.add(seen));
+        due.into_iter().for_each(|flow| context.traffic.add(flow));
     }
 }
 
-fn is_due(state: &State, seen: &TrafficObservation, now: Timestamp) -> bool {
-    let Some(known) = state.access().flows().find(&seen.destination, &seen.source) else { return true };
-    let is_changed = known.observation.is_allowed != seen.is_allowed || known.observation.decider != seen.decider;
-    now.since(known.last_at) >= if is_changed { CHANGED_FLOW_INTERVAL } else { UNCHANGED_FLOW_INTERVAL }
+fn is_due(state: &State, flow: &TrafficObservation, now: Timestamp) -> bool {
+    let Some(recorded) = state.access().flows().find(&flow.destination, &flow.source) else { return true };
+    let is_changed = recorded.observation.is_allowed != flow.is_allowed || recorded.observation.decider != flow.decider;
+    now.since(recorded.last_at) >= if is_changed { CHANGED_FLOW_INTERVAL } else { UNCHANGED_FLOW_INTERVAL }
 }

@@ -35,13 +35,17 @@ pub type Describe = fn(&StateRecord, &State) -> Option<Description>;
 pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Record> {
     let CommittedChange { proposal, origin, transition } = change;
     let Transition { position, before, after } = transition;
-    let proposer =
-        [after, before].into_iter().find_map(|state| state.cluster().member(proposal.proposer)).map(|it| &it.name);
+    let proposer = [after, before]
+        .into_iter()
+        .find_map(|state| state.cluster().member(proposal.proposer))
+        .map(|member| &member.name);
+
     let complete = |record: Record, differences: &[RecordChange]| {
         let (changes, changes_omitted) = describe_changes(differences, transition, describe);
         let target = main_target(&changes, &record.action, &proposal.command, after).unwrap_or(record.target);
         Record { target, index: Some(after.index()), position: Some(*position), changes, changes_omitted, ..record }
     };
+
     let differences = before.differences(after);
     if let Some(origin) = origin {
         let handled_by = proposer.map(ToString::to_string);
@@ -53,14 +57,19 @@ pub(super) fn records(change: &CommittedChange, describe: Describe) -> Vec<Recor
         let record = Record { handled_by, ..Record::for_request(origin, outcome, after.now()) };
         return vec![complete(record, &differences)];
     }
+
     // Below the audit feature level, a command from a request looks like one from a background task.
     let is_own = before.cluster().supports(AUDIT) || !proposal.command.is_forwardable();
     let actor = proposer.filter(|_| is_own).map_or(Actor::Unknown, |name| Actor::Server(name.clone()));
+
     let (logins, others): (Vec<_>, Vec<_>) = differences.into_iter().partition(is_login_or_logout);
     let records = [(LogName::Changes, others), (LogName::Logins, logins)].map(|(log, differences)| {
         let action = proposal.command.audit_action().unwrap_or_default().into();
-        let (time, outcome, actor) = (after.now(), "success".into(), (&actor).into());
-        let is_delegated = log == LogName::Changes && differences.iter().all(|it| may_be_delegated(it, transition));
+        let time = after.now();
+        let outcome = "success".into();
+        let actor = (&actor).into();
+        let is_delegated =
+            log == LogName::Changes && differences.iter().all(|difference| may_be_delegated(difference, transition));
         complete(Record { time, log, action, outcome, actor, is_delegated, ..Record::default() }, &differences)
     });
     records.into_iter().filter(|record| !record.changes.is_empty()).collect()
@@ -85,9 +94,11 @@ fn may_be_delegated((old, new): &RecordChange, states: &Transition) -> bool {
     let state = if new.is_some() { &states.after } else { &states.before };
     match new.as_ref().or(old.as_ref()) {
         Some(StateRecord::Intention(_)) => true,
-        Some(StateRecord::Token(it)) => it.auth_method.is_some() || !state.access().namespace_of(it).is_default(),
-        Some(StateRecord::Policy(it)) => it.namespace() != DEFAULT_NAMESPACE,
-        Some(StateRecord::Role(it)) => it.of_namespace.is_none() && it.namespace() != DEFAULT_NAMESPACE,
+        Some(StateRecord::Token(token)) => {
+            token.auth_method.is_some() || !state.access().namespace_of(token).is_default()
+        }
+        Some(StateRecord::Policy(policy)) => policy.namespace() != DEFAULT_NAMESPACE,
+        Some(StateRecord::Role(role)) => role.of_namespace.is_none() && role.namespace() != DEFAULT_NAMESPACE,
         _ => false,
     }
 }
@@ -105,17 +116,20 @@ fn describe_changes(
     states: &Transition,
     describe: Describe,
 ) -> (Vec<ChangeEntry>, Option<usize>) {
-    let (mut changes, mut bytes) = (Vec::new(), 0);
+    let mut changes = Vec::new();
+    let mut bytes = 0;
+
     for (count, (old, new)) in differences.iter().enumerate() {
-        let (old, new) = (
-            old.as_ref().and_then(|old| describe(old, &states.before)),
-            new.as_ref().and_then(|new| describe(new, &states.after)),
-        );
-        let Some(target) = new.as_ref().or(old.as_ref()).map(|it| it.target.clone()) else { continue };
-        let [old, new] = [old, new].map(|side| side.map(|it| bounded(it.value)));
+        let old = old.as_ref().and_then(|old| describe(old, &states.before));
+        let new = new.as_ref().and_then(|new| describe(new, &states.after));
+        let Some(target) = new.as_ref().or(old.as_ref()).map(|description| description.target.clone()) else {
+            continue;
+        };
+        let [old, new] = [old, new].map(|side| side.map(|description| bounded(description.value)));
         if old == new {
             continue;
         }
+
         bytes += target.len() + [&old, &new].into_iter().flatten().map(|value| value.to_string().len()).sum::<usize>();
         if bytes > CHANGES_BYTES_MAX {
             return (changes, Some(differences.len() - count));
@@ -130,6 +144,7 @@ fn bounded(value: Value) -> Value {
     if text.len() <= VALUE_BYTES_MAX {
         return value;
     }
+
     let digest = Digest(Sha256::digest(&text).into()).to_string();
     json!({ "Truncated": text[..text.floor_char_boundary(EXCERPT_BYTES)], "Bytes": text.len(), "SHA256": digest })
 }
@@ -144,7 +159,9 @@ fn main_target(changes: &[ChangeEntry], action: &str, command: &Command, after: 
         Command::FollowActivation { .. } => after.roots().mesh().active().map(|root| root.material.id),
         _ => None,
     };
-    let (root, kind) = (root.map(|root| format!("root/{root}")), action.split('.').next());
+
+    let root = root.map(|root| format!("root/{root}"));
+    let kind = action.split('.').next();
     let targets = || changes.iter().map(|change| &change.target);
     let named = targets().find(|target| Some(*target) == root.as_ref());
     named.or_else(|| targets().find(|target| target.split('/').next() == kind)).or_else(|| targets().next()).cloned()

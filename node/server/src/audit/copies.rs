@@ -55,6 +55,7 @@ impl Copies {
         let destination = Destination { name: name.clone(), queue, error: Arc::default() };
         let error = destination.error.clone();
         self.0.push(destination);
+
         let work = async move {
             while let Some(line) = lines.recv().await {
                 loop {

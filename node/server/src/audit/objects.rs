@@ -48,42 +48,48 @@ fn texts<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
 
 fn recipients(sealed: Option<&SealedKey>) -> Option<Value> {
     sealed.map(
-        |it| json!({ "Servers": Vec::from_iter(it.slots.iter().map(|(node, _)| node.0)), "Recovery": it.recovery }),
+        |key| json!({ "Servers": Vec::from_iter(key.slots.iter().map(|(node, _)| node.0)), "Recovery": key.recovery }),
     )
 }
 
 fn access_control(record: &StateRecord, state: &State) -> Option<Object> {
     Some(match record {
-        StateRecord::Token(it) => (format!("token/{}", it.accessor), json!(token_entry(it, state))),
-        StateRecord::Policy(it) => (format!("policy/{}", it.name), json!(policy_entry(it, state))),
-        StateRecord::Role(it) if it.of_namespace.is_some() => {
-            (format!("namespace/{}", it.namespace()), json!(namespace_entry(it, state)))
+        StateRecord::Token(token) => (format!("token/{}", token.accessor), json!(token_entry(token, state))),
+        StateRecord::Policy(policy) => (format!("policy/{}", policy.name), json!(policy_entry(policy, state))),
+        StateRecord::Role(role) if role.of_namespace.is_some() => {
+            (format!("namespace/{}", role.namespace()), json!(namespace_entry(role, state)))
         }
-        StateRecord::Role(it) => (format!("role/{}", it.name), json!(role_entry(it, state))),
-        StateRecord::AuthMethod(it) => (format!("auth-method/{}", it.name), json!(method_entry(it, state))),
-        StateRecord::BindingRule(it) => (format!("binding-rule/{}", it.id), json!(rule_entry(it, state))),
-        StateRecord::Intention(it) => {
-            (format!("intention/{} => {}", it.source, it.destination), json!(intention_entry(it)))
+        StateRecord::Role(role) => (format!("role/{}", role.name), json!(role_entry(role, state))),
+        StateRecord::AuthMethod(method) => (format!("auth-method/{}", method.name), json!(method_entry(method, state))),
+        StateRecord::BindingRule(rule) => (format!("binding-rule/{}", rule.id), json!(rule_entry(rule, state))),
+        StateRecord::Intention(intention) => {
+            (format!("intention/{} => {}", intention.source, intention.destination), json!(intention_entry(intention)))
         }
-        StateRecord::TokenSecretKey(it) => {
-            ("token-secrets".into(), json!({ "Readable": true, "SealedTo": recipients(Some(&it.sealed)) }))
+        StateRecord::TokenSecretKey(key) => {
+            ("token-secrets".into(), json!({ "Readable": true, "SealedTo": recipients(Some(&key.sealed)) }))
         }
-        StateRecord::Acme(AcmeRecord::Key(it)) => {
-            ("acme-key".into(), json!({ "SealedTo": recipients(Some(&it.sealed)) }))
+        StateRecord::Acme(AcmeRecord::Key(key)) => {
+            ("acme-key".into(), json!({ "SealedTo": recipients(Some(&key.sealed)) }))
         }
-        StateRecord::Acme(AcmeRecord::Credential(it)) => {
-            (format!("acme-credential/{}", it.id), json!({ "Service": it.service.as_str() }))
+        StateRecord::Acme(AcmeRecord::Credential(credential)) => {
+            (format!("acme-credential/{}", credential.id), json!({ "Service": credential.service.as_str() }))
         }
         StateRecord::Acme(AcmeRecord::Extension(id, _)) => {
             (format!("acme-credential/{id}"), json!({ "IncludeCommonName": true }))
         }
-        StateRecord::Acme(AcmeRecord::Account(it)) => {
-            let (credential, key) = (it.credential.to_string(), it.key.thumbprint().to_string());
-            let value = json!({ "Credential": credential, "KeyThumbprint": key, "Deactivated": it.is_deactivated });
-            (format!("acme-account/{}", it.id), value)
+        StateRecord::Acme(AcmeRecord::Account(account)) => {
+            let credential = account.credential.to_string();
+            let key = account.key.thumbprint().to_string();
+            let value =
+                json!({ "Credential": credential, "KeyThumbprint": key, "Deactivated": account.is_deactivated });
+            (format!("acme-account/{}", account.id), value)
         }
-        StateRecord::AssignedNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),
-        StateRecord::ServiceNames(it) => (format!("dns-names/{}", it.service), json!({ "Names": texts(&it.names) })),
+        StateRecord::AssignedNames(assigned) => {
+            (format!("dns-names/{}", assigned.service), json!({ "Names": texts(&assigned.names) }))
+        }
+        StateRecord::ServiceNames(assigned) => {
+            (format!("dns-names/{}", assigned.service), json!({ "Names": texts(&assigned.names) }))
+        }
         _ => return None,
     })
 }
@@ -109,39 +115,43 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
             });
             ("leaf-lifetimes".into(), value)
         }
-        StateRecord::RotationPeriod(it) => ("rotation-schedule".into(), json!({ "Period": format_go_duration(*it) })),
-        StateRecord::Rotation(it) => {
-            let value = json!({
-                "Cause": it.cause.as_str(),
-                "FormerRoot": it.former.to_string(),
-                "NewRoot": it.root.map(|root| root.to_string()),
-                "CrossSigned": it.is_cross_signed,
-                "Paused": it.is_paused,
-                "Forced": it.is_forced,
-                "Activated": it.activated_at.is_some(),
-            });
-            (format!("rotation/{}", it.id), value)
+        StateRecord::RotationPeriod(period) => {
+            ("rotation-schedule".into(), json!({ "Period": format_go_duration(*period) }))
         }
-        StateRecord::Root(ca, it) => {
+        StateRecord::Rotation(rotation) => {
+            let value = json!({
+                "Cause": rotation.cause.as_str(),
+                "FormerRoot": rotation.former.to_string(),
+                "NewRoot": rotation.root.map(|root| root.to_string()),
+                "CrossSigned": rotation.is_cross_signed,
+                "Paused": rotation.is_paused,
+                "Forced": rotation.is_forced,
+                "Activated": rotation.activated_at.is_some(),
+            });
+            (format!("rotation/{}", rotation.id), value)
+        }
+        StateRecord::Root(ca, root) => {
             let value = json!({
                 "CA": if *ca == Ca::Mesh { "mesh" } else { "server" },
-                "Phase": it.phase.as_str(),
-                "Provider": it.material.provider,
-                "KeyType": it.material.key_kind.as_str(),
-                "NotAfter": it.material.not_after.to_string(),
-                "CrossSignedBy": it.cross_cert.as_ref().map(|cross_cert| cross_cert.signed_by.to_string()),
-                "SealedTo": recipients(it.material.sealed_key.as_ref()),
+                "Phase": root.phase.as_str(),
+                "Provider": root.material.provider,
+                "KeyType": root.material.key_kind.as_str(),
+                "NotAfter": root.material.not_after.to_string(),
+                "CrossSignedBy": root.cross_cert.as_ref().map(|cross_cert| cross_cert.signed_by.to_string()),
+                "SealedTo": recipients(root.material.sealed_key.as_ref()),
             });
-            (format!("root/{}", it.material.id), value)
+            (format!("root/{}", root.material.id), value)
         }
-        StateRecord::TaintedRoot(it) => {
-            (format!("root/{}/taint", it.root), json!({ "Reason": it.reason, "Compromised": it.is_compromised }))
-        }
-        StateRecord::RequestedRoot(it) => {
-            (format!("root-request/{}", it.key), json!({ "Provider": it.provider, "KeyType": it.key_kind.as_str() }))
-        }
-        StateRecord::SuccessionKey(it) => {
-            (format!("succession-key/{}", it.id), json!({ "SealedTo": recipients(it.sealed_key.as_ref()) }))
+        StateRecord::TaintedRoot(taint) => (
+            format!("root/{}/taint", taint.root),
+            json!({ "Reason": taint.reason, "Compromised": taint.is_compromised }),
+        ),
+        StateRecord::RequestedRoot(request) => (
+            format!("root-request/{}", request.key),
+            json!({ "Provider": request.provider, "KeyType": request.key_kind.as_str() }),
+        ),
+        StateRecord::SuccessionKey(key) => {
+            (format!("succession-key/{}", key.id), json!({ "SealedTo": recipients(key.sealed_key.as_ref()) }))
         }
         StateRecord::CredentialHistory(history) => {
             let current =
@@ -152,25 +162,38 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
                 json!({ "KnownSinceIndex": known_since, "DismissedServers": texts(&history.dismissed_servers) });
             ("provider-credentials".into(), value)
         }
-        StateRecord::ExternalProvider(it) => {
+        StateRecord::ExternalProvider(provider) => {
+            let value = json!({
+                "Type": provider.kind,
+                "Location": provider.location,
+                "SettingsWrittenAt": provider.written_at.to_string(),
+            });
+            (format!("provider/{}", provider.id), value)
+        }
+        StateRecord::Issuer(issuer) => {
+            let server = state
+                .cluster()
+                .member(issuer.node)
+                .map_or_else(|| issuer.node.to_string(), |member| member.name.to_string());
             let value =
-                json!({ "Type": it.kind, "Location": it.location, "SettingsWrittenAt": it.written_at.to_string() });
-            (format!("provider/{}", it.id), value)
+                json!({ "Server": server, "Root": issuer.root.to_string(), "NotAfter": issuer.not_after.to_string() });
+            (format!("issuer/{}", issuer.id), value)
         }
-        StateRecord::Issuer(it) => {
-            let server =
-                state.cluster().member(it.node).map_or_else(|| it.node.to_string(), |member| member.name.to_string());
-            let value = json!({ "Server": server, "Root": it.root.to_string(), "NotAfter": it.not_after.to_string() });
-            (format!("issuer/{}", it.id), value)
+        StateRecord::RemoteIssuer(issuer) => {
+            let root = issuer.root.to_string();
+            let not_after = issuer.not_after.to_string();
+            let value = json!({
+                "Datacenter": issuer.datacenter.as_str(),
+                "NodeID": issuer.node.0,
+                "Root": root,
+                "NotAfter": not_after,
+            });
+            (format!("issuer/{}", issuer.id), value)
         }
-        StateRecord::RemoteIssuer(it) => {
-            let (root, not_after) = (it.root.to_string(), it.not_after.to_string());
-            let value = json!({ "Datacenter": it.datacenter.as_str(), "NodeID": it.node.0, "Root": root, "NotAfter": not_after });
-            (format!("issuer/{}", it.id), value)
-        }
-        StateRecord::RevokedIssuer(it) => {
-            (format!("issuer/{}/revocation", it.issuer), json!({ "Reason": it.reason, "Until": it.until.to_string() }))
-        }
+        StateRecord::RevokedIssuer(revoked) => (
+            format!("issuer/{}/revocation", revoked.issuer),
+            json!({ "Reason": revoked.reason, "Until": revoked.until.to_string() }),
+        ),
         StateRecord::Tombstone(tombstone) => {
             let target = match tombstone.subject {
                 Withdrawn::DrainedIssuer(id) => format!("issuer/{id}/drain"),
@@ -179,28 +202,34 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
             };
             (target, json!({ "Until": tombstone.until.to_string() }))
         }
-        StateRecord::CrossSignature(it) => {
-            (format!("root/{}/signer/{}", it.root, it.signed_by), json!({ "Revoked": it.is_revoked }))
-        }
-        StateRecord::MeshTrust(it) => {
+        StateRecord::CrossSignature(signature) => (
+            format!("root/{}/signer/{}", signature.root, signature.signed_by),
+            json!({ "Revoked": signature.is_revoked }),
+        ),
+        StateRecord::MeshTrust(trust) => {
             let ids = |roots: &BTreeSet<KeyId>| Vec::from_iter(roots.iter().map(KeyId::to_string));
-            let linkerd = if let LinkerdAnchors::Confirmed(roots) = &it.linkerd { Some(ids(roots)) } else { None };
-            let istio = it.istio.as_ref().map(|(roots, _)| ids(roots));
+            let linkerd = if let LinkerdAnchors::Confirmed(roots) = &trust.linkerd { Some(ids(roots)) } else { None };
+            let istio = trust.istio.as_ref().map(|(roots, _)| ids(roots));
             ("mesh-trust".into(), json!({ "LinkerdAnchorIDs": linkerd, "IstioRootIDs": istio }))
         }
         StateRecord::RootWarning(root, warning) => (format!("root/{root}/warning/{warning:?}"), json!({})),
-        StateRecord::Revocation(it) => (
-            format!("certificate/{}/revocation", it.serial),
-            json!({ "Reason": it.reason, "Until": it.until.to_string() }),
+        StateRecord::Revocation(revocation) => (
+            format!("certificate/{}/revocation", revocation.serial),
+            json!({ "Reason": revocation.reason, "Until": revocation.until.to_string() }),
         ),
-        StateRecord::JwtKey(it) => {
-            let value = json!({ "Datacenter": it.datacenter.as_str(), "NodeID": it.node.0, "NotAfter": it.not_after.to_string() });
-            (format!("jwt-key/{}", it.public_key.id), value)
+        StateRecord::JwtKey(key) => {
+            let value = json!({
+                "Datacenter": key.datacenter.as_str(),
+                "NodeID": key.node.0,
+                "NotAfter": key.not_after.to_string(),
+            });
+            (format!("jwt-key/{}", key.public_key.id), value)
         }
-        StateRecord::FederatedBundle(it) => {
-            let digest = Digest(Sha256::digest(&it.document).into()).to_string();
-            let value = json!({ "URL": it.endpoint.as_ref().map(|endpoint| &endpoint.url), "DocumentSHA256": digest });
-            (format!("bundle/{}", it.trust_domain), value)
+        StateRecord::FederatedBundle(bundle) => {
+            let digest = Digest(Sha256::digest(&bundle.document).into()).to_string();
+            let value =
+                json!({ "URL": bundle.endpoint.as_ref().map(|endpoint| &endpoint.url), "DocumentSHA256": digest });
+            (format!("bundle/{}", bundle.trust_domain), value)
         }
         _ => return None,
     })
@@ -209,54 +238,56 @@ fn certificate_authority(record: &StateRecord, state: &State) -> Option<Object> 
 fn membership(record: &StateRecord, _: &State) -> Option<Object> {
     let one_time_token =
         |expires_at: &dyn ToString, is_used: bool| json!({ "ExpiresAt": expires_at.to_string(), "Used": is_used });
+
     Some(match record {
-        StateRecord::Member(it) => {
+        StateRecord::Member(member) => {
             let value = json!({
-                "NodeID": it.node.0,
-                "RaftAddress": it.addresses.raft,
-                "GRPCAddress": it.addresses.grpc,
-                "WANAddress": it.addresses.wan,
-                "FeatureLevel": it.supports.0,
-                "PublicKeySHA256": it.certificate.as_ref().map(|certificate| certificate.public_key.to_string()),
-                "CertificateExpiry": it.certificate.as_ref().map(|certificate| certificate.not_after.to_string()),
-                "Leaving": it.is_leaving,
+                "NodeID": member.node.0,
+                "RaftAddress": member.addresses.raft,
+                "GRPCAddress": member.addresses.grpc,
+                "WANAddress": member.addresses.wan,
+                "FeatureLevel": member.supports.0,
+                "PublicKeySHA256": member.certificate.as_ref().map(|certificate| certificate.public_key.to_string()),
+                "CertificateExpiry": member.certificate.as_ref().map(|certificate| certificate.not_after.to_string()),
+                "Leaving": member.is_leaving,
             });
-            (format!("server/{}", it.name), value)
+            (format!("server/{}", member.name), value)
         }
-        StateRecord::Crl(CrlStateRecord::Subscriber(it)) => {
-            (format!("crl-subscriber/{}", it.id), json!({ "ExpiresAt": it.expires_at.to_string() }))
+        StateRecord::Crl(CrlStateRecord::Subscriber(subscriber)) => {
+            (format!("crl-subscriber/{}", subscriber.id), json!({ "ExpiresAt": subscriber.expires_at.to_string() }))
         }
         StateRecord::Party(party) => (party.id.to_string(), json!({ "Dismissed": party.is_dismissed })),
-        StateRecord::Agent(it) => {
-            (format!("agent/{}", it.node), json!({ "PublicKeySHA256": it.public_key.to_string() }))
+        StateRecord::Agent(agent) => {
+            (format!("agent/{}", agent.node), json!({ "PublicKeySHA256": agent.public_key.to_string() }))
         }
-        StateRecord::Datacenter(it) => {
+        StateRecord::Datacenter(datacenter) => {
             let value = json!({
-                "ClusterID": it.cluster.to_string(),
-                "Primary": it.is_primary,
-                "WANAddresses": it.wan_addresses,
-                "ServerRootsSHA256": texts(it.server_roots.iter().map(|root| root.digest())),
+                "ClusterID": datacenter.cluster.to_string(),
+                "Primary": datacenter.is_primary,
+                "WANAddresses": datacenter.wan_addresses,
+                "ServerRootsSHA256": texts(datacenter.server_roots.iter().map(|root| root.digest())),
             });
-            (format!("datacenter/{}", it.name), value)
+            (format!("datacenter/{}", datacenter.name), value)
         }
-        StateRecord::RemovedDatacenter(it) => {
-            (format!("removed-datacenter/{}", it.name), json!(removed_datacenter_entry(it)))
+        StateRecord::RemovedDatacenter(removed) => {
+            (format!("removed-datacenter/{}", removed.name), json!(removed_datacenter_entry(removed)))
         }
-        StateRecord::CompromisedServer(it) => {
-            let value = json!({ "Server": it.name.as_ref().map(ToString::to_string), "Reason": it.reason });
-            (format!("compromise/{}/{}", it.datacenter, it.node), value)
+        StateRecord::CompromisedServer(server) => {
+            let value = json!({ "Server": server.name.as_ref().map(ToString::to_string), "Reason": server.reason });
+            (format!("compromise/{}/{}", server.datacenter, server.node), value)
         }
-        StateRecord::JoinToken(it) => {
-            (format!("join-token/{}", it.node_name), one_time_token(&it.expires_at, it.consumed.is_some()))
+        StateRecord::JoinToken(token) => {
+            (format!("join-token/{}", token.node_name), one_time_token(&token.expires_at, token.consumed.is_some()))
         }
-        StateRecord::AgentToken(it) => {
-            (format!("agent-token/{}", it.node), one_time_token(&it.expires_at, it.consumed.is_some()))
+        StateRecord::AgentToken(token) => {
+            (format!("agent-token/{}", token.node), one_time_token(&token.expires_at, token.consumed.is_some()))
         }
-        StateRecord::FederationToken(it) => {
-            (format!("federation-token/{}", it.datacenter), one_time_token(&it.expires_at, it.consumed.is_some()))
-        }
-        StateRecord::JoinSecrets(it) => {
-            ("join-secret".into(), json!({ "Active": it.active.is_some(), "Retired": it.retired.len() }))
+        StateRecord::FederationToken(token) => (
+            format!("federation-token/{}", token.datacenter),
+            one_time_token(&token.expires_at, token.consumed.is_some()),
+        ),
+        StateRecord::JoinSecrets(secrets) => {
+            ("join-secret".into(), json!({ "Active": secrets.active.is_some(), "Retired": secrets.retired.len() }))
         }
         _ => return None,
     })
@@ -264,17 +295,21 @@ fn membership(record: &StateRecord, _: &State) -> Option<Object> {
 
 fn datacenter(record: &StateRecord, _: &State) -> Option<Object> {
     Some(match record {
-        StateRecord::Cluster(it) => {
+        StateRecord::Cluster(cluster) => {
             let value = json!({
-                "TrustDomain": it.trust_domain.as_str(),
-                "FeatureLevel": it.feature_level.0,
-                "Halted": it.is_halted,
-                "RecoveryRecipients": it.recovery,
+                "TrustDomain": cluster.trust_domain.as_str(),
+                "FeatureLevel": cluster.feature_level.0,
+                "Halted": cluster.is_halted,
+                "RecoveryRecipients": cluster.recovery,
             });
-            (format!("cluster/{}", it.datacenter), value)
+            (format!("cluster/{}", cluster.datacenter), value)
         }
-        StateRecord::Migration(it) => {
-            let value = json!({ "ConsulIndex": it.consul_index, "RootKeys": texts(&it.roots), "Finished": it.finished_at.is_some() });
+        StateRecord::Migration(migration) => {
+            let value = json!({
+                "ConsulIndex": migration.consul_index,
+                "RootKeys": texts(&migration.roots),
+                "Finished": migration.finished_at.is_some(),
+            });
             ("import".into(), value)
         }
         StateRecord::Primary(name) => ("primary".into(), json!({ "Datacenter": name.as_str() })),
@@ -286,9 +321,9 @@ fn datacenter(record: &StateRecord, _: &State) -> Option<Object> {
         }
         StateRecord::ForbiddenPromotion(name) => (format!("promotion-policy/{name}"), json!({ "NoPromotion": true })),
         StateRecord::PrimaryHalted(is_halted) => ("primary".into(), json!({ "Halted": is_halted })),
-        StateRecord::Takeover(it) => {
-            let kind = if matches!(it.lost, LostServers::Own(_)) { "recovery" } else { "promotion" };
-            ("takeover".into(), json!({ "Type": kind, "LostServersDismissed": it.is_dismissed }))
+        StateRecord::Takeover(takeover) => {
+            let kind = if matches!(takeover.lost, LostServers::Own(_)) { "recovery" } else { "promotion" };
+            ("takeover".into(), json!({ "Type": kind, "LostServersDismissed": takeover.is_dismissed }))
         }
         _ => return None,
     })

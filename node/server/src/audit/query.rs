@@ -47,7 +47,8 @@ impl FromStr for Cursor {
 pub struct Filter {
     pub since: Option<Timestamp>,
     pub until: Option<Timestamp>,
-    /// The actor's accessor ID or its first 8 or more characters, token description, login identity, auth method, name or type.
+    /// The actor's accessor ID or its first 8 or more characters, token description, login identity, auth method, name
+    /// or type.
     pub actor: Option<String>,
     /// An action such as `token.create`, or its first part such as `token`.
     pub action: Option<String>,
@@ -62,18 +63,18 @@ impl Filter {
         let is_accessor =
             |text: &str| text.len() >= 8 && actor.accessor_id.as_ref().is_some_and(|id| id.starts_with(text));
         let names = [&actor.description, &actor.identity, &actor.auth_method, &actor.name];
+        let is_actor =
+            |text: &str| is_accessor(text) || names.into_iter().flatten().chain([&actor.kind]).any(|name| name == text);
+
+        let is_action = |action: &str| record.action == action || record.action.split('.').next() == Some(action);
         let mut targets = record.changes.iter().map(|change| &change.target).chain([&record.target]);
+
         self.since.is_none_or(|since| record.time >= since)
             && self.until.is_none_or(|until| record.time <= until)
-            && self.actor.as_ref().is_none_or(|it| {
-                is_accessor(it) || names.into_iter().flatten().chain([&actor.kind]).any(|name| name == it)
-            })
-            && self
-                .action
-                .as_deref()
-                .is_none_or(|it| record.action == it || record.action.split('.').next() == Some(it))
-            && self.target.as_deref().is_none_or(|it| targets.any(|target| target.contains(it)))
-            && self.request_id.as_ref().is_none_or(|it| record.request_id.as_ref() == Some(it))
+            && self.actor.as_deref().is_none_or(is_actor)
+            && self.action.as_deref().is_none_or(is_action)
+            && self.target.as_deref().is_none_or(|text| targets.any(|target| target.contains(text)))
+            && self.request_id.as_ref().is_none_or(|id| record.request_id.as_ref() == Some(id))
     }
 
     /// Keeps a damaged line, because the reader has to learn that a record may be missing.
@@ -104,6 +105,7 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
     if server.node == context.identity.node {
         return read_local(context, query).await;
     }
+
     let Filter { since, until, actor, action, target, request_id } = query.filter;
     let request = ReadAuditLogRequest {
         node_id: context.identity.node.0,
@@ -117,6 +119,7 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
         request_id,
         newest: query.newest.map(NonZeroU32::get),
     };
+
     let call = async {
         let channel = channel_to(context, server).await.map_err(|error| format_chain(&error))?;
         ClusterClient::new(channel).read_audit_log(request).await.map_err(|status| match status.code() {
@@ -125,6 +128,7 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
         })
     };
     let response = timeout(PEER_TIMEOUT, call).await.map_err(|_| "it did not respond in time")??;
+
     let ReadAuditLogResponse { lines, cursor, has_more } = response.into_inner();
     Ok(Page { lines, cursor: cursor.parse()?, has_more })
 }
@@ -146,6 +150,7 @@ pub async fn serve_peer(context: &ServerContext, request: ReadAuditLogRequest) -
             request_id,
         },
     };
+
     let Page { lines, cursor, has_more } = read_local(context, query).await.map_err(Status::failed_precondition)?;
     Ok(ReadAuditLogResponse { lines, cursor: cursor.to_string(), has_more })
 }

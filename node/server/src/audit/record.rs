@@ -177,14 +177,15 @@ impl From<&Actor> for ActorEntry {
             description: Some(description.clone()).filter(|description| !description.is_empty()),
             ..entry("token", login.as_ref())
         };
+
         match actor {
             Actor::Anonymous => entry("anonymous", None),
             Actor::Unknown => entry("unknown", None),
             Actor::Token { accessor, description, login } => token(accessor, description, login),
-            Actor::ResolvedToken(it) => Self {
-                namespace: Some(it.namespace.to_string()),
-                create_index: Some(it.created.0),
-                ..token(&it.accessor, &it.description, &it.login)
+            Actor::ResolvedToken(resolved) => Self {
+                namespace: Some(resolved.namespace.to_string()),
+                create_index: Some(resolved.created.0),
+                ..token(&resolved.accessor, &resolved.description, &resolved.login)
             },
             Actor::Login(login) => entry("login", Some(login)),
             Actor::Server(name) => Self { name: Some(name.to_string()), ..entry("server", None) },
@@ -202,6 +203,7 @@ impl Record {
             Actor::Anonymous => origin.action != "token.bootstrap",
             _ => false,
         };
+
         Self {
             time,
             is_delegated,
@@ -240,7 +242,9 @@ impl Record {
     /// Describes the updated fields of the target, such as `Halted: false -> true`, if they are few and short.
     pub fn summarize_update(&self) -> Option<String> {
         let change = self.changes.iter().find(|change| change.target == self.target)?;
-        let (old, new) = (change.old.as_ref()?, change.new.as_ref()?.as_object()?);
+        let old = change.old.as_ref()?;
+        let new = change.new.as_ref()?.as_object()?;
+
         let updated = new.iter().filter(|(name, value)| old[name] != **value && !DERIVED_FIELDS.contains(&&***name));
         let fields = Vec::from_iter(updated.map(|(name, value)| format!("{name}: {} -> {value}", old[name])));
         Some(fields.join(", ")).filter(|text| (1..=SUMMARY_BYTES_MAX).contains(&text.len()))

@@ -31,13 +31,16 @@ pub(super) struct Refusals {
 impl Refusals {
     pub(super) fn add(&mut self, origin: Origin, outcome: &'static str, reason: &str, time: Timestamp) {
         self.window_end.get_or_insert_with(|| Instant::now() + WINDOW);
-        let (request, reason) = (origin.request, reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned());
+
+        let request = origin.request;
+        let reason = reason[..reason.floor_char_boundary(REASON_BYTES_MAX)].to_owned();
         let mut key = (Origin { request: RequestId([0; 12]), ..origin }, outcome, reason);
         let is_overflow = self.seen.len() >= DISTINCT_MAX && !self.seen.contains_key(&key);
         if is_overflow {
             let origin = Origin { target: Some("*".into()), actor: Actor::Unknown, address: None, via: None, ..key.0 };
             key = (origin, outcome, "too many different requests to record each of them".into());
         }
+
         let record = Record {
             log: LogName::Denials,
             is_delegated: false,
@@ -46,10 +49,12 @@ impl Refusals {
             count: Some(1),
             ..Record::for_request(&key.0, outcome, time)
         };
+
         if !is_overflow && !self.seen.contains_key(&key) {
             self.seen.insert(key, None);
             return self.first_occurrences.push(record);
         }
+
         let repetitions = self.seen.entry(key).or_default();
         let count = repetitions.as_ref().and_then(|record| record.count).unwrap_or(0) + 1;
         *repetitions = Some(Record { count: Some(count), ..record });

@@ -37,6 +37,7 @@ impl Deleted {
             Some(format!("`{log}` up to {}", time.floor_to_second()))
         });
         let young = Vec::from_iter(young);
+
         (!young.is_empty()).then(|| {
             format!(
                 "the audit log is full, and has deleted records that are younger than audit.min_age ({}): {}. Run \
@@ -72,22 +73,25 @@ pub(super) fn archive(changes: &Segments, archive: &mut Segments, deleted: &mut 
         if archived >= changes.file_bytes() {
             return Ok(false);
         }
+
         let Some((file, text)) = changes.read_oldest()? else { break };
         // A damaged record must not get a new, valid hash.
         let records = text.lines().filter_map(|line| Some((Record::parse_verified(line)?.0, line.len() as u64)));
-        let (mut kept, mut after) = (VecDeque::new(), *deleted);
+        let mut to_archive = VecDeque::new();
+        let mut deleted_after = *deleted;
         for (record, bytes) in records {
             if record.is_delegated {
-                after.add(&record);
+                deleted_after.add(&record);
             } else {
                 archived += bytes;
-                kept.push_back(Record { log: LogName::Archive, ..record });
+                to_archive.push_back(Record { log: LogName::Archive, ..record });
             }
         }
+
         // If a crash interrupts this step, the next one skips the changes that the archive already has.
-        archive.append(&mut kept, |_, _| {})?;
+        archive.append(&mut to_archive, |_, _| {})?;
         changes.remove(file)?;
-        *deleted = after;
+        *deleted = deleted_after;
     }
     Ok(true)
 }

@@ -73,22 +73,28 @@ impl Segments {
         if self.tail.is_some() {
             return Ok(());
         }
+
         let mut tail = Tail { sequence: 0, hash: NO_RECORD, file: 0, length: 0, change: None };
         for (number, size) in self.sizes()?.into_iter().rev() {
-            let (name, start) = (self.log.file_name(number), size.saturating_sub(2 * FILE_BYTES_MAX));
+            let name = self.log.file_name(number);
+            let start = size.saturating_sub(2 * FILE_BYTES_MAX);
             let mut bytes = self.files.read(&name, start, size - start)?;
+
             if tail.file == 0 {
                 bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
-                (tail.file, tail.length) = (number, start + bytes.len() as u64);
+                tail.file = number;
+                tail.length = start + bytes.len() as u64;
                 if tail.length < size {
                     log::warn!(file = name, "removing an incomplete line from the end of the audit log");
                 }
                 // This also syncs the records that the previous process wrote just before it was killed.
                 self.files.truncate(&name, tail.length)?;
             }
+
             for (record, hash) in String::from_utf8_lossy(&bytes).lines().rev().filter_map(Record::parse_verified) {
                 if tail.sequence == 0 {
-                    (tail.sequence, tail.hash) = (record.sequence, hash);
+                    tail.sequence = record.sequence;
+                    tail.hash = hash;
                 }
                 tail.change = record.change_id().map(|(time, index, position, _)| (index, position, time));
                 if tail.change.is_some() || self.log == LogName::Denials {
@@ -97,6 +103,7 @@ impl Segments {
                 }
             }
         }
+
         self.tail = Some(tail);
         Ok(())
     }
@@ -109,8 +116,10 @@ impl Segments {
         mut written: impl FnMut(&Record, &str),
     ) -> io::Result<()> {
         self.open()?;
-        pending
-            .retain(|record| !record.change_id().is_some_and(|(time, index, at, _)| self.has_change(index, at, time)));
+        pending.retain(|record| {
+            !record.change_id().is_some_and(|(time, index, position, _)| self.has_change(index, position, time))
+        });
+
         let file_bytes = self.file_bytes();
         while let Some(mut tail) = self.tail.filter(|_| !pending.is_empty()) {
             let mut sizes = self.sizes()?;
@@ -119,6 +128,7 @@ impl Segments {
                 *size = tail.length;
             }
             self.is_dirty = false;
+
             // A file that another program has changed or deleted is left as it is, and the chain continues in a new one.
             let is_intact = sizes.get(&tail.file).copied().unwrap_or(0) == tail.length;
             if tail.file == 0 || tail.length >= file_bytes || !is_intact {
@@ -126,22 +136,31 @@ impl Segments {
                 tail.length = 0;
                 self.tail = Some(tail);
             }
-            let (mut text, mut count) = (String::new(), 0);
+
+            let mut text = String::new();
+            let mut count = 0;
             for record in pending.iter_mut() {
                 if tail.length + text.len() as u64 >= file_bytes {
                     break;
                 }
-                (record.sequence, record.previous) = (tail.sequence.saturating_add(1), tail.hash.to_string());
+
+                record.sequence = tail.sequence.saturating_add(1);
+                record.previous = tail.hash.to_string();
                 let (line, hash) = record.seal()?;
-                (tail.sequence, tail.hash) = (record.sequence, hash);
-                tail.change = record.change_id().map(|(time, index, at, _)| (index, at, time)).or(tail.change);
+
+                tail.sequence = record.sequence;
+                tail.hash = hash;
+                tail.change =
+                    record.change_id().map(|(time, index, position, _)| (index, position, time)).or(tail.change);
                 text.extend([&line, "\n"]);
                 count += 1;
             }
+
             self.is_dirty = true;
             self.files.append(&self.log.file_name(tail.file), text.as_bytes())?;
             self.is_dirty = false;
             self.tail = Some(Tail { length: tail.length + text.len() as u64, ..tail });
+
             pending.drain(..count).zip(text.lines()).for_each(|(record, line)| written(&record, line));
         }
         Ok(())
@@ -160,6 +179,7 @@ impl Segments {
     pub(super) fn read_oldest(&self) -> io::Result<Option<(u64, String)>> {
         let sizes = self.sizes()?;
         let Some((file, size)) = sizes.first_key_value().filter(|_| sizes.len() > 1) else { return Ok(None) };
+
         let start = size.saturating_sub(2 * FILE_BYTES_MAX);
         let bytes = self.files.read(&self.log.file_name(*file), start, size - start)?;
         Ok(Some((*file, String::from_utf8_lossy(&bytes).into_owned())))
@@ -178,6 +198,7 @@ impl Segments {
         if let Some(count) = query.newest {
             return self.read_backwards(&sizes, query, count.get() as usize);
         }
+
         // Returns the position and file size of the first unread byte.
         let next = |cursor: Cursor| {
             let start = |file| if file == cursor.file { cursor.offset } else { 0 };
@@ -189,11 +210,13 @@ impl Segments {
         let Some((start, size)) = next(query.cursor) else {
             return Ok(Page { lines: Vec::new(), cursor: query.cursor, has_more: false });
         };
+
         let mut bytes =
             self.files.read(&self.log.file_name(start.file), start.offset, PAGE_BYTES.min(size - start.offset))?;
         if start.offset + (bytes.len() as u64) < size {
             bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(bytes.len(), |end| end + 1));
         }
+
         let text = String::from_utf8_lossy(&bytes);
         let lines = text.split_terminator('\n').filter(|line| query.filter.keeps(line)).map(str::to_owned).collect();
         let cursor = Cursor { offset: start.offset + bytes.len() as u64, ..start };
@@ -211,11 +234,14 @@ impl Segments {
         let Some(mut cursor) = previous(query.cursor) else {
             return Ok(Page { lines: Vec::new(), cursor: query.cursor, has_more: false });
         };
+
         let start = cursor.offset.saturating_sub(PAGE_BYTES);
         let bytes = self.files.read(&self.log.file_name(cursor.file), start, cursor.offset - start)?;
         let pieces = Vec::from_iter(bytes.split_inclusive(|byte| *byte == b'\n'));
         // The first piece may be the end of a line that starts in the next page.
-        let (pieces, mut lines) = (&pieces[usize::from(start > 0 && pieces.len() > 1)..], Vec::new());
+        let pieces = &pieces[usize::from(start > 0 && pieces.len() > 1)..];
+        let mut lines = Vec::new();
+
         cursor.offset = start + bytes.len() as u64;
         for piece in pieces.iter().rev() {
             if lines.len() == count {

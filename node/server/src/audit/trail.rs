@@ -97,7 +97,8 @@ impl RequestTrail {
     /// Like [`Self::set_secret`], with the digest of the secret.
     pub fn set_token(&self, digest: Option<Digest>) {
         let mut details = lock(&self.details);
-        (details.secret, details.actor) = (digest, Some(Actor::Unknown));
+        details.secret = digest;
+        details.actor = Some(Actor::Unknown);
     }
 
     /// Records that the request has an effect without committing a change. It is `unchanged` otherwise.
@@ -126,6 +127,7 @@ impl RequestTrail {
         trail.set_actor(self.origin(context).actor);
         trail.set_target(pattern, Some(name));
         trail.set_effect();
+
         trail.admit(context).await?;
         trail.succeed(context).await;
         Ok(())
@@ -133,7 +135,8 @@ impl RequestTrail {
 
     pub fn set_actor(&self, actor: Actor) {
         let mut details = lock(&self.details);
-        (details.secret, details.actor) = (None, Some(actor));
+        details.secret = None;
+        details.actor = Some(actor);
     }
 
     /// Sets the object that the request names. `name` replaces the last `{variable}` in `pattern`. It is the client's
@@ -148,13 +151,16 @@ impl RequestTrail {
     }
 
     fn origin(&self, context: &ServerContext) -> Origin {
-        let (applied, mut details) = (context.replica.state(), lock(&self.details));
+        let applied = context.replica.state();
+        let mut details = lock(&self.details);
         let state = &applied.state;
         if let Some(token) =
             details.secret.and_then(|secret| state.access().acl().token_by_secret(&secret, Timestamp::EPOCH))
         {
-            (details.secret, details.actor) = (None, Some(token_actor(token, state)));
+            details.secret = None;
+            details.actor = Some(token_actor(token, state));
         }
+
         Origin {
             request: self.source.id,
             action: self.action.name().into(),
@@ -172,6 +178,7 @@ impl RequestTrail {
         let required =
             context.audit.as_ref().filter(|audit| audit.blocks_on_failure && !lock(&self.details).is_admitted);
         let Some(audit) = required else { return Ok(origin) };
+
         let now = context.replica.cluster_time();
         // While the log is known to fail, further records would only displace those of committed changes.
         let known_error = lock(&audit.health.error).clone();
@@ -186,6 +193,7 @@ impl RequestTrail {
                 context.identity.name
             ))
         })?;
+
         lock(&self.details).is_admitted = true;
         Ok(origin)
     }
@@ -200,6 +208,7 @@ impl RequestTrail {
         if command.audit_action().is_none() {
             return context.replica.propose(command, deadline).await;
         }
+
         let origin = self.admit(context).await?;
         let attached = origin.for_entry(&context.replica.state().state);
         let is_attributed = attached.is_some();
@@ -208,13 +217,16 @@ impl RequestTrail {
             lock(&self.details).rejection = Some(rejection.to_string());
             return Ok(proposed);
         }
+
         if let Some(audit) = context.audit.as_ref().filter(|_| !is_attributed) {
             // The records of the change will lack the actor. This one supplies it, under the same Raft index.
             let record = Record::for_request(&origin, "success", context.replica.cluster_time());
             audit.submit(Job::Records(vec![Record { index: Some(proposed.index), ..record }])).await;
         }
+
         let mut details = lock(&self.details);
-        (details.is_covered, details.rejection) = (true, None);
+        details.is_covered = true;
+        details.rejection = None;
         Ok(proposed)
     }
 
@@ -226,11 +238,13 @@ impl RequestTrail {
     /// Records a request that got a successful response, unless the record of a committed change covers it.
     pub async fn succeed(&self, context: &ServerContext) {
         let Some(audit) = context.audit.as_ref().filter(|_| self.records_success()) else { return };
+
         // A check-and-set write that fails responds with `false` and status 200.
         let rejection = lock(&self.details).rejection.take();
         if let Some(reason) = rejection {
             return self.refuse(context, Refusal::Failed, &reason);
         }
+
         let now = context.replica.cluster_time();
         let outcome = if lock(&self.details).has_effect { "success" } else { UNCHANGED };
         // After a failure the record stays queued, and `status` reports the problem.
@@ -243,9 +257,11 @@ impl RequestTrail {
         if let Some(reason) = hidden {
             return self.refuse(context, Refusal::Denied, &reason);
         }
+
         if refusal == Refusal::Denied {
             context.denied_requests.add(1, context.replica.cluster_time());
         }
+
         let outcome = match (refusal, self.action) {
             (Refusal::Denied, _) => "denied",
             (_, AuditAction::IfDenied(_)) => return,
@@ -253,7 +269,8 @@ impl RequestTrail {
             (Refusal::OutcomeUnknown, _) => "unknown",
         };
         if let Some(audit) = &context.audit {
-            let (origin, reason) = (self.origin(context), reason.to_string());
+            let origin = self.origin(context);
+            let reason = reason.to_string();
             lock(&audit.refusals).add(origin, outcome, &reason, context.replica.cluster_time());
         }
     }
@@ -287,6 +304,7 @@ fn format_target(pattern: &str, name: Option<&str>, state: &State) -> String {
     let (Some(name), Some((start, end))) = (name, pattern.rfind('{').zip(pattern.rfind('}'))) else {
         return pattern.into();
     };
+
     let id = Uuid::try_parse(name).ok().filter(|id| {
         state.access().acl().token(AccessorId(*id), Timestamp::EPOCH).is_some()
             || state.access().acl().policy(PolicyId(*id)).is_some()

@@ -79,7 +79,8 @@ impl Verifier {
 
     /// Marks the start of another log, so that a damaged line is not attributed to the previous one.
     pub fn start_log(&mut self) {
-        (self.current, self.damaged) = (None, 0);
+        self.current = None;
+        self.damaged = 0;
     }
 
     /// Checks the next line. `location` says where it is stored.
@@ -87,6 +88,7 @@ impl Verifier {
         let Some((record, hash)) = Record::parse_verified(line) else { return self.report_damage(line, location) };
         let id = (record.datacenter.clone(), record.server.clone(), record.log);
         let follows_damage = std::mem::take(&mut self.damaged) > 0;
+
         if self.starts_replacement(&id, &record) {
             self.chains.remove(&id);
             self.note(format!("{}/{} started new logs, as it does after a rejoin with an empty disk", id.0, id.1));
@@ -95,9 +97,11 @@ impl Verifier {
             self.report(format!("in {}, {problem} ({location})", describe(&id)));
         }
         self.compare_with_saved(&id, &record, hash);
+
         if self.chains.len() >= CHAINS_MAX && !self.chains.contains_key(&id) {
             return self.report(format!("the input has more than {CHAINS_MAX} different logs ({location})"));
         }
+
         let Record { datacenter, server, node_id, log, sequence, .. } = record;
         let node_id = self.members.as_ref().and_then(|(_, ids)| ids.get(&server).copied()).or(node_id);
         let first_sequence = self.chains.get(&id).map_or(sequence, |head| head.first_sequence.min(sequence));
@@ -115,7 +119,9 @@ impl Verifier {
             (Some((id, head)), _) => {
                 format!("record {} in {}", head.sequence.saturating_add(self.damaged), describe(id))
             }
-            (None, Some(it)) => format!("record {} in {}", it.sequence, describe(&(it.datacenter, it.server, it.log))),
+            (None, Some(parsed)) => {
+                format!("record {} in {}", parsed.sequence, describe(&(parsed.datacenter, parsed.server, parsed.log)))
+            }
             (None, None) => "the oldest record".into(),
         };
         self.report(format!("{record} was changed or damaged: it does not match its hash ({location})"));
@@ -136,7 +142,9 @@ impl Verifier {
             let is_wrong = sequence == 1 && record.previous != NO_RECORD.to_string();
             return is_wrong.then(|| "record 1 has a predecessor, so the records were renumbered".into());
         };
-        let (last, next) = (head.sequence, head.sequence.saturating_add(1));
+
+        let last = head.sequence;
+        let next = head.sequence.saturating_add(1);
         Some(match sequence.checked_sub(next) {
             Some(0) if record.previous == head.hash => return None,
             Some(0) => format!("record {last} was replaced: record {sequence} has another hash for it"),
@@ -153,6 +161,7 @@ impl Verifier {
             Some(1) => record.previous.clone(),
             _ => return,
         };
+
         if saved.hash == found {
             self.saved.remove(id);
             self.contradicted.remove(id);
@@ -197,13 +206,16 @@ impl Verifier {
                 ));
                 continue;
             }
+
             if self.contradicted.contains(&id) {
-                let (sequence, log) = (saved.sequence, describe(&id));
+                let sequence = saved.sequence;
+                let log = describe(&id);
                 self.report(format!(
                     "record {sequence} in {log} differs from the saved head, so the log was rewritten or replaced"
                 ));
                 continue;
             }
+
             let cause = match self.chains.get(&id) {
                 None => "the log is empty or was not read".into(),
                 Some(head) if head.sequence < saved.sequence => {
@@ -219,6 +231,7 @@ impl Verifier {
                 describe(&id)
             ));
         }
+
         let unlisted = self.problem_count - self.problems.len();
         self.problems.extend((unlisted > 0).then(|| format!("{unlisted} more problems are not listed")));
         Report { heads: self.chains.into_values().collect(), problems: self.problems, notes: self.notes }

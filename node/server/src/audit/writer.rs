@@ -109,12 +109,14 @@ impl Writer {
     pub(super) async fn run(mut self, mut queue: mpsc::Receiver<Job>) {
         while let Some(job) = queue.recv().await {
             self.handle(job);
+
             let is_full = self.logs.iter().any(|(_, pending)| pending.len() >= BATCH_RECORDS);
             let has_change = !self.logs[LogName::Changes as usize].1.is_empty();
             if !self.is_failing && (is_full || (has_change && queue.is_empty())) {
                 // `flush` stores the error for `status`, and the periodic flush retries.
                 drop(self.flush());
             }
+
             let is_waiting = self.logs.iter().any(|(_, pending)| !pending.is_empty());
             let has_backlog = is_waiting || self.is_failing || self.needs_trimming || self.checkpoint.is_some();
             self.health.has_backlog.store(has_backlog, Ordering::Relaxed);
@@ -124,25 +126,7 @@ impl Writer {
     /// A reply is discarded if its caller has stopped waiting.
     fn handle(&mut self, job: Job) {
         match job {
-            Job::Opened { snapshot, state, log_end } => {
-                self.logs[..LogName::Archive as usize].iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
-                *lock(&self.health.deleted) = self.stored(DELETED);
-                self.has_archive = state.cluster().supports(AUDIT_ACTORS);
-                let (complete, time): (u64, _) = (self.stored(CHECKPOINT), state.now());
-                let recovery = state.recovery().takeover().filter(|it| matches!(it.lost, LostServers::Own(_)));
-                if let Some(recovery) = recovery.filter(|it| complete < it.revision.0) {
-                    let cause = "an operator recovered this datacenter from a backup, and all later changes are lost";
-                    self.handle(Job::Recovered(cause, recovery.at));
-                }
-                if complete < snapshot {
-                    self.skip(
-                        complete + 1..=snapshot,
-                        time,
-                        "this server started from a snapshot that is newer than its audit log",
-                    );
-                }
-                drop(self.flush());
-            }
+            Job::Opened { snapshot, state, log_end } => self.open(snapshot, &state, log_end),
             Job::Change(change) => self.add_change(&change),
             Job::Records(records) => records.into_iter().for_each(|record| self.add(record)),
             Job::Installed(skipped, state) => {
@@ -169,6 +153,26 @@ impl Writer {
         }
     }
 
+    /// Loads the worker's files at startup, and records a recovery or a gap since the last checkpoint.
+    fn open(&mut self, snapshot: u64, state: &State, log_end: u64) {
+        self.logs[..LogName::Archive as usize].iter_mut().for_each(|(segments, _)| segments.log_end = log_end);
+        *lock(&self.health.deleted) = self.stored(DELETED);
+        self.has_archive = state.cluster().supports(AUDIT_ACTORS);
+
+        let checkpoint: u64 = self.stored(CHECKPOINT);
+        let recovery = state.recovery().takeover().filter(|takeover| matches!(takeover.lost, LostServers::Own(_)));
+        if let Some(recovery) = recovery.filter(|recovery| checkpoint < recovery.revision.0) {
+            let cause = "an operator recovered this datacenter from a backup, and all later changes are lost";
+            self.handle(Job::Recovered(cause, recovery.at));
+        }
+        if checkpoint < snapshot {
+            let cause = "this server started from a snapshot that is newer than its audit log";
+            self.skip(checkpoint + 1..=snapshot, state.now(), cause);
+        }
+
+        drop(self.flush());
+    }
+
     /// Reads one of the worker's JSON files. An unreadable checkpoint counts as zero, so that a possible gap is
     /// recorded.
     fn stored<T: DeserializeOwned + Default>(&self, file: &str) -> T {
@@ -180,8 +184,10 @@ impl Writer {
     }
 
     fn add_change(&mut self, change: &CommittedChange) {
-        let (after, position) = (&change.transition.after, change.transition.position);
+        let after = &change.transition.after;
+        let position = change.transition.position;
         self.has_archive = after.cluster().supports(AUDIT_ACTORS);
+
         let log = change.origin.as_ref().map(|origin| LogName::for_action(&origin.action));
         // A restart replays many logins, which need not be described again.
         if !log.is_some_and(|log| self.logs[log as usize].0.has_change(after.index(), position, after.now())) {
@@ -194,6 +200,7 @@ impl Writer {
         if self.logs[record.log as usize].1.len() >= BATCH_RECORDS && !self.is_failing {
             drop(self.flush());
         }
+
         if self.logs[record.log as usize].1.len() >= PENDING_MAX {
             self.health.dropped.fetch_add(1, Ordering::Relaxed);
             return;
@@ -203,13 +210,16 @@ impl Writer {
 
     fn push(&mut self, record: Record) {
         let NodeIdentity { datacenter, name, node, .. } = &self.identity;
-        let (datacenter, server, node_id) = (datacenter.to_string(), name.to_string(), Some(node.0));
+        let datacenter = datacenter.to_string();
+        let server = name.to_string();
+        let node_id = Some(node.0);
         self.logs[record.log as usize].1.push_back(Record { datacenter, server, node_id, ..record });
     }
 
     fn gap(&self, target: String, reason: String, time: Timestamp) -> Record {
-        let (action, outcome, actor) =
-            (GAP.into(), "unknown".into(), (&Actor::Server(self.identity.name.clone())).into());
+        let action = GAP.into();
+        let outcome = "unknown".into();
+        let actor = (&Actor::Server(self.identity.name.clone())).into();
         Record { time, action, target, outcome, actor, reason: Some(reason), ..Record::default() }
     }
 
@@ -230,6 +240,7 @@ impl Writer {
             (Ok(()), true) => log::info!("the audit log is writable again"),
             _ => {}
         }
+
         self.is_failing = result.is_err();
         *lock(&self.health.error) = result.clone().err();
         result
@@ -237,6 +248,7 @@ impl Writer {
 
     fn write_all(&mut self) -> io::Result<()> {
         self.write_pending()?;
+
         let dropped = self.health.dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
             self.ports.metrics.count_dropped_audit_records(dropped);
@@ -244,6 +256,7 @@ impl Writer {
             self.push(Record { count: Some(dropped), ..self.gap("audit-log".into(), reason, self.now) });
             self.write_pending()?;
         }
+
         if self.needs_trimming {
             self.trim()?;
         }
@@ -259,13 +272,16 @@ impl Writer {
         let [(changes, _), (logins, _), (denials, _), (archive, _)] = &mut self.logs;
         let before = *lock(&self.health.deleted);
         let mut deleted = before;
-        let fits =
-            [logins, denials].into_iter().try_for_each(|log| retention::trim(log, &mut deleted)).and_then(|()| {
-                match self.has_archive {
-                    true => retention::archive(changes, archive, &mut deleted),
-                    false => retention::trim(changes, &mut deleted).map(|()| true),
-                }
-            });
+
+        let trimmed = retention::trim(logins, &mut deleted).and_then(|()| retention::trim(denials, &mut deleted));
+        let fits = trimmed.and_then(|()| {
+            if self.has_archive {
+                retention::archive(changes, archive, &mut deleted)
+            } else {
+                retention::trim(changes, &mut deleted).map(|()| true)
+            }
+        });
+
         if deleted != before {
             *lock(&self.health.deleted) = deleted;
             self.ports.checkpoint.replace(DELETED, &serde_json::to_vec(&deleted)?)?;
@@ -277,13 +293,15 @@ impl Writer {
     /// Tries every log, and returns the first error.
     fn write_pending(&mut self) -> io::Result<()> {
         self.needs_trimming |= self.logs.iter().any(|(_, pending)| !pending.is_empty());
+
         let results = self.logs.each_mut().map(|(segments, pending)| {
             segments.append(pending, |record, line| {
                 self.ports.metrics.count_audit_record(record.log.as_str());
                 self.copies.send(line);
                 if let Some(request_id) = record.request_id.as_deref().filter(|_| record.log == LogName::Changes) {
-                    let (action, outcome, accessor) =
-                        (&*record.action, &*record.outcome, record.actor.accessor_id.as_deref());
+                    let action = &*record.action;
+                    let outcome = &*record.outcome;
+                    let accessor = record.actor.accessor_id.as_deref();
                     // The target is omitted, because a user may have pasted a secret as the name of an object.
                     log::info!(request_id, action, outcome, accessor, "recorded an administrative request");
                 }

@@ -40,6 +40,7 @@ pub(crate) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec
     check_size(state.len() as u64, STATE_BYTES_MAX)?;
     let sums = sum_line(META, Sha256::new_with_prefix(meta)) + "\n" + &sum_line(STATE, Sha256::new_with_prefix(state));
     let sums = sums + "\n";
+
     // Most of the state is digests and random IDs, so stronger compression would gain little.
     let mut builder = Builder::new(GzEncoder::new(Vec::new(), Compression::fast()));
     let failed = |error: io::Error| BackupError::Save(error.into());
@@ -52,6 +53,7 @@ pub(crate) fn pack(meta: &[u8], state: &[u8], modified: Timestamp) -> Result<Vec
         header.set_mtime(modified.seconds());
         builder.append_data(&mut header, name, content).map_err(failed)?;
     }
+
     let archive = builder.into_inner().and_then(GzEncoder::finish).map_err(failed)?;
     check_size(archive.len() as u64, ARCHIVE_BYTES_MAX as u64)?;
     Ok(archive)
@@ -66,9 +68,11 @@ pub(crate) fn unpack<T>(
     if !may_be_archive(archive.fill_buf()?) {
         return Err(BackupError::NotGzip);
     }
+
     // A browser may have decompressed the file, or a backup tool may have compressed it again.
     let mut tar = Archive::new(decompress(decompress(Box::new(archive))?)?);
-    let (mut small, mut state) = (BTreeMap::new(), None);
+    let mut small_members = BTreeMap::new();
+    let mut state = None;
     // In raw mode, the tar reader does not buffer extension headers, whose size is unbounded.
     for (number, entry) in tar.entries()?.raw(true).enumerate() {
         let mut entry = entry?;
@@ -79,25 +83,29 @@ pub(crate) fn unpack<T>(
         if is_metadata && number < MEMBERS_MAX && entry.size() <= SMALL_BYTES_MAX {
             continue;
         }
+
         match [META, STATE, SUMS].into_iter().find(|name| name.as_bytes() == file_name && !is_metadata) {
             Some(STATE) if state.is_none() => {
                 check_size(entry.size(), STATE_BYTES_MAX)?;
                 let mut hashed = HashingReader { inner: entry, hash: Sha256::new() };
                 state = Some((read_state(&mut hashed)?, hashed.hash));
             }
-            Some(name) if name != STATE && !small.contains_key(name) => {
+            Some(name) if name != STATE && !small_members.contains_key(name) => {
                 check_size(entry.size(), SMALL_BYTES_MAX)?;
                 let mut content = Vec::new();
                 entry.read_to_end(&mut content)?;
-                small.insert(name, content);
+                small_members.insert(name, content);
             }
             _ => return Err(wrong_members()),
         }
     }
+
     // The gzip checksum is verified at the end of the stream.
     let padding = io::copy(&mut tar.into_inner().take(SMALL_BYTES_MAX + 1), &mut io::sink())?;
     check_size(padding, SMALL_BYTES_MAX)?;
-    let (Some(meta), Some((state, hash)), Some(sums)) = (small.remove(META), state, small.remove(SUMS)) else {
+
+    let (Some(meta), Some((state, hash)), Some(sums)) = (small_members.remove(META), state, small_members.remove(SUMS))
+    else {
         return Err(wrong_members());
     };
     let expected = BTreeSet::from([sum_line(META, Sha256::new_with_prefix(&meta)), sum_line(STATE, hash)]);
@@ -126,6 +134,7 @@ impl<R: BufRead> Read for GzipMembers<R> {
             if count > 0 || buffer.is_empty() {
                 return Ok(count);
             }
+
             let has_next = member.get_mut().fill_buf()?.starts_with(&GZIP_MAGIC[..1]);
             self.0 = self.0.take().filter(|_| has_next).map(|member| GzDecoder::new(member.into_inner()));
         }

@@ -223,8 +223,8 @@ mod tests {
             backups.store(file, b"backup", 2).unwrap();
         }
 
-        let kept = backups.list(Timestamp::from_seconds(7)).unwrap();
-        assert_eq!(kept, [regular(2), extra(4), extra(5), regular(6), extra(7)]);
+        let retained = backups.list(Timestamp::from_seconds(7)).unwrap();
+        assert_eq!(retained, [regular(2), extra(4), extra(5), regular(6), extra(7)]);
         assert_eq!(newest_backup(directory.path(), None).unwrap(), backups.path_of(extra(7)));
     }
 
@@ -244,6 +244,7 @@ mod tests {
     fn the_newest_backup_is_chosen_by_the_time_in_its_name() {
         let directory = tempfile::tempdir().unwrap();
         assert!(newest_backup(directory.path(), None).is_err());
+
         let names =
             ["carrack-dc1-0-a-1970-01-02T00-00-00Z.snap", "carrack-dc1-0-T-1970-01-01T23-00-00Z.snap", "z.snap"];
         for name in names {
@@ -258,8 +259,11 @@ mod tests {
         let save = |start: &str| fs::write(directory.path().join(format!("{start}-1970-01-01T00-00-00Z.snap")), "");
         save("carrack-eu-west-0123abcd-a").and_then(|()| save("carrack-eu-west-0123abcd-deadbeef-b")).unwrap();
         assert!(newest_backup(directory.path(), None).is_ok());
-        let has = |name| backup_of(&Name::parse("datacenter", name).unwrap(), directory.path()).unwrap().is_some();
-        assert_eq!(["eu-west", "eu", "dc1"].map(has), [true, false, false]);
+
+        let has_backup =
+            |name| backup_of(&Name::parse("datacenter", name).unwrap(), directory.path()).unwrap().is_some();
+        assert_eq!(["eu-west", "eu", "dc1"].map(has_backup), [true, false, false]);
+
         save("carrack-eu-west-ffffffff-a").unwrap();
         assert!(
             newest_backup(directory.path(), None).unwrap_err().to_string().contains("different datacenters or CAs")

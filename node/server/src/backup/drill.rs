@@ -42,12 +42,18 @@ pub async fn issue_test_certificate(
     if let Some(root) = mesh_root.filter(|_| state.cluster().primary().is_none()) {
         return issue_leaf(server, state, root, key_factory).await;
     }
+
     let root = state.roots().server().active().ok_or("the server CA has no root")?;
-    let own = state.cluster().member(server.identity.node).and_then(|member| member.certificate.as_ref());
-    let own = &own.ok_or("the recovered server has no certificate")?.certificate;
-    let id =
-        verify_server_chain(own.as_bytes(), &[], &[root.material.certificate.as_bytes()], server.now, Usage::Server)?;
-    Ok(TestCertificate { identity: id.to_string(), chain: vec![own.clone()], is_leaf: false })
+    let certificate = state.cluster().member(server.identity.node).and_then(|member| member.certificate.as_ref());
+    let certificate = &certificate.ok_or("the recovered server has no certificate")?.certificate;
+    let id = verify_server_chain(
+        certificate.as_bytes(),
+        &[],
+        &[root.material.certificate.as_bytes()],
+        server.now,
+        Usage::Server,
+    )?;
+    Ok(TestCertificate { identity: id.to_string(), chain: vec![certificate.clone()], is_leaf: false })
 }
 
 async fn issue_leaf(
@@ -56,22 +62,27 @@ async fn issue_leaf(
     root: &Root,
     key_factory: &dyn KeyFactory,
 ) -> Result<TestCertificate, StepError> {
-    let (own, now, ttl) = (server.identity, server.now, state.roots().ca_config().config.leaf_ttl);
+    let identity = server.identity;
+    let now = server.now;
+    let ttl = state.roots().ca_config().config.leaf_ttl;
     let new_signer = || key_factory.generate(KeyKind::EcP256).and_then(|key| key_factory.signer(&key));
+
     let issuer_key = new_signer()?;
-    let csr = build_csr(&*issuer_key, &RequestedName::Issuer(&own.trust_domain))?;
+    let csr = build_csr(&*issuer_key, &RequestedName::Issuer(&identity.trust_domain))?;
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default())?;
-    let (datacenter, serial) = (own.datacenter.clone(), random_serial(server.entropy));
-    let to_sign = IssuerToSign { csr, datacenter: datacenter.clone(), server: own.name.clone(), now, ttl, serial };
+    let datacenter = identity.datacenter.clone();
+    let serial = random_serial(server.entropy);
+    let to_sign = IssuerToSign { csr, datacenter: datacenter.clone(), server: identity.name.clone(), now, ttl, serial };
     let issuer = server.builtin.sign_issuer(root, to_sign).await?.der;
 
     let root = root.material.certificate.as_bytes();
     let facts = CertificateFacts::read(root)?;
-    let leaf_issuer = LeafIssuer::new(issuer.clone(), &facts, issuer_key, own.trust_domain.clone(), datacenter)?;
-    let id = format!("spiffe://{}/ns/default/dc/{}/svc/{SERVICE}", own.trust_domain, own.datacenter);
+    let leaf_issuer = LeafIssuer::new(issuer.clone(), &facts, issuer_key, identity.trust_domain.clone(), datacenter)?;
+    let id = format!("spiffe://{}/ns/default/dc/{}/svc/{SERVICE}", identity.trust_domain, identity.datacenter);
     let csr = &VerifiedCsr::for_local_key(&*new_signer()?, Identity::Spiffe(id.parse()?));
     let leaf =
         leaf_issuer.sign(&LeafProfile { csr, serial: random_serial(server.entropy), now, clocks: now, ttl })?.der;
+
     let id = verify_chain(leaf.as_bytes(), &[issuer.as_bytes()], &[root], now, Usage::Client)?;
     Ok(TestCertificate { identity: id.to_string(), chain: vec![leaf, issuer], is_leaf: true })
 }

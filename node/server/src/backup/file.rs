@@ -35,10 +35,12 @@ pub fn write(
     let schema = Schema::for_level(head.feature_level);
     let mut bytes = stored::encode(Kind::BackupHead, schema, head)?;
     write_in_batches(state, |records| stored::encode_with(&mut bytes, Kind::SnapshotRecords, schema, records))?;
+
     let digest = Digest(Sha256::digest(&bytes).into());
     let proofs: Vec<Digest> = secrets.iter().map(|secret| proof(secret, &digest)).collect();
     let signature = signer.sign(&message(&digest, &proofs)).map_err(|error| BackupError::Save(error.into()))?;
     stored::encode_with(&mut bytes, Kind::BackupSignature, schema, &BackupSignature { proofs, signature })?;
+
     archive::pack(metadata(head, bytes.len() as u64).to_string().as_bytes(), &bytes, head.taken_at)
 }
 
@@ -57,6 +59,7 @@ impl<'a> Backup<'a> {
     pub fn verify(archive: &'a [u8]) -> Result<Self, BackupError> {
         let (meta, content) = archive::unpack(archive, |state| read_content(state, &mut |_| Ok(())))?;
         let Content { head, digest, trailer: BackupSignature { proofs, signature }, bytes } = content;
+
         let signer = CertificateFacts::read(head.signer.as_bytes()).map_err(|_| BackupError::BadSignature)?.public_key;
         verify_ecdsa_sha256(&signer, &message(&digest, &proofs), &signature).map_err(|_| BackupError::BadSignature)?;
         if !serde_json::from_slice::<Value>(&meta).is_ok_and(|meta| meta == metadata(&head, bytes)) {
@@ -76,9 +79,13 @@ impl<'a> Backup<'a> {
             Ok(())
         };
         archive::unpack(self.archive, |state| read_content(state, &mut decode))?;
-        let (state, head) = (State::from_records(records)?, &self.head);
-        let is_same_cluster =
-            state.cluster().identity().is_some_and(|it| it.id == head.cluster && it.datacenter == head.datacenter);
+
+        let state = State::from_records(records)?;
+        let head = &self.head;
+        let is_same_cluster = state
+            .cluster()
+            .identity()
+            .is_some_and(|cluster| cluster.id == head.cluster && cluster.datacenter == head.datacenter);
         let is_same_signer =
             state.roots().server().active().is_some_and(|root| root.material.certificate == head.signer);
         if !is_same_cluster || !is_same_signer || state.index() != head.index {
@@ -115,10 +122,13 @@ fn read_content(
     }
     read_payload(source, &mut envelope)?;
     let head = stored::decode(Kind::BackupHead, &envelope)?;
-    let (mut hash, mut bytes) = (Sha256::new(), 0);
+
+    let mut hash = Sha256::new();
+    let mut bytes = 0;
     loop {
         hash.update(&envelope);
         bytes += envelope.len() as u64;
+
         envelope.truncate(HEADER_BYTES);
         source.read_exact(&mut envelope)?;
         read_payload(source, &mut envelope)?;
@@ -128,6 +138,7 @@ fn read_content(
             Err(error) => return Err(error.into()),
         }
     }
+
     let trailer = stored::decode(Kind::BackupSignature, &envelope)?;
     if source.read(&mut [0])? > 0 {
         return Err(BackupError::Damaged("state.bin continues after its signature".into()));

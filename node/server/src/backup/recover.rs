@@ -56,7 +56,8 @@ impl UnlockedBackup {
 
     /// Returns the decrypted settings of the external provider that holds a root's key.
     pub fn provider_settings(&self, root: &NewRoot) -> Option<&[u8]> {
-        let holds_root = |record: &SealedRecord| matches!(record, SealedRecord::Provider(it) if it.id == root.provider);
+        let holds_root =
+            |record: &SealedRecord| matches!(record, SealedRecord::Provider(provider) if provider.id == root.provider);
         self.secrets.keys.iter().find(|(record, _)| holds_root(record)).map(|(_, settings)| settings.as_slice())
     }
 }
@@ -80,10 +81,12 @@ impl RecoveredServer<'_> {
         let cluster = backup.state.cluster().identity().ok_or("the backup has no datacenter")?;
         let slots = vec![(identity.node, keys.sealing()?.recipient().to_string())];
         let seal_to = SealRecipients { slots, recovery: cluster.recovery.clone() };
+
         let mut server_root = builtin.generate_server_root(&cluster.id, &cluster.datacenter, now, &seal_to)?;
         let certificate = if self.is_drill { None } else { self.sign_succession(backup, &mut server_root)? };
         let server = FirstServer { identity, addresses, supports: FeatureLevel::SUPPORTED, builtin, keys, entropy };
         let member = server.member(cluster, &server_root, now, SERVER_CERTIFICATE_TTL)?;
+
         let (_, index) = first_node_and_index(&backup.state, now);
         let recovery = Recovery { index, now, member, server_root, certificate, later_roots };
         let mut state = backup.state.clone().recover(&recovery)?;
@@ -103,17 +106,20 @@ impl RecoveredServer<'_> {
         backup: &UnlockedBackup,
         server_root: &mut NewRoot,
     ) -> Result<Option<GenerationCertificate>, StepError> {
-        let (cluster, first_node) = (&self.identity.cluster, self.identity.node);
+        let cluster = &self.identity.cluster;
+        let first_node = self.identity.node;
         let succession =
             backup.state.roots().succession_key().map(|key| &**key).zip(backup.secrets.succession_key.as_deref());
         let succession = succession.map(|(root, key)| (root, key.as_slice()));
         let former = backup.state.roots().server().active().map(|root| &root.material);
         let former = former.and_then(|root| Some((root, backup.root_key(root)?)));
+
         for (root, key) in succession.into_iter().chain(former).filter(|(root, _)| root.not_after > self.now) {
             let authority =
                 CertificateAuthority::new(root.certificate.clone(), self.builtin.signer_from_pem(root, key)?)?;
             server_root.chain.push(self.builtin.cross_sign_server_root(&authority, server_root, cluster, self.now)?);
         }
+
         let Some((root, key)) = succession else { return Ok(None) };
         let message = GenerationCertificate::message(cluster, first_node);
         let signature = self.builtin.signer_from_pem(root, key)?.sign(&message)?;
@@ -133,12 +139,14 @@ impl RecoveredServer<'_> {
                 commands.push(reseal_command(record, self.builtin.seal_bytes(secret, seal_to)?));
             }
         }
+
         for (method, token) in &secrets.reviewer_tokens {
             // An unrecoverable token stays as it is, and `status` reports it until an operator replaces it.
             let (Some(settings), Some(token)) = (settings_with_token(method), token) else { continue };
             let token = Some(self.keys.seal_text(token, state.cluster().reviewer_token_recipients())?);
             let config = serde_json::to_string(&Settings { token, ..settings })?;
-            let (expected, method) = (method.modified, Box::new(AuthMethod { config, ..method.clone() }));
+            let expected = method.modified;
+            let method = Box::new(AuthMethod { config, ..method.clone() });
             commands.push(Command::PutAuthMethod { expected, method });
         }
         Ok(commands)

@@ -21,15 +21,18 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Verifies that `archive` is a backup of the datacenter whose state is `current`, and decodes it.
 pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), BackupError> {
     let backup = Backup::verify(archive)?;
-    let (head, expected) = (&backup.head, current.cluster().identity().map(|cluster| cluster.id).unwrap_or_default());
+    let head = &backup.head;
+    let expected = current.cluster().identity().map(|cluster| cluster.id).unwrap_or_default();
     if head.cluster != expected {
         return Err(BackupError::OtherCluster { datacenter: head.datacenter.clone(), found: head.cluster, expected });
     }
+
     // Roots that were pruned before feature level 3 are not recorded, but the last two are in the active root's chain.
     let is_in_chain = current.roots().server().active().is_some_and(|root| root.material.chain.contains(&head.signer));
     if !current.roots().is_backup_signer(&backup.signer) && !is_in_chain {
         return Err(BackupError::UnknownSigner);
     }
+
     let state = backup.state()?;
     Ok((backup.head, state))
 }
@@ -47,19 +50,21 @@ fn with_usable_reviewer_token(
 ) -> Result<AuthMethod, String> {
     let Some(settings) = settings_with_token(saved) else { return Ok(saved.clone()) };
     let unseal = |settings: &Settings| kubernetes.unseal_reviewer_token(&saved.name, settings).ok().flatten();
-    let found = current.access().logins().method(&saved.name).and_then(|found| settings_with_token(found));
-    let token = match (unseal(&settings), found) {
+    let existing = current.access().logins().method(&saved.name).and_then(|existing| settings_with_token(existing));
+
+    let token = match (unseal(&settings), existing) {
         // Encryption is randomized, so an unchanged token keeps its ciphertext and does not count as a difference.
-        (Some(token), Some(found)) if unseal(&found).as_ref() == Some(&token) => found.token,
+        (Some(token), Some(existing)) if unseal(&existing).as_ref() == Some(&token) => existing.token,
         (Some(token), _) => Some(kubernetes.seal(&token, current.cluster().reviewer_token_recipients())?),
         // This server joined after the backup. The current token may be sent only to the API server that it is for.
-        (None, Some(found)) if (&found.host, &found.ca) == (&settings.host, &settings.ca) => found.token,
+        (None, Some(existing)) if (&existing.host, &existing.ca) == (&settings.host, &settings.ca) => existing.token,
         (None, _) => {
             return Err("this server joined after the backup and cannot decrypt the reviewer token; restore through \
                         an older server, or write the auth method with its ServiceAccountJWT and restore again"
                 .into());
         }
     };
+
     let config = serde_json::to_string(&Settings { token, ..settings }).map_err(|error| error.to_string())?;
     Ok(AuthMethod { config, ..saved.clone() })
 }
@@ -67,7 +72,8 @@ fn with_usable_reviewer_token(
 /// Returns the commands that stage and then commit `changes`, which were planned from `current`. `restore` must be
 /// random. There are no commands if there are no changes.
 pub fn commands(current: &State, restore: Uuid, changes: Vec<RestoreChange>) -> Result<Vec<Command>, BackupError> {
-    let (mut chunks, mut bytes) = (Vec::<RestoreChunk>::new(), 0);
+    let mut chunks = Vec::<RestoreChunk>::new();
+    let mut bytes = 0;
     for change in changes {
         let length = encoded_length(&change)?;
         match chunks.last_mut() {
@@ -81,7 +87,9 @@ pub fn commands(current: &State, restore: Uuid, changes: Vec<RestoreChange>) -> 
             }
         }
     }
-    let (count, expected) = (chunks.len() as u64, current.restorable_revision());
+
+    let count = chunks.len() as u64;
+    let expected = current.restorable_revision();
     let commit = (count > 0).then_some(Command::CommitRestore { restore, chunks: count, expected });
     Ok(chunks.into_iter().map(|chunk| Command::StageRestore(Arc::new(chunk))).chain(commit).collect())
 }

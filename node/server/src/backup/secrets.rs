@@ -37,6 +37,7 @@ pub(super) fn unseal_on_server(
         let secret = record.key().map(|sealed| builtin.unseal_bytes(sealed)).transpose();
         secrets.extend(secret.map_err(|error| BackupError::Save(error.into()))?);
     }
+
     for method in state.access().logins().methods() {
         let Some(settings) = settings_with_token(method) else { continue };
         // One unusable reviewer token must not prevent backups of the CA. The Kubernetes client logs the error, and
@@ -72,6 +73,7 @@ pub fn recover(
         let secret = identities.iter().find_map(|identity| sealer.unseal(sealed.ciphertext.as_bytes(), identity).ok());
         secret.ok_or(BackupError::WrongRecoveryKey { secret: name, recipients })
     };
+
     for record in sealed_records(state) {
         let Some(sealed) = record.key() else { continue };
         let secret = unseal(sealed, record.to_string())?;
@@ -80,13 +82,19 @@ pub fn recover(
         }
         recovered.keys.push((record, secret));
     }
+
     // A genuine backup always has the sealed key of its signer.
-    let has_signer = |(record, _): &(SealedRecord, _)| matches!(record, SealedRecord::Root(_, root) if root.material.certificate == backup.head.signer);
+    let has_signer = |(record, _): &(SealedRecord, _)| match record {
+        SealedRecord::Root(_, root) => root.material.certificate == backup.head.signer,
+        _ => false,
+    };
     if !recovered.keys.iter().any(has_signer) {
         return Err(BackupError::Forged { secret: "the key of the server CA".into() });
     }
+
     let succession_key = state.roots().succession_key().and_then(|key| key.sealed_key.as_ref());
     recovered.succession_key = succession_key.map(|sealed| unseal(sealed, "the succession key".into())).transpose()?;
+
     for method in state.access().logins().methods() {
         let Some(sealed) = settings_with_token(method).and_then(|settings| settings.token) else { continue };
         let token = identities.iter().find_map(|identity| sealed.unseal(sealer, identity).ok());
@@ -99,11 +107,10 @@ pub fn recover(
 /// Returns whether the secret of a root is the private key for its certificate. Other records have no certificate.
 fn matches_certificate(record: &SealedRecord, secret: &[u8], key_factory: &dyn KeyFactory) -> bool {
     let SealedRecord::Root(_, root) = record else { return true };
-    let signer = key_factory.import(&Zeroizing::new(String::from_utf8_lossy(secret).into_owned()));
-    match (
-        signer.and_then(|key| key_factory.signer(&key)),
-        CertificateFacts::read(root.material.certificate.as_bytes()),
-    ) {
+
+    let key = key_factory.import(&Zeroizing::new(String::from_utf8_lossy(secret).into_owned()));
+    let signer = key.and_then(|key| key_factory.signer(&key));
+    match (signer, CertificateFacts::read(root.material.certificate.as_bytes())) {
         (Ok(signer), Ok(certificate)) => *signer.public_key() == certificate.public_key,
         _ => false,
     }

@@ -19,7 +19,7 @@ pub(crate) const ABSENT_AFTER: Duration = Duration::from_secs(60);
 #[derive(Default)]
 pub struct ServerPresence {
     /// The term in which this server is the leader, and the time at which that was first observed.
-    leads: Mutex<Option<(u64, Instant)>>,
+    leader_since: Mutex<Option<(u64, Instant)>>,
 }
 
 impl ServerPresence {
@@ -30,15 +30,15 @@ impl ServerPresence {
     /// Returns whether this server has been the leader for a minute.
     pub fn is_established_leader(&self, replica: &Replica) -> bool {
         let leadership = replica.status().leadership;
-        let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut leader_since = self.leader_since.lock().unwrap_or_else(PoisonError::into_inner);
         if !leadership.is_ready_leader() {
-            *leads = None;
+            *leader_since = None;
             return false;
         }
 
-        let since = match *leads {
+        let since = match *leader_since {
             Some((term, since)) if term == leadership.term => since,
-            _ => leads.insert((leadership.term, Instant::now())).1,
+            _ => leader_since.insert((leadership.term, Instant::now())).1,
         };
         since.elapsed() >= ABSENT_AFTER
     }
@@ -54,11 +54,14 @@ impl ServerPresence {
         let leadership = &status.leadership;
         let state = &replica.state().state;
         let others = state.cluster().members().map(|member| member.node).filter(|node| *node != leadership.node);
-        let answered = |node: &NodeId| status.replication.get(node).and_then(|replication| replication.since_last_ack);
-        let absent: BTreeSet<_> = others.filter(|node| answered(node).is_none_or(|ago| ago >= ABSENT_AFTER)).collect();
+        let since_last_ack =
+            |node: &NodeId| status.replication.get(node).and_then(|replication| replication.since_last_ack);
+        let absent: BTreeSet<_> =
+            others.filter(|node| since_last_ack(node).is_none_or(|ago| ago >= ABSENT_AFTER)).collect();
+
         let voters = &leadership.membership.voters;
-        let is_majority_there = voters.iter().filter(|voter| !absent.contains(voter)).count() > voters.len() / 2;
+        let has_majority = voters.iter().filter(|voter| !absent.contains(voter)).count() > voters.len() / 2;
         // Without a majority, this server is the one that is partitioned, so its view of the others is unreliable.
-        if is_majority_there { absent } else { BTreeSet::new() }
+        if has_majority { absent } else { BTreeSet::new() }
     }
 }

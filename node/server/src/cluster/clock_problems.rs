@@ -23,6 +23,7 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
     if let Some(reason) = issuance_blocker(state) {
         return Some(reason);
     }
+
     let ahead = cluster_time_skew(state, status);
     if !state.cluster().supports(CLOCKS) && ahead > BACKDATING {
         return Some(format!(
@@ -32,10 +33,11 @@ pub fn not_yet_valid_problem(state: &State, now: Timestamp, status: &Status) -> 
             duration::format(ahead)
         ));
     }
-    let clocks = now.minus(ahead);
-    let root = state.roots().mesh().active().filter(|root| root.material.not_before > clocks)?;
+
+    let wall_time = now.minus(ahead);
+    let root = state.roots().mesh().active().filter(|root| root.material.not_before > wall_time)?;
     Some(format!(
-        "the active root is not valid before {}, but the servers' clocks show {clocks}, so leaves are not valid yet \
+        "the active root is not valid before {}, but the servers' clocks show {wall_time}, so leaves are not valid yet \
          either; the leader rotates to a root that is valid now, unless the active root is signed by your own CA, in \
          which case run `carrack ca rotate`",
         root.material.not_before

@@ -81,33 +81,32 @@ impl PeerDiscovery {
             _ => None,
         });
         let recorded = state.cluster().members().map(|member| member.addresses.grpc.clone());
-        let said = self
-            .peers
-            .learned_peers()
-            .into_iter()
-            .flat_map(|node| self.peers.learned_addresses(node))
-            .map(|place| place.grpc);
-        let addresses = self.configured.iter().cloned().chain(recorded).chain(announced).chain(said);
-        let asked = self.query_all(addresses, Verification::ServerCa).await;
-        for told in asked.values().flatten().filter(|told| told.server.cluster == self.own.cluster) {
-            for (node, place) in &told.servers {
-                self.peers.learn_address(*node, place.clone(), *node == told.server.node);
+        let learned = self.peers.learned_peers().into_iter().flat_map(|node| self.peers.learned_addresses(node));
+        let learned = learned.map(|addresses| addresses.grpc);
+        let addresses = self.configured.iter().cloned().chain(recorded).chain(announced).chain(learned);
+
+        let results = self.query_all(addresses, Verification::ServerCa).await;
+        for response in results.values().flatten().filter(|response| response.server.cluster == self.own.cluster) {
+            for (node, addresses) in &response.servers {
+                self.peers.learn_address(*node, addresses.clone(), *node == response.server.node);
             }
         }
-        asked
+        results
     }
 
     /// Queries the configured addresses for the WAN addresses of another datacenter's servers. Also returns the error
     /// of each address that failed.
     pub(crate) async fn wan_addresses_of(&self, datacenter: &Name) -> (Vec<String>, Vec<String>) {
-        let (mut found, mut failures) = (Vec::new(), Vec::new());
-        for (address, told) in self.query_all(self.configured.iter().cloned(), Verification::ServerCa).await {
-            match told {
-                Ok(told) if told.server.datacenter == *datacenter => found.extend(told.wan_addresses),
+        let mut found = Vec::new();
+        let mut failures = Vec::new();
+        for (address, response) in self.query_all(self.configured.iter().cloned(), Verification::ServerCa).await {
+            match response {
+                Ok(response) if response.server.datacenter == *datacenter => found.extend(response.wan_addresses),
                 Ok(_) => {}
                 Err(reason) => failures.push(format!("{address}: {reason}")),
             }
         }
+
         found.sort();
         found.dedup();
         (found, failures)
@@ -126,30 +125,35 @@ impl PeerDiscovery {
 
     async fn query_all(&self, addresses: impl Iterator<Item = String>, verification: Verification) -> DiscoveryResults {
         let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
-        let asking = addresses.into_iter().map(|address| async move {
-            let told = timeout(REQUEST_TIMEOUT, self.query(&address, verification)).await;
-            let told =
-                told.unwrap_or_else(|_| Err(format!("no response within {}", format_short_duration(REQUEST_TIMEOUT))));
-            (address, told)
+        let queries = addresses.into_iter().map(|address| async move {
+            let response = timeout(REQUEST_TIMEOUT, self.query(&address, verification)).await;
+            let response = response
+                .unwrap_or_else(|_| Err(format!("no response within {}", format_short_duration(REQUEST_TIMEOUT))));
+            (address, response)
         });
-        join_all(asking).await.into_iter().collect()
+        join_all(queries).await.into_iter().collect()
     }
 
     async fn query(&self, address: &str, verification: Verification) -> Result<DiscoveryResponse, String> {
         let server = Arc::new(OnceLock::new());
-        let (dialer, to, seen) = (self.dialer.clone(), address.to_owned(), server.clone());
+        let dialer = self.dialer.clone();
+        let address = address.to_owned();
+        let responder = server.clone();
         let dial = move || {
-            let (dialer, to, seen) = (dialer.clone(), to.clone(), seen.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
+            let responder = responder.clone();
             async move {
                 let (stream, server) = match verification {
-                    Verification::ServerCa => dialer.dial(&to).await?,
-                    Verification::None => dialer.dial_unverified(&to).await?,
+                    Verification::ServerCa => dialer.dial(&address).await?,
+                    Verification::None => dialer.dial_unverified(&address).await?,
                 };
-                seen.get_or_init(|| server);
+                responder.get_or_init(|| server);
                 Ok(stream)
             }
         };
         let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
+
         let request = FindRequest {
             cluster_id: self.own.cluster.as_bytes().to_vec().into(),
             node_id: self.own.node.0,
@@ -161,42 +165,45 @@ impl PeerDiscovery {
             Code::Unimplemented => "the server runs a release that is too old to support discovery".into(),
             _ => failure_reason(&status),
         })?;
+
         let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
         let server = server
             .get()
             .cloned()
             .ok_or("received a response to a discovery request, but the responding server was not authenticated")?;
-        let place =
+        let parse_peer =
             |peer: Peer| (NodeId(peer.node_id), PeerAddresses { raft: peer.raft_address, grpc: peer.grpc_address });
         Ok(DiscoveryResponse {
             server,
             removed_at: removed_at_ms.map(Timestamp),
-            servers: servers.into_iter().map(place).collect(),
+            servers: servers.into_iter().map(parse_peer).collect(),
             wan_addresses,
         })
     }
 
-    /// Handles a discovery request from another server. `shown` is the digest of the key that the peer presented in the
-    /// TLS handshake.
+    /// Handles a discovery request from another server. `peer_key` is the digest of the key that the peer presented in
+    /// the TLS handshake.
     pub fn handle_request(
         &self,
         state: &State,
-        shown: Option<Digest>,
+        peer_key: Option<Digest>,
         request: FindRequest,
     ) -> Result<FindResponse, Status> {
         if *request.cluster_id != self.own.cluster.as_bytes()[..] {
             return self.handle_other_datacenter(state, &request.cluster_id);
         }
+
         let node = NodeId(request.node_id);
         let removed = state.cluster().removed_member(node).filter(|removed| removed.store.0[..] == *request.store_id);
         let keys = state.cluster().member(node).map(recorded_keys).unwrap_or_default();
-        if shown.is_some_and(|key| keys.contains(&key)) {
-            let place = PeerAddresses {
+        if peer_key.is_some_and(|key| keys.contains(&key)) {
+            let addresses = PeerAddresses {
                 raft: validate_address(request.raft_address)?,
                 grpc: validate_address(request.grpc_address)?,
             };
-            self.peers.learn_address(node, place, true);
+            self.peers.learn_address(node, addresses, true);
         }
+
         Ok(FindResponse {
             removed_at_ms: removed.map(|removed| removed.removed_at.0),
             servers: state.cluster().members().map(|member| self.peer(member)).collect(),
@@ -213,6 +220,7 @@ impl PeerDiscovery {
             );
             return Err(Status::permission_denied(text));
         }
+
         let recorded = state.own_datacenter().map(|own| own.wan_addresses).unwrap_or_default();
         let own = self.addresses.wan.clone().filter(|own| !recorded.contains(own));
         Ok(FindResponse { wan_addresses: own.into_iter().chain(recorded).collect(), ..FindResponse::default() })
@@ -223,12 +231,12 @@ impl PeerDiscovery {
         let Addresses { raft, grpc, .. } =
             if member.node == self.own.node { &self.addresses } else { &member.addresses };
         let recorded = PeerAddresses { raft: raft.clone(), grpc: grpc.clone() };
-        let place = self.peers.learned_addresses(member.node).into_iter().next().unwrap_or(recorded);
+        let addresses = self.peers.learned_addresses(member.node).into_iter().next().unwrap_or(recorded);
         Peer {
             node_id: member.node.0,
             node_name: member.name.to_string(),
-            raft_address: place.raft,
-            grpc_address: place.grpc,
+            raft_address: addresses.raft,
+            grpc_address: addresses.grpc,
         }
     }
 }

@@ -55,6 +55,7 @@ impl DiskReserveTask {
         let Some(space) = self.data.disk_space()? else { return Ok(Step::Idle(UNLIMITED_CHECK_INTERVAL)) };
         let reserve = reserve(space, self.configured, self.replica.snapshot_bytes());
         self.metrics.set_disk_space(space.free, reserve);
+
         let was_short = self.is_short.load(Ordering::Relaxed);
         let is_short = is_short(space.free, reserve, was_short);
         if is_short || was_short {
@@ -64,19 +65,23 @@ impl DiskReserveTask {
     }
 
     fn report(&self, space: DiskSpace, reserve: u64, is_short: bool, was_short: bool) {
-        let (free, reserve, path) = (space.free >> 20, reserve >> 20, self.data.root().display());
-        let lack = format!(
+        let free = space.free >> 20;
+        let reserve = reserve >> 20;
+        let path = self.data.root().display();
+        let shortage = format!(
             "{free} MiB are free for {path}, but {reserve} MiB must be free to accept new records (disk_reserve)"
         );
+
         match (is_short, was_short) {
             (true, false) => {
-                log::warn!("the disk is nearly full: {lack}; free up space, or enlarge the file system")
+                log::warn!("the disk is nearly full: {shortage}; free up space, or enlarge the file system")
             }
             (false, true) => log::info!(free, reserve, "the disk has enough free space to accept new records again"),
             _ => {}
         }
+
         self.is_short.store(is_short, Ordering::Relaxed);
-        self.replica.report_disk_shortage(if is_short { lack } else { String::new() });
+        self.replica.report_disk_shortage(if is_short { shortage } else { String::new() });
     }
 }
 
@@ -102,8 +107,8 @@ impl Task for DiskReserveTask {
 /// system, plus the size of the next snapshot.
 fn reserve(space: DiskSpace, configured: Option<u64>, snapshot: u64) -> u64 {
     let by_size = || {
-        let least = RESERVE_MIN.min(space.total / SMALL_DISK_DIVISOR);
-        (space.total / RESERVE_DIVISOR).clamp(least, RESERVE_MAX)
+        let minimum = RESERVE_MIN.min(space.total / SMALL_DISK_DIVISOR);
+        (space.total / RESERVE_DIVISOR).clamp(minimum, RESERVE_MAX)
     };
     match configured {
         Some(0) => 0,
@@ -130,14 +135,14 @@ mod tests {
     }
 
     #[test]
-    fn the_next_snapshot_has_room_beside_the_reserve_unless_there_is_none() {
+    fn reserve_includes_the_next_snapshot_unless_it_is_disabled() {
         let space = DiskSpace { free: 0, total: 1 << 40 };
         let configured = [Some(MIB), Some(0), None].map(|configured| reserve(space, configured, 300 * MIB) / MIB);
         assert_eq!(configured, [301, 0, 2348]);
     }
 
     #[test]
-    fn new_records_are_taken_again_when_there_is_clearly_more_than_the_reserve() {
+    fn shortage_ends_only_above_the_hysteresis_margin() {
         assert!(!is_short(80, 80, false) && is_short(79, 80, false));
         assert!(is_short(89, 80, true) && !is_short(90, 80, true));
         assert!(!is_short(0, 0, false));

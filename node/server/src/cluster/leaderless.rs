@@ -58,16 +58,18 @@ impl Task for LeaderlessTask {
             if since.elapsed() < SEARCH_AFTER || observed.state.cluster().member(self.search.own.node).is_none() {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
-            let asked = self.search.discover(&observed.state, self.replica.unapplied()).await;
-            if let Some(removed) = removal_message(&observed.state, &self.search, &asked) {
+
+            let results = self.search.discover(&observed.state, self.replica.unapplied()).await;
+            if let Some(removed) = removal_message(&observed.state, &self.search, &results) {
                 self.search.peers.record_removal(removed);
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
+
             if since.elapsed() < REPORT_AFTER || self.leaderless_since().is_none() {
                 return Ok(Step::Idle(CHECK_INTERVAL));
             }
             let voters = self.replica.subscribe().borrow().membership.voters.len();
-            Err(report(&observed.state, &self.search, voters, &asked).into())
+            Err(report(&observed.state, &self.search, voters, &results).into())
         }
         .boxed()
     }
@@ -86,31 +88,36 @@ impl LeaderlessTask {
 }
 
 /// Returns an error message if a server of this datacenter reports that this server was removed.
-fn removal_message(state: &State, search: &PeerDiscovery, asked: &DiscoveryResults) -> Option<String> {
-    let of_here = asked.values().flatten().filter(|told| told.server.cluster == search.own.cluster);
-    let told = of_here.into_iter().find(|told| told.removed_at.is_some())?;
-    let (by, at) = (name(state, told.server.node), told.removed_at?);
+fn removal_message(state: &State, search: &PeerDiscovery, results: &DiscoveryResults) -> Option<String> {
+    let from_own_cluster = results.values().flatten().filter(|response| response.server.cluster == search.own.cluster);
+    let response = from_own_cluster.into_iter().find(|response| response.removed_at.is_some())?;
+
+    let reporter = name(state, response.server.node);
+    let removed_at = response.removed_at?;
     Some(format!(
-        "server {by} reports that this server was removed at {at}. Its ID is never used again, and it no longer \
-         serves requests. To rejoin, run `carrack token join --node <name>` on that server, and start this one with \
-         `--join` and an empty data directory"
+        "server {reporter} reports that this server was removed at {removed_at}. Its ID is never used again, and it \
+         no longer serves requests. To rejoin, run `carrack token join --node <name>` on that server, and start this \
+         one with `--join` and an empty data directory"
     ))
 }
 
 /// Describes where each server was found, and what the operator should do. The advice must never be to discard a
 /// server's data, because restoring the quorum may need it.
-fn report(state: &State, search: &PeerDiscovery, voters: usize, asked: &DiscoveryResults) -> String {
+fn report(state: &State, search: &PeerDiscovery, voters: usize, results: &DiscoveryResults) -> String {
     let own = state.cluster().member(search.own.node).map(|member| &member.addresses);
     let moved = own.filter(|recorded| **recorded != search.addresses).map_or_else(String::new, |recorded| {
         let configured = &search.addresses.raft;
         format!(" This server is recorded at {}, and configured to be at {configured}.", recorded.raft)
     });
+
     let others = state.cluster().members().filter(|member| member.node != search.own.node);
-    let others: Vec<String> = others.map(|member| describe_member(member, asked)).collect();
+    let others: Vec<String> = others.map(|member| describe_member(member, results)).collect();
+
     let is_recorded = |address: &str| state.cluster().members().any(|member| member.addresses.grpc == address);
     let configured = search.configured.iter().filter(|address| !is_recorded(address));
     let configured: Vec<String> =
-        configured.filter_map(|address| Some(describe_configured_address(address, asked.get(address)?))).collect();
+        configured.filter_map(|address| Some(describe_configured_address(address, results.get(address)?))).collect();
+
     format!(
         "this server knows no leader: {} of the {voters} voters must be running and able to reach each \
          other.{moved} {}.{} Start the servers that are down. If their addresses have changed, start each with \
@@ -126,11 +133,12 @@ fn report(state: &State, search: &PeerDiscovery, voters: usize, asked: &Discover
     )
 }
 
-fn describe_member(member: &Arc<Member>, asked: &DiscoveryResults) -> String {
+fn describe_member(member: &Arc<Member>, results: &DiscoveryResults) -> String {
     let Member { name, addresses, .. } = &**member;
-    let is_it = |told: &DiscoveryResponse| told.server.node == member.node;
-    let found = asked.iter().find(|(_, told)| told.as_ref().is_ok_and(is_it));
-    match (found, asked.get(&addresses.grpc)) {
+    let is_from_member = |response: &DiscoveryResponse| response.server.node == member.node;
+    let found = results.iter().find(|(_, response)| response.as_ref().is_ok_and(is_from_member));
+
+    match (found, results.get(&addresses.grpc)) {
         (Some((address, _)), _) if *address == addresses.grpc => format!("{name} responds at {address}"),
         (Some((address, _)), _) => format!("{name} is recorded at {}, but responds at {address}", addresses.grpc),
         (None, Some(Err(reason))) => {
@@ -140,9 +148,9 @@ fn describe_member(member: &Arc<Member>, asked: &DiscoveryResults) -> String {
     }
 }
 
-fn describe_configured_address(address: &str, told: &Result<DiscoveryResponse, String>) -> String {
-    match told {
-        Ok(told) => format!("{address} is {}", told.server),
+fn describe_configured_address(address: &str, response: &Result<DiscoveryResponse, String>) -> String {
+    match response {
+        Ok(response) => format!("{address} is {}", response.server),
         Err(reason) => format!("{address} does not respond: {reason}"),
     }
 }

@@ -80,6 +80,7 @@ impl MemberRecordTask {
     async fn reconcile(&self, state: &State) -> Result<Step, StepError> {
         let is_key_gone = !self.install_certificate(state)?;
         let now = self.replica.cluster_time();
+
         match own_record(state, self.node, now, &self.addresses, self.replica.supported_level()) {
             OwnRecordStep::UpToDate { .. } if is_key_gone => self.request_certificate(state, false).await,
             OwnRecordStep::UpToDate { .. } if self.has_outdated_names(state)? => {
@@ -114,19 +115,22 @@ impl MemberRecordTask {
         if *lock(&self.renamed_at) == Some(state.cluster().feature_level()) {
             return Ok(false);
         }
+
         let facts = CertificateFacts::read(recorded.certificate.as_bytes())?;
         let (dns, ips) = server_alt_names(cluster, member, &self.added_names(state));
         let dns = BTreeSet::from_iter(dns.iter().map(ToString::to_string));
-        Ok((dns, BTreeSet::from_iter(ips))
-            != (BTreeSet::from_iter(facts.dns_names), BTreeSet::from_iter(facts.ip_addresses)))
+        let has_same_dns_names = dns == BTreeSet::from_iter(facts.dns_names);
+        let has_same_ips = BTreeSet::from_iter(ips) == BTreeSet::from_iter(facts.ip_addresses);
+        Ok(!has_same_dns_names || !has_same_ips)
     }
 
     async fn request_certificate(&self, state: &State, keeps_key: bool) -> Result<Step, StepError> {
-        let shown = if keeps_key { self.keys.server()? } else { None };
-        let key = match shown {
+        let current = if keeps_key { self.keys.server()? } else { None };
+        let key = match current {
             Some(credential) => credential.key,
             None => self.keys.pending_server_key(SERVER_KEY_KIND)?,
         };
+
         let (csr, public_key) = request_for(&self.keys, &key, &self.added_names(state))?;
         let request = ServerCertificateRequest { csr, public_key, revision: Revision::default() };
         self.propose(Command::RequestServerCertificate { node: self.node, request }).await
@@ -142,6 +146,7 @@ impl MemberRecordTask {
         if self.transport.is_presenting(&chain) {
             return Ok(true);
         }
+
         let credential = match self.keys.activate_server(&chain) {
             Ok(credential) => credential,
             Err(ServerKeysError::NoKeyForCertificate) => {
@@ -150,6 +155,7 @@ impl MemberRecordTask {
             }
             Err(error) => return Err(error.into()),
         };
+
         self.transport.present(&credential)?;
         log::info!(until = %recorded.not_after, "this server now presents a new certificate to its peers");
         Ok(true)
@@ -158,6 +164,7 @@ impl MemberRecordTask {
     async fn propose(&self, command: Command) -> Result<Step, StepError> {
         let proposed = self.replica.propose(command, Instant::now() + PROPOSE_TIMEOUT).await?;
         proposed.outcome.into_result()?;
+
         // Wait until the command is applied locally. Otherwise the next step would propose it again.
         self.replica.wait_index(proposed.index, Instant::now() + PROPOSE_TIMEOUT).await;
         Ok(Step::Acted)

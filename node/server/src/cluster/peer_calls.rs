@@ -36,6 +36,7 @@ pub async fn call(
             _ => failure_reason(&status),
         })
     };
+
     let response = timeout(TIMEOUT, call).await.map_err(|_| "it did not respond in time")??.into_inner().response;
     call_response_from_wire(&CallResponse { response }).and_then(response_from_wire).map_err(|error| error.to_string())
 }

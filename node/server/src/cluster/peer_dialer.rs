@@ -25,14 +25,16 @@ impl Dialer for PeerDialer {
     fn dial(&self, node: NodeId, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
         let peers = self.peers.clone();
         let recorded =
-            self.dialer.dial(node, address).inspect(move |ended| peers.record_dial_result(node, ended)).boxed();
-        let said = self.peers.learned_addresses(node).into_iter().filter(|place| place.raft != address);
-        let said: Vec<_> = said.map(|place| self.dialer.dial(node, &place.raft)).collect();
-        if said.is_empty() {
+            self.dialer.dial(node, address).inspect(move |result| peers.record_dial_result(node, result)).boxed();
+
+        let learned = self.peers.learned_addresses(node).into_iter().filter(|addresses| addresses.raft != address);
+        let learned: Vec<_> = learned.map(|addresses| self.dialer.dial(node, &addresses.raft)).collect();
+        if learned.is_empty() {
             return recorded;
         }
+
         async move {
-            let mut dialing: FuturesUnordered<_> = std::iter::once(recorded).chain(said).collect();
+            let mut dialing: FuturesUnordered<_> = std::iter::once(recorded).chain(learned).collect();
             let mut failure = io::Error::from(io::ErrorKind::NotConnected);
             while let Some(dialled) = dialing.next().await {
                 match dialled {

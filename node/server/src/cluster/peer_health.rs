@@ -35,8 +35,8 @@ pub struct PeerHealth {
 impl PeerHealth {
     /// Returns the servers that have been unreachable for longer than a restart takes, and since when.
     pub fn unreachable_servers(&self, now: Timestamp) -> Vec<(NodeId, Timestamp)> {
-        let silent = self.since.lock().unwrap_or_else(PoisonError::into_inner);
-        let lasting = silent.iter().filter(|(_, since)| now.since(**since) >= UNREACHABLE_AFTER);
+        let unreachable = self.since.lock().unwrap_or_else(PoisonError::into_inner);
+        let lasting = unreachable.iter().filter(|(_, since)| now.since(**since) >= UNREACHABLE_AFTER);
         lasting.map(|(node, since)| (*node, *since)).collect()
     }
 
@@ -45,9 +45,9 @@ impl PeerHealth {
         self.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn record_unreachable(&self, silent: impl Iterator<Item = NodeId>, now: Timestamp) {
+    fn record_unreachable(&self, unreachable: impl Iterator<Item = NodeId>, now: Timestamp) {
         let mut known = self.since.lock().unwrap_or_else(PoisonError::into_inner);
-        *known = silent.map(|node| (node, known.get(&node).copied().unwrap_or(now))).collect();
+        *known = unreachable.map(|node| (node, known.get(&node).copied().unwrap_or(now))).collect();
     }
 }
 
@@ -68,15 +68,20 @@ async fn poll_voters(context: &ServerContext) {
         tokio::select! {
             // After a leader change, probe early, because an unreachable server may have returned. Once Raft has shut
             // down, this wait always fails immediately.
-            Ok(_) = leadership.wait_for(|now| now.leader.is_some() && now.leader != former) => {}
+            Ok(_) = leadership.wait_for(|current| current.leader.is_some() && current.leader != former) => {}
             () = sleep(PROBE_INTERVAL) => {}
         }
-        let asked_at = context.replica.cluster_time();
-        let answering = context.replica.reachable_voters().await;
+
+        let probed_at = context.replica.cluster_time();
+        let reachable = context.replica.reachable_voters().await;
         let voters = context.replica.subscribe().borrow().membership.voters.clone();
-        context.peer_health.record_unreachable(voters.into_iter().filter(|voter| !answering.contains(voter)), asked_at);
-        let wrong = context.replica.voter_clocks().await.skewed().collect();
-        *context.peer_health.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner) = wrong;
+        context
+            .peer_health
+            .record_unreachable(voters.into_iter().filter(|voter| !reachable.contains(voter)), probed_at);
+
+        let skewed = context.replica.voter_clocks().await.skewed().collect();
+        *context.peer_health.wrong_clocks.lock().unwrap_or_else(PoisonError::into_inner) = skewed;
+
         context
             .metrics
             .set_unreachable_servers(context.peer_health.unreachable_servers(context.replica.cluster_time()).len());
@@ -88,14 +93,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_silent_since_it_was_first_missed_and_until_it_answers() {
-        let silence = PeerHealth::default();
+    fn server_is_unreachable_from_its_first_missed_probe_until_it_responds() {
+        let health = PeerHealth::default();
         let at = |seconds: u64| Timestamp(1_000_000 + seconds * 1000);
-        silence.record_unreachable([NodeId(2), NodeId(3)].into_iter(), at(0));
-        assert_eq!(silence.unreachable_servers(at(14)), []);
-        silence.record_unreachable([NodeId(3)].into_iter(), at(10));
-        assert_eq!(silence.unreachable_servers(at(20)), [(NodeId(3), at(0))]);
-        silence.record_unreachable([].into_iter(), at(20));
-        assert_eq!(silence.unreachable_servers(at(90)), []);
+
+        health.record_unreachable([NodeId(2), NodeId(3)].into_iter(), at(0));
+        assert_eq!(health.unreachable_servers(at(14)), []);
+
+        health.record_unreachable([NodeId(3)].into_iter(), at(10));
+        assert_eq!(health.unreachable_servers(at(20)), [(NodeId(3), at(0))]);
+
+        health.record_unreachable([].into_iter(), at(20));
+        assert_eq!(health.unreachable_servers(at(90)), []);
     }
 }

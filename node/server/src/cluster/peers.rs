@@ -39,7 +39,7 @@ pub struct Peers {
     own: NodeId,
     cluster: Uuid,
     state: ArcSwap<State>,
-    heard: Mutex<BTreeMap<NodeId, LearnedAddresses>>,
+    learned: Mutex<BTreeMap<NodeId, LearnedAddresses>>,
     /// The servers that present an expired certificate although it has been replaced, each with its expiry.
     outdated: Mutex<BTreeMap<NodeId, Timestamp>>,
     /// The message from another server that reported this server's removal. A removed server's ID is never reused.
@@ -53,7 +53,7 @@ pub struct Peers {
 struct LearnedAddresses {
     recorded: Option<PeerAddresses>,
     /// The addresses, most recent first.
-    places: Vec<PeerAddresses>,
+    addresses: Vec<PeerAddresses>,
 }
 
 impl Peers {
@@ -62,7 +62,7 @@ impl Peers {
             own,
             cluster,
             state: ArcSwap::from_pointee(State::default()),
-            heard: Mutex::default(),
+            learned: Mutex::default(),
             outdated: Mutex::default(),
             removal: OnceLock::new(),
             reports: Reports::default(),
@@ -84,9 +84,9 @@ impl Peers {
 
     /// Records the result of dialing a server. A server that presents an expired certificate although it was issued a
     /// newer one is running from an old copy of its data directory.
-    pub(crate) fn record_dial_result<T>(&self, node: NodeId, ended: &io::Result<T>) {
+    pub(crate) fn record_dial_result<T>(&self, node: NodeId, result: &io::Result<T>) {
         let mut outdated = self.outdated.lock().unwrap_or_else(PoisonError::into_inner);
-        match ended.as_ref().map_err(PeerRefusal::find_in) {
+        match result.as_ref().map_err(PeerRefusal::find_in) {
             Ok(_) => drop(outdated.remove(&node)),
             Err(Some(PeerRefusal::Expired { node, not_after })) => drop(outdated.insert(*node, *not_after)),
             Err(_) => {}
@@ -105,37 +105,39 @@ impl Peers {
 
     /// Records a learned address of a server. A server's own report replaces all earlier ones. The address is only a
     /// hint: the peer at that address must still authenticate with its certificate.
-    pub(crate) fn learn_address(&self, node: NodeId, place: PeerAddresses, is_its_own_word: bool) {
+    pub(crate) fn learn_address(&self, node: NodeId, address: PeerAddresses, is_self_reported: bool) {
         if node == self.own {
             return;
         }
+
         let recorded = self.recorded(node);
-        let mut heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        if heard.len() >= LEARNED_PEERS_MAX && !heard.contains_key(&node) {
+        let mut learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        if learned.len() >= LEARNED_PEERS_MAX && !learned.contains_key(&node) {
             return;
         }
-        let known = heard.entry(node).or_default();
-        if known.recorded != recorded || is_its_own_word {
-            *known = LearnedAddresses { recorded, places: Vec::new() };
+
+        let known = learned.entry(node).or_default();
+        if known.recorded != recorded || is_self_reported {
+            *known = LearnedAddresses { recorded, addresses: Vec::new() };
         }
-        if known.recorded.as_ref() != Some(&place) && !known.places.contains(&place) {
-            log::info!(%node, raft = place.raft, grpc = place.grpc, "a server's address differs from its recorded address");
-            known.places.insert(0, place);
-            known.places.truncate(LEARNED_ADDRESSES_MAX);
+        if known.recorded.as_ref() != Some(&address) && !known.addresses.contains(&address) {
+            log::info!(%node, raft = address.raft, grpc = address.grpc, "a server's address differs from its recorded address");
+            known.addresses.insert(0, address);
+            known.addresses.truncate(LEARNED_ADDRESSES_MAX);
         }
     }
 
     /// Returns a server's learned addresses, most recent first, excluding the recorded one.
     pub(crate) fn learned_addresses(&self, node: NodeId) -> Vec<PeerAddresses> {
         let recorded = self.recorded(node);
-        let heard = self.heard.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = heard.get(&node).filter(|known| known.recorded == recorded);
-        known.map(|known| known.places.clone()).unwrap_or_default()
+        let learned = self.learned.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = learned.get(&node).filter(|known| known.recorded == recorded);
+        known.map(|known| known.addresses.clone()).unwrap_or_default()
     }
 
     /// Returns every server that has learned addresses.
     pub(crate) fn learned_peers(&self) -> Vec<NodeId> {
-        self.heard.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
+        self.learned.lock().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
     fn recorded(&self, node: NodeId) -> Option<PeerAddresses> {
@@ -153,6 +155,7 @@ impl PeerDirectory for Peers {
         if cluster != self.cluster {
             return Err(PeerRejection::OtherCluster { found: cluster, expected: self.cluster });
         }
+
         let state = self.state.load();
         if let Some(removed) = state.cluster().removed_member(node) {
             let reason =
@@ -176,21 +179,24 @@ impl PeerDirectory for Peers {
 mod tests {
     use super::*;
 
-    fn place(number: u64) -> PeerAddresses {
+    fn address(number: u64) -> PeerAddresses {
         PeerAddresses { raft: format!("h{number}:8300"), grpc: format!("h{number}:8503") }
     }
 
     #[test]
-    fn what_a_server_says_of_itself_ends_what_others_said_and_no_list_grows_without_end() {
+    fn self_reported_address_replaces_learned_ones_and_the_lists_are_bounded() {
         let peers = Peers::new(NodeId(1), Uuid::nil());
-        (1..=9).for_each(|number| peers.learn_address(NodeId(2), place(number), false));
-        peers.learn_address(NodeId(2), place(9), false);
-        assert_eq!(peers.learned_addresses(NodeId(2)), [9, 8, 7, 6].map(place));
-        peers.learn_address(NodeId(2), place(3), true);
-        assert_eq!(peers.learned_addresses(NodeId(2)), [place(3)]);
-        peers.learn_address(NodeId(1), place(5), false);
-        assert_eq!(peers.learned_addresses(NodeId(1)), [], "this server knows itself where it is");
-        (10..100).for_each(|node| peers.learn_address(NodeId(node), place(node), false));
+        (1..=9).for_each(|number| peers.learn_address(NodeId(2), address(number), false));
+        peers.learn_address(NodeId(2), address(9), false);
+        assert_eq!(peers.learned_addresses(NodeId(2)), [9, 8, 7, 6].map(address));
+
+        peers.learn_address(NodeId(2), address(3), true);
+        assert_eq!(peers.learned_addresses(NodeId(2)), [address(3)]);
+
+        peers.learn_address(NodeId(1), address(5), false);
+        assert_eq!(peers.learned_addresses(NodeId(1)), [], "a server must not learn its own address");
+
+        (10..100).for_each(|node| peers.learn_address(NodeId(node), address(node), false));
         assert_eq!(peers.learned_peers().len(), LEARNED_PEERS_MAX);
     }
 }

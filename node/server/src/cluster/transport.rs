@@ -38,7 +38,7 @@ pub struct Transport {
     pub peers: Arc<Peers>,
     pub taps: Option<TapFactory>,
     data: Arc<DataDirectory>,
-    shown: Mutex<String>,
+    presented_chain: Mutex<String>,
 }
 
 impl Transport {
@@ -52,8 +52,11 @@ impl Transport {
     ) -> Result<Self, StepError> {
         let peers = Arc::new(Peers::new(own.node, own.cluster));
         let wan_trust = Arc::new(WanTrust::new(own.datacenter.clone(), own.cluster));
-        let (identity, trust, shown) = (Arc::default(), Arc::default(), Mutex::default());
-        let transport = Self { own, identity, trust, wan_trust, peers, taps, data, shown };
+        let identity = Arc::default();
+        let trust = Arc::default();
+        let presented_chain = Mutex::default();
+        let transport = Self { own, identity, trust, wan_trust, peers, taps, data, presented_chain };
+
         if let Some(credential) = credential {
             transport.present(credential)?;
             let roots = pem::decode_certificates(&credential.chain_pem)?.into_iter().skip(1).collect();
@@ -66,6 +69,7 @@ impl Transport {
     pub fn update_trust(&self, state: &State) -> Result<(), StepError> {
         self.peers.update(state);
         self.update_wan_trust(state);
+
         let roots = state.roots().server();
         let trusted = peer_trust_roots(roots);
         if !trusted.is_empty() {
@@ -86,6 +90,7 @@ impl Transport {
             servers: state.federation().servers_of(&other.name).cloned(),
             revoked: state.revoked_servers_of(&other.name),
         });
+
         for problem in self.wan_trust.replace(others.collect()) {
             log::error!(
                 problem = format_chain(&problem),
@@ -103,7 +108,9 @@ impl Transport {
 
     /// Returns a dialer for the other servers of this datacenter. It verifies that the peer is the intended server.
     pub fn dialer(&self, network: Arc<dyn Network>, clock: &TlsClock, metrics: &Arc<Metrics>) -> PeerDialer {
-        let (identity, trust, taps) = (self.identity.clone(), self.trust.clone(), self.taps.clone());
+        let identity = self.identity.clone();
+        let trust = self.trust.clone();
+        let taps = self.taps.clone();
         let dialer = ServerDialer::new(network, identity, trust, clock.clone(), metrics.clone(), taps);
         PeerDialer { dialer, peers: self.peers.clone() }
     }
@@ -115,7 +122,9 @@ impl Transport {
 
     /// Returns a dialer for servers of other datacenters. It verifies that the peer belongs to the intended datacenter.
     pub fn wan_dialer(&self, network: Arc<dyn Network>, clock: &TlsClock, metrics: &Arc<Metrics>) -> WanDialer {
-        let (identity, trust, taps) = (self.identity.clone(), self.wan_trust.clone(), self.taps.clone());
+        let identity = self.identity.clone();
+        let trust = self.wan_trust.clone();
+        let taps = self.taps.clone();
         WanDialer::new(network, identity, trust, clock.clone(), metrics.clone(), taps)
     }
 
@@ -125,7 +134,7 @@ impl Transport {
     }
 
     fn presented_chain(&self) -> std::sync::MutexGuard<'_, String> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
+        self.presented_chain.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn trusted_servers(&self, roots: Vec<Der>, state: &State) -> TrustedServers {

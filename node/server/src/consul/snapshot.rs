@@ -84,6 +84,7 @@ pub fn read(file: impl BufRead) -> Result<ConsulExport, SnapshotError> {
         io::copy(state, &mut io::sink())?;
         Ok(export)
     });
+
     match unpacked {
         Ok((_, export)) => export,
         Err(BackupError::NotGzip) => Err(SnapshotError::OtherFormat),
@@ -98,6 +99,7 @@ pub fn read_state(mut state: impl BufRead) -> Result<ConsulExport, SnapshotError
     let index = read_value(&mut state)?["LastIndex"].as_u64().ok_or(SnapshotError::OtherFormat)?;
     let export = ConsulExport { index, from_snapshot: true, ..ConsulExport::default() };
     let mut collector = Collector { export, ..Collector::default() };
+
     while let Some(&kind) = state.fill_buf()?.first() {
         state.consume(1);
         collector.add(kind, &read_value(&mut state)?)?;
@@ -133,6 +135,7 @@ impl Collector {
                 Err(invalid(format!("a record of type {kind} is not a map")))
             }
         };
+
         match kind {
             LEGACY_INTENTION => export.legacy_intentions.push(keep(record)?),
             ROOT => export.roots.push(keep(record)?),
@@ -179,6 +182,7 @@ impl Collector {
                 {
                     export.datacenter = Some(Name::parse("datacenter", name).map_err(invalid)?);
                 }
+
                 self.count("catalog records");
                 if let Some(key) = record["Service"]["Kind"].as_str().filter(|_| is_local).and_then(gateway_key) {
                     self.count(key);
@@ -208,10 +212,12 @@ impl Collector {
         if self.uses_config_entries {
             export.legacy_intentions.clear();
         }
+
         let cluster = text(&export.ca_config, "ClusterID").to_ascii_lowercase();
         if !cluster.is_empty() {
             export.trust_domain = Some(format!("{cluster}.consul").parse().map_err(invalid)?);
         }
+
         // In a secondary datacenter, the key belongs to an intermediate CA.
         let mut root_states = self.provider_states.iter().filter(|state| text(state, "IntermediateCert").is_empty());
         let active = root_states.find(|state| Some(text(state, "RootCert").trim()) == export.active_root());
@@ -229,6 +235,7 @@ fn expiry(value: &Packed) -> Result<Option<Timestamp>, SnapshotError> {
         _ => None,
     };
     let seconds = seconds.ok_or_else(|| invalid("a token's ExpirationTime has an unknown format"))?;
+
     // The Unix epoch itself would also mean that there is no expiry.
     Ok((seconds > 0).then(|| Timestamp::from_seconds(seconds.saturating_sub(GO_TO_UNIX_SECONDS).clamp(1, 1 << 37))))
 }
@@ -240,6 +247,7 @@ fn to_json(value: &Packed, kept_bytes: &mut usize) -> Result<Value, SnapshotErro
     if *kept_bytes > KEPT_BYTES_MAX {
         return Err(invalid(format!("its objects need more than {KEPT_BYTES_MAX} bytes of memory")));
     }
+
     Ok(match value {
         Packed::Nil => Value::Null,
         Packed::Boolean(flag) => json!(flag),

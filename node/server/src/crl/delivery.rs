@@ -54,7 +54,8 @@ impl Task for DeliveryTask {
 
     fn step(&self, observed: Arc<AppliedState>) -> BoxFuture<'_, Result<Step, StepError>> {
         async move {
-            let (state, replica) = (&observed.state, &self.0.replica);
+            let state = &observed.state;
+            let replica = &self.0.replica;
             let now = self.0.now();
             let presence = self.0.wait_presence();
             let waits = Waits::new(state, now, &presence);
@@ -66,14 +67,16 @@ impl Task for DeliveryTask {
                 released.iter().for_each(|(issuer, release)| log_release(state, &waits, issuer, *release));
                 return Ok(Step::Acted);
             }
-            let (datacenter, report) =
-                (self.0.identity.datacenter.clone(), own_report(state, now, &presence.absent_servers));
+
+            let datacenter = self.0.identity.datacenter.clone();
+            let report = own_report(state, now, &presence.absent_servers);
             if state.federation().datacenters().next().is_some()
                 && state.revocation().crls().report_of(&datacenter) != Some(&report)
             {
                 let report = DatacenterCrlReport { datacenter, revision: Revision(state.index()), report };
                 commit(replica, Command::Crl(CrlCommand::Report(report.into()))).await?;
             }
+
             sleep(STEP_INTERVAL_MIN).await;
             Ok(Step::Idle(if state.revocation().has_crl_subscribers(state.cluster()) {
                 time_to_next_deadline(&waits.of_new_issuers(), now, POLL_INTERVAL)
@@ -91,6 +94,7 @@ fn log_release(state: &State, waits: &Waits<'_>, issuer: &KeyId, release: Releas
         Release::NoOtherIssuer => "no other issuer can sign",
         Release::DeadlinePassed => "the deadline has passed",
     };
+
     let late = state.issuance().issuer(issuer).map(|issuer| waits.subscribers_without_root(&issuer.root));
     let late = late.filter(|late| late.count > 0).map(|late| late.to_string());
     log::warn!(%issuer, reason, late, "a new issuer signs without waiting; CRL subscribers reject its certificates \

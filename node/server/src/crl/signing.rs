@@ -52,12 +52,14 @@ impl Task for IssuerCrlTask {
                 sleep(SCAN_INTERVAL).await;
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
+
             // A restarted server may not have applied its own latest CRL yet, and would reuse that number.
             let read = self.context.replica.read_linearizable(Instant::now() + PROPOSE_TIMEOUT).await?;
             let mut failures = ItemFailures::default();
             for (issuer, contents) in self.due(&read.state)? {
                 failures.check(format!("issuer {}", issuer.id), self.sign(&read.state, &issuer, &contents).await);
             }
+
             sleep(SIGNING_INTERVAL).await;
             failures.into_result(Step::Acted)
         }
@@ -68,7 +70,10 @@ impl Task for IssuerCrlTask {
 impl IssuerCrlTask {
     /// Returns the CRLs to sign. `carrack status` reports the revocations of an issuer whose key is missing.
     fn due(&self, state: &State) -> Result<Vec<(Arc<Issuer>, CrlContents)>, StepError> {
-        let (node, mut unlisted, mut due) = (self.context.identity.node, unlisted_revocations(state), Vec::new());
+        let node = self.context.identity.node;
+        let mut unlisted = unlisted_revocations(state);
+        let mut due = Vec::new();
+
         for issuer in
             state.issuance().issuers().filter(|issuer| issuer.node == node && state.cluster().member(node).is_some())
         {
@@ -85,6 +90,7 @@ impl IssuerCrlTask {
     async fn sign(&self, state: &State, issuer: &Issuer, contents: &CrlContents) -> Result<(), StepError> {
         let key = self.keys.held_issuer(issuer.id)?.ok_or("the issuer's key has been deleted")?;
         let root = state.roots().mesh().find(&issuer.root).ok_or("the issuer's root has left the trust bundle")?;
+
         let crl = contents.sign(&CertificateFacts::read(issuer.certificate.as_bytes())?, &*self.keys.signer(&key)?)?;
         let record = CrlRecord::verify(&root.material, Some(issuer.certificate.clone()), crl)?;
         commit(&self.context.replica, Command::Crl(CrlCommand::Publish(record.into()))).await

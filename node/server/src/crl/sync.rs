@@ -60,6 +60,7 @@ impl Task for SyncTask {
             else {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             };
+
             let next_at = Instant::now() + EXCHANGE_INTERVAL;
             self.exchange(&observed, primary).await?;
             sleep_until(next_at).await;
@@ -75,9 +76,12 @@ impl SyncTask {
     }
 
     async fn exchange(&self, observed: &AppliedState, primary: &Datacenter) -> Result<(), StepError> {
-        let (state, wan) = (&observed.state, &self.context.wan);
-        let [own, theirs] = self.synced.each_ref().map(|revision| revision.swap(0, Ordering::Relaxed));
-        let revision = if own == state.crl_inventory_revision().0 { theirs } else { 0 };
+        let state = &observed.state;
+        let wan = &self.context.wan;
+        let [local_revision, primary_revision] =
+            self.synced.each_ref().map(|revision| revision.swap(0, Ordering::Relaxed));
+        let revision = if local_revision == state.crl_inventory_revision().0 { primary_revision } else { 0 };
+
         let server = wan.connect_any(primary).await?;
         let request = FetchCrlsRequest { inventory: inventory_to_wire(&state.crl_inventory())?, revision };
         let fetch =
@@ -92,15 +96,18 @@ impl SyncTask {
         for stored in join_all(response.items.iter().map(|item| self.store(state, item))).await {
             failures.check("a download", stored);
         }
+
         let uploads = state.crl_items_for(&inventory_from_wire(&response.inventory)?);
         let sent = uploads.iter().take(UPLOADS_MAX).map(|item| async {
             let request = UploadCrlRequest { item: item_to_wire(item)? };
-            let sent = call_with_timeout(PROPOSE_TIMEOUT, request, |it| async { server.wan().upload_crl(it).await });
+            let sent =
+                call_with_timeout(PROPOSE_TIMEOUT, request, |request| async { server.wan().upload_crl(request).await });
             Ok(sent.await.map_err(|status| wan.handle_failure(&server, &status))?)
         });
         for sent in join_all(sent).await {
             failures.check("an upload", sent);
         }
+
         if uploads.is_empty() {
             self.synced[0].store(state.crl_inventory_revision().0, Ordering::Relaxed);
             self.synced[1].store(response.revision, Ordering::Relaxed);

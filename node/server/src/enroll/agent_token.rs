@@ -33,8 +33,8 @@ pub async fn create_agent_token(
         datacenter: context.identity.datacenter.clone(),
         node: node.clone(),
     };
-    let (secret, created) = (text.digest(), Revision::default());
-    let token = AgentToken { secret, node, expires_at, consumed: None, created };
+
+    let token = AgentToken { secret: text.digest(), node, expires_at, consumed: None, created: Revision::default() };
     let command = match proven {
         Some(proven) => Command::CreateAgentTokenForNode(token, proven.into()),
         None => Command::CreateAgentToken(token),

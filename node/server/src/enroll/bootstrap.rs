@@ -77,12 +77,14 @@ impl Task for BootstrapTask {
             if observed.state.cluster().identity().is_some() {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
+
             let bootstrap = Box::new(self.bootstrap()?);
-            let primary = self.settings.as_ref().and_then(|beginning| beginning.primary.clone());
+            let primary = self.settings.as_ref().and_then(|settings| settings.primary.clone());
             let command = match primary.map(Box::new) {
                 Some(primary) => Command::BootstrapSecondary { bootstrap, primary },
                 None => Command::Bootstrap(bootstrap),
             };
+
             propose(&self.replica, command).await?;
             log::info!(datacenter = %self.identity.datacenter, "bootstrapped the datacenter");
             Ok(Step::Acted)
@@ -96,33 +98,36 @@ impl BootstrapTask {
     /// bootstrap command. A retry after a crash generates both again, which is safe because nothing was committed.
     fn bootstrap(&self) -> Result<Bootstrap, StepError> {
         let identity = &self.identity;
-        let beginning = self.settings.as_ref().ok_or(
+        let settings = self.settings.as_ref().ok_or(
             "the datacenter was never bootstrapped: start this server with `--recovery-recipient` or \
              `--without-recovery`",
         )?;
+
         let now = self.replica.cluster_time();
         let slots = vec![(identity.node, self.keys.sealing()?.recipient().to_string())];
-        let seal_to = SealRecipients { slots, recovery: beginning.recovery.clone() };
+        let seal_to = SealRecipients { slots, recovery: settings.recovery.clone() };
         let server_root = self.builtin.generate_server_root(&identity.cluster, &identity.datacenter, now, &seal_to)?;
+
         let server = FirstServer {
             identity,
-            addresses: &beginning.addresses,
+            addresses: &settings.addresses,
             supports: self.replica.supported_level(),
             builtin: &self.builtin,
             keys: &self.keys,
             entropy: &*self.entropy,
         };
-        let cluster = initial_cluster(identity, beginning);
-        let member = server.member(&cluster, &server_root, now, beginning.server_certificate_ttl)?;
+        let cluster = initial_cluster(identity, settings);
+        let member = server.member(&cluster, &server_root, now, settings.server_certificate_ttl)?;
+
         Ok(Bootstrap {
             cluster: identity.cluster,
             datacenter: identity.datacenter.clone(),
             trust_domain: identity.trust_domain.clone(),
             feature_level: self.replica.supported_level(),
-            recovery: beginning.recovery.clone(),
+            recovery: settings.recovery.clone(),
             member,
             server_root,
-            config: beginning.config,
+            config: settings.config,
         })
     }
 }
@@ -161,44 +166,42 @@ impl FirstServer<'_> {
             created: Revision::default(),
             modified: Revision::default(),
         };
+
         let root = initial_root(server_root.clone(), now);
         let key = self.keys.pending_server_key(SERVER_KEY_KIND)?;
         let csr = VerifiedServerCsr::for_local_key(&*self.keys.signer(&key)?);
-        let (public_key, serial) = (csr.public_key().digest(), random_serial(self.entropy));
+        let public_key = csr.public_key().digest();
+        let serial = random_serial(self.entropy);
         let signed =
             self.builtin.sign_server(&root, &ServerToSign { csr, cluster, member: &member, now, ttl, serial })?;
+
         let chain = [&server_root.chain[..], std::slice::from_ref(&server_root.certificate)].concat();
         self.keys.activate_server(&chain_pem(&signed.der, &chain))?;
-        let (not_before, not_after) = (signed.facts.not_before, signed.facts.not_after);
+
+        let not_before = signed.facts.not_before;
+        let not_after = signed.facts.not_after;
         let certificate =
             ServerCertificate { certificate: signed.der, public_key, root: root.material.id, not_before, not_after };
         Ok(Member { certificate: Some(certificate), ..member })
     }
 }
 
-fn initial_cluster(identity: &NodeIdentity, beginning: &BootstrapSettings) -> Cluster {
+fn initial_cluster(identity: &NodeIdentity, settings: &BootstrapSettings) -> Cluster {
     Cluster {
         id: identity.cluster,
         datacenter: identity.datacenter.clone(),
         trust_domain: identity.trust_domain.clone(),
-        recovery: beginning.recovery.clone(),
+        recovery: settings.recovery.clone(),
         feature_level: FeatureLevel::SUPPORTED,
         is_halted: false,
     }
 }
 
 /// Builds the record of a new, active root CA, as the bootstrap command will store it.
-fn initial_root(made: NewRoot, now: Timestamp) -> Root {
-    let (created, modified) = (Revision::default(), Revision::default());
-    Root {
-        material: made,
-        phase: RootPhase::Active,
-        activation: 1,
-        cross_cert: None,
-        phase_since: now,
-        created,
-        modified,
-    }
+fn initial_root(material: NewRoot, now: Timestamp) -> Root {
+    let created = Revision::default();
+    let modified = Revision::default();
+    Root { material, phase: RootPhase::Active, activation: 1, cross_cert: None, phase_since: now, created, modified }
 }
 
 /// Returns the server CA certificates to send after a server's own certificate. The cross-signed certificates from an
@@ -208,6 +211,7 @@ pub(crate) fn served_ca_chain(roots: &RootSet) -> Vec<Der> {
     let active = bundle.iter().filter(|root| root.phase == RootPhase::Active);
     let certificates =
         active.flat_map(|root| &root.material.chain).chain(bundle.iter().map(|root| &root.material.certificate));
+
     let mut served: Vec<Der> = Vec::new();
     for certificate in certificates {
         if !served.contains(certificate) {

@@ -93,12 +93,13 @@ impl FromStr for FederationTokenText {
 
     fn from_str(text: &str) -> Result<Self, BadToken> {
         let parts = KIND.decode(text)?;
-        let (wan, addresses): (Vec<_>, Vec<_>) = parts.addresses.into_iter().partition(|it| it.starts_with(WAN_PREFIX));
+        let (wan, addresses): (Vec<_>, Vec<_>) =
+            parts.addresses.into_iter().partition(|address| address.starts_with(WAN_PREFIX));
         Ok(Self {
             secret: parts.secret,
             pin: parts.pin,
             addresses,
-            wan_addresses: wan.iter().filter_map(|it| it.strip_prefix(WAN_PREFIX)).map(Into::into).collect(),
+            wan_addresses: wan.iter().filter_map(|address| address.strip_prefix(WAN_PREFIX)).map(Into::into).collect(),
             primary: KIND.require(parts.primary)?,
             trust_domain: KIND.require(parts.trust_domain)?,
             datacenter: parts.datacenter,
@@ -116,14 +117,15 @@ pub struct ExternalAddresses {
     pub wan: Vec<String>,
 }
 
-/// Validates the external addresses in `given`. An address without a port gets the ports of the `advertised` addresses.
-fn resolve(given: &[String], advertised: &[String]) -> Result<Vec<String>, CreateTokenError> {
-    if given.len() > WAN_ADDRESSES_MAX {
-        let text = format!("{} external addresses were given, but the limit is {WAN_ADDRESSES_MAX}", given.len());
+/// Validates the `external` addresses. An address without a port gets the ports of the `advertised` addresses.
+fn resolve(external: &[String], advertised: &[String]) -> Result<Vec<String>, CreateTokenError> {
+    if external.len() > WAN_ADDRESSES_MAX {
+        let text = format!("{} external addresses were given, but the limit is {WAN_ADDRESSES_MAX}", external.len());
         return Err(CreateTokenError::BadAddress(text));
     }
+
     let mut resolved = Vec::new();
-    for text in given {
+    for text in external {
         let bare = HostPort { host: text.trim_start_matches('[').trim_end_matches(']').into(), port: 1 }.to_string();
         match text.parse::<HostPort>() {
             Ok(address) if address.port != 0 && bare.parse::<HostPort>().is_err() => resolved.push(address.to_string()),
@@ -162,7 +164,9 @@ pub async fn create_federation_token_via(
     if advertised_wan.is_empty() {
         return Err(CreateTokenError::NoWan);
     }
-    let (grpc, wan) = (resolve(&external.grpc, &advertised)?, resolve(&external.wan, &advertised_wan)?);
+
+    let grpc = resolve(&external.grpc, &advertised)?;
+    let wan = resolve(&external.wan, &advertised_wan)?;
     let text = FederationTokenText {
         secret,
         pin,
@@ -172,8 +176,9 @@ pub async fn create_federation_token_via(
         trust_domain: context.identity.trust_domain.clone(),
         datacenter: datacenter.clone(),
     };
-    let (secret, created) = (text.digest(), Revision::default());
-    let token = FederationToken { secret, datacenter, expires_at, consumed: None, created };
+
+    let token =
+        FederationToken { secret: text.digest(), datacenter, expires_at, consumed: None, created: Revision::default() };
     commit(context, Command::CreateFederationToken(token), request).await?;
     Ok((text, expires_at))
 }
@@ -198,10 +203,11 @@ mod tests {
 
     #[test]
     fn an_external_address_defaults_to_the_advertised_port() {
-        let resolved = |text: &str| resolve(&[text.into()], &["10.0.0.1:8503".into()]).ok().map(|all| all.join(" "));
-        for (given, address) in [("nat", "nat:8503"), ("nat:1", "nat:1"), ("::1", "[::1]:8503"), ("[::1]:1", "[::1]:1")]
+        let resolved =
+            |text: &str| resolve(&[text.into()], &["10.0.0.1:8503".into()]).ok().map(|addresses| addresses.join(" "));
+        for (input, address) in [("nat", "nat:8503"), ("nat:1", "nat:1"), ("::1", "[::1]:8503"), ("[::1]:1", "[::1]:1")]
         {
-            assert_eq!(resolved(given).as_deref(), Some(address));
+            assert_eq!(resolved(input).as_deref(), Some(address));
         }
         for invalid in ["", "nat:0", "192.0.2.1:0", "nat:x", "https://nat", "a b"] {
             assert_eq!(resolved(invalid), None, "{invalid}");
@@ -209,16 +215,19 @@ mod tests {
     }
 
     #[test]
-    fn a_token_survives_its_text_and_is_no_join_token() {
+    fn token_round_trips_and_is_rejected_when_truncated_or_used_as_a_join_token() {
         let text = token().expose_text();
         assert_eq!(format!(" {}\n", *text).parse::<FederationTokenText>(), Ok(token()));
+
         let other = text.parse::<super::super::join_token::JoinTokenText>().unwrap_err().to_string();
         assert!(other.contains("carrack token join"), "{other}");
+
         for cut in KIND.prefix.len()..text.len() {
             let error = text[..cut].parse::<FederationTokenText>().unwrap_err();
             assert!(matches!(error, BadToken::Damaged { .. }), "{error}");
             assert!(!error.to_string().contains("BwcH"), "{error}");
         }
+
         assert_eq!(format!("{:?}", token()), "FederationTokenText(for dc2 with dc1, ...)");
     }
 }

@@ -52,18 +52,21 @@ impl PeerClient<'_> {
     /// Resolves the configured names, and returns a report for each address and for each name that does not resolve.
     pub async fn probe_all(&self) -> BTreeMap<String, Report> {
         let names = Vec::from_iter(self.config.server_addresses.iter().map(ToString::to_string));
-        let (mut reports, mut addresses) = (BTreeMap::new(), BTreeSet::new());
-        for (name, resolved) in names
-            .iter()
-            .zip(join_all(names.iter().map(|name| resolve(self.network, self.config.listen.grpc, name))).await)
-        {
+        let lookups = join_all(names.iter().map(|name| resolve(self.network, self.config.listen.grpc, name))).await;
+
+        let mut reports = BTreeMap::new();
+        let mut addresses = BTreeSet::new();
+        for (name, resolved) in names.iter().zip(lookups) {
             match resolved {
                 Ok(resolved) => addresses.extend(resolved.iter().map(ToString::to_string)),
                 Err(error) => drop(reports.insert(name.clone(), Report::Unknown(describe(&error)))),
             }
         }
+
         let probed = join_all(addresses.iter().map(|address| self.probe(address))).await;
-        reports.extend(addresses.into_iter().zip(probed.into_iter().map(|it| it.unwrap_or_else(Report::Unknown))));
+        for (address, result) in addresses.into_iter().zip(probed) {
+            reports.insert(address, result.unwrap_or_else(Report::Unknown));
+        }
         reports
     }
 
@@ -72,6 +75,7 @@ impl PeerClient<'_> {
         let proof = self.secret.request_proof(binding, &self.config.datacenter);
         let response = call_with_timeout(PROBE_TIMEOUT, proof, |request| client.probe(request)).await;
         let response = response.map_err(describe_failure)?;
+
         self.authenticate(binding, &response.mac)?;
         let Some(empty) = response.empty else { return Ok(Report::Member) };
         empty_server_from_wire(empty).map(Report::Empty).ok_or_else(|| "the server's report is invalid".into())
@@ -84,6 +88,7 @@ impl PeerClient<'_> {
         let request = wire::SecretJoinRequest { proof, server: Some(server) };
         let response = call_with_timeout(JOIN_TIMEOUT, request, |request| client.join(request)).await;
         let response = response.map_err(describe_failure)?;
+
         self.authenticate(binding, &response.mac)?;
         response.admitted.ok_or_else(|| "the server's response is empty".into())
     }
@@ -97,6 +102,7 @@ impl PeerClient<'_> {
     async fn connect(&self, address: &str) -> Result<(FormationClient<Channel>, ChannelBinding), String> {
         let dialed = dial_unauthenticated(self.network, self.clock, address).await;
         let (stream, binding) = dialed.map_err(|error| describe(&error))?;
+
         let stream = Mutex::new(Some(stream));
         let dial = move || ready(lock(&stream).take().ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
         let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| describe(&error))?;
@@ -107,11 +113,13 @@ impl PeerClient<'_> {
 /// Resolves the name of one or more servers, preferring the address family on which this server listens.
 pub(super) async fn resolve(network: &dyn Network, listen: SocketAddr, name: &str) -> io::Result<Vec<SocketAddr>> {
     let mut addresses = timeout(PROBE_TIMEOUT, network.resolve(name)).await??;
+
     // A name may have an IPv4 and an IPv6 address for each server, while the servers listen on only one of them.
     let is_own_family = |address: &SocketAddr| address.is_ipv4() == listen.is_ipv4();
     if addresses.iter().any(is_own_family) {
         addresses.retain(is_own_family);
     }
+
     match addresses.len() {
         1..=ADDRESSES_PER_NAME_MAX => Ok(addresses),
         count => Err(io::Error::other(format!("the name resolves to {count} addresses"))),

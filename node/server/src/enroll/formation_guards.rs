@@ -53,6 +53,7 @@ impl Task for MarkerTask {
             if self.is_done.load(Ordering::Relaxed) || observed.state.roots().mesh().active().is_none() {
                 return Ok(Step::Idle(RECHECK_INTERVAL));
             }
+
             let path = self.path.display();
             match file_worker::run(&self.path, create_marker).await {
                 Ok(()) => {}
@@ -62,6 +63,7 @@ impl Task for MarkerTask {
                 }
                 Err(error) => return Err(format!("cannot create {path}: {error}").into()),
             }
+
             self.is_done.store(true, Ordering::Relaxed);
             Ok(Step::Idle(RECHECK_INTERVAL))
         }
@@ -73,6 +75,7 @@ fn create_marker(path: &Path) -> io::Result<()> {
     if path.try_exists()? {
         return Ok(());
     }
+
     let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     fs::create_dir_all(directory)?;
     File::options().append(true).create(true).open(path)?.sync_all()?;
@@ -91,19 +94,23 @@ pub struct UnlistedMembersTask {
 impl UnlistedMembersTask {
     /// Returns `None` if the listed servers cannot form a datacenter without finding a surviving member.
     async fn find(&self, state: &State) -> Option<Vec<Name>> {
-        let (members, mut listed) = (state.cluster().members().count(), BTreeSet::new());
+        let members = state.cluster().members().count();
         if members <= self.expected {
             return None;
         }
+
+        let mut listed = BTreeSet::new();
         for name in &self.context.search.configured {
             // A formation waits while a name does not resolve.
             listed.extend(resolve(&*self.network, self.listen, name).await.ok()?);
         }
+
         // The list may omit the server that uses it. Counting first tolerates members that have several addresses.
         let omits_self = listed.len() + 1 == self.expected;
         if !(self.expected..members).contains(&(listed.len() + usize::from(omits_self))) {
             return None;
         }
+
         let mut unlisted = Vec::new();
         for member in
             state.cluster().members().filter(|member| !omits_self || member.node != self.context.identity.node)

@@ -107,12 +107,14 @@ pub async fn join(
 ) -> Result<NodeIdentity, JoinError> {
     let request = joiner.request(&token.node_name, keys)?;
     let request = JoinRequest { secret: token.secret.to_vec().into(), ..request };
+
     let contact = FirstContact { addresses: &token.addresses, pin: token.pin, network, clock };
     let joined = contact.try_servers(|channel| {
         let mut client = ClusterClient::new(channel);
         call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.join(request).await })
     });
     let (address, response) = joined.await?;
+
     joiner.accept((&token.datacenter, &token.node_name), &address, keys, &response)
 }
 
@@ -121,6 +123,7 @@ impl JoiningServer {
     pub fn request(&self, name: &Name, keys: &ServerKeys) -> Result<JoinRequest, JoinError> {
         let csr = joining_request(keys).map_err(JoinError::OwnKeys)?;
         let sealing = keys.sealing().map_err(|error| JoinError::OwnKeys(error.into()))?;
+
         Ok(JoinRequest {
             secret: Default::default(),
             node_name: name.to_string(),
@@ -142,21 +145,24 @@ impl JoiningServer {
         keys: &ServerKeys,
         response: &JoinResponse,
     ) -> Result<NodeIdentity, JoinError> {
-        let bad = |what| JoinError::InvalidResponse { address: address.to_owned(), what };
+        let invalid = |what| JoinError::InvalidResponse { address: address.to_owned(), what };
         if response.datacenter != datacenter.as_str() {
-            return Err(bad("datacenter"));
+            return Err(invalid("datacenter"));
         }
+
         let roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
         // The root pinned in a token may be retired, so it need not be among the roots in the response.
         if roots.is_empty() {
-            return Err(bad("server CA: the bundle contains no root certificate"));
+            return Err(invalid("server CA: the bundle contains no root certificate"));
         }
+
         let chain = chain_pem(&Der::from(response.certificate.as_ref()), &roots);
         keys.activate_server(&chain).map_err(|error| JoinError::OwnKeys(error.into()))?;
+
         Ok(NodeIdentity {
-            cluster: Uuid::from_slice(&response.cluster_id).map_err(|_| bad("cluster id"))?,
+            cluster: Uuid::from_slice(&response.cluster_id).map_err(|_| invalid("cluster id"))?,
             datacenter: datacenter.clone(),
-            trust_domain: response.trust_domain.parse().map_err(|_: SpiffeError| bad("trust domain"))?,
+            trust_domain: response.trust_domain.parse().map_err(|_: SpiffeError| invalid("trust domain"))?,
             node: NodeId(response.node_id),
             name: name.clone(),
             store: self.store,

@@ -118,12 +118,14 @@ impl PrimaryContact {
             datacenter: self.token.datacenter.to_string(),
             feature_level: FeatureLevel::SUPPORTED.0,
         };
+
         let servers = self.servers();
         let welcomed = servers.try_servers(|channel| {
             let mut client = FederationClient::new(channel);
             call_with_timeout(RESPONSE_TIMEOUT, request.clone(), |request| async move { client.welcome(request).await })
         });
         let (address, response) = welcomed.await?;
+
         let replaced = Uuid::from_slice(&response.former_primary_cluster_id).ok();
         let superseded = response.superseded_cluster_ids.iter().filter_map(|id| Uuid::from_slice(id).ok());
         let superseded = superseded.chain(replaced).collect();
@@ -146,6 +148,7 @@ impl PrimaryContact {
             is_reattachment,
             feature_level: level.0,
         };
+
         let servers = self.servers();
         let joined = servers.try_servers(|channel| {
             let mut client = FederationClient::new(channel);
@@ -161,24 +164,27 @@ impl PrimaryContact {
     }
 
     fn primary(&self, address: &str, response: WelcomeResponse) -> Result<Datacenter, JoinPrimaryError> {
-        let bad = |what| JoinPrimaryError::InvalidResponse { address: address.to_owned(), what };
-        let name = Name::parse("datacenter", &response.primary).map_err(|_| bad("datacenter"))?;
+        let invalid = |what| JoinPrimaryError::InvalidResponse { address: address.to_owned(), what };
+        let name = Name::parse("datacenter", &response.primary).map_err(|_| invalid("datacenter"))?;
         if name != self.token.primary {
-            return Err(bad("datacenter"));
+            return Err(invalid("datacenter"));
         }
-        let trust_domain: TrustDomain = response.trust_domain.parse().map_err(|_| bad("trust domain"))?;
+
+        let trust_domain: TrustDomain = response.trust_domain.parse().map_err(|_| invalid("trust domain"))?;
         if trust_domain != self.token.trust_domain {
-            return Err(bad("trust domain"));
+            return Err(invalid("trust domain"));
         }
+
         let server_roots: Vec<Der> = response.server_roots.iter().map(|der| Der::from(der.as_ref())).collect();
         // The root pinned in the token already authenticated the responding server. That root may be retired, so it
         // need not be among the roots in the response.
         if server_roots.is_empty() {
-            return Err(bad("server CA: the bundle contains no root certificate"));
+            return Err(invalid("server CA: the bundle contains no root certificate"));
         }
+
         Ok(Datacenter {
             name,
-            cluster: uuid_from_wire("cluster", &response.cluster_id).map_err(|_| bad("cluster id"))?,
+            cluster: uuid_from_wire("cluster", &response.cluster_id).map_err(|_| invalid("cluster id"))?,
             server_roots,
             wan_addresses: response.wan_addresses,
             is_primary: true,
@@ -219,9 +225,11 @@ impl Task for JoinPrimaryTask {
                 self.keys.delete_federation_token()?;
                 return Ok(Step::Acted);
             }
+
             let token = text.parse::<FederationTokenText>()?;
             let contact = PrimaryContact { token, network: self.network.clone(), clock: self.clock.clone() };
             contact.join(&own.into(), observed.state.cluster().feature_level(), false).await?;
+
             self.keys.delete_federation_token()?;
             log::info!(primary = %contact.token.primary, "this datacenter has joined the primary");
             Ok(Step::Acted)

@@ -34,8 +34,8 @@ pub enum SubscriptionLimitError {
 /// The pending updates of one stream: the latest value of each changed topic, keyed by subscription number.
 #[derive(Default)]
 pub(super) struct Notifier {
-    rung: Mutex<BTreeMap<u32, Arc<TopicValue>>>,
-    ringing: Notify,
+    pending: Mutex<BTreeMap<u32, Arc<TopicValue>>>,
+    has_pending: Notify,
 }
 
 /// The subscriptions of one stream. Dropping this value cancels them.
@@ -49,9 +49,14 @@ pub struct Subscriptions {
 impl Topics {
     /// Registers a new stream without subscriptions.
     pub fn register_stream(self: &Arc<Self>) -> Subscriptions {
-        let mut board = self.lock();
-        board.streams += 1;
-        Subscriptions { topics: self.clone(), stream: board.streams, notifier: Arc::default(), items: BTreeMap::new() }
+        let mut registry = self.lock();
+        registry.streams += 1;
+        Subscriptions {
+            topics: self.clone(),
+            stream: registry.streams,
+            notifier: Arc::default(),
+            items: BTreeMap::new(),
+        }
     }
 }
 
@@ -62,26 +67,28 @@ impl Subscriptions {
         if self.items.len() >= STREAM_SUBSCRIPTIONS_MAX {
             return Err(SubscriptionLimitError::PerStream);
         }
-        let mut board = self.topics.lock();
-        if board.followed >= SERVER_SUBSCRIPTIONS_MAX {
+        let mut registry = self.topics.lock();
+        if registry.subscription_count >= SERVER_SUBSCRIPTIONS_MAX {
             return Err(SubscriptionLimitError::PerServer);
         }
-        let topic = board.intern(topic);
-        let mut feed = match board.feeds.remove(&topic) {
+
+        let topic = registry.intern(topic);
+        let mut feed = match registry.feeds.remove(&topic) {
             Some(mut feed) => {
                 self.topics.refresh(&topic, &mut feed);
                 feed
             }
             None => self.topics.new_feed(&topic),
         };
-        let found = feed.found.clone();
-        if !found.is_terminal() {
-            feed.followers.insert((self.stream, number), self.notifier.clone());
-            board.followed += 1;
+
+        let value = feed.value.clone();
+        if !value.is_terminal() {
+            feed.subscribers.insert((self.stream, number), self.notifier.clone());
+            registry.subscription_count += 1;
             self.items.insert(number, topic.clone());
         }
-        board.store(topic, feed);
-        Ok(found)
+        registry.store(topic, feed);
+        Ok(value)
     }
 
     /// Cancels a subscription.
@@ -115,35 +122,35 @@ impl Subscriptions {
     /// subscription. This method is cancel safe.
     pub async fn changed(&mut self) -> (u32, Arc<TopicValue>) {
         loop {
-            let rung = self.notifier.lock().pop_first();
-            if let Some((number, found)) = rung {
-                if found.is_terminal() {
+            let pending = self.notifier.lock().pop_first();
+            if let Some((number, value)) = pending {
+                if value.is_terminal() {
                     self.unsubscribe(number);
                 }
-                return (number, found);
+                return (number, value);
             }
-            self.notifier.ringing.notified().await;
+            self.notifier.has_pending.notified().await;
         }
     }
 }
 
 impl Drop for Subscriptions {
     fn drop(&mut self) {
-        let mut board = self.topics.lock();
+        let mut registry = self.topics.lock();
         for (number, topic) in std::mem::take(&mut self.items) {
-            board.unsubscribe(&topic, (self.stream, number));
+            registry.unsubscribe(&topic, (self.stream, number));
         }
     }
 }
 
 impl Notifier {
-    pub(super) fn notify(&self, number: u32, found: Arc<TopicValue>) {
-        self.lock().insert(number, found);
-        self.ringing.notify_one();
+    pub(super) fn notify(&self, number: u32, value: Arc<TopicValue>) {
+        self.lock().insert(number, value);
+        self.has_pending.notify_one();
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<u32, Arc<TopicValue>>> {
         // Poisoning is harmless: each update is one map operation, so a panic leaves no partial state.
-        self.rung.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
