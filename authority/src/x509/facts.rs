@@ -48,7 +48,7 @@ pub enum CertificateError {
     /// A validity date is not in RFC 5280 format, or is before 1970.
     #[error("the certificate's {which} date is before 1970 or is not encoded as RFC 5280 section 4.1.2.5 requires")]
     Date {
-        /// The invalid date, as named in the error message: `first` for notBefore, or `last` for notAfter.
+        /// The name of the invalid date: `notBefore` or `notAfter`.
         which: &'static str,
     },
     /// notAfter is earlier than notBefore.

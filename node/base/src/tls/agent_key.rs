@@ -25,7 +25,7 @@ impl AgentKeyVerifier {
 
 impl fmt::Debug for AgentKeyVerifier {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("KeyHolder")
+        f.write_str("AgentKeyVerifier")
     }
 }
 

@@ -1,5 +1,5 @@
-//! Builds all rustls configurations in this module. They use TLS 1.3 only (bundle endpoints also allow TLS 1.2), no
-//! session resumption, and a single crypto provider.
+//! Builds all rustls configurations in this module. They use no session resumption and a single crypto provider. TLS 1.3
+//! is required, except on bundle endpoints and where `https.min_tls_version` allows TLS 1.2.
 
 use std::sync::{Arc, LazyLock};
 

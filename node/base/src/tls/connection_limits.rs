@@ -103,7 +103,7 @@ impl Eq for ConnectionSlot {}
 
 impl fmt::Debug for ConnectionSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Place")
+        f.write_str("ConnectionSlot")
     }
 }
 
