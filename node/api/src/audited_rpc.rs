@@ -23,6 +23,7 @@ pub(crate) fn trail<T>(context: &ServerContext, request: &Request<T>, action: Au
     let via =
         key.and_then(|key| Some(format!("agent/{}", context.replica.state().state.cluster().agent_by_key(&key)?.node)));
     let source = RequestSource { id: new_request_id(&*context.entropy), address: peer_address(request), via };
+
     let trail = RequestTrail::new(source, action);
     trail.set_actor(Actor::Unknown);
     Arc::new(trail)

@@ -84,15 +84,17 @@ pub fn routes(context: &Arc<ServerContext>, api_state: &Arc<ApiState>) -> Routes
     let federation = FederationServer::new(FederationService::new(context.clone()));
     let formation = FormationServer::new(FormationService::for_member(context.clone()));
     let peer_calls = PeerCallsServer::new(PeerCallsService::new(api_state.clone()));
+
     let calls = CallsServer::new(AgentCallsService::new(api_state.clone(), context.stopped.clone()));
     let calls = calls.max_decoding_message_size(wan::REQUEST_BYTES_MAX);
     let calls = calls.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
     // Authenticate the agent before decoding, so that only agents can make the server allocate such large messages.
-    let known = context.clone();
+    let auth_context = context.clone();
     let calls = InterceptedService::new(calls, move |request: Request<()>| {
-        authenticate_agent(&request, &known)?;
+        authenticate_agent(&request, &auth_context)?;
         Ok(request)
     });
+
     Routes::new(cluster.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(certificates.max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(agents.max_decoding_message_size(MESSAGE_BYTES_MAX))
@@ -115,23 +117,25 @@ mod tests {
     use super::*;
 
     /// Returns whether a request that takes ten minutes gets a response.
-    async fn waits_long(mut server: Server) -> bool {
-        let (near, far) = tokio::io::duplex(1 << 16);
+    async fn allows_slow_request(mut server: Server) -> bool {
+        let (client_io, server_io) = tokio::io::duplex(1 << 16);
         let slow = Router::new().fallback(|| async {
             tokio::time::sleep(Duration::from_secs(600)).await;
             [("grpc-status", "0")]
         });
-        let accepted = stream::iter([io::Result::Ok(far)]).chain(stream::pending());
+        let accepted = stream::iter([io::Result::Ok(server_io)]).chain(stream::pending());
         tokio::spawn(server.add_routes(slow.into()).serve_with_incoming(accepted));
-        let near = Mutex::new(Some(Box::new(near) as BoxedStream));
-        let channel = connect(|endpoint| endpoint, move || ready(Ok(near.lock().unwrap().take().unwrap()))).await;
+
+        let client_io = Mutex::new(Some(Box::new(client_io) as BoxedStream));
+        let channel = connect(|endpoint| endpoint, move || ready(Ok(client_io.lock().unwrap().take().unwrap()))).await;
+
         let request = http::Request::post("/slow").body(tonic::body::Body::empty()).unwrap();
         channel.unwrap().oneshot(request).await.unwrap().headers()["grpc-status"] == "0"
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_snapshot_may_take_longer_than_the_request_of_a_client() {
-        assert!(waits_long(raft_server()).await);
-        assert!(!waits_long(limited_server()).await);
+    async fn only_the_raft_server_has_no_request_timeout() {
+        assert!(allows_slow_request(raft_server()).await);
+        assert!(!allows_slow_request(limited_server()).await);
     }
 }

@@ -1,5 +1,15 @@
 //! The client-facing APIs: HTTP, gRPC, ACME, the agent's socket and the CA protocols of other service meshes. Untrusted
 //! input is parsed into validated types here, before any other code uses it.
+//!
+//! # Where to start
+//!
+//! - [`http`] is the Consul-compatible HTTP API. `http::routes` lists every route with its permission and handler.
+//!   `http::dispatch` checks the caller and calls the handler, which reads the state and proposes commands through a
+//!   `RequestContext`. An agent serves the smaller table in `http::agent_api`, and forwards other requests to a server.
+//! - [`grpc`] serves joins, the agents' subscription streams, and requests for leaf certificates.
+//! - [`wan`] serves the servers of other datacenters.
+//! - [`socket`] is the agent's Unix socket, with the SPIFFE Workload API and Envoy's SDS and external authorization.
+//! - [`mesh_ca`] issues certificates to Istio and Linkerd proxies.
 
 mod acme;
 mod audited_rpc;

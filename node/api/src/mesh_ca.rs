@@ -71,38 +71,43 @@ impl Reviewer {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(ReviewError::InvalidToken(format!("the token has more than {TOKEN_BYTES_MAX} bytes")));
         }
+
         let caught_up = self.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await;
         caught_up.map_err(|error| ReviewError::Unavailable(error.to_string()))?;
-        let method =
-            self.mesh.method(&self.context.replica.state().state).cloned().map_err(ReviewError::Unavailable)?;
-        let settings = Settings::from_stored(&method.config).map_err(ReviewError::Unavailable)?;
+
+        let method = self.mesh.method(&self.context.replica.state().state).cloned();
+        let method = method.map_err(|error| ReviewError::Unavailable(error.to_string()))?;
+        let settings =
+            Settings::from_stored(&method.config).map_err(|error| ReviewError::Unavailable(error.to_string()))?;
         let settings = Settings { audiences: vec![self.audience.into()], ..settings };
+
         let name = &method.name;
         let reviewed = match self.context.kubernetes.authenticate(name, &settings, token).await {
             Ok(proven) => Ok(ReviewedAccount { method: name.clone(), account: proven.account, pod: proven.bound_pod }),
-            Err(KubernetesError::TokenRejected(why)) => {
-                self.audit_denial(address, Actor::Unknown, &why);
-                Err(ReviewError::InvalidToken(why))
+            Err(KubernetesError::TokenRejected(reason)) => {
+                self.audit_denial(address, Actor::Unknown, &reason);
+                Err(ReviewError::InvalidToken(reason))
             }
             Err(
-                trouble @ (KubernetesError::ReviewerToken(_) | KubernetesError::Unavailable(_) | KubernetesError::Busy),
+                error @ (KubernetesError::ReviewerToken(_) | KubernetesError::Unavailable(_) | KubernetesError::Busy),
             ) => {
-                let culprit = if matches!(trouble, KubernetesError::ReviewerToken(_)) {
+                let culprit = if matches!(error, KubernetesError::ReviewerToken(_)) {
                     "the auth method cannot use its reviewer token"
                 } else {
                     "the Kubernetes API server"
                 };
                 let text = format!(
-                    "cannot verify the proxy's token with Kubernetes (auth method `{name}`): {culprit}: {trouble}"
+                    "cannot verify the proxy's token with Kubernetes (auth method `{name}`): {culprit}: {error}"
                 );
                 log::warn!("{text}");
                 // Overload is temporary and does not indicate a broken auth method.
-                if trouble != KubernetesError::Busy {
+                if error != KubernetesError::Busy {
                     self.mesh.record_review(&method, Some(text.clone()));
                 }
                 return Err(ReviewError::Unavailable(text));
             }
         };
+
         self.mesh.record_review(&method, None);
         reviewed
     }
@@ -112,25 +117,27 @@ impl Reviewer {
         reviewed: &ReviewedAccount,
         identity: Identity,
         csr: Vec<u8>,
-        life: Option<Duration>,
+        ttl: Option<Duration>,
     ) -> Result<RecordedLeaf, IssueError> {
         let Account { namespace, name, uid } = &reviewed.account;
         let digest = Digest(Sha256::digest(format!("{namespace}/{name}/{uid}")).into());
         let review = Review { method: reviewed.method.clone(), digest };
         let granted = IssuanceCredential::TokenReview(Arc::new(review), identity);
-        let (keeper, slot) = self.holder(reviewed);
+
+        let (holder, slot) = self.holder(reviewed);
         let issued = self
             .context
             .issuance_service
             .issue(IssueRequest {
                 subject: LeafSubject::Csr(csr),
                 granted,
-                holder: keeper,
+                holder,
                 slot,
-                ttl: life,
+                ttl,
                 dns_names: DnsNameSelection::Requested,
             })
             .await?;
+
         let issuance = &issued.issuance;
         log::info!(identity = %issuance.identity, until = %issuance.not_after, "issued a certificate to a mesh proxy");
         Ok(issued)
@@ -140,7 +147,9 @@ impl Reviewer {
     /// derived from the public key, which matches only if the proxy keeps its key and its server.
     fn holder(&self, reviewed: &ReviewedAccount) -> (HolderId, Option<String>) {
         let BoundPod { pod, pod_uid, .. } = &reviewed.pod;
-        let is_uid = (1..=SLOT_BYTES_MAX).contains(&pod_uid.len()) && pod_uid.bytes().all(|it| it.is_ascii_graphic());
+        let is_uid =
+            (1..=SLOT_BYTES_MAX).contains(&pod_uid.len()) && pod_uid.bytes().all(|byte| byte.is_ascii_graphic());
+
         if is_uid && is_object_name(pod) && self.context.replica.state().state.cluster().supports(MESH_TRUST) {
             (HolderId::Pod(format!("{}/{pod}", reviewed.account.namespace).into()), Some(pod_uid.clone()))
         } else {

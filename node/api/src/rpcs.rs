@@ -5,10 +5,10 @@
 /// Implements each method of a tonic service trait by delegating to the service's inherent `async fn` of the same name.
 macro_rules! rpcs {
     ($service:ty: $($name:ident($request:ty) -> $response:ty;)+) => {$(
-        fn $name<'service: 'answer, 'answer>(
+        fn $name<'service: 'future, 'future>(
             &'service self,
             request: tonic::Request<$request>,
-        ) -> $crate::rpcs::RpcFuture<'answer, $response> {
+        ) -> $crate::rpcs::RpcFuture<'future, $response> {
             fn unbounded(service: &$service, request: tonic::Request<$request>) -> $crate::rpcs::RpcFuture<'_, $response> {
                 Box::pin(service.$name(request))
             }

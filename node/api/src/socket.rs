@@ -63,12 +63,13 @@ impl Socket {
     pub fn open(
         sockets: &dyn LocalSockets,
         path: &Path,
-        proof: CallerAuthentication,
+        authentication: CallerAuthentication,
         api_state: Arc<AgentApiState>,
-        share: FdQuota,
+        fd_quota: FdQuota,
     ) -> io::Result<Self> {
-        let listener = Listener::new(sockets.listen(path, proof.inspection())?, share, api_state.metrics.clone());
-        let callers = Callers::new(proof, api_state.link.clone(), api_state.state_cache.clone());
+        let listener =
+            Listener::new(sockets.listen(path, authentication.inspection())?, fd_quota, api_state.metrics.clone());
+        let callers = Callers::new(authentication, api_state.link.clone(), api_state.state_cache.clone());
         Ok(Self { listener, identities: Arc::new(Identities::new(api_state, callers)) })
     }
 
@@ -86,6 +87,7 @@ impl Socket {
             .add_service(connections)
             .add_service(secrets.max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(authorization.max_decoding_message_size(REQUEST_BYTES_MAX));
+
         let serving = host_server().add_routes(routes).serve_with_incoming(accept(listener));
         tokio::select! {
             served = serving => if let Err(error) = served {
@@ -105,10 +107,10 @@ fn peer_caller<T>(request: &Request<T>) -> Result<Caller, Status> {
 }
 
 impl From<IdentityError> for Status {
-    fn from(none: IdentityError) -> Self {
-        match none {
-            IdentityError::Denied(why) => Self::permission_denied(why),
-            IdentityError::Unavailable(why) => Self::unavailable(why),
+    fn from(error: IdentityError) -> Self {
+        match error {
+            IdentityError::Denied(reason) => Self::permission_denied(reason),
+            IdentityError::Unavailable(reason) => Self::unavailable(reason),
         }
     }
 }

@@ -162,21 +162,24 @@ impl WanService {
     async fn sign_issuer(&self, request: Request<SignIssuerRequest>) -> Result<Response<SignIssuerResponse>, Status> {
         let peer = peer(&request)?;
         let message = request.into_inner();
-        let asked = IssuerSigningRequest {
+        let signing_request = IssuerSigningRequest {
             node: carrack_authority::id::NodeId(message.node_id),
             node_name: name_from_wire("node name", &message.node_name).map_err(malformed)?,
             root: key_id_from_wire("root", &message.root).map_err(malformed)?,
             csr: der_from_wire(&message.csr),
         };
-        let share = self.parts.shares.for_datacenter(&peer.datacenter);
-        let _place = share.try_acquire_signature()?;
-        let (log, signer) = (&*self.parts.log, &*self.parts.signer);
-        let signed = primary::sign_issuer(log, signer, &peer.datacenter, asked).await;
+
+        let quota = self.parts.shares.for_datacenter(&peer.datacenter);
+        let _permit = quota.try_acquire_signature()?;
+        let log = &*self.parts.log;
+        let signer = &*self.parts.signer;
+        let signed = primary::sign_issuer(log, signer, &peer.datacenter, signing_request).await;
         let certificate = signed.map_err(|error| {
             log::info!(datacenter = %peer.datacenter, server = %peer.node, %error, "failed to sign an issuer \
                 (intermediate CA) certificate for another datacenter");
             status(error)
         })?;
+
         log::info!(datacenter = %peer.datacenter, server = %peer.node, "signed an issuer (intermediate CA) certificate for another datacenter");
         Ok(Response::new(SignIssuerResponse { certificate: der_to_wire(&certificate) }))
     }
@@ -207,16 +210,19 @@ impl WanService {
     async fn announce(&self, request: Request<AnnounceRequest>) -> Result<Response<AnnounceResponse>, Status> {
         let peer = peer(&request)?;
         self.parts.shares.for_datacenter(&peer.datacenter).admit_announcement()?;
+
         let message = request.into_inner();
         let servers = message.servers.as_ref().map(servers_from_wire);
         if let Some(servers) = servers.as_ref().filter(|servers| !servers.present.contains(&peer.node)) {
-            let (node, told) = (peer.node, servers.present.len());
+            let node = peer.node;
+            let count = servers.present.len();
             let reason = format!(
                 "rejected a datacenter's announcement of its servers: the sender, server {node}, is not among the \
-                 {told} servers listed"
+                 {count} servers listed"
             );
             return Err(Status::failed_precondition(reason));
         }
+
         let facts = DatacenterInfo {
             name: peer.datacenter.clone(),
             cluster: peer.cluster,
@@ -225,7 +231,8 @@ impl WanService {
         };
         self.record(Command::AnnounceDatacenter(Box::new(facts))).await?;
         if let Some(servers) = servers {
-            let (datacenter, cluster) = (peer.datacenter.clone(), peer.cluster);
+            let datacenter = peer.datacenter.clone();
+            let cluster = peer.cluster;
             self.record(Command::AnnounceServersOf { datacenter, cluster, servers }).await?;
         }
         self.confirm_server_ca(&peer, &message.revoked_servers_without_ca_key).await?;
@@ -236,22 +243,27 @@ impl WanService {
                 self.record(confirmed).await?;
             }
         }
+
         for key in &message.jwt_keys {
             let key = key_id_from_wire("JWT signing key", key).map_err(malformed)?;
             if let Some(confirmed) = self.parts.log.state().issuance().jwt_key_confirmation(&key, &peer.datacenter) {
                 self.record(confirmed).await?;
             }
         }
+
         let host = BundleHost::Datacenter(peer.datacenter.clone(), peer.cluster);
         let refresh_hint = Some(Duration::from_secs(message.refresh_hint_seconds)).filter(|hint| !hint.is_zero());
         if let Some(update) = self.parts.log.state().refresh_hint_update(host, refresh_hint) {
             self.record(update).await?;
         }
+
         let reader = Reader::Datacenter(peer.datacenter, peer.cluster);
-        if let Some(told) = self.parts.log.state().cluster().reader_level_update(reader, level_from_wire(message.reads))
+        if let Some(update) =
+            self.parts.log.state().cluster().reader_level_update(reader, level_from_wire(message.reads))
         {
-            self.record(told).await?;
+            self.record(update).await?;
         }
+
         Ok(Response::new(AnnounceResponse {}))
     }
 
@@ -271,16 +283,19 @@ impl WanService {
     async fn stand(&self, request: Request<StandRequest>) -> Result<Response<StandResponse>, Status> {
         let peer = peer(&request)?;
         self.parts.shares.for_datacenter(&peer.datacenter).admit_rotation_progress()?;
+
         let mut message = request.into_inner();
         let report = proxy_report_from_wire(message.proxies.take().unwrap_or_default()).map_err(malformed)?;
-        let standing = Box::new(rotation_progress_from_wire(message).map_err(malformed)?);
-        let (datacenter, cluster) = (peer.datacenter, peer.cluster);
-        // The proxies come first, because the standing can let a rotation activate its root.
+        let progress = Box::new(rotation_progress_from_wire(message).map_err(malformed)?);
+        let datacenter = peer.datacenter;
+        let cluster = peer.cluster;
+
+        // The proxies come first, because the progress report can let a rotation activate its root.
         if self.parts.log.state().is_new_proxy_report(&datacenter, &report) {
             let announcement = ProxyAnnouncement { datacenter: datacenter.clone(), cluster, report };
             self.record(Command::AnnounceProxies(announcement.into())).await?;
         }
-        self.record(Command::AnnounceProgress { datacenter, cluster, progress: standing }).await?;
+        self.record(Command::AnnounceProgress { datacenter, cluster, progress }).await?;
         Ok(Response::new(StandResponse {}))
     }
 
@@ -289,8 +304,9 @@ impl WanService {
         request: Request<PublishJwtKeyRequest>,
     ) -> Result<Response<PublishJwtKeyResponse>, Status> {
         let peer = peer(&request)?;
-        let share = self.parts.shares.for_datacenter(&peer.datacenter);
-        let _place = share.try_acquire_signature()?;
+        let quota = self.parts.shares.for_datacenter(&peer.datacenter);
+        let _permit = quota.try_acquire_signature()?;
+
         let key = public_key_from_wire(&request.into_inner().public_key).map_err(malformed)?;
         self.record(Command::PublishJwtKey(Box::new(JwtKey::new(peer.datacenter, peer.node, key)))).await?;
         Ok(Response::new(PublishJwtKeyResponse {}))

@@ -87,6 +87,7 @@ impl AgentsService {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
+
         match read.state.cluster().agent_token(&agent_secret_digest(secret)) {
             Some(_) => Ok(()),
             None => {
@@ -101,6 +102,7 @@ impl AgentsService {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the request")),
         })?;
+
         let index = proposed.index;
         match proposed.outcome.into_result() {
             Ok(Outcome::Done) => {
@@ -120,9 +122,10 @@ impl AgentsService {
     /// Records the highest feature level that an agent supports. This commits once after each upgrade of the agent.
     /// After a failure, the agent's next stream tries again.
     async fn record_level(&self, agent: &Agent, reads: FeatureLevel) {
-        let news =
+        let update =
             self.context.replica.state().state.cluster().reader_level_update(Reader::Agent(agent.public_key), reads);
-        let Some(command) = news else { return };
+        let Some(command) = update else { return };
+
         let proposed = self.context.replica.propose(command, Instant::now() + RECORD_LEVEL_TIMEOUT).await;
         let outcome = proposed
             .map_err(|error| error.to_string())
@@ -135,28 +138,30 @@ impl AgentsService {
     /// Issues the agent's own certificate. The certificate is returned only after its record is committed.
     async fn issue_agent_certificate(&self, node: &Name, csr: Vec<u8>) -> Result<Response<OwnCertificate>, Status> {
         let granted = IssuanceCredential::Agent(node.clone());
-        let (keeper, slot) = (HolderId::Agent(node.clone()), Some(OWN_SLOT.to_owned()));
+        let holder = HolderId::Agent(node.clone());
+        let slot = Some(OWN_SLOT.to_owned());
         let issued = self
             .context
             .issuance_service
             .issue(IssueRequest {
                 subject: LeafSubject::Csr(csr),
                 granted,
-                holder: keeper,
+                holder,
                 slot,
                 ttl: None,
                 dns_names: DnsNameSelection::Requested,
             })
             .await;
         let issued = issued.map_err(issue_error_status)?;
+
         let state = &self.context.replica.state().state;
-        let told = bundle(state, &self.context)
+        let bundle = bundle(state, &self.context)
             .ok_or_else(|| Status::unavailable("this datacenter is not initialized yet"))?;
         Ok(Response::new(OwnCertificate {
             certificate: issued.certificate.as_bytes().to_vec().into(),
             chain: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
-            server_roots: told.server_roots.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
-            servers: told.servers,
+            server_roots: bundle.server_roots.iter().map(|der| der.as_bytes().to_vec().into()).collect(),
+            servers: bundle.servers,
         }))
     }
 }
@@ -164,22 +169,28 @@ impl AgentsService {
 /// Returns the random id that the agent's process chose at startup. Returns 0 if the agent sends none, as older
 /// releases do.
 pub(super) fn agent_process_id(metadata: &MetadataMap) -> u64 {
-    let said = metadata.get(PROCESS_KEY).and_then(|value| value.to_str().ok());
-    said.and_then(|said| u64::from_str_radix(said, 16).ok()).unwrap_or_default()
+    let hex = metadata.get(PROCESS_KEY).and_then(|value| value.to_str().ok());
+    hex.and_then(|hex| u64::from_str_radix(hex, 16).ok()).unwrap_or_default()
 }
 
 /// Returns the agent whose key the client presented in the TLS handshake.
 pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContext) -> Result<Arc<Agent>, Status> {
     let peer = request.extensions().get::<PeerIdentity>();
-    let shown = peer.and_then(|peer| peer.agent_key);
-    let shown = shown.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
+    let key = peer.and_then(|peer| peer.agent_key);
+    let key = key.ok_or_else(|| Status::unauthenticated("the client did not present an agent certificate"))?;
     context.check_not_excluded()?;
+
     let state = &context.replica.state().state;
-    let agent = state.cluster().agent_by_key(&shown);
-    peer.filter(|_| agent.is_some()).into_iter().for_each(|peer| peer.slot.mark_authenticated());
+    let agent = state.cluster().agent_by_key(&key);
+    if let Some(peer) = peer
+        && agent.is_some()
+    {
+        peer.slot.mark_authenticated();
+    }
+
     agent.cloned().ok_or_else(|| {
-        let said = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());
-        let node = said.and_then(|said| Name::parse("node name", said).ok());
+        let claimed_name = request.metadata().get(NODE_KEY).and_then(|value| value.to_str().ok());
+        let node = claimed_name.and_then(|claimed_name| Name::parse("node name", claimed_name).ok());
         let other = node.and_then(|node| state.cluster().agent(&node));
         Status::permission_denied(
             other.map_or_else(|| NOT_AN_AGENT.to_owned(), |other| name_taken_message(other, context)),
@@ -189,7 +200,8 @@ pub(super) fn authenticate_agent<T>(request: &Request<T>, context: &ServerContex
 
 /// Returns the error message for an agent whose name another host has taken.
 fn name_taken_message(other: &Agent, context: &ServerContext) -> String {
-    let (node, joined_at) = (&other.node, other.joined_at);
+    let node = &other.node;
+    let joined_at = other.joined_at;
     let from = connected_address(other, context).map_or_else(String::new, |address| format!(", from {address}"));
     format!(
         "another host has joined as `{node}` at {joined_at}{from}, and each host needs a unique name: create a \
@@ -240,17 +252,24 @@ impl AgentsService {
         let JoinRequest { secret, node_name, csr } = request.into_inner();
         trail.set_target("agent/{name}", Some(node_name.clone()));
         self.authenticate(&secret).await?;
+
         let invalid = |error: &dyn std::error::Error| Status::invalid_argument(error.to_string());
         let node = Name::parse("node name", &node_name).map_err(|error| invalid(&error))?;
         let verified = VerifiedCsr::verify(&csr, &CsrLimits::default()).map_err(|error| invalid(&error))?;
-        let own = self.agent_identity(&node);
-        if *verified.identity() != own {
-            return Err(Status::invalid_argument(format!("the CSR is for `{}`, not for `{own}`", verified.identity())));
+        let expected = self.agent_identity(&node);
+        if *verified.identity() != expected {
+            return Err(Status::invalid_argument(format!(
+                "the CSR is for `{}`, not for `{expected}`",
+                verified.identity()
+            )));
         }
-        let (secret, public_key) = (agent_secret_digest(&secret), verified.public_key().digest());
+
+        let secret = agent_secret_digest(&secret);
+        let public_key = verified.public_key().digest();
         let former = self.context.replica.state().state.cluster().agent(&node).cloned();
         let former = former.filter(|former| former.public_key != public_key);
         let connected = former.and_then(|former| connected_address(&former, &self.context));
+
         trail.set_actor(Actor::Agent(node.clone()));
         self.admit(Command::AdmitAgent { secret, node: node.clone(), public_key }, trail).await?;
         log::info!(%node, "an agent joined");
@@ -261,6 +280,7 @@ impl AgentsService {
                  requests, and each host needs a unique name"
             );
         }
+
         self.issue_agent_certificate(&node, csr.to_vec()).await
     }
 
@@ -306,6 +326,7 @@ impl AgentsService {
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
         let Caller { auth_method, uid, gid, user, group, path, systemd_unit } = request.into_inner();
         let program = HostProgram { auth_method, uid, gid, user, group, path, systemd_unit };
+
         let session = rpc_session(self.api_state.clone(), trail.clone());
         self.finish_login(&trail, log_in_program(&session, &agent.node, &program).await)
     }
@@ -314,6 +335,7 @@ impl AgentsService {
         let agent = authenticate_agent(&request, &self.context)?;
         let trail = audited_rpc::trail(&self.context, &request, AuditAction::Always("login"));
         let PodCaller { auth_method, pod_uid } = request.into_inner();
+
         let session = rpc_session(self.api_state.clone(), trail.clone());
         self.finish_login(&trail, log_in_pod(&session, &agent, &auth_method, &pod_uid).await)
     }
@@ -332,23 +354,27 @@ impl AgentsService {
                 _ => Status::unavailable(text),
             }
         });
+
         let secret = audited_rpc::finish(&self.context, trail, secret)?;
         Ok(Response::new(LoggedIn { secret: secret.as_bytes().to_vec().into() }))
     }
 
     async fn report(&self, request: Request<Traffic>) -> Result<Response<Nothing>, Status> {
         let agent = authenticate_agent(&request, &self.context)?;
-        let seen =
+        let flows =
             traffic_from_wire(request.into_inner()).map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if seen.len() > FLOWS_PER_REPORT_MAX || seen.iter().any(|seen| seen.decider.len() > DECIDER_BYTES_MAX) {
+        if flows.len() > FLOWS_PER_REPORT_MAX || flows.iter().any(|flow| flow.decider.len() > DECIDER_BYTES_MAX) {
             return Err(Status::invalid_argument(format!(
                 "a traffic report may contain at most {FLOWS_PER_REPORT_MAX} service pairs"
             )));
         }
-        log::debug!(agent = %agent.node, pairs = seen.len(), "received a traffic report from an agent");
-        let denied = seen.iter().map(|seen| seen.denied).fold(0, u64::saturating_add);
+
+        log::debug!(agent = %agent.node, pairs = flows.len(), "received a traffic report from an agent");
+        let denied = flows.iter().map(|flow| flow.denied).fold(0, u64::saturating_add);
         self.context.denied_connections.add(denied, self.context.replica.cluster_time());
-        seen.into_iter().for_each(|seen| self.context.traffic.add(seen));
+        for flow in flows {
+            self.context.traffic.add(flow);
+        }
         Ok(Response::new(Nothing {}))
     }
 
@@ -362,23 +388,31 @@ impl AgentsService {
                 "this server has just started and has not caught up with the leader yet: {error}"
             ))
         })?;
+
         let agent = authenticate_agent(&request, &self.context)?;
-        self.context.replica.state().state.handback_hold().map_or(Ok(()), |reason| Err(Status::unavailable(reason)))?;
+        if let Some(reason) = self.context.replica.state().state.handback_hold() {
+            return Err(Status::unavailable(reason));
+        }
+
         let reads = request.metadata().get(READS_KEY).and_then(|value| value.to_str().ok()?.parse().ok());
         let reads = level_from_wire(reads.unwrap_or_default());
         self.record_level(&agent, reads).await;
+
         let address = request.extensions().get::<PeerIdentity>().map(|peer| peer.address);
         let address = address.ok_or_else(|| Status::internal("the connection has no peer address"))?;
-        let (key, agents) = (agent.public_key, &self.context.agents);
+        let key = agent.public_key;
+        let agents = &self.context.agents;
         let presence = agents.register_stream(key, &agent.node, address, agent_process_id(request.metadata()));
         // Wait for the other servers to report any cloned agent with this key, so that this process's first leaf does
         // not supersede the clone's leaf.
         agents.wait_until_announced(&key).await;
+
         let limits = (self.lookups.clone(), self.large_updates.clone());
-        let follower = stream::AgentStream::new(self.context.clone(), limits, (agent, presence), reads);
+        let agent_stream = stream::AgentStream::new(self.context.clone(), limits, (agent, presence), reads);
         let applied = self.context.replica.state();
         let time = applied.state.cluster().clock().to_wall_time(applied.cluster_time());
-        let stream: RpcStream<FollowResponse> = Box::pin(follower.run(request.into_inner()));
+        let stream: RpcStream<FollowResponse> = Box::pin(agent_stream.run(request.into_inner()));
+
         let mut response = Response::new(stream);
         // Send the time that the servers agree on, because this server's own clock may be wrong.
         if let Some(date) = http_date::write(time).and_then(|date| date.parse().ok()) {

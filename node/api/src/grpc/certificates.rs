@@ -56,6 +56,7 @@ impl CertificatesService {
         })?;
         let unknown = || issue_error_status(IssueError::token_not_found());
         let digest = secret_digest(&parse_uuid(secret).ok_or_else(unknown)?);
+
         let replica = &self.context.replica;
         let token_in = |applied: &AppliedState| {
             applied.state.access().acl().token_by_secret(&digest, replica.cluster_time()).cloned()
@@ -63,8 +64,9 @@ impl CertificatesService {
         if let Some(token) = token_in(&replica.state()) {
             return Ok(token);
         }
-        let place = self.lookups.try_acquire();
-        let _place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
+
+        let permit = self.lookups.try_acquire();
+        let _permit = permit.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
         let read = replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
         let read = read.map_err(|error| {
             Status::unavailable(format!(
@@ -79,15 +81,15 @@ impl CertificatesService {
 impl CertificatesService {
     /// Returns the agent if the caller is an agent that requests a leaf for a workload on its host.
     fn calling_agent<T>(&self, request: &Request<T>) -> Option<Arc<Agent>> {
-        let shown = request.extensions().get::<PeerIdentity>()?.agent_key?;
-        self.context.replica.state().state.cluster().agent_by_key(&shown).cloned()
+        let key = request.extensions().get::<PeerIdentity>()?.agent_key?;
+        self.context.replica.state().state.cluster().agent_by_key(&key).cloned()
     }
 
     /// Returns a leaf's slot: the label that distinguishes one holder's leaves for the same identity. If cloned agents
     /// share one key, the agent's process id is appended, so that their leaves do not supersede each other.
-    fn slot(&self, asked: String, agent: Option<&Agent>, process: u64) -> Option<String> {
+    fn slot(&self, requested: String, agent: Option<&Agent>, process: u64) -> Option<String> {
         let has_clone = agent.is_some_and(|agent| self.context.agents.is_cloned(&agent.public_key));
-        let slot = if has_clone { format!("{asked}/{process:x}") } else { asked };
+        let slot = if has_clone { format!("{requested}/{process:x}") } else { requested };
         (!slot.is_empty()).then_some(slot)
     }
 }
@@ -119,19 +121,24 @@ impl CertificatesService {
     ) -> Result<Response<SignResponse>, Status> {
         trail.set_secret(token_secret(request.metadata()).and_then(parse_uuid).as_ref());
         let token = self.authenticate(request.metadata()).await?;
-        request.extensions().get::<PeerIdentity>().into_iter().for_each(|peer| peer.slot.mark_authenticated());
-        let (agent, process) = (self.calling_agent(&request), agent_process_id(request.metadata()));
+        if let Some(peer) = request.extensions().get::<PeerIdentity>() {
+            peer.slot.mark_authenticated();
+        }
+
+        let agent = self.calling_agent(&request);
+        let process = agent_process_id(request.metadata());
         let SignRequest { csr, slot } = request.into_inner();
         let slot = self.slot(slot, agent.as_deref(), process);
-        let keeper = agent.map_or(HolderId::Login(token.accessor), |agent| HolderId::Agent(agent.node.clone()));
+        let holder = agent.map_or(HolderId::Login(token.accessor), |agent| HolderId::Agent(agent.node.clone()));
         let request = IssueRequest {
             subject: LeafSubject::Csr(csr.into()),
             granted: IssuanceCredential::Token(token),
-            holder: keeper,
+            holder,
             slot,
             ttl: None,
             dns_names: DnsNameSelection::All,
         };
+
         let issued = self.context.issuance_service.issue(request).await.map_err(issue_error_status)?;
         Ok(Response::new(SignResponse {
             certificate: issued.certificate.as_bytes().to_vec().into(),

@@ -44,8 +44,9 @@ pub(super) const SERVER_JOIN: AuditAction = AuditAction::Always("server.join");
 pub(super) fn authenticate_member<T>(context: &ServerContext, request: &Request<T>, node: u64) -> Result<(), Status> {
     let key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
     let applied = context.replica.state();
-    if !applied.state.cluster().member(NodeId(node)).zip(key).is_some_and(|(member, key)| has_recorded_key(member, key))
-    {
+    let member = applied.state.cluster().member(NodeId(node));
+
+    if !member.zip(key).is_some_and(|(member, key)| has_recorded_key(member, key)) {
         return Err(Status::permission_denied("only the servers of this datacenter may send this request"));
     }
     Ok(())
@@ -66,6 +67,7 @@ impl ClusterService {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let read = read.map_err(|error| Status::unavailable(error.to_string()))?;
+
         match read.state.cluster().join_token(&join_secret_digest(secret)) {
             Some(_) => Ok(()),
             None => {
@@ -81,6 +83,7 @@ impl ClusterService {
             ProposeError::Overloaded => Status::resource_exhausted(error.to_string()),
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),
         })?;
+
         match proposed.outcome.into_result() {
             Ok(Outcome::Admitted { node }) => Ok(node),
             Ok(other) => Err(Status::internal(format!(
@@ -98,6 +101,7 @@ impl ClusterService {
             if let Some(response) = join_response(&applied.state, node) {
                 return Ok(response);
             }
+
             let after = applied.state.modified(&WatchKey::Members);
             let waited = self.context.replica.wait_for(WatchKey::Members, after, deadline).await;
             waited.map_err(|error| Status::resource_exhausted(error.to_string()))?;
@@ -127,9 +131,9 @@ impl ClusterService {
     }
 
     async fn find(&self, request: Request<FindRequest>) -> Result<Response<FindResponse>, Status> {
-        let shown = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
+        let presented_key = request.extensions().get::<PeerIdentity>().and_then(|peer| peer.agent_key);
         let applied = self.context.replica.state();
-        self.context.search.handle_request(&applied.state, shown, request.into_inner()).map(Response::new)
+        self.context.search.handle_request(&applied.state, presented_key, request.into_inner()).map(Response::new)
     }
 
     async fn read_audit_log(
@@ -167,11 +171,13 @@ impl ClusterService {
         let request = request.into_inner();
         trail.set_target("server/{name}", Some(request.node_name.clone()));
         self.authenticate(&request.secret).await?;
+
         let server = verify_join_request(&request)?;
         let name = server.name.clone();
         trail.set_actor(Actor::Server(name.clone()));
         let node = self.admit(Command::AdmitServer(Box::new(server)), trail).await?;
         log::info!(%node, %name, "a server joined");
+
         Ok(Response::new(self.wait_for_certificate(node).await?))
     }
 }
@@ -181,12 +187,17 @@ pub(super) fn verify_join_request(request: &JoinRequest) -> Result<AdmitServer, 
     let csr = VerifiedServerCsr::verify(&request.csr, &CsrLimits::default()).map_err(|error| invalid(&error))?;
     let store = <[u8; 16]>::try_from(&*request.store_id).map_err(|error| invalid(&error))?;
     let recipient = request.sealing_recipient.parse::<Recipient>().map_err(|error| invalid(&error))?;
-    let (raft, grpc, wan) = (&request.raft_address, &request.grpc_address, &request.wan_address);
+    let addresses = Addresses {
+        raft: request.raft_address.clone(),
+        grpc: request.grpc_address.clone(),
+        wan: request.wan_address.clone(),
+    };
+
     Ok(AdmitServer {
         secret: join_secret_digest(&request.secret),
         name: Name::parse("node name", &request.node_name).map_err(|error| invalid(&error))?,
         store: StoreId(store),
-        addresses: Addresses { raft: raft.clone(), grpc: grpc.clone(), wan: wan.clone() },
+        addresses,
         sealing_recipient: recipient.to_string(),
         supports: FeatureLevel(request.feature_level),
         public_key: csr.public_key().digest(),
@@ -205,6 +216,7 @@ fn join_response(state: &State, node: NodeId) -> Option<JoinResponse> {
         grpc_address: member.addresses.grpc.clone(),
     };
     let roots = state.roots().server().bundle();
+
     Some(JoinResponse {
         node_id: node.0,
         cluster_id: cluster.id.as_bytes().to_vec().into(),
@@ -243,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_joiner_is_admitted_with_the_addresses_that_it_tells_the_wan_one_where_it_has_one() {
+    fn join_request_yields_the_servers_addresses_with_an_optional_wan_address() {
         let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
         let csr = build_csr(&*AwsLcKeyFactory.signer(&key).unwrap(), &RequestedName::Server).unwrap();
         let mut request = JoinRequest {
@@ -255,13 +267,15 @@ mod tests {
             csr: csr.as_bytes().to_vec().into(),
             ..JoinRequest::default()
         };
-        let told = |wan: Option<&str>| Addresses {
+        let expected = |wan: Option<&str>| Addresses {
             raft: "10.0.0.2:8300".into(),
             grpc: "10.0.0.2:8503".into(),
             wan: wan.map(Into::into),
         };
-        assert_eq!(verify_join_request(&request).unwrap().addresses, told(None));
+
+        assert_eq!(verify_join_request(&request).unwrap().addresses, expected(None));
+
         request.wan_address = Some("192.0.2.2:8302".into());
-        assert_eq!(verify_join_request(&request).unwrap().addresses, told(Some("192.0.2.2:8302")));
+        assert_eq!(verify_join_request(&request).unwrap().addresses, expected(Some("192.0.2.2:8302")));
     }
 }

@@ -46,13 +46,14 @@ impl FederationService {
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
         let read = self.context.replica.read_linearizable(deadline).await;
         let state = read.map_err(|error| Status::unavailable(error.to_string()))?.state.clone();
+
         let refused = |reason: String| Err(rejection_status(&Rejection::FederationTokenRefused { reason }));
         match state.federation().federation_token(&federation_secret_digest(secret)) {
             None => refused("it is unknown or has expired".into()),
             Some(token) if token.datacenter.as_str() != datacenter => {
-                let wanted = &token.datacenter;
+                let expected = &token.datacenter;
                 refused(format!(
-                    "the token was created for datacenter `{wanted}`, not for `{}`",
+                    "the token was created for datacenter `{expected}`, not for `{}`",
                     Redacted::new(datacenter)
                 ))
             }
@@ -85,6 +86,7 @@ impl FederationService {
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         check_supplies_crls(&state, request.feature_level)?;
         check_enforces_lifetimes(&state, request.feature_level)?;
+
         let token = state.federation().federation_token(&federation_secret_digest(&request.secret));
         if token.is_some_and(|token| token.consumed.is_some()) {
             // The caller may be a different cluster, which must learn nothing about the first one.
@@ -109,6 +111,7 @@ impl FederationService {
             LostServers::Primary(_, cluster) => Some(uuid_to_wire(cluster)),
             LostServers::Own(_) => None,
         });
+
         Ok(Response::new(WelcomeResponse {
             superseded_cluster_ids: superseded.collect(),
             former_primary_cluster_id,
@@ -135,16 +138,19 @@ impl FederationService {
         let state = self.authenticate(&request.secret, &request.datacenter).await?;
         check_supplies_crls(&state, request.feature_level)?;
         check_enforces_lifetimes(&state, request.feature_level)?;
+
         let admit = AdmitDatacenter {
             secret: federation_secret_digest(&request.secret),
             facts: parse_datacenter_facts(&request)?,
         };
         let name = admit.facts.name.clone();
         trail.set_actor(Actor::Datacenter(name.clone()));
+
         let deadline = Instant::now() + PROPOSE_TIMEOUT;
-        let command = match request.is_reattachment && state.cluster().supports(TAKEOVER) {
-            true => Command::ReattachDatacenter(Box::new(admit)),
-            false => Command::AdmitDatacenter(Box::new(admit)),
+        let command = if request.is_reattachment && state.cluster().supports(TAKEOVER) {
+            Command::ReattachDatacenter(Box::new(admit))
+        } else {
+            Command::AdmitDatacenter(Box::new(admit))
         };
         let proposed = trail.propose(&self.context, command, deadline).await;
         let proposed = proposed.map_err(|error| match error {
@@ -152,6 +158,7 @@ impl FederationService {
             error => Status::unavailable(format!("{error}; it is safe to retry the join")),
         })?;
         proposed.outcome.into_result().map_err(|rejection| rejection_status(&rejection))?;
+
         log::info!(datacenter = %name, "a datacenter has joined");
         Ok(Response::new(JoinFederationResponse {}))
     }

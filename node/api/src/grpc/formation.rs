@@ -60,7 +60,8 @@ impl formation_server::Formation for FormationService {
 
 impl FormationService {
     pub(super) fn for_member(context: Arc<ServerContext>) -> Self {
-        let (secret_file, datacenter) = (context.join_secret_file.clone(), context.identity.datacenter.clone());
+        let secret_file = context.join_secret_file.clone();
+        let datacenter = context.identity.datacenter.clone();
         Self { secret_file, datacenter, server: Responder::Member(context) }
     }
 
@@ -77,6 +78,7 @@ impl FormationService {
 
     async fn probe(&self, request: Request<SecretProof>) -> Result<Response<ProbeResponse>, Status> {
         let caller = self.authenticate(&request, request.get_ref()).await?;
+
         let empty = match &self.server {
             Responder::Member(_) => None,
             // A connection can outlive the formation, and must not report a member as empty.
@@ -94,10 +96,12 @@ impl FormationService {
         let Responder::Member(context) = &self.server else {
             return Err(Status::unavailable("the server belongs to no datacenter"));
         };
+
         let server = AdmitServer { secret: caller.fingerprint, ..verify_join_request(&server.unwrap_or_default())? };
         let trail = audited_rpc::trail(context, &request, SERVER_JOIN);
         trail.set_actor(Actor::Server(server.name.clone()));
         trail.set_target("server/{name}", Some(server.name.to_string()));
+
         let admitted = Some(audited_rpc::finish(context, &trail, Self::admit(context, server, &trail).await)?);
         Ok(Response::new(SecretJoinResponse { mac: caller.response_mac, admitted }))
     }
@@ -113,13 +117,16 @@ impl FormationService {
             state.cluster().require(JOIN_SECRETS).and_then(|()| state.cluster().check_join_secret(&server.secret));
         allowed.map_err(|rejection| rejection_status(&rejection))?;
         trail.admit(context).await.map_err(|error| Status::unavailable(error.to_string()))?;
+
         if let Some(former) =
             state.cluster().members().find(|member| member.name == server.name && member.store != server.store)
         {
             let removed = remove_former_member(&context.replica, former).await;
             removed.map_err(|error| Status::failed_precondition(describe(&*error)))?;
         }
-        let (name, cluster) = (server.name.clone(), ClusterService::new(context.clone()));
+
+        let name = server.name.clone();
+        let cluster = ClusterService::new(context.clone());
         let node = cluster.admit(Command::AdmitServerWithSecret(Box::new(server)), trail).await?;
         log::warn!(%node, %name, "a server joined with the join secret, and will receive the CA's keys");
         cluster.wait_for_certificate(node).await

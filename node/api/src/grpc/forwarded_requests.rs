@@ -37,14 +37,14 @@ const FORWARDED_REQUESTS_MAX: usize = 16_384;
 pub(super) struct AgentCallsService {
     api_state: Arc<ApiState>,
     router: Router,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     stopped: watch::Receiver<bool>,
 }
 
 impl AgentCallsService {
     pub(super) fn new(api_state: Arc<ApiState>, stopped: watch::Receiver<bool>) -> Self {
         let router = http::router(&api_state, Listener::Agents);
-        Self { api_state, router, places: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)), stopped }
+        Self { api_state, router, permits: Arc::new(Semaphore::new(FORWARDED_REQUESTS_MAX)), stopped }
     }
 }
 
@@ -59,27 +59,32 @@ impl calls_server::Calls for AgentCallsService {
 
 impl AgentCallsService {
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<RpcStream<CallResponse>>, Status> {
-        let place = self.places.clone().try_acquire_owned();
-        let place = place.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
+        let permit = self.permits.clone().try_acquire_owned();
+        let permit = permit.map_err(|_| Status::resource_exhausted(RATE_LIMITED))?;
+
         let agent = authenticate_agent(&request, &self.api_state.context)?;
         let forwarder = Forwarder::Agent(agent.node.clone(), peer_address(&request));
         let forwarded = call_from_wire(request.get_ref()).and_then(request_from_wire);
         let forwarded = forwarded.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (api_state, router, mut stopped) = (self.api_state.clone(), self.router.clone(), self.stopped.clone());
+
+        let api_state = self.api_state.clone();
+        let router = self.router.clone();
+        let mut stopped = self.stopped.clone();
         Ok(Response::new(Box::pin(stream! {
-            let _place = place;
+            let _permit = permit;
             // As on the HTTP listeners, in-flight requests get a grace period at shutdown, and blocking queries are
             // then aborted.
-            let cut_off = async {
+            let drain_expired = async {
                 // An error means that the server was dropped, which also counts as a stop.
                 drop(stopped.wait_for(|stopped| *stopped).await);
                 sleep(DRAIN_TIMEOUT).await;
             };
+
             tokio::select! {
-                answered = handle_forwarded(&api_state, &router, forwarded, forwarder) => {
-                    yield Ok(call_response_to_wire(&response_to_wire(answered)));
+                response = handle_forwarded(&api_state, &router, forwarded, forwarder) => {
+                    yield Ok(call_response_to_wire(&response_to_wire(response)));
                 }
-                () = cut_off => yield Err(Status::unavailable("this server is shutting down")),
+                () = drain_expired => yield Err(Status::unavailable("this server is shutting down")),
             }
         })))
     }

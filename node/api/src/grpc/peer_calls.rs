@@ -41,10 +41,13 @@ impl PeerCallsService {
     async fn call(&self, request: Request<PeerCallRequest>) -> Result<Response<PeerCallResponse>, Status> {
         let context = &self.api_state.context;
         authenticate_member(context, &request, request.get_ref().node_id)?;
+
         let PeerCallRequest { node_id, request } = request.into_inner();
         let forwarded = call_from_wire(&CallRequest { request }).and_then(request_from_wire);
         let forwarded = forwarded.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (cluster, datacenter) = (context.identity.cluster, context.identity.datacenter.clone());
+
+        let cluster = context.identity.cluster;
+        let datacenter = context.identity.datacenter.clone();
         let forwarder = Forwarder::Server(ServerId { cluster, datacenter, node: NodeId(node_id) });
         let response = handle_forwarded(&self.api_state, &self.router, forwarded, forwarder).await;
         Ok(Response::new(PeerCallResponse { response: call_response_to_wire(&response_to_wire(response)).response }))

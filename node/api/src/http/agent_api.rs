@@ -83,13 +83,13 @@ impl AgentApiState {
     /// Returns an error message if the last contact with a server is older than `staleness_max`, so that cached data
     /// must not be served.
     pub(crate) fn staleness_error(&self) -> Option<String> {
-        let most = self.staleness_max.filter(|most| self.state_cache.staleness() > *most)?;
-        let trouble =
+        let limit = self.staleness_max.filter(|limit| self.state_cache.staleness() > *limit)?;
+        let last_error =
             self.state_cache.last_contact().last_error.unwrap_or_else(|| "the servers are not responding".into());
         Some(format!(
             "this agent has had no contact with a server for longer than staleness_max ({}), so its cached data may \
-             be outdated; last error: {trouble}",
-            duration::format(most)
+             be outdated; last error: {last_error}",
+            duration::format(limit)
         ))
     }
 }
@@ -100,7 +100,7 @@ pub struct AgentRequestContext {
     parameters: Parameters,
     variable: Option<String>,
     body: Bytes,
-    place: Option<ConnectionSlot>,
+    connection_slot: Option<ConnectionSlot>,
 }
 
 pub(crate) type Handler = fn(AgentRequestContext) -> BoxFuture<'static, Result<Response, HttpError>>;
@@ -127,10 +127,12 @@ pub static ROUTES: &[Route] = &[
 pub fn router(api_state: &Arc<AgentApiState>) -> axum::Router {
     let mut router = axum::Router::new();
     for route in ROUTES {
-        let (api_state, path) = (api_state.clone(), route.1);
+        let api_state = api_state.clone();
+        let path = route.1;
         let response = move |request: Request| respond(api_state.clone(), Some(route), request);
         router = router.route(path, any(response));
     }
+
     let api_state = api_state.clone();
     router.fallback(move |request: Request| respond(api_state.clone(), None, request))
 }
@@ -143,8 +145,14 @@ pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
         let response = move |request: Request| async move {
             let parameters =
                 Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
-            handler(AgentRequestContext { api_state, parameters, variable: None, body: Bytes::new(), place: None })
-                .await
+            handler(AgentRequestContext {
+                api_state,
+                parameters,
+                variable: None,
+                body: Bytes::new(),
+                connection_slot: None,
+            })
+            .await
         };
         router = router.route(path, get(response));
     }
@@ -153,9 +161,11 @@ pub fn monitoring_router(api_state: &Arc<AgentApiState>) -> axum::Router {
 
 async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, mut request: Request) -> Response {
     super::operator::health::accept_head(&mut request);
-    let (method, path) = (request.method().clone(), route.map_or("unknown", |(_, path, _)| path));
+    let method = request.method().clone();
+    let path = route.map_or("unknown", |(_, path, _)| path);
     let request_id = request.extensions().get::<RequestSource>().map(|source| source.id);
-    let answered = match route {
+
+    let result = match route {
         Some((_, path, _)) if is_for_other_datacenter(&api_state, &request) && is_forwarded_to_server(path) => {
             forwarding::forward(api_state, request).await
         }
@@ -166,7 +176,8 @@ async fn respond(api_state: Arc<AgentApiState>, route: Option<&'static Route>, m
         None if is_forwarded_to_server(request.uri().path()) => forwarding::forward(api_state, request).await,
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
-    let mut response = answered.unwrap_or_else(|error| {
+
+    let mut response = result.unwrap_or_else(|error| {
         log::debug!(request_id = request_id.map(log::display), %method, path, "request refused: {error}");
         error.into_response()
     });
@@ -185,14 +196,16 @@ fn is_for_other_datacenter(api_state: &AgentApiState, request: &Request) -> bool
 
 async fn dispatch(api_state: Arc<AgentApiState>, route: &Route, mut request: Request) -> Result<Response, HttpError> {
     let unread = UnreadBody::for_request(&request);
-    let entered = check_request_head(&api_state, route, &mut request).await;
-    let (variable, parameters) = entered.map_err(|error| error.before_body(&unread))?;
+    let head = check_request_head(&api_state, route, &mut request).await;
+    let (variable, parameters) = head.map_err(|error| error.before_body(&unread))?;
+
     let (mut parts, body) = request.into_parts();
-    let place = parts.extensions.remove();
+    let connection_slot = parts.extensions.remove();
     let body = body::read(body, &parts.headers, body::BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
+
     let (_, _, handler) = route;
-    handler(AgentRequestContext { api_state, parameters, variable, body, place }).await
+    handler(AgentRequestContext { api_state, parameters, variable, body, connection_slot }).await
 }
 
 /// Runs all checks that do not need the request body. Returns the path variable and the request parameters.
@@ -206,17 +219,21 @@ async fn check_request_head(
         return Err(HttpError::PermissionDenied("an agent accepts requests only from clients on the same host".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
+
     if !methods.contains(request.method()) {
         let allowed: Vec<_> = methods.iter().map(Method::as_str).collect();
-        let (method, allowed) = (request.method().to_string(), allowed.join(", "));
+        let method = request.method().to_string();
+        let allowed = allowed.join(", ");
         return Err(HttpError::MethodNotAllowed { method, allowed });
     }
+
     let variable = variable(request).await?;
     let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
     parameters.compile_filter(&[])?;
     if parameters.secret.is_none() {
         refuse_unknown_host(request.uri(), request.headers(), api_state.identity.node.as_str(), &api_state.http_names)?;
     }
+
     if let Some(datacenter) = &parameters.other_datacenter {
         return Err(HttpError::BadRequest(format!(
             "the `dc` parameter names the datacenter `{}`, but this endpoint returns information only about the \
@@ -247,10 +264,11 @@ impl AgentRequestContext {
         if let Some(reason) = self.api_state.staleness_error() {
             return Err(HttpError::Unavailable(reason));
         }
+
         self.parameters.check_staleness(state_cache.staleness(), || {
-            let trouble =
+            let last_error =
                 state_cache.last_contact().last_error.unwrap_or_else(|| "the servers are not responding".into());
-            format!("this agent has no contact with a server: {trouble}")
+            format!("this agent has no contact with a server: {last_error}")
         })
     }
 
@@ -263,20 +281,21 @@ impl AgentRequestContext {
             .as_ref()
             .ok_or_else(|| HttpError::PermissionDenied("anonymous token: this request needs a token".into()))?;
         let secret = secret.as_uuid().ok_or(HttpError::AclNotFound)?;
-        let rights = self
+
+        let permissions = self
             .api_state
             .state_cache
             .permissions(secret, Instant::now() + LOOKUP_TIMEOUT)
             .await
             .map_err(map_lookup_error)?;
-        self.place.iter().for_each(ConnectionSlot::mark_authenticated);
-        Ok(rights)
+        self.connection_slot.iter().for_each(ConnectionSlot::mark_authenticated);
+        Ok(permissions)
     }
 
     /// Authenticates the caller, and returns the namespace that the request names, or else the token's namespace.
     async fn namespace(&self) -> Result<Name, HttpError> {
-        let rights = self.permissions().await?;
-        Ok(self.parameters.single_namespace()?.unwrap_or(&rights.namespace).clone())
+        let permissions = self.permissions().await?;
+        Ok(self.parameters.single_namespace()?.unwrap_or(&permissions.namespace).clone())
     }
 
     /// Waits until a server sends an update of the caller's permissions.
@@ -307,9 +326,9 @@ impl AgentRequestContext {
 
     /// Checks that the caller's token grants every permission in `needs`, and returns the token's permissions.
     async fn require(&self, needs: &[RequiredPermission<'_>]) -> Result<Arc<TokenPermissions>, HttpError> {
-        let rights = self.permissions().await?;
-        needs.iter().try_for_each(|need| need.check(rights.accessor, &rights.authorizer))?;
-        Ok(rights)
+        let permissions = self.permissions().await?;
+        needs.iter().try_for_each(|need| need.check(permissions.accessor, &permissions.authorizer))?;
+        Ok(permissions)
     }
 
     /// Checks that the caller's token has `agent:read` on this agent.

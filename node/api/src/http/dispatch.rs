@@ -52,13 +52,15 @@ pub(crate) fn router(api_state: &Arc<ApiState>, listener: Listener) -> axum::Rou
     for route in ROUTES.iter().filter(|route| is_served(listener, route)) {
         paths.entry(route.path).or_default().push(route);
     }
+
     let mut router = axum::Router::new();
     for (path, routes) in paths {
         let routes: Arc<[&'static Route]> = routes.into();
         let api_state = api_state.clone();
-        let answer = move |request: Request| respond(api_state.clone(), listener, Some(routes.clone()), request);
-        router = router.route(path, any(answer));
+        let handler = move |request: Request| respond(api_state.clone(), listener, Some(routes.clone()), request);
+        router = router.route(path, any(handler));
     }
+
     let api_state = api_state.clone();
     router.fallback(move |request: Request| respond(api_state.clone(), listener, None, request))
 }
@@ -88,6 +90,7 @@ fn respond(
     let path = routes.as_ref().map_or("unknown", |routes| routes[0].path);
     let is_vault_api = routes.as_ref().is_some_and(|routes| routes[0].is_vault_api);
     let route = routes.iter().flat_map(|routes| routes.iter()).find(|route| route.method == method);
+
     let source = request.extensions_mut().remove().unwrap_or_else(|| RequestSource {
         id: new_request_id(&*api_state.context.entropy),
         address: None,
@@ -98,22 +101,26 @@ fn respond(
     if method == Method::GET {
         trail.set_effect();
     }
-    let admitting = match routes {
+
+    let admission = match routes {
         Some(routes) => Ok(Box::pin(admit(api_state.clone(), listener, routes, request, trail.clone()))),
         None => Err(unsupported::explain(request.uri().path()).before_body(&UnreadBody::for_request(&request))),
     };
+
     async move {
-        let answered = match admitting {
-            Ok(admitting) => answer(admitting).await,
+        let result = match admission {
+            Ok(admission) => execute(admission).await,
             Err(error) => Err(error),
         };
-        if answered.is_ok() && trail.records_success() {
+
+        if result.is_ok() && trail.records_success() {
             Box::pin(trail.succeed(&api_state.context)).await;
         }
-        if let Ok(response) = &answered {
+        if let Ok(response) = &result {
             log::debug!(request_id = %trail.source.id, %method, path, status = response.status().as_u16(), "request served");
         }
-        let mut response = answered.unwrap_or_else(|error| {
+
+        let mut response = result.unwrap_or_else(|error| {
             log(trail.source.id, &method, path, &error);
             trail.refuse(&api_state.context, refusal(&error), &error);
             if is_vault_api { vault::error_response(error) } else { error.into_response() }
@@ -163,14 +170,15 @@ async fn admit(
 ) -> Result<AdmittedRequest, HttpError> {
     let unread = UnreadBody::for_request(&request);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|ConnectInfo(peer)| *peer);
-    let entered = check_head(&api_state, listener, &routes, peer, &mut request, &trail).await;
-    let CheckedHead { route, text, mut variable, mut parameters } =
-        entered.map_err(|error| error.before_body(&unread))?;
+    let head = check_head(&api_state, listener, &routes, peer, &mut request, &trail).await;
+    let CheckedHead { route, text, mut variable, mut parameters } = head.map_err(|error| error.before_body(&unread))?;
+
     let (parts, body) = request.into_parts();
     // The caller of a request for another datacenter is not authorized yet, so it must not get a backup's body limit.
     let forwarded_max = parameters.other_datacenter.as_ref().map_or(usize::MAX, |_| body::CONFIG_ENTRY_BODY_BYTES_MAX);
     let body = body::read(body, &parts.headers, route.body_bytes_max.min(forwarded_max)).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
+
     let secondary = parameters.other_datacenter.take();
     if let Some(datacenter) = &secondary {
         let request = ForwardableRequest::new(parts.clone(), body.clone(), trail.source.clone());
@@ -180,15 +188,18 @@ async fn admit(
         }
         variable = admit_locally(&api_state, route, &mut parameters, text.as_deref()).await?;
     }
+
     if let Some(server) = other_server(&api_state, listener, route, &parameters)? {
         trail.set_forwarded();
         let request = ForwardableRequest::new(parts, body, trail.source.clone());
         return request.forward_to_peer(&api_state, &parameters, &server).await.map(AdmittedRequest::Forwarded);
     }
+
     // On the other routes, the handler authorizes the caller, and the request is admitted when it proposes a command.
     if matches!(route.audit, AuditAction::Always(_)) && route.permission.permission().is_some() {
         trail.admit(&api_state.context).await.map_err(map_propose_error)?;
     }
+
     let admitted = RequestContext { api_state, route, peer, parameters, variable, body, trail };
     Ok(match secondary {
         Some(secondary) => AdmittedRequest::ForSecondary(admitted, secondary),
@@ -222,6 +233,7 @@ async fn forward(
             return Ok(Some(refusal));
         }
     }
+
     remote::forward(api_state, route, parameters, request, datacenter).await
 }
 
@@ -234,6 +246,7 @@ fn other_server(
 ) -> Result<Option<Arc<Member>>, HttpError> {
     let is_forwardable = route.is_per_server && listener != Listener::Peers;
     let Some(name) = parameters.text("server").filter(|_| is_forwardable) else { return Ok(None) };
+
     let applied = api_state.context.replica.state();
     let server = applied.state.cluster().members().find(|member| member.name.as_str() == name).ok_or_else(|| {
         let name = Redacted::new(name);
@@ -262,6 +275,7 @@ async fn check_head(
 ) -> Result<CheckedHead, HttpError> {
     admit_peer(listener, peer)?;
     refuse_web_pages(request.method(), request.headers())?;
+
     let route = *routes.iter().find(|route| route.method == *request.method()).ok_or_else(|| {
         let allowed: Vec<&str> = routes.iter().map(|route| route.method.as_str()).collect();
         HttpError::MethodNotAllowed { method: request.method().to_string(), allowed: allowed.join(", ") }
@@ -269,24 +283,29 @@ async fn check_head(
     if let Some(removal) = api_state.context.removal_reason().filter(|_| !SERVED_AFTER_REMOVAL.contains(&route.path)) {
         return Err(HttpError::Unavailable(removal.to_owned()));
     }
+
     let text = variable(request).await?;
     let mut parameters = read_parameters(api_state, request.uri(), request.headers())?;
     if let Some(caller) = request.extensions().get::<AttestedCaller>() {
         parameters.secret = Some((*caller).into());
     }
+
     trail.set_target(route.path, text.clone());
     if let Some(secret) = &parameters.secret {
         trail.set_token(secret.digest());
     }
-    let here = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
-    let mut variable = PathVariable::parse(route.permission, text.as_deref(), &here)?;
+
+    let namespace = parameters.namespace.clone().unwrap_or_else(Name::default_namespace);
+    let mut variable = PathVariable::parse(route.permission, text.as_deref(), &namespace)?;
     if matches!(variable, PathVariable::Service(_) | PathVariable::Destination(_)) {
         parameters.single_namespace()?;
     }
+
     if listener == Listener::LoopbackHttp && parameters.secret.is_none() {
         let context = &api_state.context;
         refuse_unknown_host(request.uri(), request.headers(), context.identity.name.as_str(), &context.http_names)?;
     }
+
     match &parameters.other_datacenter {
         // The primary relays these reads between secondaries.
         Some(_)
@@ -300,6 +319,7 @@ async fn check_head(
             }
         }
     }
+
     Ok(CheckedHead { route, text, variable, parameters })
 }
 
@@ -318,19 +338,21 @@ async fn admit_locally(
     Ok(variable)
 }
 
-async fn answer(
-    admitting: impl Future<Output = Result<AdmittedRequest, HttpError>> + Unpin,
+async fn execute(
+    admission: impl Future<Output = Result<AdmittedRequest, HttpError>> + Unpin,
 ) -> Result<Response, HttpError> {
-    match admitting.await? {
+    match admission.await? {
         AdmittedRequest::Forwarded(response) => Ok(response),
         AdmittedRequest::Local(request) => (request.route.handler)(request).await,
-        AdmittedRequest::LocalOrPrimary(request, passage) => Box::pin(handle_or_forward(request, *passage)).await,
+        AdmittedRequest::LocalOrPrimary(request, fallback) => Box::pin(handle_or_forward(request, *fallback)).await,
         AdmittedRequest::ForSecondary(request, secondary) => Box::pin(handle_for_secondary(request, secondary)).await,
     }
 }
 
 async fn handle_for_secondary(request: RequestContext, secondary: String) -> Result<Response, HttpError> {
-    let (api_state, route) = (request.api_state.clone(), request.route);
+    let api_state = request.api_state.clone();
+    let route = request.route;
+
     let response = (route.handler)(request).await?;
     if let Some(table) = route.table {
         remote::wait_for_secondary(&api_state, &secondary, table).await;
@@ -340,27 +362,30 @@ async fn handle_for_secondary(request: RequestContext, secondary: String) -> Res
 
 async fn handle_or_forward(
     request: RequestContext,
-    (passage, parameters): (ForwardableRequest, Parameters),
+    (forwardable, parameters): (ForwardableRequest, Parameters),
 ) -> Result<Response, HttpError> {
-    let (api_state, route, trail) = (request.api_state.clone(), request.route, request.trail.clone());
-    let answered = (route.handler)(request).await;
-    match primary_to_forward_to(&api_state, &answered) {
-        Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, answered)),
+    let api_state = request.api_state.clone();
+    let route = request.route;
+    let trail = request.trail.clone();
+
+    let result = (route.handler)(request).await;
+    match primary_to_forward_to(&api_state, &result) {
+        Some(primary) if has_local_token(&api_state, &parameters) => Err(local_token_error(&primary, result)),
         Some(primary) => {
             trail.set_forwarded();
             if matches!(parameters.secret, Some(PresentedSecret::Digest(_))) {
                 return Ok(remote::RUN_IN_PRIMARY.into_response());
             }
-            passage.forward_to(&api_state, route, &parameters, primary.as_str()).await
+            forwardable.forward_to(&api_state, route, &parameters, primary.as_str()).await
         }
-        None => answered,
+        None => result,
     }
 }
 
 /// Returns the primary datacenter if the request must be forwarded to it. That is the case for a write to global data,
 /// and for an object that was not found locally but may not have been replicated yet.
-fn primary_to_forward_to(api_state: &ApiState, answered: &Result<Response, HttpError>) -> Option<Name> {
-    match answered {
+fn primary_to_forward_to(api_state: &ApiState, result: &Result<Response, HttpError>) -> Option<Name> {
+    match result {
         Err(HttpError::Rejected(Rejection::InSecondary { primary, .. })) => Some(primary.clone()),
         Err(HttpError::NotFound(_)) => api_state.context.replica.state().state.cluster().primary().cloned(),
         _ => None,
@@ -376,8 +401,8 @@ fn has_local_token(api_state: &ApiState, parameters: &Parameters) -> bool {
 }
 
 /// Returns the error for a request that only the primary datacenter can handle, but that uses a local token.
-fn local_token_error(primary: &Name, answered: Result<Response, HttpError>) -> HttpError {
-    match answered {
+fn local_token_error(primary: &Name, result: Result<Response, HttpError>) -> HttpError {
+    match result {
         Err(HttpError::Rejected(Rejection::InSecondary { what, .. })) => HttpError::PermissionDenied(format!(
             "{what} can be changed only in the primary datacenter `{primary}`, where this datacenter's local tokens \
              are not valid; use a global token, which is valid in every datacenter"
@@ -389,18 +414,19 @@ fn local_token_error(primary: &Name, answered: Result<Response, HttpError>) -> H
 
 /// Rejects a request that names a non-default namespace if the route would act outside that namespace.
 fn refuse_namespace(route: &Route, parameters: &Parameters) -> Result<(), HttpError> {
-    let named = parameters.explicit_namespace.as_ref().filter(|named| !named.is_default());
-    let Some(named) = named.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
+    let namespace = parameters.explicit_namespace.as_ref().filter(|namespace| !namespace.is_default());
+    let Some(namespace) = namespace.filter(|_| route.namespace_use == NamespaceUse::Refused) else { return Ok(()) };
+
     let reason = if matches!(route.permission, RoutePermission::AclRead | RoutePermission::AclWrite) {
         format!(
             "auth methods and binding rules exist only in the `default` namespace (to bind into the requested \
-             namespace, set BindName to `{named}/NAME`)"
+             namespace, set BindName to `{namespace}/NAME`)"
         )
     } else {
         "this route is not scoped to a namespace".into()
     };
     Err(HttpError::BadRequest(format!(
-        "{} {} cannot apply to the namespace `{named}`: {reason}; send the request without ?ns= and X-Consul-Namespace",
+        "{} {} cannot apply to the namespace `{namespace}`: {reason}; send the request without ?ns= and X-Consul-Namespace",
         route.method, route.path
     )))
 }
@@ -447,10 +473,10 @@ fn check_caller(
     parameters: &Parameters,
     text: Option<&str>,
 ) -> Result<(Name, PathVariable), HttpError> {
-    let moment = api_state.authorization_context(route);
-    let namespace = request_namespace(parameters, state, moment.now);
+    let context = api_state.authorization_context(route);
+    let namespace = request_namespace(parameters, state, context.now);
     let variable = PathVariable::parse(route.permission, text, &namespace)?;
-    route.permission.check(parameters, &namespace, &variable, state, moment)?;
+    route.permission.check(parameters, &namespace, &variable, state, context)?;
     Ok((namespace, variable))
 }
 
@@ -471,11 +497,13 @@ async fn admit_caller(
         Err(refusal) => refusal,
         admitted => return admitted,
     };
+
     let may_be_new = parameters.secret.as_ref().is_some_and(|secret| secret.digest().is_some());
     if !may_be_new || parameters.consistency == Consistency::Stale {
         return Err(refusal);
     }
-    let _place = api_state.lookups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
+
+    let _permit = api_state.lookups.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })?;
     let deadline = Instant::now() + TOKEN_LOOKUP_TIMEOUT;
     match timeout_at(deadline, replica.read_linearizable(deadline)).await {
         Ok(Ok(applied)) => check(&applied),

@@ -35,6 +35,7 @@ pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
              used, and request a certificate with `carrack leaf get` or PUT /v1/carrack/sign";
         return Err(HttpError::PermissionDenied(text.into()));
     }
+
     let service = request.service()?;
     let deadline = Instant::now() + request.wait();
     loop {
@@ -47,7 +48,9 @@ pub(crate) async fn leaf(request: RequestContext) -> Reply<AgentLeaf> {
             let age = request.local_view()?.freshness.staleness();
             return leaf.respond(&request.parameters, served.is_hit.then_some(age));
         }
-        let (accessor, index) = (token.accessor, served.leaf.index);
+
+        let accessor = token.accessor;
+        let index = served.leaf.index;
         tokio::select! {
             () = request.api_state.leaves.wait_newer(accessor, service, index, deadline) => {}
             changed = request.token_changed(&view, deadline) => changed?,
@@ -93,6 +96,7 @@ impl<'a> LeafResponse<'a> {
             create_index: leaf.index,
             modify_index: leaf.index,
         };
+
         let response = ResponseBuilder::json(&body, parameters.is_pretty)?;
         Ok(response.with_index(leaf.index).with_hash(&self.hash).with_cache(age).with_no_store())
     }
@@ -136,11 +140,14 @@ pub(crate) async fn agent_self(request: RequestContext) -> Reply<AgentSelf> {
     if view.caller.require(RequiredPermission::AgentRead(&own.name), view.state()).is_err() {
         return request.json(&datacenter_only(&own.datacenter));
     }
-    let (state, summary) = (view.state(), ReplicaSummary::capture(&request.api_state.context.replica));
+
+    let state = view.state();
+    let summary = ReplicaSummary::capture(&request.api_state.context.replica);
     let member = match state.cluster().member(own.node) {
         Some(member) => raft::gossip_member(member, state, &summary, own.node),
         None => gossip_member(&own.name, "", "consul", own.datacenter.as_str(), MemberStatus::Leaving),
     };
+
     let primary = state.cluster().primary().unwrap_or(&own.datacenter).to_string();
     let stats = [("consul", server_stats(&summary, state)), ("raft", raft_stats(&summary))];
     request.json(&describe(&own.datacenter, primary, Some(own.node), member, stats))

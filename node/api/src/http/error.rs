@@ -310,13 +310,16 @@ impl IntoResponse for HttpError {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             return response;
         }
+
         let (status, code) = self.status_and_code();
         let mut response = Response::new(Body::from(self.to_string()));
         *response.status_mut() = status;
+
         let headers = response.headers_mut();
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
         headers.insert(ERROR_CODE, HeaderValue::from_static(code));
+
         if let Some(reason) = self.reason() {
             headers.insert(ERROR_REASON, HeaderValue::from_static(reason.as_str()));
         }
@@ -328,6 +331,7 @@ impl IntoResponse for HttpError {
         {
             headers.insert(header::ALLOW, allowed);
         }
+
         response
     }
 }
@@ -361,6 +365,7 @@ mod tests {
         ] {
             // The CLI of older releases reads only the message.
             assert_eq!(ErrorReason::from_response(None, status, &error.to_string()), error.reason(), "{error}");
+
             let response = error.into_response();
             assert_eq!(response.status(), status, "{reason}");
             assert_eq!(response.headers()[ERROR_CODE], code);
@@ -369,22 +374,24 @@ mod tests {
     }
 
     #[test]
-    fn an_error_is_text_that_begins_as_consuls_with_a_code_beside_it() {
+    fn error_has_consuls_message_prefix_and_a_code_header() {
         let error = HttpError::PermissionDenied("anonymous token lacks permission 'operator:read'".into());
         assert!(error.to_string().starts_with("Permission denied: anonymous token lacks"));
+
         let response = error.into_response();
         assert_eq!(response.status(), StatusCode::FORBIDDEN);
         assert_eq!(response.headers()[ERROR_CODE], "permission_denied");
+
         assert_eq!(HttpError::AclNotFound.to_string(), "ACL not found");
         let bootstrapped = HttpError::from(Rejection::AclBootstrapped { reset_index: 13 });
         // Consul clients match on these texts.
-        let begin = "Permission denied: ACL bootstrap no longer allowed (reset index: 13)";
-        assert!(bootstrapped.to_string().starts_with(begin), "{bootstrapped}");
+        let prefix = "Permission denied: ACL bootstrap no longer allowed (reset index: 13)";
+        assert!(bootstrapped.to_string().starts_with(prefix), "{bootstrapped}");
         assert_eq!(bootstrapped.status_and_code(), (StatusCode::FORBIDDEN, "acl_bootstrapped"));
     }
 
     #[test]
-    fn a_busy_server_says_when_to_come_again() {
+    fn rate_limit_and_missing_leader_errors_set_retry_after() {
         let response = HttpError::RateLimited { retry_after: Duration::from_millis(1200) }.into_response();
         assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
         assert_eq!(response.headers()[header::RETRY_AFTER], "2");
@@ -392,8 +399,9 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_method_answers_the_right_ones() {
+    fn method_not_allowed_lists_the_allowed_methods() {
         let error = HttpError::MethodNotAllowed { method: "POST".into(), allowed: "GET, PUT".into() };
+
         let response = error.into_response();
         assert_eq!(response.status(), StatusCode::METHOD_NOT_ALLOWED);
         assert_eq!(response.headers()[header::ALLOW], "GET, PUT");

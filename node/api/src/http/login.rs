@@ -60,9 +60,10 @@ pub(crate) async fn unchecked(request: RequestContext) -> Reply<UncheckedLogins>
             let mut tokens = view.state().access().unchecked_logins(view.state().cluster(), &method);
             let count = tokens.len();
             tokens.retain(|token| view.has_acl_access(view.state().access().namespace_of(token).as_str(), false));
-            let entry = |it: &Arc<Token>| UncheckedLogin {
-                accessor_id: it.accessor.to_string(),
-                description: it.description.clone(),
+
+            let entry = |token: &Arc<Token>| UncheckedLogin {
+                accessor_id: token.accessor.to_string(),
+                description: token.description.clone(),
             };
             Ok(UncheckedLogins { count, tokens: tokens.into_iter().take(LISTED_MAX).map(entry).collect() })
         })
@@ -73,6 +74,13 @@ pub(crate) async fn unchecked(request: RequestContext) -> Reply<UncheckedLogins>
 pub(crate) fn rpc_session(api_state: Arc<ApiState>, trail: Arc<RequestTrail>) -> RequestContext {
     let route =
         ROUTES.iter().find(|route| route.path == endpoints::LOG_IN.operation.path).expect("the table has the route");
-    let (parameters, variable, body) = (Parameters::default(), PathVariable::None, Bytes::new());
-    RequestContext { api_state, route, peer: None, parameters, variable, body, trail }
+    RequestContext {
+        api_state,
+        route,
+        peer: None,
+        parameters: Parameters::default(),
+        variable: PathVariable::None,
+        body: Bytes::new(),
+        trail,
+    }
 }

@@ -30,12 +30,13 @@ use crate::http::{acl::annotations, response::Reply};
 /// `GET /v1/namespaces`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<NamespaceEntry>> {
     let (view, index) = request.watched(WatchKey::Policies).await?;
-    let is_seen = |name: &str| {
+    let is_readable = |name: &str| {
         let name = Name::parse_namespace(name);
         name.is_ok_and(|name| view.caller.require(RequiredPermission::NamespaceRead(&name), view.state()).is_ok())
     };
-    let built_in = is_seen(DEFAULT_NAMESPACE).then(default_namespace_entry);
-    let others = view.state().access().namespaces().filter(|role| is_seen(role.namespace()));
+
+    let built_in = is_readable(DEFAULT_NAMESPACE).then(default_namespace_entry);
+    let others = view.state().access().namespaces().filter(|role| is_readable(role.namespace()));
     let entries: Vec<_> = built_in.into_iter().chain(others.map(|role| namespace_entry(role, view.state()))).collect();
     Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness))
 }
@@ -57,6 +58,7 @@ pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> R
     let draft = NamespaceDraft::new(body)?;
     let name =
         draft.name.clone().ok_or_else(|| HttpError::BadRequest("Must specify a Name for the Namespace".into()))?;
+
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::NamespaceWrite(&name), view.state())?;
     view.state().cluster().require_primary("a namespace")?;
@@ -64,10 +66,12 @@ pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> R
     if name.is_default() || view.state().access().namespace(name.as_str()).is_some() {
         return Err(name_unavailable_error(&view, &name));
     }
+
     let new = new_record(RoleId(random_uuid(&request.api_state.context)), name.as_str());
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), new)?;
     let warning = namespace_references::creation_warning(name.as_str(), view.state())?;
+
     let entry = put(&request, role, form).await?;
     if let Some(warning) = &warning {
         log::warn!("{warning}");
@@ -77,10 +81,12 @@ pub(crate) async fn create(request: RequestContext, body: NamespaceRequest) -> R
 
 /// `PUT /v1/namespace/<name>`
 pub(crate) async fn update(request: RequestContext, body: NamespaceRequest) -> Reply<NamespaceEntry> {
-    let (name, draft) = (request.named_namespace()?, NamespaceDraft::new(body)?);
+    let name = request.named_namespace()?;
+    let draft = NamespaceDraft::new(body)?;
     if draft.name.as_ref().is_some_and(|other| other != name) {
         return Err(HttpError::BadRequest("Namespace name in URL and payload do not match".into()));
     }
+
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a namespace")?;
     if name.is_default() {
@@ -88,10 +94,12 @@ pub(crate) async fn update(request: RequestContext, body: NamespaceRequest) -> R
             "Cannot change the `default` namespace: it is built in, and has no editable description or ACL defaults";
         return Err(HttpError::BadRequest(text.into()));
     }
+
     let former = find_namespace(view.state(), name)?.clone();
     if !former.is_live_namespace() {
         return Err(name_unavailable_error(&view, name));
     }
+
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), former)?;
     request.json(&put(&request, role, form).await?)
@@ -105,6 +113,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     if name.is_default() {
         return Err(HttpError::BadRequest("Cannot delete the `default` namespace: it is built in".into()));
     }
+
     let mut role = find_namespace(view.state(), name)?.clone();
     if role.is_live_namespace() {
         role.of_namespace.get_or_insert_default().deletion = Some(Deletion::default());
@@ -122,19 +131,23 @@ pub(crate) async fn content(request: RequestContext) -> Reply<NamespaceContents>
         let text = "cannot count the contents of the `default` namespace: it is built in and cannot be deleted";
         return Err(HttpError::BadRequest(text.into()));
     }
+
     let read = |view: &StateView| {
         let role = find_namespace(view.state(), name)?;
         let [tokens, policies, roles, intentions] =
             view.state().access().count_namespace_contents(role).map(|(_, count)| count);
+
         let deletion = role.of_namespace.as_ref().and_then(|of_namespace| of_namespace.deletion.clone());
         let deletion = deletion.unwrap_or_default();
         let unconfirmed = deletion.unconfirmed.iter().map(Name::to_string).collect();
-        let free_at = deletion.free_at.map(|end| end.to_string());
+        let free_at = deletion.free_at.map(|time| time.to_string());
+
         // Auth methods and binding rules belong to `default`.
         let may_read =
             view.caller.require(RequiredPermission::AclRead(&Name::default_namespace()), view.state()).is_ok();
         let login_references =
             if may_read { namespace_references::find(name.as_str(), view.state())? } else { Vec::new() };
+
         Ok(NamespaceContents { tokens, policies, roles, intentions, login_references, unconfirmed, free_at })
     };
     request.read(WatchKey::Policies, read).await
@@ -158,9 +171,9 @@ fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
     let deletion = view.state().access().namespace(name.as_str()).and_then(|role| role.of_namespace.clone()?.deletion);
     let reason = match deletion {
         None => "a namespace with this name already exists".into(),
-        Some(Deletion { free_at: Some(end), .. }) => {
+        Some(Deletion { free_at: Some(free_at), .. }) => {
             format!(
-                "a namespace with this name was deleted, but its certificates may be in use until {end}; the name \
+                "a namespace with this name was deleted, but its certificates may be in use until {free_at}; the name \
                  can be reused after that"
             )
         }
@@ -173,5 +186,6 @@ fn name_unavailable_error(view: &StateView, name: &Name) -> HttpError {
             )
         }
     };
+
     HttpError::Rejected(Rejection::Invalid { what: format!("the namespace `{name}`"), reason })
 }

@@ -32,11 +32,13 @@ pub(crate) async fn read(_: RequestContext) -> Reply<Value> {
 }
 
 pub fn document() -> Value {
-    let settings = SchemaSettings::draft2020_12().with(|it| it.definitions_path = "/components/schemas".into());
+    let settings =
+        SchemaSettings::draft2020_12().with(|settings| settings.definitions_path = "/components/schemas".into());
     let mut generators = Generators {
         requests: settings.clone().for_deserialize().into_generator(),
         responses: settings.for_serialize().into_generator(),
     };
+
     let mut paths = json!({});
     for route in ROUTES.iter() {
         paths[route.path][route.method.as_str().to_lowercase()] = generators.describe_route(route);
@@ -44,6 +46,7 @@ pub fn document() -> Value {
     let agent_cache = &endpoints::READ_AGENT_CACHE.operation;
     paths[agent_cache.path]["get"] = generators.describe_operation(agent_cache, Vec::new(), "text/plain");
     paths[agent_cache.path]["get"]["x-carrack-permissions"] = json!(["agent:read"]);
+
     let mut document = json!({
         "openapi": "3.1.0",
         "info": { "title": "carrack", "version": env!("CARGO_PKG_VERSION"), "description": INTRODUCTION },
@@ -52,17 +55,21 @@ pub fn document() -> Value {
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer", "description": "An ACL token's secret." } },
         },
     });
-    let (mut schemas, requests) =
-        (generators.responses.take_definitions(true), generators.requests.take_definitions(true));
+
+    let mut schemas = generators.responses.take_definitions(true);
+    let requests = generators.requests.take_definitions(true);
+
     // A type that is used in both directions needs a second name.
     let shared = Vec::from_iter(requests.keys().filter(|name| schemas.contains_key(*name)).cloned());
-    let request_name =
-        |name: &str| if shared.iter().any(|it| it == name) { format!("{name}Input") } else { name.into() };
+    let request_name = |name: &str| {
+        if shared.iter().any(|shared_name| shared_name == name) { format!("{name}Input") } else { name.into() }
+    };
     let rename = |schema: &mut Map<String, Value>| {
-        if let Some((prefix, name)) = schema.get("$ref").and_then(|it| it.as_str()?.rsplit_once('/')) {
+        if let Some((prefix, name)) = schema.get("$ref").and_then(|reference| reference.as_str()?.rsplit_once('/')) {
             schema["$ref"] = format!("{prefix}/{}", request_name(name)).into();
         }
     };
+
     for (name, mut schema) in requests {
         visit_objects(&mut schema, &rename);
         schemas.insert(request_name(&name), schema);
@@ -71,6 +78,7 @@ pub fn document() -> Value {
     for body in operations.flat_map(Map::values_mut).filter_map(|operation| operation.get_mut("requestBody")) {
         visit_objects(body, &rename);
     }
+
     let mut schemas = Value::Object(schemas);
     visit_objects(&mut schemas, &|schema| {
         // These are the defaults of the Rust types. The descriptions give the defaults of the API.
@@ -79,7 +87,8 @@ pub fn document() -> Value {
             *description = description.replace('\n', " ");
         }
     });
-    (document["paths"], document["components"]["schemas"]) = (paths, schemas);
+    document["paths"] = paths;
+    document["components"]["schemas"] = schemas;
     document
 }
 
@@ -110,6 +119,7 @@ impl Generators {
             (!route.rows.is_empty(), endpoints::FILTER),
         ];
         let common = common.into_iter().filter_map(|(applies, parameter)| applies.then_some(parameter)).collect();
+
         let error_type = if route.is_vault_api { "application/json" } else { "text/plain" };
         let mut described = self.describe_operation(route.operation, common, error_type);
         if route.method != route.operation.method {
@@ -118,6 +128,7 @@ impl Generators {
         if route.permission == RoutePermission::Public {
             described["security"] = json!([]);
         }
+
         described["x-carrack-permissions"] = json!(route.permissions());
         described["x-carrack-forwarded-to-primary"] = route.falls_back_to_primary.into();
         described
@@ -128,6 +139,7 @@ impl Generators {
         let variables = variables
             .map(|name| json!({ "name": name, "in": "path", "required": true, "schema": { "type": "string" } }));
         let query = operation.parameters.iter().copied().chain(common).map(describe_parameter);
+
         let description = operation.description.trim();
         let mut described = json!({
             "operationId": operation.name.to_lowercase(),
@@ -143,17 +155,20 @@ impl Generators {
                 },
             },
         });
+
         if let Some(content) = content((operation.request_schema)(&mut self.requests).into()) {
             described["requestBody"] = json!({ "required": true, "content": content });
         }
+
         let responses = &mut described["responses"];
         match content((operation.response_schema)(&mut self.responses).into()) {
             Some(content) => responses["200"]["content"] = content,
             None => *responses = json!({ "204": responses["200"], "default": responses["default"] }),
         }
-        if let Some((_, media_type)) = OTHER_MEDIA_TYPES.iter().find(|(it, _)| it.name == operation.name) {
+        if let Some((_, media_type)) = OTHER_MEDIA_TYPES.iter().find(|(other, _)| other.name == operation.name) {
             responses["200"]["content"][media_type] = json!({ "schema": { "type": "string" } });
         }
+
         if operation.name == endpoints::WRITE_CA_CONFIG.operation.name {
             // OpenAPI cannot declare an optional body. With `content`, generated clients fail to parse the empty one.
             responses["200"] = json!({ "description": "Success. With `plan`, the body is a `CaConfigPlan` in JSON." });
@@ -161,6 +176,7 @@ impl Generators {
         if operation.name == endpoints::REMOVE_MEMBER.operation.name {
             responses["202"] = json!({ "description": "The reason why the removal is pending.", "content": content(json!({ "type": "string" })) });
         }
+
         described
     }
 }

@@ -134,6 +134,7 @@ impl<T> ResponseBuilder<T> {
         if warnings.is_empty() {
             return Ok(self);
         }
+
         let value = HeaderValue::from_bytes(&to_json(&warnings, false)?);
         Ok(self.with(WARNINGS, value.map_err(|error| HttpError::Internal(error.to_string()))?))
     }
@@ -190,6 +191,7 @@ pub(crate) fn to_json<T: Serialize>(value: &T, is_pretty: bool) -> Result<Vec<u8
     if !is_pretty {
         return serde_json::to_vec(value).map_err(failed);
     }
+
     let mut body = Vec::new();
     let formatter = serde_json::ser::PrettyFormatter::with_indent(INDENT);
     value.serialize(&mut serde_json::Serializer::with_formatter(&mut body, formatter)).map_err(failed)?;
@@ -202,14 +204,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_index_is_never_zero_and_freshness_is_told_as_consul_does() {
+    fn index_is_at_least_one_and_freshness_uses_consuls_headers() {
         let freshness = Freshness {
             consistency: Consistency::Default,
             is_leader_known: true,
             last_contact: Duration::from_millis(12),
         };
+
         let response = ResponseBuilder::<()>::empty().with_index(0).with_freshness(freshness).into_response();
         let header = |name: &str| response.headers()[name].to_str().unwrap().to_owned();
+
         assert_eq!(header("x-consul-index"), "1");
         assert_eq!(header("x-consul-knownleader"), "true");
         assert_eq!(header("x-consul-lastcontact"), "12");

@@ -59,12 +59,14 @@ impl Route {
     pub fn permissions(&self) -> Vec<&'static str> {
         self.permission.permission().into_iter().chain(self.named.iter().copied()).collect()
     }
+
     fn matches_path(&self, path: &str) -> bool {
-        let (mut own, mut requested) = (self.path.split('/'), path.split('/'));
+        let mut pattern = self.path.split('/');
+        let mut requested = path.split('/');
         loop {
-            match (own.next(), requested.next()) {
+            match (pattern.next(), requested.next()) {
                 (None, None) => return true,
-                (Some(own), Some(requested)) if own.starts_with('{') || own == requested => {}
+                (Some(pattern), Some(requested)) if pattern.starts_with('{') || pattern == requested => {}
                 _ => return false,
             }
         }

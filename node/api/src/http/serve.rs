@@ -89,7 +89,8 @@ pub async fn serve<S>(
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
                 next = accepted.next() => match next {
                     Some(Ok(connection)) => {
-                        let (peer, stop) = (connection.peer().clone(), wait_for_shutdown(stopped.clone()));
+                        let peer = connection.peer().clone();
+                        let stop = wait_for_shutdown(stopped.clone());
                         let router = router.clone();
                         let router = if connection.is_health_check_only() { router.layer(from_fn(monitoring_only)) } else { router };
                         connections.spawn(serve_connection(connection, peer, router, stop, entropy.clone()));
@@ -101,18 +102,21 @@ pub async fn serve<S>(
             }
         }
     }
+
     while connections.join_next().await.is_some() {}
 }
 
 /// Middleware for connections beyond the connection limit. It serves only the monitoring routes, and closes the
 /// connection after one response to free its slot.
 async fn monitoring_only(request: Request<Body>, next: Next) -> Response {
-    let mut answered = match health::PATHS.contains(&request.uri().path()) {
-        true => next.run(request).await,
-        false => (StatusCode::SERVICE_UNAVAILABLE, CONNECTION_LIMIT_MESSAGE).into_response(),
+    let mut response = if health::PATHS.contains(&request.uri().path()) {
+        next.run(request).await
+    } else {
+        (StatusCode::SERVICE_UNAVAILABLE, CONNECTION_LIMIT_MESSAGE).into_response()
     };
-    answered.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-    answered
+
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    response
 }
 
 async fn wait_for_shutdown(mut stopped: watch::Receiver<bool>) {
@@ -130,51 +134,65 @@ pub async fn serve_connection<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (activity, stop, address) = (Activity::new(), stop.shared(), peer.address);
-    let watched = TrackedStream::new(stream, activity.clone());
-    let (of_requests, of_waiting, of_answers) = (activity.clone(), stop.clone(), activity.clone());
+    let activity = Activity::new();
+    let stop = stop.shared();
+    let address = peer.address;
+    let tracked = TrackedStream::new(stream, activity.clone());
+
+    let request_activity = activity.clone();
+    let request_stop = stop.clone();
+    let response_activity = activity.clone();
     let service = tower::service_fn(move |mut request: Request<_>| {
-        let (mut router, request_done) = (router.clone(), of_requests.begin());
+        let mut router = router.clone();
+        let in_flight = request_activity.begin();
+
         request.extensions_mut().insert(ConnectInfo(peer.address));
         request.extensions_mut().insert(peer.slot.clone());
         let request_id = new_request_id(&*entropy);
         request.extensions_mut().insert(RequestSource { id: request_id, address: Some(peer.address.ip()), via: None });
-        let (stop, waits) = (of_waiting.clone(), is_blocking_query(&request));
+
+        let stop = request_stop.clone();
+        let is_blocking = is_blocking_query(&request);
         let is_http_2 = request.version() == Version::HTTP_2;
-        let activity = of_answers.clone();
-        let answering = router.call(request.map(Body::new));
+        let activity = response_activity.clone();
+        let call = router.call(request.map(Body::new));
+
         async move {
-            let answered = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                answered = answering => answered,
-                () = stop, if waits => Ok((StatusCode::SERVICE_UNAVAILABLE, SHUTDOWN_MESSAGE).into_response()),
+                result = call => result,
+                () = stop, if is_blocking => Ok((StatusCode::SERVICE_UNAVAILABLE, SHUTDOWN_MESSAGE).into_response()),
             };
-            drop(request_done);
-            answered.map(|mut response| {
+            drop(in_flight);
+
+            result.map(|mut response| {
                 log::debug!(%request_id, peer = %address, status = response.status().as_u16(), "sent a response");
                 response.headers_mut().insert(REQUEST_ID, request_id_header(request_id));
                 if is_http_2 { response.map(|body| activity.track_body(body)) } else { response }
             })
         }
     });
+
     let builder = limits();
-    let connection = builder.serve_connection(TokioIo::new(watched), TowerToHyperService::new(service));
+    let connection = builder.serve_connection(TokioIo::new(tracked), TowerToHyperService::new(service));
     pin!(connection, stop);
-    let ended = tokio::select! {
-        ended = connection.as_mut() => Some(ended),
+
+    let outcome = tokio::select! {
+        outcome = connection.as_mut() => Some(outcome),
         () = activity.timed_out() => None,
         () = &mut stop => {
-            let asked = timeout(FIRST_REQUEST_TIMEOUT, activity.first_request());
+            let first_request = timeout(FIRST_REQUEST_TIMEOUT, activity.first_request());
             tokio::select! {
-                ended = connection.as_mut() => Some(ended),
-                _ = asked => {
+                outcome = connection.as_mut() => Some(outcome),
+                _ = first_request => {
                     connection.as_mut().graceful_shutdown();
                     timeout(DRAIN_TIMEOUT, connection.as_mut()).await.ok()
                 }
             }
         }
     };
-    if let Some(Err(error)) = ended {
+
+    if let Some(Err(error)) = outcome {
         log::debug!(peer = %address, "a connection failed: {error}");
     }
 }
@@ -196,6 +214,7 @@ fn limits() -> Builder<TokioExecutor> {
         .header_read_timeout(IDLE_MAX)
         .max_headers(HEADERS_MAX)
         .max_buf_size(HEAD_BYTES_MAX);
+
     builder
         .http2()
         .timer(TokioTimer::new())

@@ -105,15 +105,19 @@ impl ApiState {
     async fn recheck_leaves_on_change(&self) {
         let replica = &self.context.replica;
         loop {
-            let (state, deadline) = (replica.state().state.clone(), Instant::now() + RECHECK_INTERVAL);
+            let state = replica.state().state.clone();
+            let deadline = Instant::now() + RECHECK_INTERVAL;
+
             let wait = |key: WatchKey| replica.wait_for(key, state.modified(&key), deadline);
-            let (roots, issuers) = (wait(WatchKey::Roots(Ca::Mesh)), wait(WatchKey::RevokedIssuers));
+            let roots = wait(WatchKey::Roots(Ca::Mesh));
+            let issuers = wait(WatchKey::RevokedIssuers);
             let changed = tokio::select! {
                 changed = roots => changed,
                 changed = issuers => changed,
                 changed = wait(WatchKey::Revocations) => changed,
                 changed = wait(WatchKey::ServiceNames) => changed,
             };
+
             if changed.is_err() {
                 // The watcher limit is reached, so fall back to polling.
                 sleep_until(deadline).await;

@@ -43,9 +43,9 @@ pub const UNSUPPORTED_PREFIXES: &[(&str, &str)] = &[
 
 /// Returns the error for a path that has no route. The error echoes only the known prefix of the path.
 pub(crate) fn explain(path: &str) -> HttpError {
-    let found = UNSUPPORTED_PREFIXES.iter().find(|(beginning, _)| path.starts_with(beginning));
+    let found = UNSUPPORTED_PREFIXES.iter().find(|(prefix, _)| path.starts_with(prefix));
     match found {
-        Some((beginning, what)) => HttpError::NotOffered(format!("{beginning}: carrack does not offer {what}")),
+        Some((prefix, feature)) => HttpError::NotOffered(format!("{prefix}: carrack does not offer {feature}")),
         None => HttpError::UnknownRoute,
     }
 }
@@ -56,8 +56,8 @@ mod tests {
     use crate::http::routes::ROUTES;
 
     #[test]
-    fn consuls_other_routes_are_named() {
-        for (path, what) in [
+    fn error_for_an_unsupported_route_names_the_feature() {
+        for (path, feature) in [
             ("/v1/kv/a/b", "the key/value store"),
             ("/v1/catalog/services", "the service catalog"),
             ("/v1/agent/services", "the service catalog"),
@@ -66,15 +66,15 @@ mod tests {
             ("/v1/pki_int/roles/web", "Vault's PKI"),
         ] {
             let error = explain(path);
-            assert!(matches!(&error, HttpError::NotOffered(text) if text.contains(what)), "{path}: {error}");
+            assert!(matches!(&error, HttpError::NotOffered(text) if text.contains(feature)), "{path}: {error}");
         }
         assert_eq!(explain("/v2/nothing"), HttpError::UnknownRoute);
     }
 
     #[test]
-    fn what_is_here_is_not_told_to_be_missing() {
+    fn no_served_route_is_listed_as_unsupported() {
         for route in ROUTES.iter() {
-            assert!(UNSUPPORTED_PREFIXES.iter().all(|(beginning, _)| *beginning != route.path), "{}", route.path);
+            assert!(UNSUPPORTED_PREFIXES.iter().all(|(prefix, _)| *prefix != route.path), "{}", route.path);
         }
     }
 }

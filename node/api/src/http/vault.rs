@@ -58,6 +58,7 @@ pub(crate) fn respond<Data: Serialize, Auth: Serialize>(
 pub(crate) fn error_response(error: HttpError) -> Response {
     let body = json!({ "errors": [error_message(&error)] }).to_string();
     let mut response = error.into_response();
+
     *response.status_mut() = match response.status() {
         // In Vault, 501 means "not initialized", and there is no status code for a conflict.
         StatusCode::NOT_IMPLEMENTED | StatusCode::CONFLICT | StatusCode::REQUEST_TIMEOUT => StatusCode::BAD_REQUEST,
@@ -98,6 +99,7 @@ pub(crate) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
     if named.is_none_or(|name| !is_named(name)) {
         return Ok(());
     }
+
     let text = "X-Vault-Namespace is not supported, because carrack uses the token's namespace; leave `namespace` out of \
          the Issuer, or unset VAULT_NAMESPACE";
     Err(HttpError::BadRequest(text.into()))
@@ -113,9 +115,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_error_has_vaults_form_and_status() {
+    async fn errors_use_vaults_body_format_and_status_codes() {
         let busy = HttpError::RateLimited { retry_after: Duration::from_secs(3) };
-        for (error, status, words) in [
+        for (error, status, message) in [
             (busy, 429, "Rate limit reached"),
             (HttpError::NotImplemented("not here".into()), 400, "not here"),
             (HttpError::Conflict("somebody was faster".into()), 400, "somebody was faster"),
@@ -123,18 +125,20 @@ mod tests {
             (HttpError::BodyUnread(Box::new(HttpError::AclNotFound)), 403, "has expired; log in again"),
         ] {
             let retry_after = error.clone().into_response().headers().get(header::RETRY_AFTER).cloned();
+
             let response = error_response(error);
-            assert_eq!(response.status().as_u16(), status, "{words}");
-            assert_eq!(response.headers().get(header::RETRY_AFTER), retry_after.as_ref(), "{words}");
+            assert_eq!(response.status().as_u16(), status, "{message}");
+            assert_eq!(response.headers().get(header::RETRY_AFTER), retry_after.as_ref(), "{message}");
             let body = to_bytes(response.into_body(), 1024).await.unwrap();
             let body: Value = serde_json::from_slice(&body).unwrap();
-            assert!(body["errors"][0].as_str().unwrap().contains(words), "{body}");
+            assert!(body["errors"][0].as_str().unwrap().contains(message), "{body}");
         }
     }
 
     #[test]
-    fn another_tenant_is_refused_and_none_is_vaults_root() {
+    fn vault_namespaces_other_than_root_are_rejected() {
         let headers = |name: &str| HeaderMap::from_iter([(NAMESPACE, HeaderValue::from_str(name).unwrap())]);
+
         for name in ["", "/", "root", " "] {
             assert_eq!(refuse_namespace(&headers(name)), Ok(()), "{name}");
         }

@@ -48,18 +48,21 @@ impl IstioCa {
         &self,
         request: Request<IstioCertificateRequest>,
     ) -> Result<Response<IstioCertificateResponse>, Status> {
-        let shown = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
-        let token = shown.and_then(|value| value.strip_prefix(BEARER)).map(|token| token.trim().to_owned());
+        let authorization = request.metadata().get("authorization").and_then(|value| value.to_str().ok());
+        let token = authorization.and_then(|value| value.strip_prefix(BEARER)).map(|token| token.trim().to_owned());
         let token =
             token.ok_or_else(|| unauthenticated("the request metadata has no `authorization: Bearer` token"))?;
+
         let address = crate::audited_rpc::peer_address(&request);
         let IstioCertificateRequest { csr, validity_duration } = request.into_inner();
         let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_BYTES_MAX * 3 / 2);
         let csr = csr.map_err(|error| Status::invalid_argument(format!("CSR signing error ({error})")))?;
+
         let reviewed = self.0.review(&token, address).await.map_err(|refusal| match refusal {
-            ReviewError::InvalidToken(why) => unauthenticated(&why),
-            ReviewError::Unavailable(why) => Status::unavailable(why),
+            ReviewError::InvalidToken(reason) => unauthenticated(&reason),
+            ReviewError::Unavailable(reason) => Status::unavailable(reason),
         })?;
+
         // If the requested validity is missing or not positive, the CA's configured TTL applies.
         let ttl = u64::try_from(validity_duration).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
         let result = self.issue(&reviewed, csr.as_bytes().to_vec(), ttl).await;
@@ -75,9 +78,11 @@ impl IstioCa {
     ) -> Result<IstioCertificateResponse, Status> {
         let issued = self.0.issue(reviewed, self.identity(&reviewed.account)?, csr, ttl).await;
         let issued = issued.map_err(|error| map_issue_error(&error))?;
+
         // A rotation infers a proxy's trust bundle from its record, so the bundle must be at least as new.
         let applied = self.0.context.replica.wait_index(issued.index, Instant::now() + CATCH_UP_TIMEOUT).await;
         let applied = applied.ok_or_else(|| Status::unavailable("this server is behind the leader; try again"))?;
+
         let chain = std::iter::once(&issued.certificate).chain(&issued.chain);
         let mut cert_chain: Vec<String> = chain.map(|der| pem::encode(pem::CERTIFICATE, der)).collect();
         cert_chain.push(roots(&applied.state));
@@ -86,7 +91,8 @@ impl IstioCa {
 
     fn identity(&self, account: &Account) -> Result<Identity, Status> {
         let name = |what, text| Name::parse(what, text).map_err(|error| Status::invalid_argument(error.to_string()));
-        let (namespace, account) = (name("namespace", &account.namespace)?, name("service account", &account.name)?);
+        let namespace = name("namespace", &account.namespace)?;
+        let account = name("service account", &account.name)?;
         let trust_domain = self.0.context.identity.trust_domain.clone();
         Ok(Identity::Spiffe(SpiffeId { trust_domain, path: SpiffePath::Account { namespace, account } }))
     }
@@ -101,8 +107,8 @@ fn roots(state: &State) -> String {
 }
 
 /// Returns Istio's status code and message for an authentication failure.
-fn unauthenticated(why: &str) -> Status {
-    Status::unauthenticated(format!("request authenticate failure: {why}"))
+fn unauthenticated(reason: &str) -> Status {
+    Status::unauthenticated(format!("request authenticate failure: {reason}"))
 }
 
 fn map_issue_error(error: &IssueError) -> Status {

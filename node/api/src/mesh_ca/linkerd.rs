@@ -43,15 +43,18 @@ pub fn service(
 
 /// Returns the observer that records the failed handshakes of clients that name Linkerd's identity service in SNI.
 pub fn handshake_observer(context: &ServerContext, linkerd: &LinkerdListener, mesh: Arc<Mesh>) -> HandshakeObserver {
-    let (namespace, trust_domain) = (linkerd.settings.namespace.clone(), context.identity.trust_domain.clone());
-    let own = linkerd.name(LINKERD_SERVICE, &namespace, trust_domain.as_str()).ok();
+    let namespace = linkerd.settings.namespace.clone();
+    let trust_domain = context.identity.trust_domain.clone();
+    let own_name = linkerd.name(LINKERD_SERVICE, &namespace, trust_domain.as_str()).ok();
+
     Arc::new(move |name, is_completed| {
         let labels = Vec::from_iter(name.split('.'));
         if !matches!(labels[..], [LINKERD_SERVICE, _, "serviceaccount", "identity", _, _, ..]) {
             return;
         }
+
         // Some clients compare the name only after the handshake, so a different name always counts as a failure.
-        if own.as_ref().is_none_or(|own| own.as_str() != name) {
+        if own_name.as_ref().is_none_or(|own_name| own_name.as_str() != name) {
             mesh.record_failed_handshake(&format!(
                 "Linkerd must use carrack's trust domain `{trust_domain}` and the namespace `{namespace}` \
                  (linkerd.namespace), but the proxies expect the name {name}"
@@ -76,22 +79,24 @@ impl LinkerdCa {
     async fn certify(&self, request: Request<CertifyRequest>) -> Result<Response<CertifyResponse>, Status> {
         let address = crate::audited_rpc::peer_address(&request);
         let CertifyRequest { identity, token, certificate_signing_request: csr } = request.into_inner();
-        let lacks = [
+        let required_fields = [
             (identity.is_empty(), "missing identity"),
             (token.is_empty(), "missing token"),
             (csr.is_empty(), "missing certificate signing request"),
         ];
-        if let Some((_, what)) = lacks.into_iter().find(|(is_missing, _)| *is_missing) {
-            return Err(Status::invalid_argument(what));
+        if let Some((_, message)) = required_fields.into_iter().find(|(is_missing, _)| *is_missing) {
+            return Err(Status::invalid_argument(message));
         }
+
         let token =
             std::str::from_utf8(&token).map_err(|_| Status::invalid_argument("the token is not valid UTF-8"))?;
         let reviewed = self.reviewer.review(token.trim(), address).await.map_err(|refusal| match refusal {
-            ReviewError::InvalidToken(why) => {
-                Status::failed_precondition(format!("authentication token could not be authenticated: {why}"))
+            ReviewError::InvalidToken(reason) => {
+                Status::failed_precondition(format!("authentication token could not be authenticated: {reason}"))
             }
-            ReviewError::Unavailable(why) => Status::unavailable(why),
+            ReviewError::Unavailable(reason) => Status::unavailable(reason),
         })?;
+
         let result = self.issue(reviewed, &identity, csr.to_vec(), address).await;
         self.reviewer.record_result(&result);
         result.map(Response::new)
@@ -111,11 +116,13 @@ impl LinkerdCa {
             self.reviewer.audit_denial(address, Actor::Login(login), &text);
             return Err(Status::failed_precondition(format!("{text}: requested={identity}; found={name}")));
         }
+
         let name = name.into_linkerd().map_err(|error| Status::internal(error.to_string()))?;
         let issued = self.reviewer.issue(&reviewed, Identity::LinkerdDns(name), csr, Some(CERTIFICATE_TTL)).await;
         let issued = issued.map_err(|error| map_issue_error(&error))?;
-        let ends = i64::try_from(issued.issuance.not_after.0 / 1000);
-        let seconds = ends.map_err(|error| Status::internal(error.to_string()))?;
+
+        let expiry = i64::try_from(issued.issuance.not_after.0 / 1000);
+        let seconds = expiry.map_err(|error| Status::internal(error.to_string()))?;
         Ok(CertifyResponse {
             leaf_certificate: issued.certificate.as_bytes().to_vec().into(),
             intermediate_certificates: issued.chain.iter().map(|der| der.as_bytes().to_vec().into()).collect(),

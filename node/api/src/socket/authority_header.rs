@@ -21,7 +21,7 @@ pub struct AuthorityRewriter {
     preface: usize,
     header: Vec<u8>,
     /// Number of payload bytes that remain in the current frame.
-    left: usize,
+    remaining: usize,
     /// Set if the current frame carries a header block fragment.
     block: Option<HeaderFraming>,
     fields: HeaderScanner,
@@ -44,7 +44,7 @@ impl Default for AuthorityRewriter {
 impl AuthorityRewriter {
     pub(super) fn new() -> Self {
         let header = Vec::with_capacity(FRAME_HEADER_BYTES);
-        Self { preface: PREFACE_BYTES, header, left: 0, block: None, fields: HeaderScanner::default() }
+        Self { preface: PREFACE_BYTES, header, remaining: 0, block: None, fields: HeaderScanner::default() }
     }
 
     /// Rewrites the next bytes of the connection in place.
@@ -54,34 +54,47 @@ impl AuthorityRewriter {
                 let count = self.preface.min(bytes.len());
                 self.preface -= count;
                 count
-            } else if self.left > 0 {
-                let count = self.left.min(bytes.len());
-                if let Some(block) = &mut self.block {
-                    for (read, byte) in bytes[..count].iter_mut().enumerate() {
-                        block.read(self.left - read, byte, &mut self.fields);
-                    }
-                }
-                self.left -= count;
-                count
+            } else if self.remaining > 0 {
+                self.read_payload(bytes)
             } else {
-                self.header.push(bytes[0]);
-                if let [a, b, c, kind, flags, _, _, _, _] = self.header[..] {
-                    self.left = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-                    self.begin(kind, flags);
-                    self.header.clear();
-                }
+                self.read_header_byte(bytes[0]);
                 1
             };
             bytes = &mut bytes[count..];
         }
     }
 
-    fn begin(&mut self, kind: u8, flags: u8) {
+    /// Processes the bytes that belong to the current frame's payload, and returns their number.
+    fn read_payload(&mut self, bytes: &mut [u8]) -> usize {
+        let count = self.remaining.min(bytes.len());
+        if let Some(block) = &mut self.block {
+            for (offset, byte) in bytes[..count].iter_mut().enumerate() {
+                block.read(self.remaining - offset, byte, &mut self.fields);
+            }
+        }
+
+        self.remaining -= count;
+        count
+    }
+
+    /// Buffers one byte of a frame header, and starts the frame once its header is complete.
+    fn read_header_byte(&mut self, byte: u8) {
+        self.header.push(byte);
+
+        if let [high, middle, low, kind, flags, _, _, _, _] = self.header[..] {
+            self.remaining = usize::from(high) << 16 | usize::from(middle) << 8 | usize::from(low);
+            self.begin_frame(kind, flags);
+            self.header.clear();
+        }
+    }
+
+    fn begin_frame(&mut self, kind: u8, flags: u8) {
         // A CONTINUATION frame resumes where the previous frame ended, even in the middle of a header field.
         let flags = if kind == HEADERS { flags } else { 0 };
         if kind == HEADERS {
             self.fields = HeaderScanner::default();
         }
+
         self.block = [HEADERS, CONTINUATION].contains(&kind).then_some(HeaderFraming {
             is_padded: flags & PADDED != 0,
             priority: if flags & PRIORITY != 0 { PRIORITY_BYTES } else { 0 },
@@ -91,13 +104,13 @@ impl AuthorityRewriter {
 }
 
 impl HeaderFraming {
-    /// Processes the next payload byte. `left` is the number of remaining payload bytes, including this one.
-    fn read(&mut self, left: usize, byte: &mut u8, fields: &mut HeaderScanner) {
+    /// Processes the next payload byte. `remaining` is the number of remaining payload bytes, including this one.
+    fn read(&mut self, remaining: usize, byte: &mut u8, fields: &mut HeaderScanner) {
         if std::mem::take(&mut self.is_padded) {
             self.padding = usize::from(*byte);
         } else if self.priority > 0 {
             self.priority -= 1;
-        } else if left > self.padding {
+        } else if remaining > self.padding {
             fields.read(byte);
         }
     }
@@ -114,18 +127,21 @@ mod tests {
 
     /// Asserts that the `sent` frames are rewritten to `expected`, regardless of how the bytes are split into reads.
     #[track_caller]
-    fn expect(sent: &[Vec<u8>], expected: &[Vec<u8>]) {
-        let whole = |frames: &[Vec<u8>]| [&[b'P'; PREFACE_BYTES], &*frames.concat()].concat();
-        let (sent, expected) = (whole(sent), whole(expected));
+    fn assert_rewritten(sent: &[Vec<u8>], expected: &[Vec<u8>]) {
+        let with_preface = |frames: &[Vec<u8>]| [&[b'P'; PREFACE_BYTES], &*frames.concat()].concat();
+        let sent = with_preface(sent);
+        let expected = with_preface(expected);
+
         for size in [1, 2, 7, sent.len()] {
-            let (mut read, mut authority) = (sent.clone(), AuthorityRewriter::new());
-            read.chunks_mut(size).for_each(|chunk| authority.rewrite(chunk));
-            assert_eq!(read, expected, "{size} bytes at a time");
+            let mut received = sent.clone();
+            let mut rewriter = AuthorityRewriter::new();
+            received.chunks_mut(size).for_each(|chunk| rewriter.rewrite(chunk));
+            assert_eq!(received, expected, "{size} bytes at a time");
         }
     }
 
     #[test]
-    fn only_the_authority_is_mended_by_whatever_path_the_program_names_the_socket() {
+    fn percent_signs_are_replaced_only_in_the_authority_header() {
         for path in ["run%2Fcarrack%2Fagent.sock", "try%2Fdc1%2Fagent.sock", "%2Flink%2Fto%2Fagent.sock"] {
             let length = u8::try_from(path.len()).unwrap();
             // gRPC's C library sends literal header names instead of table indexes.
@@ -133,19 +149,22 @@ mod tests {
                 let before = b"\x40\x05:path\x04/%2F\x40\x0a:authority".as_slice();
                 [before, &[length], path.as_bytes(), b"\x83\x40\x0a:authoritz\x03a%b\x40\x03a%b\x03c%d"].concat()
             };
-            let (first, data) = (frame(4, 0, b""), frame(0, 0, path.as_bytes()));
+            let first = frame(4, 0, b"");
+            let data = frame(0, 0, path.as_bytes());
             let frames = |path: &str| [first.clone(), frame(HEADERS, 4, &headers(path)), data.clone()];
-            expect(&frames(path), &frames(&path.replace('%', "-")));
+
+            assert_rewritten(&frames(path), &frames(&path.replace('%', "-")));
         }
     }
 
     #[test]
     fn headers_are_found_in_padded_and_in_continued_frames() {
-        let frames = |sign: &str| {
-            let begun = [b"\x03\0\0\0\0%\x83\x01\x06a".as_slice(), sign.as_bytes(), b"%%%"].concat();
-            let rest = ["2Fb", sign].concat();
-            [frame(HEADERS, PADDED | PRIORITY, &begun), frame(CONTINUATION, 4, rest.as_bytes())]
+        let frames = |character: &str| {
+            let start = [b"\x03\0\0\0\0%\x83\x01\x06a".as_slice(), character.as_bytes(), b"%%%"].concat();
+            let rest = ["2Fb", character].concat();
+            [frame(HEADERS, PADDED | PRIORITY, &start), frame(CONTINUATION, 4, rest.as_bytes())]
         };
-        expect(&frames("%"), &frames("-"));
+
+        assert_rewritten(&frames("%"), &frames("-"));
     }
 }

@@ -98,7 +98,7 @@ struct Login {
     /// wait for a login in progress.
     secret: Mutex<Option<Uuid>>,
     /// The time and reason of the last denial. This lock is held during a login.
-    refused: tokio::sync::Mutex<Option<(Instant, String)>>,
+    last_denial: tokio::sync::Mutex<Option<(Instant, String)>>,
 }
 
 impl Login {
@@ -109,13 +109,13 @@ impl Login {
 
 /// Returns whether a denial should be logged. A program that keeps retrying gets the reason every time, but the same
 /// reason is logged only once.
-fn is_new_denial(former: Option<&(Instant, String)>, why: &str) -> bool {
-    former.is_none_or(|(_, former)| former != why)
+fn is_new_denial(former: Option<&(Instant, String)>, reason: &str) -> bool {
+    former.is_none_or(|(_, former)| former != reason)
 }
 
 /// The cached logins of this host's programs.
 pub(super) struct Callers {
-    proof: CallerAuthentication,
+    authentication: CallerAuthentication,
     link: Arc<ServerLink>,
     state_cache: Arc<StateCache>,
     /// Each login, with the time of its last use.
@@ -124,46 +124,55 @@ pub(super) struct Callers {
 }
 
 impl Callers {
-    pub(super) fn new(proof: CallerAuthentication, link: Arc<ServerLink>, state_cache: Arc<StateCache>) -> Self {
-        Self { proof, link, state_cache, logins: Mutex::default(), log_limiter: LogLimiter::default() }
+    pub(super) fn new(
+        authentication: CallerAuthentication,
+        link: Arc<ServerLink>,
+        state_cache: Arc<StateCache>,
+    ) -> Self {
+        Self { authentication, link, state_cache, logins: Mutex::default(), log_limiter: LogLimiter::default() }
     }
 
     /// Returns a program's token and its permissions. Logs the program in first if it has no token, or if its token has
     /// expired or was deleted.
     pub(super) async fn permissions(&self, caller: &Caller) -> Result<(Uuid, Arc<TokenPermissions>), IdentityError> {
-        if let Workload::Unidentified(why) = &caller.workload {
+        if let Workload::Unidentified(reason) = &caller.workload {
             if let Some(suppressed) = self.log_limiter.admit("unidentified") {
-                log::info!(%caller, why, suppressed, "cannot identify a program connected to the agent's socket");
+                log::info!(%caller, why = reason, suppressed, "cannot identify a program connected to the agent's socket");
             }
-            let text = format!("the agent cannot identify the calling program (user {}): {why}", caller.uid);
+            let text = format!("the agent cannot identify the calling program (user {}): {reason}", caller.uid);
             return Err(IdentityError::Denied(text));
         }
+
         let login = self.login(caller);
-        if let Some(known) = self.cached_permissions(&login).await {
-            return known;
+        if let Some(cached) = self.cached_permissions(&login).await {
+            return cached;
         }
+
         // Concurrent requests from the same program wait for a single login.
-        let mut refused = login.refused.lock().await;
-        if let Some(known) = self.cached_permissions(&login).await {
-            return known;
+        let mut last_denial = login.last_denial.lock().await;
+        if let Some(cached) = self.cached_permissions(&login).await {
+            return cached;
         }
-        if let Some((since, why)) = refused.as_ref().filter(|(since, _)| since.elapsed() < DENIAL_CACHE_TTL) {
+        if let Some((since, reason)) = last_denial.as_ref().filter(|(since, _)| since.elapsed() < DENIAL_CACHE_TTL) {
             log::debug!(%caller, ago = %carrack_authority::time::format_short_duration(since.elapsed()), "returning a cached denial to a local program that retried its login");
-            return Err(IdentityError::Denied(why.clone()));
+            return Err(IdentityError::Denied(reason.clone()));
         }
-        let secret = self.log_in(caller).await.inspect_err(|none| {
-            if let IdentityError::Denied(why) = none {
-                if is_new_denial(refused.as_ref(), why) {
-                    log::info!(%caller, why, "refused to issue an identity to a program connected to the agent's \
+
+        let secret = self.log_in(caller).await.inspect_err(|error| {
+            if let IdentityError::Denied(reason) = error {
+                if is_new_denial(last_denial.as_ref(), reason) {
+                    log::info!(%caller, why = reason, "refused to issue an identity to a program connected to the agent's \
                         socket");
                 }
-                *refused = Some((Instant::now(), why.clone()));
+                *last_denial = Some((Instant::now(), reason.clone()));
             }
         })?;
-        (*login.secret(), *refused) = (Some(secret), None);
-        let rights = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
-        log::info!(%caller, token = %rights.accessor, "a program connected to the agent's socket has logged in");
-        Ok((secret, rights))
+        *login.secret() = Some(secret);
+        *last_denial = None;
+
+        let permissions = self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await?;
+        log::info!(%caller, token = %permissions.accessor, "a program connected to the agent's socket has logged in");
+        Ok((secret, permissions))
     }
 
     /// Returns the secrets of the cached login tokens.
@@ -178,15 +187,15 @@ impl Callers {
         match self.state_cache.permissions(secret, Instant::now() + PERMISSIONS_TIMEOUT).await {
             Err(CacheLookupError::TokenNotFound) => {
                 // Clear the token only if a concurrent login has not replaced it.
-                login.secret().take_if(|known| *known == secret);
+                login.secret().take_if(|cached| *cached == secret);
                 None
             }
-            known => Some(known.map(|rights| (secret, rights)).map_err(IdentityError::from)),
+            cached => Some(cached.map(|permissions| (secret, permissions)).map_err(IdentityError::from)),
         }
     }
 
     fn login(&self, caller: &Caller) -> Arc<Login> {
-        let key = match (&self.proof, &caller.workload) {
+        let key = match (&self.authentication, &caller.workload) {
             (CallerAuthentication::Platform { .. }, _) => Caller::default(),
             // All containers and users of a pod share one login.
             (_, Workload::Pod { uid, .. }) => {
@@ -194,19 +203,23 @@ impl Callers {
             }
             _ => caller.clone(),
         };
+
         let mut logins = self.logins.lock().unwrap_or_else(PoisonError::into_inner);
         if logins.len() >= CALLERS_MAX && !logins.contains_key(&key) {
             // Evict only the least recently used login, because a pod cannot log in while its API server is down.
             let oldest = logins.iter().min_by_key(|(_, (used_at, _))| *used_at).map(|(key, _)| key.clone());
-            oldest.and_then(|oldest| logins.remove(&oldest));
+            if let Some(oldest) = oldest {
+                logins.remove(&oldest);
+            }
         }
+
         let (used_at, login) = logins.entry(key).or_insert_with(|| (Instant::now(), Arc::default()));
         *used_at = Instant::now();
         login.clone()
     }
 
     async fn log_in(&self, caller: &Caller) -> Result<Uuid, IdentityError> {
-        match &self.proof {
+        match &self.authentication {
             CallerAuthentication::Kernel { method, pod_method, .. } => {
                 self.log_in_with_peer_credentials(method, pod_method.as_deref(), caller).await
             }
@@ -228,15 +241,16 @@ impl Callers {
         caller: &Caller,
     ) -> Result<Uuid, IdentityError> {
         let channel = self.link.channel(PERMISSIONS_TIMEOUT).await.ok_or_else(|| {
-            let trouble = self
+            let last_error = self
                 .state_cache
                 .last_contact()
                 .last_error
                 .unwrap_or_else(|| "the agent has not tried to connect to a server yet".into());
             IdentityError::Unavailable(format!(
-                "the agent cannot log in the calling program because no server is reachable: {trouble}"
+                "the agent cannot log in the calling program because no server is reachable: {last_error}"
             ))
         })?;
+
         let mut client = AgentsClient::new(channel);
         let response = if let Workload::Pod { uid, .. } = &caller.workload {
             let pod = agent::PodCaller { auth_method: pod_method.unwrap_or_default().into(), pod_uid: uid.clone() };
@@ -253,27 +267,30 @@ impl Callers {
             };
             call_with_timeout(LOGIN_TIMEOUT, program, |request| client.log_in(request)).await
         };
-        let answered = response.map_err(map_login_status)?;
-        Uuid::from_slice(&answered.secret)
+
+        let response = response.map_err(map_login_status)?;
+        Uuid::from_slice(&response.secret)
             .map_err(|_| IdentityError::Unavailable("the server's login response cannot be read".into()))
     }
 
-    async fn log_in_with_platform_token(&self, method: &str, shown: &str) -> Result<Uuid, IdentityError> {
+    async fn log_in_with_platform_token(&self, method: &str, token: &str) -> Result<Uuid, IdentityError> {
         let request = ForwardedRequest {
             method: Method::POST,
             path_and_query: "/v1/acl/login".into(),
             headers: vec![(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))],
-            body: json!({ "AuthMethod": method, "BearerToken": shown }).to_string().into(),
+            body: json!({ "AuthMethod": method, "BearerToken": token }).to_string().into(),
             caller: None,
         };
+
         let unavailable = |text: String| IdentityError::Unavailable(text);
-        let answered = send_to_server(&self.link, &self.state_cache, request, LOGIN_TIMEOUT).await;
-        let answered = answered.map_err(|error| unavailable(error.to_string()))?;
-        let text = String::from_utf8_lossy(&answered.body);
-        match answered.status {
+        let response = send_to_server(&self.link, &self.state_cache, request, LOGIN_TIMEOUT).await;
+        let response = response.map_err(|error| unavailable(error.to_string()))?;
+
+        let text = String::from_utf8_lossy(&response.body);
+        match response.status {
             StatusCode::OK => {
-                let answer = serde_json::from_str::<Value>(&text);
-                let secret = answer.ok().and_then(|answer| parse_uuid(answer["SecretID"].as_str()?));
+                let body = serde_json::from_str::<Value>(&text);
+                let secret = body.ok().and_then(|body| parse_uuid(body["SecretID"].as_str()?));
                 secret.ok_or_else(|| unavailable("the server's login response cannot be read".into()))
             }
             status if status.is_client_error() && status != StatusCode::TOO_MANY_REQUESTS => {
@@ -303,7 +320,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_says_once_why_a_program_is_nobody() {
+    fn denial_is_logged_only_when_its_reason_changes() {
         let former = (Instant::now(), "no rule".to_owned());
         assert!(
             is_new_denial(None, "no rule")

@@ -42,12 +42,14 @@ impl Connections {
         let caller = peer_caller(&request)?;
         let service = Name::parse_service("service", &request.into_inner().service);
         let service = service.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let (secret, rights) = self.0.permissions(&caller).await?;
-        if !rights.authorizer.service_write(&service) {
+
+        let (secret, permissions) = self.0.permissions(&caller).await?;
+        if !permissions.authorizer.service_write(&service) {
             return Err(Status::permission_denied(format!(
                 "the calling program ({caller}) is not authorized to act as the service {service}"
             )));
         }
+
         let mut changes = self.0.api_state.state_cache.decision_changes(&service, secret);
         Ok(Response::new(Box::pin(try_stream! {
             loop {
@@ -65,6 +67,7 @@ impl Connections {
     async fn watch_trust(&self, request: Request<WatchTrustRequest>) -> Result<Response<RpcStream<Trust>>, Status> {
         let identities = self.0.clone();
         identities.permissions(&peer_caller(&request)?).await?;
+
         Ok(Response::new(Box::pin(try_stream! {
             let mut sent = None;
             loop {
@@ -76,6 +79,7 @@ impl Connections {
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
+
                 let trust = trust?;
                 if sent.as_ref() != Some(&trust) {
                     yield sent.insert(trust).clone();
@@ -91,18 +95,25 @@ async fn current_trust(identities: &Identities) -> Result<Trust, Status> {
     let revoked = state_cache.revoked(Instant::now() + REVOCATIONS_TIMEOUT).await;
     let revoked = revoked.map_err(|error| Status::unavailable(error.to_string()))?;
     let roots = identities.roots().await?;
-    let held = state_cache.bundle().ok_or_else(|| {
+    let cached = state_cache.bundle().ok_or_else(|| {
         Status::unavailable("the agent has not received the roots (CA certificates) from a server yet")
     })?;
+
     let own = (roots.trust_domain(), roots.anchors().into_iter().cloned().collect());
     let federated = roots.federated_anchors().map(|(trust_domain, roots)| (trust_domain.to_string(), roots));
     let bundle = |(trust_domain, roots): (String, Vec<Der>)| {
         (format!("spiffe://{trust_domain}"), roots.iter().flat_map(Der::as_bytes).copied().collect())
     };
+
     Ok(Trust {
         bundles: federated.chain([own]).map(bundle).collect(),
         revoked_serials: revoked.iter().map(|serial| Bytes::copy_from_slice(&serial.0)).collect(),
-        revoked_issuers: held.update.revoked_issuers.all().map(|it| Bytes::copy_from_slice(&it.issuer.0)).collect(),
-        revoked_keys: held.update.revoked_keys.keys().map(|id| Bytes::copy_from_slice(&id.0)).collect(),
+        revoked_issuers: cached
+            .update
+            .revoked_issuers
+            .all()
+            .map(|revocation| Bytes::copy_from_slice(&revocation.issuer.0))
+            .collect(),
+        revoked_keys: cached.update.revoked_keys.keys().map(|id| Bytes::copy_from_slice(&id.0)).collect(),
     })
 }

@@ -34,6 +34,7 @@ const CONNECTIONS_PER_USER_MAX: usize = 1024;
 const CONNECTIONS_MAX: usize = 8192;
 /// The delay after `accept` fails, which usually means that the process is out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
 /// The listening socket.
 pub(super) struct Listener {
     listener: Box<dyn LocalListener>,
@@ -42,8 +43,8 @@ pub(super) struct Listener {
 }
 
 impl Listener {
-    pub(super) fn new(listener: Box<dyn LocalListener>, share: FdQuota, metrics: Arc<Metrics>) -> Self {
-        Self { listener, open: Arc::new(ConnectionCounts { by_owner: Mutex::default(), share }), metrics }
+    pub(super) fn new(listener: Box<dyn LocalListener>, fd_quota: FdQuota, metrics: Arc<Metrics>) -> Self {
+        Self { listener, open: Arc::new(ConnectionCounts { by_owner: Mutex::default(), fd_quota }), metrics }
     }
 }
 
@@ -66,7 +67,7 @@ impl From<&Caller> for ConnectionOwner {
 /// The number of open connections of each owner.
 struct ConnectionCounts {
     by_owner: Mutex<BTreeMap<ConnectionOwner, usize>>,
-    share: FdQuota,
+    fd_quota: FdQuota,
 }
 
 impl ConnectionCounts {
@@ -76,13 +77,15 @@ impl ConnectionCounts {
 
     /// Acquires a permit for one more connection of this caller. Returns `None` if a limit is reached.
     fn try_acquire(self: &Arc<Self>, caller: &Caller) -> Option<SocketPermit> {
-        let (mut by_owner, owner) = (self.lock(), ConnectionOwner::from(caller));
-        let all: usize = by_owner.values().sum();
-        let own = by_owner.get(&owner).copied().unwrap_or_default();
-        if all >= CONNECTIONS_MAX || own >= CONNECTIONS_PER_USER_MAX || !self.share.try_acquire(all) {
+        let mut by_owner = self.lock();
+        let owner = ConnectionOwner::from(caller);
+        let total: usize = by_owner.values().sum();
+        let owner_count = by_owner.get(&owner).copied().unwrap_or_default();
+        if total >= CONNECTIONS_MAX || owner_count >= CONNECTIONS_PER_USER_MAX || !self.fd_quota.try_acquire(total) {
             return None;
         }
-        by_owner.insert(owner.clone(), own + 1);
+
+        by_owner.insert(owner.clone(), owner_count + 1);
         drop(by_owner);
         Some(SocketPermit { open: self.clone(), owner })
     }
@@ -96,10 +99,10 @@ struct SocketPermit {
 impl Drop for SocketPermit {
     fn drop(&mut self) {
         let mut by_owner = self.open.lock();
-        self.open.share.release(by_owner.values().sum());
-        if let Some(own) = by_owner.get_mut(&self.owner) {
-            *own -= 1;
-            if *own == 0 {
+        self.open.fd_quota.release(by_owner.values().sum());
+        if let Some(owner_count) = by_owner.get_mut(&self.owner) {
+            *owner_count -= 1;
+            if *owner_count == 0 {
                 by_owner.remove(&self.owner);
             }
         }
@@ -111,7 +114,7 @@ pub(super) struct SocketConnection {
     stream: BoxedStream,
     caller: Caller,
     authority: AuthorityRewriter,
-    _place: SocketPermit,
+    _permit: SocketPermit,
 }
 
 impl Connected for SocketConnection {
@@ -164,9 +167,10 @@ pub(super) fn accept(mut listener: Listener) -> impl Stream<Item = io::Result<So
                     continue;
                 }
             };
+
             match listener.open.try_acquire(&caller) {
-                Some(place) => {
-                    yield Ok(SocketConnection { stream, caller, authority: AuthorityRewriter::new(), _place: place });
+                Some(permit) => {
+                    yield Ok(SocketConnection { stream, caller, authority: AuthorityRewriter::new(), _permit: permit });
                 }
                 None => {
                     listener.metrics.count_refused_socket_connection();
@@ -188,13 +192,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_user_leaves_places_for_others() {
-        let open = Arc::new(ConnectionCounts { by_owner: Mutex::default(), share: FdQuota::unlimited() });
+    fn connection_limit_applies_separately_to_each_user_and_pod() {
+        let open = Arc::new(ConnectionCounts { by_owner: Mutex::default(), fd_quota: FdQuota::unlimited() });
         let acquire = |uid, workload| open.try_acquire(&Caller { uid, workload, ..Caller::default() });
-        let places: Vec<_> = (0..CONNECTIONS_PER_USER_MAX).map(|_| acquire(1000, Workload::Process).unwrap()).collect();
+
+        let permits: Vec<_> =
+            (0..CONNECTIONS_PER_USER_MAX).map(|_| acquire(1000, Workload::Process).unwrap()).collect();
         assert!(acquire(1000, Workload::Process).is_none() && acquire(1001, Workload::Process).is_some());
         assert!(acquire(1000, Workload::Pod { uid: "a".into(), container: "b".into() }).is_some());
-        drop(places);
+
+        drop(permits);
         assert!(acquire(1000, Workload::Process).is_some() && open.lock().is_empty());
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use carrack_authority::{
     intention::{
-        AuthorizationResult, ClientId, DecisionBasis, Request as HttpLook,
+        AuthorizationResult, ClientId, DecisionBasis, Request as L7Request,
         claims::{Claim, VerifiedClaims},
     },
     spiffe::{Name, TrustDomain},
@@ -41,15 +41,18 @@ impl Authorization {
 
 /// Determines the target service. In order of preference, it is the service named in the filter's configuration, the
 /// service in Envoy's own certificate, or the only service that the proxy is authorized for.
-fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Result<Name, Status> {
-    let named = attributes.context_extensions.get(SERVICE_EXTENSION).map(|text| Name::parse_service("service", text));
-    if let Some(named) = named {
-        return named.map_err(|error| {
+fn target(attributes: &AttributeContext, own_services: &[Name], own_domain: &TrustDomain) -> Result<Name, Status> {
+    let configured =
+        attributes.context_extensions.get(SERVICE_EXTENSION).map(|text| Name::parse_service("service", text));
+    if let Some(configured) = configured {
+        return configured.map_err(|error| {
             Status::invalid_argument(format!("invalid {SERVICE_EXTENSION} in the filter's context_extensions: {error}"))
         });
     }
-    let certificate = attributes.destination.as_ref().and_then(|peer| ClientId::parse(&peer.principal, ours).ok());
-    match (certificate.as_ref().and_then(ClientId::service), own) {
+
+    let certificate =
+        attributes.destination.as_ref().and_then(|peer| ClientId::parse(&peer.principal, own_domain).ok());
+    match (certificate.as_ref().and_then(ClientId::service), own_services) {
         (Some(service), _) => Ok(service.clone()),
         (_, [only]) => Ok(only.clone()),
         _ => Err(Status::invalid_argument(format!(
@@ -62,9 +65,9 @@ fn target(attributes: &AttributeContext, own: &[Name], ours: &TrustDomain) -> Re
 /// Percent-decodes text. Returns `None` if the encoding is invalid.
 fn percent_decode(text: &str) -> Option<String> {
     let mut bytes = text.bytes();
-    let mut found = Vec::with_capacity(text.len());
+    let mut decoded = Vec::with_capacity(text.len());
     while let Some(byte) = bytes.next() {
-        found.push(match byte {
+        decoded.push(match byte {
             b'%' => {
                 let digits = [bytes.next()?, bytes.next()?];
                 u8::from_str_radix(std::str::from_utf8(&digits).ok()?, 16).ok()?
@@ -72,7 +75,7 @@ fn percent_decode(text: &str) -> Option<String> {
             byte => byte,
         });
     }
-    String::from_utf8(found).ok()
+    String::from_utf8(decoded).ok()
 }
 
 /// Returns the client's certificate chain, and whether it is complete.
@@ -81,8 +84,9 @@ fn percent_decode(text: &str) -> Option<String> {
 /// forge that header, so it is used only if its chain starts with the leaf.
 fn presented_chain(certificate: &str, headers: &[(String, String)]) -> Option<(String, bool)> {
     let leaf = percent_decode(certificate).filter(|leaf| !leaf.is_empty())?;
-    let noted = headers.iter().rev().find(|(name, _)| name == CLIENT_CERTIFICATE);
-    let chain = noted.and_then(|(_, noted)| percent_decode(noted.rsplit_once("Chain=\"")?.1.split_once('"')?.0));
+    let header = headers.iter().rev().find(|(name, _)| name == CLIENT_CERTIFICATE);
+    let chain = header.and_then(|(_, value)| percent_decode(value.rsplit_once("Chain=\"")?.1.split_once('"')?.0));
+
     Some(chain.filter(|chain| chain.starts_with(leaf.trim_end())).map_or((leaf, false), |chain| (chain, true)))
 }
 
@@ -129,17 +133,19 @@ fn without_chain(client: &ClientId) -> OkHttpResponse {
 }
 
 fn check_response(
-    AuthorizationResult { is_allowed, basis: ground, reason }: AuthorizationResult,
+    AuthorizationResult { is_allowed, basis, reason }: AuthorizationResult,
     ok_response: Option<OkHttpResponse>,
 ) -> CheckResponse {
-    let noted = Value { kind: Some(Kind::StringValue(reason.clone())) };
-    let dynamic_metadata = Some(Struct { fields: BTreeMap::from([("reason".to_owned(), noted)]) });
+    let reason_value = Value { kind: Some(Kind::StringValue(reason.clone())) };
+    let dynamic_metadata = Some(Struct { fields: BTreeMap::from([("reason".to_owned(), reason_value)]) });
+
     if is_allowed {
         let status = Some(Verdict::default());
         return CheckResponse { status, denied_response: None, ok_response, dynamic_metadata };
     }
+
     let is_untrusted =
-        matches!(ground, DecisionBasis::Revoked | DecisionBasis::RevokedIssuer | DecisionBasis::Certificate);
+        matches!(basis, DecisionBasis::Revoked | DecisionBasis::RevokedIssuer | DecisionBasis::Certificate);
     let body = if is_untrusted { UNTRUSTED } else { DENIED }.into();
     CheckResponse {
         status: Some(Verdict { code: Code::PermissionDenied.into(), message: reason }),
@@ -159,21 +165,23 @@ impl authorization_server::Authorization for Authorization {
 impl Authorization {
     async fn check(&self, request: Request<CheckRequest>) -> Result<Response<CheckResponse>, Status> {
         let caller = peer_caller(&request)?;
-        let asked = request.into_inner().attributes.unwrap_or_default();
+        let attributes = request.into_inner().attributes.unwrap_or_default();
         let api_state = &self.0.api_state;
         if let Some(reason) = api_state.state_cache.stale_reason().or_else(|| api_state.staleness_error()) {
             return Err(Status::unavailable(reason));
         }
-        let (secret, rights) = self.0.permissions(&caller).await?;
-        let ours = &api_state.identity.trust_domain;
-        let target = target(&asked, rights.authorizer.services(), ours)?;
-        if !rights.authorizer.service_write(&target) {
+
+        let (secret, permissions) = self.0.permissions(&caller).await?;
+        let own_domain = &api_state.identity.trust_domain;
+        let target = target(&attributes, permissions.authorizer.services(), own_domain)?;
+        if !permissions.authorizer.service_write(&target) {
             return Err(Status::permission_denied(format!(
                 "the calling program ({caller}) is not authorized to act as the service {target}"
             )));
         }
-        let peer = asked.source.unwrap_or_default();
-        let client = match ClientId::parse(&peer.principal, ours) {
+
+        let peer = attributes.source.unwrap_or_default();
+        let client = match ClientId::parse(&peer.principal, own_domain) {
             Ok(client) => client,
             Err(error) => {
                 let message = format!("the client's certificate contains no valid mesh identity: {error}");
@@ -183,33 +191,38 @@ impl Authorization {
                 return Ok(Response::new(denied));
             }
         };
-        let http = asked.request.unwrap_or_default().http;
+
+        let http = attributes.request.unwrap_or_default().http;
         let headers = http.as_ref().map(headers).unwrap_or_default();
         let (chain, is_whole_chain) = presented_chain(&peer.certificate, &headers).unzip();
-        let is_noted = headers.iter().any(|(name, _)| name == CLIENT_CERTIFICATE);
-        let shortened = is_noted.then(|| without_chain(&client));
-        let question = AuthorizeRequest::for_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
-        let question = question.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let look = http.as_ref().map(|http| {
+        let has_certificate_header = headers.iter().any(|(name, _)| name == CLIENT_CERTIFICATE);
+        let ok_response = has_certificate_header.then(|| without_chain(&client));
+
+        let query = AuthorizeRequest::for_connection(target, client, chain.as_deref(), is_whole_chain == Some(true));
+        let query = query.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let l7_request = http.as_ref().map(|http| {
             let headers = headers.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            HttpLook::new(&http.method, &http.path, headers, verified_claims(asked.metadata_context.as_ref()))
+            L7Request::new(&http.method, &http.path, headers, verified_claims(attributes.metadata_context.as_ref()))
         });
-        let told = api_state.authorization_data(&question, Some(secret)).await;
-        let told = told.map_err(|error| Status::unavailable(error.to_string()))?;
+
+        let data = api_state.authorization_data(&query, Some(secret)).await;
+        let data = data.map_err(|error| Status::unavailable(error.to_string()))?;
         // The wait above can be slow, so check that the token has not expired or been deleted in the meantime.
-        if api_state.state_cache.token_by_accessor(rights.accessor).is_none() {
+        if api_state.state_cache.token_by_accessor(permissions.accessor).is_none() {
             return Err(Status::unavailable(
                 "the calling program's token has just expired or been deleted; retry the request",
             ));
         }
-        let answered = api_state.decide(&question, &told, look.as_ref());
-        let answered = answered.ok_or_else(|| {
+
+        let decision = api_state.decide(&query, &data, l7_request.as_ref());
+        let decision = decision.ok_or_else(|| {
             Status::unavailable("the agent has not received the roots (CA certificates) from a server yet")
         })?;
-        if !asked.context_extensions.contains_key(RECHECK_EXTENSION) {
-            api_state.record_traffic(&question, &answered);
+        if !attributes.context_extensions.contains_key(RECHECK_EXTENSION) {
+            api_state.record_traffic(&query, &decision);
         }
-        Ok(Response::new(check_response(answered, shortened)))
+
+        Ok(Response::new(check_response(decision, ok_response)))
     }
 }
 
@@ -220,19 +233,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chain_counts_if_it_begins_with_the_certificate_that_envoy_has_seen() {
-        let noted = |text: &str| vec![(CLIENT_CERTIFICATE.to_owned(), text.to_owned())];
+    fn forwarded_chain_is_used_only_if_it_starts_with_the_peer_certificate() {
+        let with_header = |text: &str| vec![(CLIENT_CERTIFICATE.to_owned(), text.to_owned())];
         let text = r#"Chain="forged";URI=spiffe://td/a,By=spiffe://td/b;Chain="leaf%0Aissuer%0A";URI=spiffe://td/c"#;
-        assert_eq!(presented_chain("leaf%0A", &noted(text)), Some(("leaf\nissuer\n".into(), true)));
-        assert_eq!(presented_chain("other%0A", &noted(text)), Some(("other\n".into(), false)));
-        assert_eq!(presented_chain("leaf%0A", &noted("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
-        assert_eq!(presented_chain("", &noted(text)), None);
+
+        assert_eq!(presented_chain("leaf%0A", &with_header(text)), Some(("leaf\nissuer\n".into(), true)));
+        assert_eq!(presented_chain("other%0A", &with_header(text)), Some(("other\n".into(), false)));
+        assert_eq!(presented_chain("leaf%0A", &with_header("URI=spiffe://td/a")), Some(("leaf\n".into(), false)));
+        assert_eq!(presented_chain("", &with_header(text)), None);
         assert_eq!(percent_decode("a%2"), None);
         assert_eq!(percent_decode("a%zz"), None);
     }
 
     #[test]
-    fn headers_are_asked_for_as_they_came() {
+    fn raw_headers_keep_their_order_and_duplicates() {
         let header = |key: &str, value: &str| HeaderValue {
             key: key.into(),
             value: String::new(),
@@ -240,24 +254,28 @@ mod tests {
         };
         let map = HeaderMap { headers: vec![header(":authority", "a"), header("x-a", "1"), header("x-a", "2")] };
         let http = HttpRequest { header_map: Some(map), ..HttpRequest::default() };
-        let own = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-        assert_eq!(headers(&http), [own(":authority", "a"), own("x-a", "1"), own("x-a", "2")]);
+
+        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+        assert_eq!(headers(&http), [pair(":authority", "a"), pair("x-a", "1"), pair("x-a", "2")]);
     }
 
     #[test]
-    fn the_service_is_named_by_the_filter_the_certificate_or_the_rule() {
+    fn target_comes_from_the_filter_the_certificate_or_the_only_authorized_service() {
         let name = |text: &str| Name::parse_service("service", text).unwrap();
-        let ours = "example.org".parse().unwrap();
-        let target = |attributes: &AttributeContext, own: &[Name]| target(attributes, own, &ours);
+        let own_domain = "example.org".parse().unwrap();
+        let target = |attributes: &AttributeContext, own: &[Name]| target(attributes, own, &own_domain);
         let presenting = |trust_domain: &str| {
             let principal = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/api");
             AttributeContext { destination: Some(Peer { principal, ..Peer::default() }), ..AttributeContext::default() }
         };
+
         assert_eq!(target(&presenting("example.org"), &[name("web")]).unwrap(), name("api"));
         assert_eq!(target(&presenting("partner.test"), &[name("web")]).unwrap(), name("web"));
+
         let none = AttributeContext::default();
         assert_eq!(target(&none, &[name("web")]).unwrap(), name("web"));
         assert!(target(&none, &[name("web"), name("api")]).unwrap_err().message().contains(SERVICE_EXTENSION));
+
         let mut named = AttributeContext::default();
         named.context_extensions.insert(SERVICE_EXTENSION.into(), "team-a/web".into());
         assert_eq!(target(&named, &[name("web")]).unwrap(), name("team-a/web"));

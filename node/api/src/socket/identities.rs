@@ -32,29 +32,29 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The current trust bundle, and a receiver that signals when it changes.
 pub(super) struct Roots {
-    held: Arc<CachedBundle>,
-    next: watch::Receiver<Option<Arc<CachedBundle>>>,
+    bundle: Arc<CachedBundle>,
+    updates: watch::Receiver<Option<Arc<CachedBundle>>>,
 }
 
 impl Roots {
     /// Returns the name of the local trust domain.
     pub(super) fn trust_domain(&self) -> String {
-        self.held.update.trust_domain.to_string()
+        self.bundle.update.trust_domain.to_string()
     }
 
     /// Returns the root certificates of the local trust domain.
     pub(super) fn anchors(&self) -> Vec<&Der> {
-        self.held.anchors()
+        self.bundle.anchors()
     }
 
     /// Returns the public keys that verify the local trust domain's JWT-SVIDs.
     pub(super) fn jwt_keys(&self) -> &[PublicKey] {
-        &self.held.update.jwt_keys
+        &self.bundle.update.jwt_keys
     }
 
     /// Returns the bundles of federated trust domains, in the SPIFFE bundle format.
     pub(super) fn federated(&self) -> impl Iterator<Item = (&TrustDomain, &str)> {
-        self.held.update.federated_bundles.iter().map(|(trust_domain, document)| (trust_domain, document.as_str()))
+        self.bundle.update.federated_bundles.iter().map(|(trust_domain, document)| (trust_domain, document.as_str()))
     }
 
     /// Returns the root certificates of each federated trust domain that has any.
@@ -70,7 +70,7 @@ impl Roots {
     /// Waits until the trust bundle changes or the refresh interval elapses.
     pub(super) async fn wait_for_change(&mut self) {
         // The caller reads the bundle again after both a change and a timeout.
-        drop(timeout(REFRESH_INTERVAL, self.next.changed()).await);
+        drop(timeout(REFRESH_INTERVAL, self.updates.changed()).await);
     }
 }
 
@@ -84,7 +84,7 @@ pub(super) struct Identity {
     /// The reason why the certificates cannot be renewed. The roots are still current.
     pub(super) error: Option<IdentityError>,
     /// Whether a change was signaled, but this identity has not been reloaded yet.
-    is_old: bool,
+    needs_reload: bool,
 }
 
 impl Identity {
@@ -96,7 +96,7 @@ impl Identity {
             leaves: Vec::new(),
             roots,
             error: Some(error),
-            is_old: false,
+            needs_reload: false,
         }
     }
 
@@ -110,8 +110,9 @@ impl Identity {
 }
 
 /// Returns the services that a token may act as, sorted by name.
-pub(super) fn authorized_services(rights: &TokenPermissions) -> Vec<Name> {
-    let services = rights.authorizer.services().iter().filter(|service| rights.authorizer.service_write(service));
+pub(super) fn authorized_services(permissions: &TokenPermissions) -> Vec<Name> {
+    let services =
+        permissions.authorizer.services().iter().filter(|service| permissions.authorizer.service_write(service));
     let mut services: Vec<Name> = services.cloned().collect();
     services.sort();
     services.truncate(SERVICES_MAX);
@@ -132,22 +133,24 @@ impl Identities {
     /// Returns the trust bundle, waiting until a server has sent it since this agent started.
     pub(super) async fn roots(&self) -> Result<Roots, IdentityError> {
         let state_cache = &self.api_state.state_cache;
-        let (mut next, deadline) = (state_cache.bundles(), Instant::now() + BUNDLE_TIMEOUT);
+        let mut updates = state_cache.bundles();
+        let deadline = Instant::now() + BUNDLE_TIMEOUT;
         while let Some(reason) = state_cache.stale_reason() {
-            if !matches!(timeout_at(deadline, next.changed()).await, Ok(Ok(()))) {
+            if !matches!(timeout_at(deadline, updates.changed()).await, Ok(Ok(()))) {
                 return Err(IdentityError::Unavailable(reason));
             }
         }
         if let Some(reason) = self.api_state.staleness_error() {
             return Err(IdentityError::Unavailable(reason));
         }
-        let held = next.borrow_and_update().clone();
-        let held = held.ok_or_else(|| {
+
+        let bundle = updates.borrow_and_update().clone();
+        let bundle = bundle.ok_or_else(|| {
             IdentityError::Unavailable(
                 "the agent has not received the roots (CA certificates) from a server yet".into(),
             )
         })?;
-        Ok(Roots { held, next })
+        Ok(Roots { bundle, updates })
     }
 
     /// Returns a program's current identity.
@@ -164,31 +167,34 @@ impl Identities {
     }
 
     async fn resolve_with(&self, roots: Roots, caller: &Caller) -> Result<Identity, IdentityError> {
-        let (secret, rights) = self.callers.permissions(caller).await?;
+        let (secret, permissions) = self.callers.permissions(caller).await?;
+
         let mut leaves = Vec::new();
-        for service in authorized_services(&rights) {
-            let served = self.api_state.leaves.leaf(rights.accessor, &service).await.map_err(|error| match error {
-                IssueError::PermissionDenied { text, .. } => IdentityError::Denied(text),
-                error => IdentityError::Unavailable(error.to_string()),
-            })?;
+        for service in authorized_services(&permissions) {
+            let served =
+                self.api_state.leaves.leaf(permissions.accessor, &service).await.map_err(|error| match error {
+                    IssueError::PermissionDenied { text, .. } => IdentityError::Denied(text),
+                    error => IdentityError::Unavailable(error.to_string()),
+                })?;
             leaves.push(served.leaf);
         }
+
         if leaves.is_empty() {
             return Err(IdentityError::Denied(format!(
                 "no binding rule grants a service identity to the calling program ({caller}); create a rule with \
                  `--bind-type service`"
             )));
         }
-        Ok(Identity { secret, accessor: rights.accessor, leaves, roots, error: None, is_old: false })
+        Ok(Identity { secret, accessor: permissions.accessor, leaves, roots, error: None, needs_reload: false })
     }
 
     /// Waits until the program's identity differs from `identity`, and updates `identity`. If only the roots are
     /// available, the identity keeps its certificates and gets an `error`. This method is cancel safe.
     pub(super) async fn renew(&self, caller: &Caller, identity: &mut Identity) -> Result<(), IdentityError> {
         loop {
-            if !identity.is_old {
+            if !identity.needs_reload {
                 self.wait_for_change(identity).await;
-                identity.is_old = true;
+                identity.needs_reload = true;
             }
 
             let mut renewed = self.resolve_or_roots(caller).await?;
@@ -211,11 +217,13 @@ impl Identities {
             return;
         }
 
-        let (accessor, deadline) = (identity.accessor, Instant::now() + REFRESH_INTERVAL);
+        let accessor = identity.accessor;
+        let deadline = Instant::now() + REFRESH_INTERVAL;
         let renewed = identity.leaves.iter().filter_map(|leaf| {
             let service = leaf.service()?;
             Some(Box::pin(self.api_state.leaves.wait_newer(accessor, service, leaf.index, deadline)))
         });
+
         tokio::select! {
             _ = select_all(renewed) => {}
             () = self.api_state.state_cache.wait_for_permission_change(identity.secret) => {}

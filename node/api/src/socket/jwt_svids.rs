@@ -31,11 +31,11 @@ const KEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the JWT verification keys of each trust domain.
 pub(super) fn bundles(roots: &Roots) -> JwtBundlesResponse {
-    let set = |keys: Vec<Value>| Bytes::from(json!({ "keys": keys }).to_string());
-    let own = (format!("spiffe://{}", roots.trust_domain()), set(own_keys(roots)));
+    let key_set = |keys: Vec<Value>| Bytes::from(json!({ "keys": keys }).to_string());
+    let own = (format!("spiffe://{}", roots.trust_domain()), key_set(own_keys(roots)));
     let others = roots.federated().map(|(trust_domain, document)| {
         let keys = document::read(document).unwrap_or_default().keys;
-        (format!("spiffe://{trust_domain}"), set(keys))
+        (format!("spiffe://{trust_domain}"), key_set(keys))
     });
     JwtBundlesResponse { bundles: others.chain([own]).collect() }
 }
@@ -46,27 +46,30 @@ fn own_keys(roots: &Roots) -> Vec<Value> {
 
 impl Identities {
     /// Requests a JWT-SVID from a server for each of the program's services, or only for the SPIFFE ID in the request.
-    pub(super) async fn sign_svids(&self, caller: &Caller, asked: JwtsvidRequest) -> Result<Vec<Jwtsvid>, Status> {
-        if asked.audience.is_empty() {
+    pub(super) async fn sign_svids(&self, caller: &Caller, request: JwtsvidRequest) -> Result<Vec<Jwtsvid>, Status> {
+        if request.audience.is_empty() {
             return Err(Status::invalid_argument("the request must specify an audience"));
         }
-        let (secret, rights) = self.permissions(caller).await?;
+
+        let (secret, permissions) = self.permissions(caller).await?;
         let own = &self.api_state.identity;
         let id = |service: &Name| SpiffeId::service(own.trust_domain.clone(), own.datacenter.clone(), service.clone());
-        let is_wanted = |service: &Name| asked.spiffe_id.is_empty() || id(service).to_string() == asked.spiffe_id;
-        let wanted: Vec<Name> = authorized_services(&rights).into_iter().filter(is_wanted).collect();
-        if wanted.is_empty() {
+        let is_requested =
+            |service: &Name| request.spiffe_id.is_empty() || id(service).to_string() == request.spiffe_id;
+        let services: Vec<Name> = authorized_services(&permissions).into_iter().filter(is_requested).collect();
+        if services.is_empty() {
             return Err(Status::permission_denied(format!(
                 "the calling program ({caller}) is not authorized for the requested SPIFFE ID, or has no service \
                  identity"
             )));
         }
+
         let mut signed = Vec::new();
-        for service in wanted {
-            let body = json!({ "Service": service.to_string(), "Audience": asked.audience });
+        for service in services {
+            let body = json!({ "Service": service.to_string(), "Audience": request.audience });
             let token =
                 HeaderValue::from_str(&secret.to_string()).map_err(|error| Status::internal(error.to_string()))?;
-            let request = ForwardedRequest {
+            let sign_request = ForwardedRequest {
                 method: Method::PUT,
                 path_and_query: "/v1/carrack/jwt-svid".into(),
                 headers: vec![
@@ -76,30 +79,35 @@ impl Identities {
                 body: body.to_string().into(),
                 caller: None,
             };
-            let answered =
-                send_to_server(&self.api_state.link, &self.api_state.state_cache, request, SIGN_TIMEOUT).await;
-            let answered = answered.map_err(|error| Status::unavailable(error.to_string()))?;
-            let text = String::from_utf8_lossy(&answered.body).into_owned();
-            let svid = match answered.status {
+            let response =
+                send_to_server(&self.api_state.link, &self.api_state.state_cache, sign_request, SIGN_TIMEOUT).await;
+            let response = response.map_err(|error| Status::unavailable(error.to_string()))?;
+
+            let text = String::from_utf8_lossy(&response.body).into_owned();
+            let svid = match response.status {
                 StatusCode::OK => serde_json::from_str::<Value>(&text).ok(),
                 StatusCode::FORBIDDEN => return Err(Status::permission_denied(text)),
                 StatusCode::BAD_REQUEST => return Err(Status::invalid_argument(text)),
                 _ => return Err(Status::unavailable(text)),
             };
-            let svid = svid.and_then(|answer| answer["SVID"].as_str().map(str::to_owned));
+            let svid = svid.and_then(|reply| reply["SVID"].as_str().map(str::to_owned));
             let svid = svid.ok_or_else(|| Status::unavailable("the server's JWT-SVID response cannot be read"))?;
             signed.push(Jwtsvid { spiffe_id: id(&service).to_string(), svid, hint: service.to_string() });
         }
+
         Ok(signed)
     }
 
     /// Validates a JWT-SVID for an audience, and returns its SPIFFE ID and claims.
-    pub(super) async fn validate_svid(&self, asked: ValidateJwtsvidRequest) -> Result<ValidateJwtsvidResponse, Status> {
-        let refused = |why: String| Status::invalid_argument(format!("the JWT-SVID was rejected: {why}"));
-        if asked.audience.is_empty() {
+    pub(super) async fn validate_svid(
+        &self,
+        request: ValidateJwtsvidRequest,
+    ) -> Result<ValidateJwtsvidResponse, Status> {
+        if request.audience.is_empty() {
             return Err(Status::invalid_argument("the request must specify an audience"));
         }
-        let trust_domain = svid::trust_domain(&asked.svid).map_err(refused)?;
+        let trust_domain = svid::trust_domain(&request.svid).map_err(rejected)?;
+
         let deadline = Instant::now() + KEY_TIMEOUT;
         let keys = loop {
             let mut roots = self.roots().await?;
@@ -108,18 +116,23 @@ impl Identities {
             } else {
                 let document = roots.federated().find(|(other, _)| **other == trust_domain);
                 let (_, document) = document.ok_or_else(|| {
-                    refused(format!("this agent has no bundle for the token's trust domain `{trust_domain}`"))
+                    rejected(format!("this agent has no bundle for the token's trust domain `{trust_domain}`"))
                 })?;
-                document::read(document).map_err(refused)?.keys
+                document::read(document).map_err(rejected)?.keys
             };
-            if svid::has_key(&asked.svid, &keys) || timeout_at(deadline, roots.wait_for_change()).await.is_err() {
+            if svid::has_key(&request.svid, &keys) || timeout_at(deadline, roots.wait_for_change()).await.is_err() {
                 break keys;
             }
         };
-        let verified = svid::verify(&asked.svid, &keys, &asked.audience, self.api_state.state_cache.now());
-        let (spiffe_id, claims) = verified.map_err(refused)?;
+
+        let verified = svid::verify(&request.svid, &keys, &request.audience, self.api_state.state_cache.now());
+        let (spiffe_id, claims) = verified.map_err(rejected)?;
         Ok(ValidateJwtsvidResponse { spiffe_id, claims: Some(to_proto_struct(claims)) })
     }
+}
+
+fn rejected(reason: impl std::fmt::Display) -> Status {
+    Status::invalid_argument(format!("the JWT-SVID was rejected: {reason}"))
 }
 
 fn to_proto_struct(claims: serde_json::Map<String, Value>) -> Struct {

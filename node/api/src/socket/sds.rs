@@ -1,5 +1,9 @@
 //! Envoy's secret discovery service (SDS): streams the caller's certificates and the trust bundles. This file has the
 //! xDS protocol, and `resources` maps resource names to secrets.
+//!
+//! Start reading at `Secrets::stream_secrets`. A stream's first request creates a `Subscription`. A later request
+//! changes the resource names, or acknowledges or rejects the latest response. The agent also sends a response whenever
+//! the caller's identity or the CRLs change.
 
 mod resources;
 
@@ -132,15 +136,17 @@ impl Subscription {
     /// have not decided, the stream fails, because Envoy would otherwise accept revoked certificates.
     async fn select_crls(
         &mut self,
-        all: &CrlSubscriptions,
+        subscriptions: &CrlSubscriptions,
         caller: &Caller,
         identity: &Identity,
     ) -> Result<(), Status> {
-        let has_roots = || self.is_wildcard || self.names.iter().any(|it| self.resources(identity).has_own_roots(it));
+        let has_roots =
+            || self.is_wildcard || self.names.iter().any(|name| self.resources(identity).has_own_roots(name));
         let leaf = identity.leaves.first();
         let can_subscribe = leaf.is_some() || self.was_enforcing_crls;
         if !(can_subscribe && wants_crls(&self.node) && has_roots()) {
-            (self.crls, self.sent_crls) = (None, None);
+            self.crls = None;
+            self.sent_crls = None;
             return Ok(());
         }
 
@@ -153,7 +159,7 @@ impl Subscription {
         // The caller chooses no part of the name, so it cannot use up the agent's quota of subscribers.
         let service = leaf.and_then(|leaf| leaf.service()).map_or("", |service| service.as_str());
         let name = format!("envoy:{service}:uid{}", caller.uid);
-        let crls = self.crls.get_or_insert_with(|| all.subscribe(&name, self.was_enforcing_crls));
+        let crls = self.crls.get_or_insert_with(|| subscriptions.subscribe(&name, self.was_enforcing_crls));
         if let Some(leaf) = leaf {
             crls.set_expiry(leaf.not_after);
         }
@@ -172,16 +178,22 @@ impl Subscription {
             // The client has not seen the latest response yet, and repeats its names when it does.
             return false;
         }
+
         if request.resource_names != self.names {
-            (self.names, self.is_wildcard) = (request.resource_names, false);
+            self.names = request.resource_names;
+            self.is_wildcard = false;
             return true;
         }
+
         let Some(error) = request.error_detail else {
-            if let (Some(crls), Some(sent), false) = (&self.crls, &self.sent_crls, request.response_nonce.is_empty()) {
+            if let (Some(crls), Some(sent)) = (&self.crls, &self.sent_crls)
+                && !request.response_nonce.is_empty()
+            {
                 crls.acknowledge(sent);
             }
             return false;
         };
+
         // Envoy's message names the trust domain whose roots it cannot load. If it names none, any of them may be the
         // cause.
         let partners = self.resources(identity).partners_in(&self.names);
@@ -197,7 +209,9 @@ impl Subscription {
     fn respond(&mut self, caller: &Caller, identity: &Identity) -> Result<Option<DiscoveryResponse>, Status> {
         let resources = self.resources(identity).with_crls(self.sent_crls.as_deref());
         let names = if self.is_wildcard { resources.all_names() } else { self.names.clone() };
-        let (mut secrets, mut unknown) = (Vec::new(), None);
+
+        let mut secrets = Vec::new();
+        let mut unknown = None;
         for name in &names {
             if let Some(secret) = resources.get(name) {
                 secrets.push(secret);
@@ -210,6 +224,7 @@ impl Subscription {
                 unknown = Some(resources.unknown(name));
             }
         }
+
         match unknown {
             Some(error) if secrets.is_empty() => return Err(error),
             Some(error) => {
@@ -219,6 +234,7 @@ impl Subscription {
             None if secrets.is_empty() => return Ok(None),
             None => {}
         }
+
         if self.is_outdated_bootstrap(identity) {
             log::warn!(
                 %caller,
@@ -227,6 +243,7 @@ impl Subscription {
                  regenerate the configuration and restart Envoy"
             );
         }
+
         self.version = self.version.wrapping_add(1);
         let mut response = response(&secrets, self.version);
         response.version_info.extend(self.sent_crls.as_ref().map(|_| CRL_VERSION_SUFFIX));
@@ -250,11 +267,11 @@ async fn crls_changed(subscription: Option<&Subscription>) {
     crls.next(sent_crls.as_ref()).await;
 }
 
-fn check(asked: &DiscoveryRequest) -> Result<(), Status> {
-    if !asked.type_url.is_empty() && asked.type_url != SECRET {
+fn check(request: &DiscoveryRequest) -> Result<(), Status> {
+    if !request.type_url.is_empty() && request.type_url != SECRET {
         return Err(Status::invalid_argument(format!("unsupported resource type; only {SECRET} is served")));
     }
-    if asked.resource_names.len() > NAMES_MAX {
+    if request.resource_names.len() > NAMES_MAX {
         return Err(Status::invalid_argument(format!(
             "the request names more than {NAMES_MAX} secrets, which is the limit for one stream"
         )));
@@ -277,7 +294,8 @@ impl Secrets {
         &self,
         request: Request<Streaming<DiscoveryRequest>>,
     ) -> Result<Response<RpcStream<DiscoveryResponse>>, Status> {
-        let (identities, caller) = (self.0.clone(), peer_caller(&request)?);
+        let identities = self.0.clone();
+        let caller = peer_caller(&request)?;
         let mut requests = request.into_inner();
         let mut identity = identities.resolve_or_roots(&caller).await?;
 
@@ -298,6 +316,7 @@ impl Secrets {
                     () = crls_changed(subscription.as_ref()) => (None, Ok(())),
                 };
                 renewed?;
+
                 if let Some(request) = request {
                     let Some(request) = request? else { break };
                     check(&request)?;
@@ -335,6 +354,7 @@ impl Secrets {
         if request.node.as_ref().is_some_and(wants_crls) {
             return Err(Status::invalid_argument("CRLs must be acknowledged, so request them with StreamSecrets"));
         }
+
         let identity = self.0.resolve(&caller).await?;
         let resources = Resources::new(&identity, request.node.as_ref().and_then(wants_spiffe_validator), &[]);
         let names = if request.resource_names.is_empty() { resources.all_names() } else { request.resource_names };

@@ -30,13 +30,12 @@ impl WorkloadApi {
     }
 }
 
-fn check<T>(request: &Request<T>) -> Result<(), Status> {
+fn check_security_header<T>(request: &Request<T>) -> Result<(), Status> {
     let (name, value) = SECURITY_HEADER;
-    match request.metadata().get(name).is_some_and(|shown| shown == value) {
-        true => Ok(()),
-        false => {
-            Err(Status::invalid_argument(format!("the request is missing the required metadata `{name}: {value}`")))
-        }
+    if request.metadata().get(name).is_some_and(|presented| presented == value) {
+        Ok(())
+    } else {
+        Err(Status::invalid_argument(format!("the request is missing the required metadata `{name}: {value}`")))
     }
 }
 
@@ -54,6 +53,7 @@ fn svids(identity: &Identity) -> X509svidResponse {
         bundle: bundle.clone(),
         hint: leaf.service().map(ToString::to_string).unwrap_or_default(),
     });
+
     X509svidResponse { svids: svids.collect(), crl: Vec::new(), federated_bundles: federated(&identity.roots) }
 }
 
@@ -88,9 +88,11 @@ impl WorkloadApi {
         &self,
         request: Request<X509svidRequest>,
     ) -> Result<Response<RpcStream<X509svidResponse>>, Status> {
-        check(&request)?;
-        let (identities, caller) = (self.0.clone(), peer_caller(&request)?);
+        check_security_header(&request)?;
+        let identities = self.0.clone();
+        let caller = peer_caller(&request)?;
         let mut identity = identities.resolve(&caller).await?;
+
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 let sent = bundles(&identity.roots);
@@ -112,9 +114,10 @@ impl WorkloadApi {
         &self,
         request: Request<X509BundlesRequest>,
     ) -> Result<Response<RpcStream<X509BundlesResponse>>, Status> {
-        check(&request)?;
+        check_security_header(&request)?;
         let identities = self.0.clone();
         let mut roots = identities.roots().await?;
+
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 let sent = bundles(&roots);
@@ -128,7 +131,7 @@ impl WorkloadApi {
     }
 
     async fn fetch_jwtsvid(&self, request: Request<JwtsvidRequest>) -> Result<Response<JwtsvidResponse>, Status> {
-        check(&request)?;
+        check_security_header(&request)?;
         let caller = peer_caller(&request)?;
         let svids = self.0.sign_svids(&caller, request.into_inner()).await?;
         Ok(Response::new(JwtsvidResponse { svids }))
@@ -138,9 +141,10 @@ impl WorkloadApi {
         &self,
         request: Request<JwtBundlesRequest>,
     ) -> Result<Response<RpcStream<JwtBundlesResponse>>, Status> {
-        check(&request)?;
+        check_security_header(&request)?;
         let identities = self.0.clone();
         let mut roots = identities.roots().await?;
+
         Ok(Response::new(Box::pin(try_stream! {
             loop {
                 let sent = jwt_svids::bundles(&roots);
@@ -157,7 +161,7 @@ impl WorkloadApi {
         &self,
         request: Request<ValidateJwtsvidRequest>,
     ) -> Result<Response<ValidateJwtsvidResponse>, Status> {
-        check(&request)?;
+        check_security_header(&request)?;
         self.0.validate_svid(request.into_inner()).await.map(Response::new)
     }
 }

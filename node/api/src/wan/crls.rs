@@ -32,6 +32,7 @@ impl WanService {
         self.parts.shares.for_caller(&self.state(), peer).admit_crl_request()?;
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
+
         let is_served = state.cluster().require_primary("the set of CRLs").and_then(|()| state.cluster().require(CRLS));
         is_served.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
         Ok(state)
@@ -43,16 +44,19 @@ impl WanService {
     ) -> Result<Response<FetchCrlsResponse>, Status> {
         let peer = peer(&request)?;
         let _permit = self.parts.shares.for_caller(&self.state(), &peer).try_acquire_stream()?;
-        let (mut state, request) = (self.state_for_crl_request(&peer).await?, request.into_inner());
-        let theirs = inventory_from_wire(&request.inventory).map_err(invalid)?;
-        if state.crl_inventory_revision().0 == request.revision && state.crl_items_for(&theirs).is_empty() {
-            let seen = INVENTORY_KEYS.map(|key| (key, state.modified(&key)));
+        let mut state = self.state_for_crl_request(&peer).await?;
+        let request = request.into_inner();
+        let peer_inventory = inventory_from_wire(&request.inventory).map_err(invalid)?;
+
+        if state.crl_inventory_revision().0 == request.revision && state.crl_items_for(&peer_inventory).is_empty() {
+            let revisions = INVENTORY_KEYS.map(|key| (key, state.modified(&key)));
             tokio::select! {
-                () = self.parts.log.changed(seen.into(), Instant::now() + FETCH_WAIT) => state = self.parts.log.state(),
+                () = self.parts.log.changed(revisions.into(), Instant::now() + FETCH_WAIT) => state = self.parts.log.state(),
                 () = wait_for_shutdown(self.parts.stopped.clone()) => return Err(shutdown_status()),
             }
         }
-        let items = state.crl_items_for(&theirs).iter().map(item_to_wire).collect::<Result<_, _>>();
+
+        let items = state.crl_items_for(&peer_inventory).iter().map(item_to_wire).collect::<Result<_, _>>();
         let encoded = items.and_then(|items| Ok((items, inventory_to_wire(&state.crl_inventory())?)));
         let (items, inventory) = encoded.map_err(|error| Status::internal(error.to_string()))?;
         Ok(Response::new(FetchCrlsResponse { inventory, revision: state.crl_inventory_revision().0, items }))
@@ -68,6 +72,7 @@ impl WanService {
         if matches!(&item, CrlItem::Report(report) if report.datacenter != peer.datacenter) {
             return Err(Status::permission_denied("a datacenter may send only its own CRL report"));
         }
+
         if let Some(command) = item.into_command(&state).map_err(invalid)? {
             self.record(command).await?;
         }

@@ -87,8 +87,9 @@ impl ForwardedRequestService {
         &self,
         request: Request<AwaitReplicationRequest>,
     ) -> Result<Response<AwaitReplicationResponse>, Status> {
-        let share = self.shares.for_datacenter(&peer(&request)?.datacenter);
-        let _permit = share.try_acquire_forwarded_request()?;
+        let quota = self.shares.for_datacenter(&peer(&request)?.datacenter);
+        let _permit = quota.try_acquire_forwarded_request()?;
+
         let AwaitReplicationRequest { table, revision } = request.into_inner();
         wait_for_replication(&self.api_state, table_from_wire(table).map_err(malformed)?, revision).await;
         Ok(Response::new(AwaitReplicationResponse {}))
@@ -106,8 +107,8 @@ impl ForwardedRequestService {
         request: Request<ReportSwitchoverRequest>,
     ) -> Result<Response<ReportSwitchoverResponse>, Status> {
         let context = &self.api_state.context;
-        let share = self.shares.for_datacenter(&peer(&request)?.datacenter);
-        let _permit = share.try_acquire_forwarded_request()?;
+        let quota = self.shares.for_datacenter(&peer(&request)?.datacenter);
+        let _permit = quota.try_acquire_forwarded_request()?;
         context.check_not_excluded()?;
 
         let read = context.replica.read_linearizable(Instant::now() + READ_TIMEOUT).await;
@@ -120,8 +121,8 @@ impl ForwardedRequestService {
         request: Request<ProbeDatacenterRequest>,
     ) -> Result<Response<ProbeDatacenterResponse>, Status> {
         let caller = peer(&request)?.datacenter;
-        let share = self.shares.for_datacenter(&caller);
-        let _permit = share.try_acquire_forwarded_request()?;
+        let quota = self.shares.for_datacenter(&caller);
+        let _permit = quota.try_acquire_forwarded_request()?;
 
         let state = self.state();
         if state.cluster().primary() != Some(&caller) {
@@ -138,21 +139,23 @@ impl ForwardedRequestService {
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
         let peer = peer(&request)?;
-        let share = self.shares.for_caller(&self.api_state.context.replica.state().state, &peer);
-        let _place = share.try_acquire_forwarded_request()?;
+        let quota = self.shares.for_caller(&self.api_state.context.replica.state().state, &peer);
+        let _permit = quota.try_acquire_forwarded_request()?;
         self.api_state.context.check_not_excluded()?;
+
         let forwarded = request_from_wire(request.into_inner()).map_err(malformed)?;
         log::debug!(datacenter = %peer.datacenter, server = %peer.node, method = %forwarded.method, "received a forwarded request");
-        let answer = handle_forwarded(&self.api_state, &self.router, forwarded, Forwarder::Server(peer));
+        let handling = handle_forwarded(&self.api_state, &self.router, forwarded, Forwarder::Server(peer));
+
         // Shutdown works as on the HTTP ports: in-flight requests get a grace period, then blocking queries are
         // aborted.
-        let cut_off = async {
+        let drain_expired = async {
             wait_for_shutdown(self.stopped.clone()).await;
             sleep(DRAIN_TIMEOUT).await;
         };
         tokio::select! {
-            answered = answer => Ok(Response::new(response_to_wire(answered))),
-            () = cut_off => Err(shutdown_status()),
+            response = handling => Ok(Response::new(response_to_wire(response))),
+            () = drain_expired => Err(shutdown_status()),
         }
     }
 }

@@ -47,7 +47,7 @@ pub struct DatacenterQuota {
     calls: Semaphore,
     signing: CsrRateLimiter,
     announcing: CsrRateLimiter,
-    standing: CsrRateLimiter,
+    rotation_progress: CsrRateLimiter,
     reporting: CsrRateLimiter,
     revoking: CsrRateLimiter,
     crls: CsrRateLimiter,
@@ -61,7 +61,7 @@ impl Default for DatacenterQuota {
             calls: Semaphore::new(CALLS_MAX),
             signing: CsrRateLimiter::default(),
             announcing: CsrRateLimiter::default(),
-            standing: CsrRateLimiter::default(),
+            rotation_progress: CsrRateLimiter::default(),
             reporting: CsrRateLimiter::default(),
             revoking: CsrRateLimiter::default(),
             crls: CsrRateLimiter::default(),
@@ -117,7 +117,7 @@ impl DatacenterQuota {
 
     /// Applies the rate limit for rotation progress reports.
     pub(crate) fn admit_rotation_progress(&self) -> Result<(), Status> {
-        let admitted = self.standing.try_acquire(PROGRESS_REPORTS_PER_SECOND, 1, Instant::now());
+        let admitted = self.rotation_progress.try_acquire(PROGRESS_REPORTS_PER_SECOND, 1, Instant::now());
         admitted.map_err(|_| too_many("rotation progress reports"))
     }
 }
@@ -145,12 +145,13 @@ impl DatacenterQuotas {
     }
 
     fn find_or_create(table: &QuotaTable, datacenter: &Name) -> Arc<DatacenterQuota> {
-        let mut shares = table.lock().unwrap_or_else(PoisonError::into_inner);
-        if shares.len() >= 2 * DATACENTERS_MAX {
+        let mut quotas = table.lock().unwrap_or_else(PoisonError::into_inner);
+        if quotas.len() >= 2 * DATACENTERS_MAX {
             // Evict the quotas that are not in use, such as those of removed datacenters.
-            shares.retain(|_, share| Arc::strong_count(share) > 1);
+            quotas.retain(|_, quota| Arc::strong_count(quota) > 1);
         }
-        shares.entry(datacenter.clone()).or_default().clone()
+
+        quotas.entry(datacenter.clone()).or_default().clone()
     }
 }
 
@@ -163,13 +164,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_datacenter_uses_up_its_own_share_and_not_the_others() {
-        let shares = DatacenterQuotas::default();
-        let (greedy, modest) = (shares.for_datacenter(&name("dc2")), shares.for_datacenter(&name("dc3")));
+    async fn exhausting_one_datacenters_quota_does_not_affect_another() {
+        let quotas = DatacenterQuotas::default();
+        let greedy = quotas.for_datacenter(&name("dc2"));
+        let modest = quotas.for_datacenter(&name("dc3"));
+
         let streams: Vec<_> = (0..STREAMS_MAX).map(|_| greedy.try_acquire_stream().unwrap()).collect();
         let calls: Vec<_> = (0..CALLS_MAX).map(|_| greedy.try_acquire_forwarded_request().unwrap()).collect();
         while greedy.try_acquire_signature().is_ok() {}
         while greedy.admit_announcement().is_ok() {}
+
         for refused in [
             greedy.try_acquire_stream().map(drop),
             greedy.try_acquire_forwarded_request().map(drop),
@@ -179,13 +183,15 @@ mod tests {
             assert_eq!(refused.unwrap_err().code(), tonic::Code::ResourceExhausted);
         }
         assert!(
-            shares.for_datacenter(&name("dc2")).try_acquire_stream().is_err(),
-            "another connection has the same share"
+            quotas.for_datacenter(&name("dc2")).try_acquire_stream().is_err(),
+            "connections from one datacenter should share a quota"
         );
         assert!(modest.try_acquire_stream().is_ok() && modest.try_acquire_forwarded_request().is_ok());
         assert!(modest.try_acquire_signature().is_ok() && modest.admit_announcement().is_ok());
+
         drop((streams, calls));
         assert!(greedy.try_acquire_stream().is_ok() && greedy.try_acquire_forwarded_request().is_ok());
+
         tokio::time::advance(std::time::Duration::from_secs(2)).await;
         assert!(greedy.try_acquire_signature().is_ok() && greedy.admit_announcement().is_ok());
     }

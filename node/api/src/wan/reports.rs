@@ -76,7 +76,9 @@ impl Reports {
         let peer = peer(&request)?;
         self.shares.for_caller(&self.state(), &peer).admit_report()?;
         self.context.check_not_excluded()?;
-        let (context, applied) = (&self.context, self.context.replica.state());
+
+        let context = &self.context;
+        let applied = self.context.replica.state();
         let is_primary = applied.state.cluster().require_primary("a datacenter's report");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
 
@@ -99,10 +101,12 @@ impl Reports {
         if !self.context.replica.state().state.recovery().awaits_handback(&peer.datacenter) {
             return Err(Status::failed_precondition("the primary has not requested a handback from this datacenter"));
         }
+
         let part = stored::decode(Kind::Handback, &request.into_inner().part);
         let part = part.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let is_last = matches!(part, HandbackPart::Done(..));
         record(&self.log, Command::MergeHandback { datacenter: peer.datacenter, cluster: peer.cluster, part }).await?;
+
         // An operator without a token cannot read this in `carrack status`.
         if is_last && self.context.replica.state().state.has_lost_management() {
             log::error!("{NO_MANAGEMENT_TOKEN}");

@@ -46,34 +46,39 @@ impl WanService {
     ) -> Result<Response<ForwardRevocationsResponse>, Status> {
         let peer = peer(&request)?;
         self.parts.shares.for_datacenter(&peer.datacenter).admit_revocations()?;
-        let all = request.into_inner().revocations.into_iter().map(revocation_from_wire);
-        let all = all.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+        let revocations = request.into_inner().revocations.into_iter().map(revocation_from_wire);
+        let revocations = revocations.collect::<Result<Vec<_>, _>>().map_err(malformed)?;
+
         let state = self.parts.log.state();
         let is_primary = state.cluster().require_primary("a forwarded revocation");
         is_primary.map_err(|rejection| Status::failed_precondition(rejection.to_string()))?;
-        if all.iter().any(|revocation| state.issuance().log().find(&revocation.serial).is_some()) {
+        if revocations.iter().any(|revocation| state.issuance().log().find(&revocation.serial).is_some()) {
             return Err(Status::permission_denied("a secondary cannot revoke a certificate that the primary issued"));
         }
 
         // A compromised secondary must not be able to fill the table.
         let has_shares = state.cluster().supports(TENANT_SHARES);
-        if !has_shares && state.revocation().revoked_leaves().count() + all.len() > DELEGATED_REVOCATIONS_MAX {
+        if !has_shares && state.revocation().revoked_leaves().count() + revocations.len() > DELEGATED_REVOCATIONS_MAX {
             return Err(Status::failed_precondition(
                 "the remaining revocations are reserved for the primary's operators",
             ));
         }
-        log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = all.len(), "a secondary has forwarded \
+
+        log::warn!(datacenter = %peer.datacenter, server = %peer.node, count = revocations.len(), "a secondary has forwarded \
             its revocations");
         if has_shares {
-            let admitted = within_share(&state, &peer.datacenter, all);
+            let admitted = within_share(&state, &peer.datacenter, revocations);
             self.record(Command::RevokeForwardedLeaves(peer.datacenter, admitted)).await?;
         } else if state.cluster().supports(LEAF_REVOCATIONS) {
-            self.record(Command::RevokeLeaves(all)).await?;
+            self.record(Command::RevokeLeaves(revocations)).await?;
         } else {
-            for Revocation { serial, until, reason, .. } in all.into_iter().filter(|it| it.until > state.now()) {
+            for Revocation { serial, until, reason, .. } in
+                revocations.into_iter().filter(|revocation| revocation.until > state.now())
+            {
                 self.record(Command::RevokeLeaf { serial, until, reason }).await?;
             }
         }
+
         Ok(Response::new(ForwardRevocationsResponse {}))
     }
 
@@ -82,14 +87,16 @@ impl WanService {
         request: Request<FindLeavesRequest>,
     ) -> Result<Response<FindLeavesResponse>, Status> {
         let peer = peer(&request)?;
-        let share = self.parts.shares.for_datacenter(&peer.datacenter);
-        let _permit = share.try_acquire_forwarded_request()?;
+        let quota = self.parts.shares.for_datacenter(&peer.datacenter);
+        let _permit = quota.try_acquire_forwarded_request()?;
+
         // A lagging server would omit the latest certificates.
         let state = self.parts.log.confirmed_state(READ_TIMEOUT).await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
         if state.cluster().primary() != Some(&peer.datacenter) {
             return Err(Status::permission_denied("only the primary may search this datacenter's issuance log"));
         }
+
         find_leaves(request.into_inner(), &state, self.parts.log.cluster_time()).map(Response::new)
     }
 }

@@ -13,16 +13,18 @@ use super::{shutdown_status, wait_for_shutdown};
 /// Converts table changes to gRPC messages. The stream holds the caller's quota permit while it is open, and closes
 /// when this server shuts down.
 pub(super) fn responses(
-    heard: impl Stream<Item = Result<ReplicationMessage, PrimaryError>> + Send + 'static,
-    place: OwnedSemaphorePermit,
+    updates: impl Stream<Item = Result<ReplicationMessage, PrimaryError>> + Send + 'static,
+    permit: OwnedSemaphorePermit,
     stopped: watch::Receiver<bool>,
 ) -> Pin<Box<dyn Stream<Item = Result<FollowResponse, Status>> + Send>> {
-    let messages = heard.map(move |heard| {
-        let _place = &place;
-        let ReplicationMessage { change, to, is_all, primary_revision, digests } = heard.map_err(super::status)?;
+    let messages = updates.map(move |update| {
+        let _permit = &permit;
+
+        let ReplicationMessage { change, to, is_all, primary_revision, digests } = update.map_err(super::status)?;
         let digest = digests.permanent.map(|digest| digest.0.to_vec().into()).unwrap_or_default();
         let (ending_after_ms, ending_digest) =
             digests.expiring.map(|(after, digest)| (after.0, digest.0.to_vec().into())).unwrap_or_default();
+
         Ok(FollowResponse {
             digest,
             ending_digest,
@@ -30,10 +32,11 @@ pub(super) fn responses(
             ..follow_response_to_wire(&change, &to, is_all, primary_revision)
         })
     });
-    let last = wait_for_shutdown(stopped.clone());
-    let farewell = stream::once(async move { Err(shutdown_status()) }).filter(move |_| {
-        let stops = *stopped.borrow();
-        async move { stops }
+
+    let shutdown = wait_for_shutdown(stopped.clone());
+    let shutdown_error = stream::once(async move { Err(shutdown_status()) }).filter(move |_| {
+        let is_stopped = *stopped.borrow();
+        async move { is_stopped }
     });
-    Box::pin(messages.take_until(last).chain(farewell))
+    Box::pin(messages.take_until(shutdown).chain(shutdown_error))
 }

@@ -52,6 +52,7 @@ impl CrlCursor {
             return Vec::new();
         };
         self.sent = Some(shared.crl_revision);
+
         let changed = shared.crls.modified_after(sent).map(|crl| Update::Crl(crl_to_wire(crl)));
         let message = |payload| FollowResponse { number: 0, revision: shared.crl_revision.0, update: Some(payload) };
         changed.chain([Update::CrlsComplete(Nothing {})]).map(message).collect()
@@ -66,6 +67,7 @@ impl AgentsService {
         let agent = authenticate_agent(&request, &self.context)?;
         let CrlSubscriber { name, acknowledged, expires_at_ms } = request.into_inner();
         let id = SubscriberId::for_agent(&agent.node, &name);
+
         let commit = |command| async {
             let deadline = Instant::now() + PROPOSE_TIMEOUT;
             let _permit = self.crl_reports.acquire().await;
@@ -74,6 +76,7 @@ impl AgentsService {
             proposed.outcome.into_result()?;
             Ok(proposed.index)
         };
+
         let subscriber = Subscriber::new(id, Revision(acknowledged), Timestamp(expires_at_ms));
         match crl::subscribe(&self.context, subscriber, None, commit).await {
             Ok(revision) => Ok(Response::new(CrlAdmission { revision: revision.0 })),

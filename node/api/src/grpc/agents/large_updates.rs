@@ -34,13 +34,15 @@ mod tests {
 
     /// Returns how many of 1,000 updates are sent before a task that becomes ready after them.
     async fn sent_before_another_task(bytes: usize) -> usize {
-        let (queue, sent) = (Arc::<LargeUpdates>::default(), Arc::<AtomicUsize>::default());
+        let queue = Arc::<LargeUpdates>::default();
+        let sent = Arc::<AtomicUsize>::default();
         for (queue, sent) in std::iter::repeat_n((queue, sent.clone()), 1000) {
             tokio::spawn(async move {
                 queue.wait_for_turn(bytes).await;
                 sent.fetch_add(1, Ordering::Relaxed);
             });
         }
+
         tokio::spawn(async move { sent.load(Ordering::Relaxed) }).await.unwrap()
     }
 

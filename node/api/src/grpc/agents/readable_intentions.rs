@@ -15,7 +15,7 @@ pub(super) const NOT_READABLE: &str =
 #[derive(Default)]
 pub(super) struct ReadableDestinations {
     destinations: BTreeMap<u32, (Name, AuthorizingToken)>,
-    by_reader: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
+    by_token: BTreeMap<AuthorizingToken, BTreeSet<u32>>,
 }
 
 /// Identifies the ACL token that lets an agent read a destination service's intentions, by the number of the agent's
@@ -28,7 +28,7 @@ pub(super) struct PermissionCheck<'a> {
     pub(super) state: &'a State,
     pub(super) now: Timestamp,
     /// Whether the stream has token lookups pending at the leader.
-    pub(super) is_any_looked_for: bool,
+    pub(super) has_pending_lookups: bool,
 }
 
 impl PermissionCheck<'_> {
@@ -39,14 +39,15 @@ impl PermissionCheck<'_> {
         })
     }
 
-    /// Returns the subscription number of a token that may read the destination `name`. Tries `said` first, which is
+    /// Returns the subscription number of a token that may read the destination `name`. Tries `hint` first, which is
     /// the token that the agent named. Older agents name none.
-    fn authorizing_token(&self, following: &Subscriptions, said: u32, name: &Name) -> AuthorizingToken {
+    fn authorizing_token(&self, subscriptions: &Subscriptions, hint: u32, name: &Name) -> AuthorizingToken {
         let destination = Party::Service(name.clone());
-        let said = following.topic(said).map(|topic| (said, topic));
+        let hint = subscriptions.topic(hint).map(|topic| (hint, topic));
+
         // Try the newest first: an older agent subscribes to the token just before the destination.
-        let mut all = said.into_iter().chain(following.newest_first());
-        all.find_map(|(number, topic)| match topic {
+        let mut candidates = hint.into_iter().chain(subscriptions.newest_first());
+        candidates.find_map(|(number, topic)| match topic {
             Topic::Token(secret) => self.may_read(secret, &destination).then_some(number),
             _ => None,
         })
@@ -59,26 +60,26 @@ impl ReadableDestinations {
         &mut self,
         number: u32,
         name: &Name,
-        said: u32,
-        following: &Subscriptions,
-        rights: &PermissionCheck<'_>,
+        hint: u32,
+        subscriptions: &Subscriptions,
+        permissions: &PermissionCheck<'_>,
     ) -> bool {
-        let by = rights.authorizing_token(following, said, name);
-        let may = by.is_some() || rights.is_any_looked_for;
-        if may {
-            self.destinations.insert(number, (name.clone(), by));
-            self.by_reader.entry(by).or_default().insert(number);
+        let token = permissions.authorizing_token(subscriptions, hint, name);
+        let is_allowed = token.is_some() || permissions.has_pending_lookups;
+        if is_allowed {
+            self.destinations.insert(number, (name.clone(), token));
+            self.by_token.entry(token).or_default().insert(number);
         }
-        may
+        is_allowed
     }
 
     /// Removes the subscription.
     pub(super) fn remove(&mut self, number: u32) {
-        let Some((_, by)) = self.destinations.remove(&number) else { return };
-        if let Some(read) = self.by_reader.get_mut(&by) {
-            read.remove(&number);
-            if read.is_empty() {
-                self.by_reader.remove(&by);
+        let Some((_, token)) = self.destinations.remove(&number) else { return };
+        if let Some(numbers) = self.by_token.get_mut(&token) {
+            numbers.remove(&number);
+            if numbers.is_empty() {
+                self.by_token.remove(&token);
             }
         }
     }
@@ -88,16 +89,16 @@ impl ReadableDestinations {
     pub(super) fn remove_unauthorized(
         &mut self,
         changed: AuthorizingToken,
-        following: &Subscriptions,
-        rights: &PermissionCheck<'_>,
+        subscriptions: &Subscriptions,
+        permissions: &PermissionCheck<'_>,
     ) -> Vec<u32> {
-        let mut lost = Vec::new();
-        for number in self.by_reader.remove(&changed).unwrap_or_default() {
+        let mut unauthorized = Vec::new();
+        for number in self.by_token.remove(&changed).unwrap_or_default() {
             let Some((name, _)) = self.destinations.remove(&number) else { continue };
-            if !self.try_add(number, &name, changed.unwrap_or_default(), following, rights) {
-                lost.push(number);
+            if !self.try_add(number, &name, changed.unwrap_or_default(), subscriptions, permissions) {
+                unauthorized.push(number);
             }
         }
-        lost
+        unauthorized
     }
 }

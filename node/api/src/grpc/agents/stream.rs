@@ -81,27 +81,29 @@ impl AgentStream {
     /// Handles the agent's requests, and returns the stream of responses and updates.
     pub(super) fn run(
         self,
-        mut asked: Streaming<FollowRequest>,
+        mut requests: Streaming<FollowRequest>,
     ) -> impl Stream<Item = Result<FollowResponse, Status>> + Send + 'static {
         stream! {
-            let mut to_all = self.context.shared_messages.clone();
+            let mut shared_messages = self.context.shared_messages.clone();
             let mut stopped = self.context.stopped.clone();
             let mut bundle = BundleSubscription::default();
             let mut crls = CrlCursor::default();
             let reporter = AgentReporter::new(self.context.clone(), self.agent.node.clone());
-            let mut following = self.context.topics.register_stream();
+            let mut subscriptions = self.context.topics.register_stream();
             let mut lookups = TokenLookups::new(self.lookups.clone());
             let mut readable = ReadableDestinations::default();
-            if let Err(status) = self.subscribe_to_agent(&mut following) {
+
+            if let Err(status) = self.subscribe_to_agent(&mut subscriptions) {
                 yield Err(status);
                 return;
             }
-            let mut alive_at = Instant::now();
+
+            let mut next_heartbeat = Instant::now();
             loop {
                 // Do not count the built-in subscription to the agent's own registration.
-                self.presence.set_topic_count(following.count().saturating_sub(1));
+                self.presence.set_topic_count(subscriptions.count().saturating_sub(1));
                 tokio::select! {
-                    message = asked.next() => match message {
+                    message = requests.next() => match message {
                         None => return,
                         Some(Err(status)) => {
                             log::debug!(agent = %self.agent.node, status = %carrack_ports::error_chain::describe(&status), "an agent's stream failed");
@@ -133,22 +135,22 @@ impl AgentStream {
                                 yield Err(status);
                                 return;
                             }
-                            to_all.mark_changed();
+                            shared_messages.mark_changed();
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Leave(number)) })) => {
                             bundle.unsubscribe(number);
                             lookups.cancel(number);
                             if number != AGENT_SUBSCRIPTION {
-                                following.unsubscribe(number);
+                                subscriptions.unsubscribe(number);
                             }
                             readable.remove(number);
-                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &lookups) {
+                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut subscriptions, &lookups) {
                                 yield Ok(response);
                             }
                         }
                         Some(Ok(FollowRequest { payload: Some(follow_request::Payload::Subscribe(subscribe)) })) => {
-                            let followed = (&mut bundle, &mut following, &mut lookups, &mut readable);
-                            match self.subscribe(followed, &mut to_all, subscribe) {
+                            let stream_state = (&mut bundle, &mut subscriptions, &mut lookups, &mut readable);
+                            match self.subscribe(stream_state, &mut shared_messages, subscribe) {
                                 Ok(Some(response)) => yield Ok(response),
                                 Ok(None) => {}
                                 Err(status) => {
@@ -158,44 +160,45 @@ impl AgentStream {
                             }
                         }
                     },
-                    (number, found) = following.changed() => {
+                    (number, value) = subscriptions.changed() => {
                         if number != AGENT_SUBSCRIPTION {
-                            self.large_updates.wait_for_turn(found.update.encoded_len()).await;
-                            yield Ok(response(number, &found));
-                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut following, &lookups) {
+                            self.large_updates.wait_for_turn(value.update.encoded_len()).await;
+                            yield Ok(response(number, &value));
+                            for response in self.cancel_unauthorized(&mut readable, Some(number), &mut subscriptions, &lookups) {
                                 yield Ok(response);
                             }
-                        } else if found.is_terminal() {
+                        } else if value.is_terminal() {
                             yield Err(Status::permission_denied(NOT_AN_AGENT));
                             return;
                         }
                     }
                     looked_up = lookups.next() => {
-                        yield Ok(self.finish_lookup(&mut following, looked_up));
-                        for response in self.cancel_unauthorized(&mut readable, None, &mut following, &lookups) {
+                        yield Ok(self.finish_lookup(&mut subscriptions, looked_up));
+                        for response in self.cancel_unauthorized(&mut readable, None, &mut subscriptions, &lookups) {
                             yield Ok(response);
                         }
                     }
                     // An error means that the server was dropped, which also ends the stream.
-                    changed = to_all.changed() => {
+                    changed = shared_messages.changed() => {
                         if changed.is_err() {
                             return;
                         }
-                        let now = to_all.borrow_and_update().clone();
-                        if now.is_leaving {
+                        let shared = shared_messages.borrow_and_update().clone();
+                        if shared.is_leaving {
                             yield Err(Status::unavailable(SERVER_LEAVING));
                             return;
                         }
-                        if let Some(response) = bundle.next(&now) {
+
+                        if let Some(response) = bundle.next(&shared) {
                             yield Ok(response);
                         }
-                        for response in crls.next(&now) {
+                        for response in crls.next(&shared) {
                             let bytes = response.update.as_ref().map_or(0, UpdatePayload::encoded_len);
                             self.large_updates.wait_for_turn(bytes).await;
                             yield Ok(response);
                         }
                     }
-                    () = sleep_until(alive_at) => {
+                    () = sleep_until(next_heartbeat) => {
                         if let Err(status) = self.context.check_not_excluded() {
                             yield Err(status);
                             return;
@@ -205,7 +208,8 @@ impl AgentStream {
                                  server"));
                             return;
                         }
-                        alive_at = Instant::now() + HEARTBEAT_INTERVAL;
+
+                        next_heartbeat = Instant::now() + HEARTBEAT_INTERVAL;
                         yield Ok(self.current_response(0, UpdatePayload::Alive(self.heartbeat())));
                     }
                     () = wait_for_stop(&mut stopped) => {
@@ -217,65 +221,70 @@ impl AgentStream {
         }
     }
 
-    fn subscribe_to_agent(&self, following: &mut Subscriptions) -> Result<(), Status> {
-        let found = following.subscribe(AGENT_SUBSCRIPTION, Topic::Agent(self.agent.public_key));
-        let found = found.map_err(|error| Status::resource_exhausted(error.to_string()))?;
-        if found.is_terminal() { Err(Status::permission_denied(NOT_AN_AGENT)) } else { Ok(()) }
+    fn subscribe_to_agent(&self, subscriptions: &mut Subscriptions) -> Result<(), Status> {
+        let value = subscriptions.subscribe(AGENT_SUBSCRIPTION, Topic::Agent(self.agent.public_key));
+        let value = value.map_err(|error| Status::resource_exhausted(error.to_string()))?;
+        if value.is_terminal() { Err(Status::permission_denied(NOT_AN_AGENT)) } else { Ok(()) }
     }
 
     fn subscribe(
         &self,
-        (bundle, following, lookups, readable): (
+        (bundle, subscriptions, lookups, readable): (
             &mut BundleSubscription,
             &mut Subscriptions,
             &mut TokenLookups,
             &mut ReadableDestinations,
         ),
-        to_all: &mut watch::Receiver<Arc<SharedMessages>>,
+        shared_messages: &mut watch::Receiver<Arc<SharedMessages>>,
         Subscribe { number, what, by }: Subscribe,
     ) -> Result<Option<FollowResponse>, Status> {
-        let is_in_use = bundle.number == Some(number) || following.is_in_use(number) || lookups.is_in_use(number);
+        let is_in_use = bundle.number == Some(number) || subscriptions.is_in_use(number) || lookups.is_in_use(number);
         if number == 0 || is_in_use {
             return Err(Status::invalid_argument(format!(
                 "the agent's subscription ID {number} is zero or is already in use on this stream"
             )));
         }
+
         match what {
             None => Err(Status::unimplemented(
                 "this server does not support the requested kind of subscription: it runs an older release than the \
                  agent",
             )),
             Some(subscribe::What::Bundle(Nothing {})) => {
-                *bundle = BundleSubscription { number: Some(number), told: None };
-                Ok(bundle.next(&to_all.borrow_and_update().clone()))
+                *bundle = BundleSubscription { number: Some(number), sent: None };
+                Ok(bundle.next(&shared_messages.borrow_and_update().clone()))
             }
             Some(subscribe::What::Token(secret)) => {
                 let Ok(secret) = Uuid::from_slice(&secret) else {
                     return Err(Status::invalid_argument("a token secret must be 16 bytes long"));
                 };
-                Ok(self.subscribe_to_token(following, lookups, number, secret_digest(&secret)))
+                Ok(self.subscribe_to_token(subscriptions, lookups, number, secret_digest(&secret)))
             }
             Some(subscribe::What::Destination(name)) => {
                 let name = Name::parse_service("destination", &name);
                 let name = name.map_err(|error| Status::invalid_argument(error.to_string()))?;
-                if !self.with_permissions(lookups, |rights| readable.try_add(number, &name, by, following, rights)) {
+                if !self.with_permissions(lookups, |permissions| {
+                    readable.try_add(number, &name, by, subscriptions, permissions)
+                }) {
                     return Ok(Some(self.unavailable(number, NOT_READABLE.into())));
                 }
-                let followed = self.subscribe_to_topic(following, number, self.destination(name));
-                if !following.is_in_use(number) {
+
+                let response = self.subscribe_to_topic(subscriptions, number, self.destination(name));
+                if !subscriptions.is_in_use(number) {
                     readable.remove(number);
                 }
-                Ok(Some(followed))
+                Ok(Some(response))
             }
             Some(subscribe::What::Revoked(Nothing {})) => {
-                Ok(Some(self.subscribe_to_topic(following, number, Topic::Revoked)))
+                Ok(Some(self.subscribe_to_topic(subscriptions, number, Topic::Revoked)))
             }
         }
     }
 
-    fn with_permissions<T>(&self, lookups: &TokenLookups, ask: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
-        let (applied, now) = (self.context.replica.state(), self.context.replica.cluster_time());
-        ask(&PermissionCheck { state: &applied.state, now, is_any_looked_for: lookups.has_pending() })
+    fn with_permissions<T>(&self, lookups: &TokenLookups, check: impl FnOnce(&PermissionCheck<'_>) -> T) -> T {
+        let applied = self.context.replica.state();
+        let now = self.context.replica.cluster_time();
+        check(&PermissionCheck { state: &applied.state, now, has_pending_lookups: lookups.has_pending() })
     }
 
     /// Cancels the subscriptions that none of the agent's tokens authorizes any longer, and returns a notification for
@@ -284,35 +293,38 @@ impl AgentStream {
         &self,
         readable: &mut ReadableDestinations,
         changed: Option<u32>,
-        following: &mut Subscriptions,
+        subscriptions: &mut Subscriptions,
         lookups: &TokenLookups,
     ) -> Vec<FollowResponse> {
-        let lost = self.with_permissions(lookups, |rights| readable.remove_unauthorized(changed, following, rights));
-        lost.iter().for_each(|number| following.unsubscribe(*number));
-        lost.into_iter().map(|number| self.unavailable(number, NOT_READABLE.into())).collect()
+        let unauthorized = self
+            .with_permissions(lookups, |permissions| readable.remove_unauthorized(changed, subscriptions, permissions));
+        unauthorized.iter().for_each(|number| subscriptions.unsubscribe(*number));
+        unauthorized.into_iter().map(|number| self.unavailable(number, NOT_READABLE.into())).collect()
     }
 
     /// Returns the topic for a destination's intentions. For an older agent, the topic omits the intentions that the
     /// agent would misinterpret.
     fn destination(&self, name: Name) -> Topic {
-        match self.reads < FeatureLevel::SUPPORTED {
-            true => Topic::DestinationAt(name, self.reads),
-            false => Topic::Destination(name),
+        if self.reads < FeatureLevel::SUPPORTED {
+            Topic::DestinationAt(name, self.reads)
+        } else {
+            Topic::Destination(name)
         }
     }
 
     /// Subscribes to a token. Returns `None` if the token must first be looked up at the leader.
     fn subscribe_to_token(
         &self,
-        following: &mut Subscriptions,
+        subscriptions: &mut Subscriptions,
         lookups: &mut TokenLookups,
         number: u32,
         secret: Digest,
     ) -> Option<FollowResponse> {
-        let known = self.subscribe_to_topic(following, number, Topic::Token(secret));
-        if !matches!(known.update, Some(UpdatePayload::NoToken(_))) {
-            return Some(known);
+        let response = self.subscribe_to_topic(subscriptions, number, Topic::Token(secret));
+        if !matches!(response.update, Some(UpdatePayload::NoToken(_))) {
+            return Some(response);
         }
+
         // A new token must work at every agent immediately, but it may be committed and not yet applied on this server.
         if lookups.try_start(self.context.replica.clone(), number, secret) {
             return None;
@@ -320,10 +332,10 @@ impl AgentStream {
         Some(self.unavailable(number, "too many lookups of unknown tokens are pending at the leader: try again".into()))
     }
 
-    fn finish_lookup(&self, following: &mut Subscriptions, ended: FinishedLookup) -> FollowResponse {
-        let FinishedLookup { number, secret, outcome } = ended;
+    fn finish_lookup(&self, subscriptions: &mut Subscriptions, lookup: FinishedLookup) -> FollowResponse {
+        let FinishedLookup { number, secret, outcome } = lookup;
         match outcome {
-            Ok(()) => self.subscribe_to_topic(following, number, Topic::Token(secret)),
+            Ok(()) => self.subscribe_to_topic(subscriptions, number, Topic::Token(secret)),
             Err(error) => {
                 self.unavailable(number, format!("this server cannot determine whether the token exists: {error}"))
             }
@@ -331,9 +343,9 @@ impl AgentStream {
     }
 
     /// Subscribes to `topic`, and returns the first response.
-    fn subscribe_to_topic(&self, following: &mut Subscriptions, number: u32, topic: Topic) -> FollowResponse {
-        match following.subscribe(number, topic) {
-            Ok(found) => response(number, &found),
+    fn subscribe_to_topic(&self, subscriptions: &mut Subscriptions, number: u32, topic: Topic) -> FollowResponse {
+        match subscriptions.subscribe(number, topic) {
+            Ok(value) => response(number, &value),
             Err(error) => self.unavailable(number, error.to_string()),
         }
     }
@@ -342,13 +354,13 @@ impl AgentStream {
         self.current_response(number, UpdatePayload::Unavailable(reason))
     }
 
-    fn current_response(&self, number: u32, told: UpdatePayload) -> FollowResponse {
-        FollowResponse { number, revision: self.context.replica.state().state.index(), update: Some(told) }
+    fn current_response(&self, number: u32, payload: UpdatePayload) -> FollowResponse {
+        FollowResponse { number, revision: self.context.replica.state().state.index(), update: Some(payload) }
     }
 }
 
-fn response(number: u32, found: &TopicValue) -> FollowResponse {
-    FollowResponse { number, revision: found.revision, update: Some(found.update.clone()) }
+fn response(number: u32, value: &TopicValue) -> FollowResponse {
+    FollowResponse { number, revision: value.revision, update: Some(value.update.clone()) }
 }
 
 /// Waits until the server stops. A closed channel means that the server was dropped, which also counts as a stop.
@@ -360,7 +372,7 @@ async fn wait_for_stop(stopped: &mut watch::Receiver<bool>) {
 #[derive(Default)]
 struct BundleSubscription {
     number: Option<u32>,
-    told: Option<Revision>,
+    sent: Option<Revision>,
 }
 
 impl BundleSubscription {
@@ -371,14 +383,15 @@ impl BundleSubscription {
     }
 
     /// Returns the bundle if the agent subscribes to it and has not been sent this revision yet.
-    fn next(&mut self, now: &SharedMessages) -> Option<FollowResponse> {
+    fn next(&mut self, shared: &SharedMessages) -> Option<FollowResponse> {
         let number = self.number?;
-        let (revision, bundle) = now.bundle.as_ref()?;
-        if self.told == Some(*revision) {
+        let (revision, bundle) = shared.bundle.as_ref()?;
+        if self.sent == Some(*revision) {
             return None;
         }
-        self.told = Some(*revision);
-        let told = Some(UpdatePayload::Bundle(carrack_proto::agent::Bundle::clone(bundle)));
-        Some(FollowResponse { number, revision: revision.0, update: told })
+
+        self.sent = Some(*revision);
+        let update = Some(UpdatePayload::Bundle(carrack_proto::agent::Bundle::clone(bundle)));
+        Some(FollowResponse { number, revision: revision.0, update })
     }
 }

@@ -17,8 +17,8 @@ use crate::grpc::certificates::TOKEN_LOOKUP_TIMEOUT;
 /// The pending token lookups of one stream.
 pub(super) struct TokenLookups {
     /// Limits concurrent lookups across all streams of this server.
-    places: Arc<Semaphore>,
-    wanted: BTreeMap<u32, Digest>,
+    permits: Arc<Semaphore>,
+    requested: BTreeMap<u32, Digest>,
     running: FuturesUnordered<BoxFuture<'static, FinishedLookup>>,
 }
 
@@ -32,17 +32,18 @@ pub(super) struct FinishedLookup {
 }
 
 impl TokenLookups {
-    pub(super) fn new(places: Arc<Semaphore>) -> Self {
-        Self { places, wanted: BTreeMap::new(), running: FuturesUnordered::new() }
+    pub(super) fn new(permits: Arc<Semaphore>) -> Self {
+        Self { permits, requested: BTreeMap::new(), running: FuturesUnordered::new() }
     }
 
     /// Starts a lookup of the token for subscription `number`. Returns `false` if too many lookups are pending.
     pub(super) fn try_start(&mut self, replica: Replica, number: u32, secret: Digest) -> bool {
-        let Ok(place) = self.places.clone().try_acquire_owned() else { return false };
-        self.wanted.insert(number, secret);
+        let Ok(permit) = self.permits.clone().try_acquire_owned() else { return false };
+        self.requested.insert(number, secret);
+
         let look_up = async move {
             let read = replica.read_linearizable(Instant::now() + TOKEN_LOOKUP_TIMEOUT).await;
-            drop(place);
+            drop(permit);
             FinishedLookup { number, secret, outcome: read.map(drop) }
         };
         self.running.push(look_up.boxed());
@@ -51,17 +52,17 @@ impl TokenLookups {
 
     /// Returns whether any lookup is pending.
     pub(super) fn has_pending(&self) -> bool {
-        !self.wanted.is_empty()
+        !self.requested.is_empty()
     }
 
     /// Returns whether a lookup is pending for subscription `number`.
     pub(super) fn is_in_use(&self, number: u32) -> bool {
-        self.wanted.contains_key(&number)
+        self.requested.contains_key(&number)
     }
 
     /// Discards the result of the lookup for subscription `number`.
     pub(super) fn cancel(&mut self, number: u32) {
-        self.wanted.remove(&number);
+        self.requested.remove(&number);
     }
 
     /// Waits for the next finished lookup whose result is still needed. This method is cancel safe.
@@ -69,9 +70,9 @@ impl TokenLookups {
         loop {
             match self.running.next().await {
                 // The subscription number may have been reused for another token.
-                Some(ended) if self.wanted.get(&ended.number) == Some(&ended.secret) => {
-                    self.wanted.remove(&ended.number);
-                    return ended;
+                Some(lookup) if self.requested.get(&lookup.number) == Some(&lookup.secret) => {
+                    self.requested.remove(&lookup.number);
+                    return lookup;
                 }
                 Some(_) => {}
                 None => pending().await,

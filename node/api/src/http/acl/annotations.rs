@@ -21,12 +21,14 @@ pub(crate) async fn propose(
     // Terraform's provider sends these fields only as query parameters for some resources.
     object.annotations.form.names_namespace |= request.parameters.text("ns") == Some(DEFAULT_NAMESPACE);
     object.annotations.form.names_partition |= request.parameters.text("partition") == Some(DEFAULT_PARTITION);
+
     let applied = request.api_state.context.replica.state();
     let is_annotated = object.annotations != Annotations::default()
         || applied.state.access().acl().annotations(&object.object.id()).is_some();
     if !is_annotated || !applied.state.cluster().supports(ANNOTATIONS) {
         return request.propose(object.object.into_command(expected)).await;
     }
+
     let proposed = request.propose(Command::PutAnnotated { expected, object: Box::new(object) }).await?;
     // The response reads the annotations from this server's state.
     request.state_after(proposed.index).await;

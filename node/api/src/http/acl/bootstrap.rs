@@ -33,21 +33,25 @@ pub(crate) async fn bootstrap(request: RequestContext, body: BootstrapRequest) -
     let applied = request.api_state.context.replica.state();
     applied.state.cluster().require_primary("the first management token")?;
     require_operator(&request)?;
+
     // If the local state shows that ACLs are already bootstrapped, reject without proposing a command.
     let reset = match applied.state.access().acl().bootstrapped() {
         bootstrapped if bootstrapped == Revision::default() => None,
         bootstrapped => Some(read_reset_index(&request, bootstrapped)?),
     };
+
     let secret = secret.unwrap_or_else(|| random_uuid(&request.api_state.context));
     let token = Token::initial_management(AccessorId(random_uuid(&request.api_state.context)), &secret, request.now());
     let command = Command::BootstrapAcl { token: token.clone(), reset };
     let proposed = request.propose(command).await?;
+
     if let Err(error) = request.api_state.context.data.delete_bootstrap_files() {
         log::warn!(
             error = format_chain(&error),
             "cannot delete the ACL bootstrap secret or reset file from the data directory: delete it manually"
         );
     }
+
     log::warn!(accessor = %token.accessor, is_reset = reset.is_some(), peer = request.peer.map(log::display), "created the initial management token");
     tokens::new_token_response(&request, token, &secret, proposed.index).await
 }
@@ -58,12 +62,14 @@ fn require_operator(request: &RequestContext) -> Result<(), HttpError> {
     if request.peer.is_some_and(is_loopback) && !request.parameters.is_proxied {
         return Ok(());
     }
+
     let stored = request.api_state.context.data.bootstrap_secret().map_err(data_directory_error)?;
     let presented = request.parameters.bootstrap_secret.as_ref().and_then(|secret| secret.as_uuid());
     let is_equal = |(stored, presented): (Uuid, Uuid)| bool::from(stored.as_bytes().ct_eq(presented.as_bytes()));
     if stored.zip(presented).is_some_and(is_equal) {
         return Ok(());
     }
+
     Err(HttpError::BootstrapNotLocal(
         ". From another machine, send the request to the server that bootstrapped the datacenter, and put the \
          content of the file acl-bootstrap-secret from its data directory in the header X-Carrack-Bootstrap-Secret \
@@ -77,6 +83,7 @@ fn read_reset_index(request: &RequestContext, bootstrapped: Revision) -> Result<
     let refused = || HttpError::from(Rejection::AclBootstrapped { reset_index: bootstrapped.0 });
     let text = request.api_state.context.data.bootstrap_reset().map_err(data_directory_error)?.ok_or_else(refused)?;
     let text = text.trim_start_matches('\u{feff}').trim();
+
     match text.parse() {
         Ok(index) if index == bootstrapped.0 => Ok(index),
         _ => Err(HttpError::PermissionDenied(format!(

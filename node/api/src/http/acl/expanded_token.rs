@@ -10,22 +10,26 @@ use carrack_server::service::acl::{entries::policy_entry, roles::role_entry};
 
 pub(super) fn expand(token: &Token, state: &State, server: &Name) -> TokenExpansion {
     // A token's namespace is stored as one of its roles, but must not be listed as a role.
-    let (namespaces, own): (Vec<_>, Vec<_>) = token
+    let (namespaces, own_roles): (Vec<_>, Vec<_>) = token
         .roles
         .iter()
         .filter_map(|id| state.access().acl().role(*id))
         .partition(|role| role.of_namespace.is_some());
-    let default_policies: Vec<PolicyId> = namespaces.iter().flat_map(|it| &it.policies).copied().collect();
-    let default_roles = namespaces.iter().filter_map(|it| it.of_namespace.as_ref()).flat_map(|it| &it.roles);
+    let default_policies: Vec<PolicyId> = namespaces.iter().flat_map(|role| &role.policies).copied().collect();
+    let default_roles =
+        namespaces.iter().filter_map(|role| role.of_namespace.as_ref()).flat_map(|namespace| &namespace.roles);
     let default_roles: Vec<RoleId> = default_roles.copied().collect();
-    let mut roles = own;
+
+    let mut roles = own_roles;
     roles.extend(default_roles.iter().filter_map(|id| state.access().acl().role(*id)));
-    let mut ids: Vec<PolicyId> = token.policies.iter().chain(&default_policies).copied().collect();
-    ids.extend(roles.iter().flat_map(|role| &role.policies));
-    ids.sort_unstable();
-    ids.dedup();
+
+    let mut policy_ids: Vec<PolicyId> = token.policies.iter().chain(&default_policies).copied().collect();
+    policy_ids.extend(roles.iter().flat_map(|role| &role.policies));
+    policy_ids.sort_unstable();
+    policy_ids.dedup();
+
     TokenExpansion {
-        expanded_policies: ids
+        expanded_policies: policy_ids
             .iter()
             .filter_map(|id| state.access().policy(state.cluster(), *id))
             .map(|policy| policy_entry(policy, state))

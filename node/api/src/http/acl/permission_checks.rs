@@ -19,31 +19,38 @@ pub(crate) async fn check_permissions(
         let text = format!("Refusing to process more than {CHECKS_MAX} authorizations at once");
         return Err(HttpError::BadRequest(text));
     }
-    let here = request.namespace()?;
-    let read = body.into_iter().map(|check| read(check, &here)).collect::<Result<Vec<_>, _>>()?;
+
+    let default_namespace = request.namespace()?;
+    let checks = body.into_iter().map(|check| parse_check(check, &default_namespace)).collect::<Result<Vec<_>, _>>()?;
+
     let view = request.view().await?;
     let authorizer = view.state().authorizer(view.token()?);
-    let results = read.into_iter().map(|(mut result, resource, within)| {
+    let mut results = Vec::new();
+    for (mut result, resource, namespace) in checks {
         result.allow = authorizer
-            .allows_named(resource, &within, &result.segment, &result.access)
+            .allows_named(resource, &namespace, &result.segment, &result.access)
             .ok_or_else(|| HttpError::BadRequest(format!("Invalid access level: {}", quoted(&result.access))))?;
-        Ok(result)
-    });
-    let results = results.collect::<Result<Vec<_>, HttpError>>()?;
+        results.push(result);
+    }
+
     Ok(request.json(&results)?.with_freshness(view.freshness))
 }
 
-fn read(check: PermissionCheck, here: &Name) -> Result<(PermissionCheckResult, Resource, Name), HttpError> {
+fn parse_check(
+    check: PermissionCheck,
+    default_namespace: &Name,
+) -> Result<(PermissionCheckResult, Resource, Name), HttpError> {
     let PermissionCheck { resource, segment, access, .. } = check;
-    let named = namespace(check.namespace)?;
-    let found = Resource::from_name(&resource);
-    let found =
-        found.ok_or_else(|| HttpError::BadRequest(format!("Invalid ACL resource requested: {}", quoted(&resource))))?;
-    let shown = named.as_ref().map(Name::to_string);
+    let explicit_namespace = namespace(check.namespace)?;
+    let parsed_resource = Resource::from_name(&resource);
+    let parsed_resource = parsed_resource
+        .ok_or_else(|| HttpError::BadRequest(format!("Invalid ACL resource requested: {}", quoted(&resource))))?;
+
+    let namespace_text = explicit_namespace.as_ref().map(Name::to_string);
     Ok((
-        PermissionCheckResult { resource, segment, access, namespace: shown, allow: false },
-        found,
-        named.unwrap_or_else(|| here.clone()),
+        PermissionCheckResult { resource, segment, access, namespace: namespace_text, allow: false },
+        parsed_resource,
+        explicit_namespace.unwrap_or_else(|| default_namespace.clone()),
     ))
 }
 

@@ -34,7 +34,9 @@ use crate::http::{
 /// `GET /v1/acl/policies`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<PolicyEntry>> {
     let (view, index) = request.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().access().acl(), request.listed_namespaces(&view));
+    let acl = view.state().access().acl();
+    let namespaces = request.listed_namespaces(&view);
+
     let entries: Vec<_> = match namespaces.single() {
         Some(namespace) => {
             let (mut ids, _) = acl.namespace_contents(namespace.as_str());
@@ -51,6 +53,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<PolicyEntry>> {
                 .collect()
         }
     };
+
     Ok(request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
 
@@ -89,10 +92,12 @@ pub(crate) async fn create(request: RequestContext, body: PolicyRequest) -> Repl
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new policy".into()));
     }
+
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&draft.namespace), view.state())?;
     view.state().cluster().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, None, view.state())?;
+
     let id = PolicyId(random_uuid(&request.api_state.context));
     put(&request, id, None, draft).await
 }
@@ -102,6 +107,7 @@ pub(crate) async fn update(request: RequestContext, body: PolicyRequest) -> Repl
     let id = id(&request)?;
     let view = request.committed_view().await?;
     let former = find_policy(&view, id, true);
+
     // Validate the body first, so that its errors do not depend on whether the policy exists.
     let namespace = former.as_ref().ok().and_then(|policy| Name::parse_namespace(policy.namespace()).ok());
     let draft = PolicyDraft::new(body, || Ok(namespace.map_or_else(|| request.namespace(), Ok)?))?;
@@ -109,6 +115,7 @@ pub(crate) async fn update(request: RequestContext, body: PolicyRequest) -> Repl
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Policy ID in URL and payload do not match".into()));
     }
+
     view.state().cluster().require_primary("a policy")?;
     check_policy_name(&draft.policy.name, Some(former), view.state())?;
     put(&request, id, Some(former), draft).await
@@ -121,10 +128,12 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
         let text = "Delete operation not permitted on the builtin global-management policy";
         return Err(HttpError::BadRequest(text.into()));
     }
+
     let view = request.committed_view().await?;
     if view.state().access().acl().policy(policy).is_some() {
         find_policy(&view, policy, true)?;
     }
+
     request.propose(Command::DeletePolicy { policy }).await?;
     request.respond_true()
 }
@@ -136,8 +145,10 @@ async fn put(
     draft: PolicyDraft,
 ) -> Reply<PolicyEntry> {
     let (created, expected) = former.map(|former| (former.created, former.modified)).unwrap_or_default();
-    let (policy, warnings) = (Policy { id, created, ..draft.policy }, draft.warnings);
+    let policy = Policy { id, created, ..draft.policy };
+    let warnings = draft.warnings;
     let object = AclObject::Policy(policy.clone()).annotated(draft.form);
+
     let is_name_taken = |rejection: &Rejection| match rejection {
         Rejection::AlreadyExists { .. } => true,
         // A new policy has a random id, so only its name can conflict with the built-in policy.
@@ -152,6 +163,7 @@ async fn put(
         }
         error => error,
     })?;
+
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { policy.created };
     let policy =
@@ -163,12 +175,12 @@ fn id(request: &RequestContext) -> Result<PolicyId, HttpError> {
     Ok(PolicyId(parse_id("policy's ID", request.text())?))
 }
 
-/// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_written` is set.
-fn find_policy(view: &StateView, id: PolicyId, is_written: bool) -> Result<&Policy, HttpError> {
+/// Returns the policy if the caller may read ACLs in its namespace, or write them if `is_write` is set.
+fn find_policy(view: &StateView, id: PolicyId, is_write: bool) -> Result<&Policy, HttpError> {
     let policy = view
         .state()
         .access()
         .policy(view.state().cluster(), id)
-        .filter(|policy| view.is_acl_object_visible(policy.namespace(), is_written));
+        .filter(|policy| view.is_acl_object_visible(policy.namespace(), is_write));
     policy.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no policy has this ID")))
 }

@@ -16,6 +16,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AclReplicationStatus>
     let [policies, tokens] =
         [Table::Policies, Table::Tokens].map(|table| state.federation().replication_progress(table));
     let contact = policies.last_contact.min(tokens.last_contact);
+
     let replication = AclReplicationStatus {
         enabled: primary.is_some(),
         running: primary.is_some(),

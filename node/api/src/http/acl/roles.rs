@@ -35,8 +35,10 @@ use crate::http::{
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<RoleEntry>> {
     let policy = request.parameters.text("policy");
     let policy = policy.map(|id| parse_id("policy", id).map(PolicyId)).transpose()?;
+
     let (view, index) = request.watched(WatchKey::Policies).await?;
-    let (acl, namespaces) = (view.state().access().acl(), request.listed_namespaces(&view));
+    let acl = view.state().access().acl();
+    let namespaces = request.listed_namespaces(&view);
     let roles: Vec<_> = match namespaces.single() {
         Some(namespace) => {
             let (_, mut ids) = acl.namespace_contents(namespace.as_str());
@@ -45,6 +47,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<RoleEntry>> {
         }
         None => acl.roles().filter(|role| namespaces.includes(role.namespace())).collect(),
     };
+
     let roles = roles.into_iter().filter(|role| role.of_namespace.is_none());
     let roles = roles.filter(|role| policy.is_none_or(|policy| role.policies.contains(&policy)));
     let entries: Vec<_> = roles.map(|role| role_entry(role, view.state())).collect();
@@ -74,13 +77,16 @@ pub(crate) async fn create(request: RequestContext, body: RoleRequest) -> Reply<
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new role".into()));
     }
+
     let view = request.committed_view().await?;
     view.state().cluster().require(ROLES)?;
     let namespace = draft.namespace.clone().map_or_else(|| request.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     view.state().cluster().require_primary("a role")?;
+
     let id = RoleId(random_uuid(&request.api_state.context));
-    let (created, modified) = (Revision::default(), Revision::default());
+    let created = Revision::default();
+    let modified = Revision::default();
     let form = draft.form.clone();
     let role = draft.into_role(view.state(), &namespace, &[], |draft| Role { id, created, modified, ..draft })?;
     check_role_name(&role.name, None, view.state())?;
@@ -89,10 +95,12 @@ pub(crate) async fn create(request: RequestContext, body: RoleRequest) -> Reply<
 
 /// `PUT /v1/acl/role/<id>`
 pub(crate) async fn update(request: RequestContext, body: RoleRequest) -> Reply<RoleEntry> {
-    let (id, draft) = (id(&request)?, RoleDraft::new(body)?);
+    let id = id(&request)?;
+    let draft = RoleDraft::new(body)?;
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Role ID in URL and payload do not match".into()));
     }
+
     let view = request.committed_view().await?;
     let former = find_role(&view, id, true)?;
     view.state().cluster().require_primary("a role")?;
@@ -102,7 +110,9 @@ pub(crate) async fn update(request: RequestContext, body: RoleRequest) -> Reply<
     if draft.namespace.as_ref().is_some_and(|named| *named != namespace) {
         return Err(HttpError::BadRequest(format!("Cannot change the Namespace of a role, which is `{namespace}`")));
     }
-    let (created, modified) = (former.created, former.modified);
+
+    let created = former.created;
+    let modified = former.modified;
     let form = draft.form.clone();
     let role =
         draft.into_role(view.state(), &namespace, &former.policies, |draft| Role { id, created, modified, ..draft })?;
@@ -118,6 +128,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     if view.state().access().acl().role(role).is_some() {
         find_role(&view, role, true)?;
     }
+
     // Roles cannot exist below this feature level, so there is nothing to delete.
     if view.state().cluster().supports(ROLES) {
         request.propose(Command::DeleteRole { role }).await?;
@@ -134,6 +145,7 @@ async fn put(request: &RequestContext, expected: Revision, role: Role, form: Wri
         }
         error => error,
     })?;
+
     let modified = Revision(proposed.index);
     let created = if expected == Revision::default() { modified } else { role.created };
     let applied =
@@ -145,9 +157,9 @@ fn id(request: &RequestContext) -> Result<RoleId, HttpError> {
     Ok(RoleId(parse_id("role's ID", request.text())?))
 }
 
-/// Returns the role if the caller may read ACLs in its namespace, or write them if `is_written` is set.
-fn find_role(view: &StateView, id: RoleId, is_written: bool) -> Result<&Role, HttpError> {
+/// Returns the role if the caller may read ACLs in its namespace, or write them if `is_write` is set.
+fn find_role(view: &StateView, id: RoleId, is_write: bool) -> Result<&Role, HttpError> {
     let role = view.state().access().acl().role(id).filter(|role| role.of_namespace.is_none()).map(|role| &**role);
-    let role = role.filter(|role| view.is_acl_object_visible(role.namespace(), is_written));
+    let role = role.filter(|role| view.is_acl_object_visible(role.namespace(), is_write));
     role.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no role has this ID")))
 }

@@ -42,9 +42,9 @@ static TEMPLATES: LazyLock<[PolicyTemplate; 2]> = LazyLock::new(|| {
 /// `GET /v1/acl/templated-policies`
 pub(crate) async fn list(request: RequestContext) -> Reply<BTreeMap<String, PolicyTemplate>> {
     request.view().await?;
-    let all: BTreeMap<_, _> =
+    let templates: BTreeMap<_, _> =
         TEMPLATES.iter().map(|template| (template.template_name.clone(), template.clone())).collect();
-    request.json(&all)
+    request.json(&templates)
 }
 
 /// `GET /v1/acl/templated-policy/name/<name>`
@@ -58,11 +58,13 @@ pub(crate) async fn preview(request: RequestContext, body: TemplateVariables) ->
     let template = find_template(request.text())?;
     let name = non_empty(body.name).ok_or_else(|| HttpError::BadRequest("the variable Name is missing".into()))?;
     let name = Name::parse("Name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
+
     let view = request.view().await?;
     let source = template.template.replace(NAME_PLACEHOLDER, name.as_str());
     let rules = parse_rules(&source).map_err(|error| HttpError::Internal(error.to_string()))?.rules;
     let digest = Sha256::digest(&source);
     let id = Uuid::from_slice(&digest[..16]).map_err(|error| HttpError::Internal(error.to_string()))?;
+
     let policy = Policy {
         id: PolicyId(id),
         name: format!("synthetic-policy-{}", id.simple()),
@@ -79,9 +81,9 @@ pub(crate) async fn preview(request: RequestContext, body: TemplateVariables) ->
 /// Returns the template with this name. The `builtin/` prefix is optional: Consul clients do not escape the slash, so
 /// the route captures only the last segment, while other clients escape it.
 fn find_template(name: &str) -> Result<&'static PolicyTemplate, HttpError> {
-    let is_it = |template: &&PolicyTemplate| {
+    let has_name = |template: &&PolicyTemplate| {
         template.template_name.trim_start_matches("builtin/") == name.trim_start_matches("builtin/")
     };
     let unknown = || HttpError::BadRequest(format!("Invalid templated policy Name: \"{}\"", Redacted::new(name)));
-    TEMPLATES.iter().find(is_it).ok_or_else(unknown)
+    TEMPLATES.iter().find(has_name).ok_or_else(unknown)
 }

@@ -29,6 +29,7 @@ pub(crate) async fn read_setting(request: RequestContext) -> Reply<TokenSecretsS
 pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSetting) -> Reply<TokenSecretsSetting> {
     let is_readable =
         body.readable.ok_or_else(|| HttpError::BadRequest("Readable is required: set it to true or false".into()))?;
+
     let view = request.committed_view().await?;
     let current = view.state().access().acl().secret_key();
     if is_readable != current.is_some() {
@@ -37,12 +38,15 @@ pub(crate) async fn write_setting(request: RequestContext, body: TokenSecretsSet
         let expected = current.map(|key| key.modified).unwrap_or_default();
         request.propose(Command::SetTokenSecretKey { expected, key }).await?;
     }
+
     request.json(&TokenSecretsSetting { readable: Some(is_readable) })
 }
 
 fn generate_key(request: &RequestContext, state: &State) -> Result<Box<TokenSecretKey>, HttpError> {
-    let (context, mut key) = (&request.api_state.context, Zeroizing::new([0; KEY_BYTES]));
+    let context = &request.api_state.context;
+    let mut key = Zeroizing::new([0; KEY_BYTES]);
     context.entropy.fill(&mut *key);
+
     let recovery = state.cluster().identity().and_then(|cluster| cluster.recovery.clone());
     let sealed =
         context.builtin.seal_bytes(&*key, &SealRecipients { slots: state.cluster().sealing_slots(), recovery });
@@ -56,7 +60,8 @@ pub(crate) async fn disclose(
     view: &StateView,
     token: &Token,
 ) -> Result<Option<Uuid>, HttpError> {
-    let (context, state) = (&request.api_state.context, view.state());
+    let context = &request.api_state.context;
+    let state = view.state();
     let stored = state
         .access()
         .acl()
@@ -65,12 +70,15 @@ pub(crate) async fn disclose(
     let Some(stored) = stored.filter(|_| view.has_acl_access(state.access().namespace_of(token).as_str(), true)) else {
         return Ok(None);
     };
-    let secret = cipher(context, state)?.ok_or(TokenCipherError).and_then(|it| it.decrypt(token.accessor, &stored));
+
+    let secret =
+        cipher(context, state)?.ok_or(TokenCipherError).and_then(|cipher| cipher.decrypt(token.accessor, &stored));
     let secret = secret.map_err(ServiceError::from)?;
     // Replication can replace a token with another one that has the same accessor ID.
     if secret_digest(&secret) != token.secret {
         return Ok(None);
     }
+
     let target = ("token/{accessor}", token.accessor.to_string());
     request.trail.record_disclosure(context, "token.read-secret", target).await.map_err(map_propose_error)?;
     Ok(Some(secret))

@@ -49,44 +49,51 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TokenEntry>> {
         let id = request.parameters.text(kind);
         id.map(|id| parse_id(kind, id)).transpose()
     };
-    let (policy, role) = (id("policy")?, id("role")?);
-    let (service, method) = (request.parameters.text("servicename"), request.parameters.text("authmethod"));
-    let is_wanted = |token: &Token| {
+    let policy = id("policy")?;
+    let role = id("role")?;
+    let service = request.parameters.text("servicename");
+    let method = request.parameters.text("authmethod");
+    let matches_query = |token: &Token| {
         policy.is_none_or(|policy| token.policies.iter().any(|id| id.0 == policy))
             && role.is_none_or(|role| token.roles.iter().any(|id| id.0 == role))
             && method.is_none_or(|method| token.auth_method.as_ref().is_some_and(|own| own.as_str() == method))
             && service.is_none_or(|service| token.service_identities.iter().any(|own| own.service.local() == service))
     };
+
     let (mut view, mut index) = request.watched(WatchKey::Tokens).await?;
-    let is_whole = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
+    let is_unfiltered = policy.is_none() && role.is_none() && service.is_none() && method.is_none();
     // An unfiltered list can be shared with concurrent requests.
-    let is_shared = is_whole && !request.parameters.has_filter();
-    if is_whole && request.parameters.index > 0 && request.api_state.token_lists.throttle().await {
+    let is_shared = is_unfiltered && !request.parameters.has_filter();
+    if is_unfiltered && request.parameters.index > 0 && request.api_state.token_lists.throttle().await {
         // Read the state again, so that the response includes the changes stored during the wait.
         view = request.view().await?;
         index = view.state().modified(&WatchKey::Tokens).0.max(index);
     }
     let is_shared = is_shared && request.listed_namespace().is_default() && !request.parameters.is_of_every_namespace;
-    let (state, namespaces) = (view.state(), request.listed_namespaces(&view));
-    let has_anonymous = is_whole && namespaces.includes(DEFAULT_NAMESPACE);
+
+    let state = view.state();
+    let namespaces = request.listed_namespaces(&view);
+    let has_anonymous = is_unfiltered && namespaces.includes(DEFAULT_NAMESPACE);
     let anonymous = has_anonymous.then(|| anonymous_token_entry(view.state())).into_iter();
-    let is_shown = |token: &Token| !(is_whole && token.is_anonymous()) && is_unexpired(token, request.now());
-    let is_there = |token: &Token| namespaces.includes(state.access().namespace_of(token).as_str());
-    let record = namespaces.single().map(|name| state.access().namespace(name.as_str()).map(|record| record.id));
+    let is_listed = |token: &Token| !(is_unfiltered && token.is_anonymous()) && is_unexpired(token, request.now());
+    let is_in_namespace = |token: &Token| namespaces.includes(state.access().namespace_of(token).as_str());
+
+    let namespace_role =
+        namespaces.single().map(|name| state.access().namespace(name.as_str()).map(|namespace_role| namespace_role.id));
     // Tokens are indexed by role, and a namespace is stored as a role, so use that index instead of a full scan.
-    let tokens: Box<dyn Iterator<Item = &Arc<Token>> + Send> = match role.map(RoleId).map(Some).or(record) {
+    let tokens: Box<dyn Iterator<Item = &Arc<Token>> + Send> = match role.map(RoleId).map(Some).or(namespace_role) {
         Some(Some(role)) => Box::new(state.access().acl().tokens_with_role(role)),
         Some(None) => Box::new(std::iter::empty()),
         None => Box::new(state.access().acl().tokens()),
     };
-    let tokens = tokens.filter(|token| is_shown(token) && is_wanted(token) && is_there(token));
+    let tokens = tokens.filter(|token| is_listed(token) && matches_query(token) && is_in_namespace(token));
+
     let entries = || anonymous.chain(tokens.map(|token| token_entry(token, view.state()))).collect();
-    let response = match is_shared {
-        true => {
-            let list = request.api_state.token_lists.list(view.state(), request.parameters.is_pretty, entries).await?;
-            ResponseBuilder::new("application/json", Bytes::from_owner(SharedTokenList(list)))
-        }
-        false => request.json::<Vec<_>>(&entries())?,
+    let response = if is_shared {
+        let list = request.api_state.token_lists.list(view.state(), request.parameters.is_pretty, entries).await?;
+        ResponseBuilder::new("application/json", Bytes::from_owner(SharedTokenList(list)))
+    } else {
+        request.json::<Vec<_>>(&entries())?
     };
     Ok(response.with_index(index).with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
 }
@@ -106,6 +113,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<TokenDetails> {
     let is_expanded = request.parameters.flag("expanded")?;
     let keys = [WatchKey::Token(accessor), WatchKey::Policies];
     let (view, index) = request.watched_any(if is_expanded { &keys } else { &keys[..1] }).await?;
+
     let token = find_token(&view, accessor, request.now(), false)?;
     let secret = token_secrets::disclose(&request, &view, token).await?;
     let entry = match &secret {
@@ -114,6 +122,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<TokenDetails> {
         None => token_entry(token, view.state()),
     };
     let expansion = is_expanded.then(|| expand(token, view.state(), &request.api_state.context.identity.name));
+
     let response = request.json(&TokenDetails { token: entry, expansion })?;
     let response = if secret.is_some() { response.with_no_store() } else { response };
     Ok(response.with_index(index).with_freshness(view.freshness))
@@ -126,6 +135,7 @@ pub(crate) async fn read_own(request: RequestContext) -> Reply<TokenEntry> {
         let own = WatchKey::Token(view.token()?.accessor);
         (view, _) = request.watched(own).await?;
     }
+
     let token = view.token()?;
     let response = request.json(&token_entry(token, view.state()))?;
     Ok(response.with_index(token.modified.0).with_freshness(view.freshness))
@@ -142,11 +152,9 @@ pub(crate) async fn create(request: RequestContext, body: TokenRequest) -> Reply
         // Check this before resolving links, because they may exist in the primary and not be replicated here yet.
         view.state().cluster().require_primary(GLOBAL_TOKEN)?;
     }
-    let (accessor, secret) = (draft.accessor, draft.secret);
-    let (accessor, secret) = (
-        accessor.unwrap_or_else(|| random_uuid(&request.api_state.context)),
-        secret.unwrap_or_else(|| random_uuid(&request.api_state.context)),
-    );
+    let accessor = draft.accessor.unwrap_or_else(|| random_uuid(&request.api_state.context));
+    let secret = draft.secret.unwrap_or_else(|| random_uuid(&request.api_state.context));
+
     let namespace = draft.namespace.clone().map_or_else(|| request.namespace(), Ok)?;
     view.caller.require(RequiredPermission::AclWrite(&namespace), view.state())?;
     let form = draft.form.clone();
@@ -166,6 +174,7 @@ pub(crate) async fn clone(request: RequestContext, body: CloneTokenRequest) -> R
     if former.auth_method.is_some() {
         return Err(HttpError::BadRequest("Cannot clone a token created from an auth method".into()));
     }
+
     let secret = random_uuid(&request.api_state.context);
     let clone = Token {
         accessor: AccessorId(random_uuid(&request.api_state.context)),
@@ -177,6 +186,7 @@ pub(crate) async fn clone(request: RequestContext, body: CloneTokenRequest) -> R
         modified: Revision::default(),
         ..Token::clone(former)
     };
+
     let form = written_form::stored(view.state(), &AclObjectId::Token(former.accessor));
     create_and_respond(&request, &view, clone, form, &secret).await
 }
@@ -194,10 +204,12 @@ pub(crate) async fn update(request: RequestContext, body: TokenRequest) -> Reply
     }
     super::expected_hash::check(&request, &token_entry(former, view.state()).hash)?;
 
-    let (expected, form) = (former.modified, draft.form.clone());
+    let expected = former.modified;
+    let form = draft.form.clone();
     let token = draft.into_updated(view.state(), former)?;
     check_description(former, &token.description)?;
     let proposed = annotations::propose(&request, expected, AclObject::Token(token.clone()).annotated(form)).await?;
+
     let token = Token { modified: Revision(proposed.index), ..token };
     request.json(&token_entry(&token, &request.api_state.context.replica.state().state))
 }
@@ -208,6 +220,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     if accessor == AccessorId::ANONYMOUS {
         return Err(HttpError::BadRequest("Delete operation not permitted on the anonymous token".into()));
     }
+
     let view = request.committed_view().await?;
     if view.caller.accessor() == Some(accessor) {
         return Err(HttpError::BadRequest("Deletion of the request's authorization token is not permitted".into()));
@@ -215,6 +228,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     if view.state().access().acl().token(accessor, request.now()).is_some() {
         find_token(&view, accessor, request.now(), true)?;
     }
+
     request.propose(Command::DeleteToken { accessor }).await?;
     request.respond_true()
 }
@@ -285,18 +299,18 @@ fn check_description(former: &Token, description: &str) -> Result<(), HttpError>
     Err(HttpError::BadRequest(text.into()))
 }
 
-/// Returns the token if the caller may read ACLs in its namespace, or write them if `is_written` is set.
-fn find_token(view: &StateView, accessor: AccessorId, now: Timestamp, is_written: bool) -> Result<&Token, HttpError> {
+/// Returns the token if the caller may read ACLs in its namespace, or write them if `is_write` is set.
+fn find_token(view: &StateView, accessor: AccessorId, now: Timestamp, is_write: bool) -> Result<&Token, HttpError> {
     // The anonymous token exists before it is first written. It belongs to `default`, and is authorized like any other
     // token.
     static ANONYMOUS: LazyLock<Token> = LazyLock::new(Token::anonymous);
     let built_in = || (accessor == AccessorId::ANONYMOUS).then(|| &*ANONYMOUS);
     let token = view.state().access().acl().token(accessor, now).map(|token| &**token).or_else(built_in);
-    let token = token
-        .filter(|token| view.is_acl_object_visible(view.state().access().namespace_of(token).as_str(), is_written));
+    let token =
+        token.filter(|token| view.is_acl_object_visible(view.state().access().namespace_of(token).as_str(), is_write));
     token.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: {NOT_FOUND}")))
 }
 
 fn is_unexpired(token: &Token, now: Timestamp) -> bool {
-    token.expires_at.is_none_or(|end| end > now)
+    token.expires_at.is_none_or(|expiry| expiry > now)
 }

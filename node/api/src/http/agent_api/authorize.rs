@@ -34,31 +34,31 @@ impl AgentApiState {
     /// `secret` is the secret of a token that may read the intentions.
     pub(crate) async fn authorization_data(
         &self,
-        question: &AuthorizeRequest,
+        query: &AuthorizeRequest,
         secret: Option<Uuid>,
     ) -> Result<AuthorizationData, CacheLookupError> {
         let deadline = Instant::now() + LOOKUP_TIMEOUT;
-        let intentions = self.state_cache.intentions(&question.target, secret, deadline).await?;
+        let intentions = self.state_cache.intentions(&query.target, secret, deadline).await?;
         Ok(AuthorizationData { intentions, revoked: self.state_cache.revoked(deadline).await? })
     }
 
     /// Records the client, the target and the decision in the metrics and in the traffic report.
-    pub(crate) fn record_traffic(&self, question: &AuthorizeRequest, answered: &AuthorizationResult) {
-        self.metrics.count_flow(&question.client, &question.target, answered.is_allowed);
-        if let Some(client) = question.client.to_spiffe_id() {
-            self.traffic.record(&client, &question.target, answered);
+    pub(crate) fn record_traffic(&self, query: &AuthorizeRequest, decision: &AuthorizationResult) {
+        self.metrics.count_flow(&query.client, &query.target, decision.is_allowed);
+        if let Some(client) = query.client.to_spiffe_id() {
+            self.traffic.record(&client, &query.target, decision);
         }
     }
 
     /// Authorizes the connection, and counts the decision. Returns `None` if no server has sent the bundle yet.
     pub(crate) fn decide(
         &self,
-        question: &AuthorizeRequest,
-        told: &AuthorizationData,
+        query: &AuthorizeRequest,
+        data: &AuthorizationData,
         request: Option<&Request>,
     ) -> Option<AuthorizationResult> {
         let bundle = self.state_cache.bundle()?;
-        let revocation = question.serial.filter(|serial| told.revoked.contains(serial)).map(|serial| Revocation {
+        let revocation = query.serial.filter(|serial| data.revoked.contains(serial)).map(|serial| Revocation {
             serial,
             until: Timestamp::EPOCH,
             // Agents receive only the serial numbers. `carrack leaf revoked` shows the reasons.
@@ -67,63 +67,65 @@ impl AgentApiState {
             created: Revision(0),
             modified: Revision(0),
         });
+
         let revoked_issuers = &bundle.update.revoked_issuers;
         // The servers send the issuers only while TLS verifiers accept a revoked issuer or root.
         let is_any_revoked = revoked_issuers.count() > 0 || !bundle.update.issuers.is_empty();
-        let roots = match &question.client {
+        let roots = match &query.client {
             ClientId::Foreign(id) => {
                 federated_roots(bundle.update.federated_bundles.get(id.trust_domain()).map(String::as_str))
             }
-            ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
+            ClientId::Local(_) if query.depends_on_issuer(is_any_revoked) => {
                 bundle.update.roots.iter().map(|root| root.material.certificate.clone()).collect()
             }
             ClientId::Local(_) => Vec::new(),
         };
-        let known = AuthorizationContext {
+
+        let context = AuthorizationContext {
             trust_domain: &self.identity.trust_domain,
             default: bundle.update.default_policy,
             revocation: revocation.as_ref(),
             revoked_issuers,
             revoked_keys: &bundle.update.revoked_keys,
             requires_known_issuer: is_any_revoked,
-            deleted_namespace: question.deleted_namespace(|name| {
+            deleted_namespace: query.deleted_namespace(|name| {
                 bundle.update.deleted_namespaces.iter().any(|deleted| deleted.as_str() == name)
             }),
             roots: &roots,
-            issuers: &question.issuers(|| bundle.update.issuers.iter().map(|(id, certificate)| (*id, certificate))),
+            issuers: &query.issuers(|| bundle.update.issuers.iter().map(|(id, certificate)| (*id, certificate))),
             now: self.state_cache.now(),
         };
-        let about = question.client.source().into_iter().flat_map(|source| told.intentions.matching(&source));
-        let answered = authorize(about, &question.connection(request), &known);
-        self.metrics.count_decision(answered.is_allowed, answered.basis);
-        Some(answered)
+
+        let intentions = query.client.source().into_iter().flat_map(|source| data.intentions.matching(&source));
+        let decision = authorize(intentions, &query.connection(request), &context);
+        self.metrics.count_decision(decision.is_allowed, decision.basis);
+        Some(decision)
     }
 }
 
 pub(super) async fn handle(request: AgentRequestContext) -> Result<Response, HttpError> {
     let namespace = request.namespace().await?;
-    let question =
+    let query =
         AuthorizeRequest::new(json_body::decode(&request.body)?, &namespace, &request.api_state.identity.trust_domain)?;
-    request.require(&question.required_permissions()).await?;
+    request.require(&query.required_permissions()).await?;
+
     let secret = request.parameters.secret.as_ref().and_then(|secret| secret.as_uuid());
-    let told = request.api_state.authorization_data(&question, secret).await.map_err(map_lookup_error)?;
+    let data = request.api_state.authorization_data(&query, secret).await.map_err(map_lookup_error)?;
     // Check again after the wait: the agent may have been suspended, or the token may have been deleted.
-    request.require(&question.required_permissions()).await?;
-    question.check_client_path(|partner| {
-        let is_named =
-            question.client.source().is_some_and(|source| told.intentions.matching(&source).next().is_some());
-        is_named
-            || request
-                .api_state
-                .state_cache
-                .bundle()
-                .is_some_and(|bundle| bundle.update.federated_bundles.contains_key(partner))
+    request.require(&query.required_permissions()).await?;
+
+    query.check_client_path(|partner| {
+        let is_named = query.client.source().is_some_and(|source| data.intentions.matching(&source).next().is_some());
+        let bundle = || request.api_state.state_cache.bundle();
+        is_named || bundle().is_some_and(|bundle| bundle.update.federated_bundles.contains_key(partner))
     })?;
-    let answered = request.api_state.decide(&question, &told, None);
-    let answered = answered.ok_or_else(|| {
+
+    let decision = request.api_state.decide(&query, &data, None);
+    let decision = decision.ok_or_else(|| {
         HttpError::Unavailable("this agent has not received the trust bundle from a server yet".into())
     })?;
-    request.api_state.record_traffic(&question, &answered);
-    let response = ResponseBuilder::json(&AuthorizeResponse::from(answered), request.parameters.is_pretty)?;
+    request.api_state.record_traffic(&query, &decision);
+
+    let response = ResponseBuilder::json(&AuthorizeResponse::from(decision), request.parameters.is_pretty)?;
     Ok(response.with_cache(Some(request.age())).into_response())
 }

@@ -16,20 +16,23 @@ use crate::http::{
 /// `GET /v1/agent/self`. Clients read it to learn the datacenter. A token with `agent:read` also gets details about
 /// this agent.
 pub(super) async fn about(request: AgentRequestContext) -> Result<Response, HttpError> {
-    let (permissions, own) = (request.permissions().await?, &request.api_state.identity);
-    if RequiredPermission::AgentRead(&own.node).check(permissions.accessor, &permissions.authorizer).is_err() {
-        return Ok(
-            ResponseBuilder::json(&datacenter_only(&own.datacenter), request.parameters.is_pretty)?.into_response()
-        );
+    let permissions = request.permissions().await?;
+    let identity = &request.api_state.identity;
+    if RequiredPermission::AgentRead(&identity.node).check(permissions.accessor, &permissions.authorizer).is_err() {
+        return Ok(ResponseBuilder::json(&datacenter_only(&identity.datacenter), request.parameters.is_pretty)?
+            .into_response());
     }
+
     let primary = request.api_state.state_cache.bundle().map(|bundle| bundle.update.primary.to_string());
 
-    let (address, datacenter) = (request.api_state.address.to_string(), own.datacenter.as_str());
-    let mut member = gossip_member(&own.node, &address, "node", datacenter, MemberStatus::Alive);
+    let address = request.api_state.address.to_string();
+    let datacenter = identity.datacenter.as_str();
+    let mut member = gossip_member(&identity.node, &address, "node", datacenter, MemberStatus::Alive);
     member.tags.insert("build".into(), VERSION.into());
+
     let servers = request.api_state.state_cache.bundle().map_or(0, |bundle| bundle.update.servers.len());
     let consul = BTreeMap::from([("server", false.to_string()), ("known_servers", servers.to_string())]);
-    let about = describe(&own.datacenter, primary.unwrap_or_default(), None, member, [("consul", consul)]);
+    let about = describe(&identity.datacenter, primary.unwrap_or_default(), None, member, [("consul", consul)]);
     Ok(ResponseBuilder::json(&about, request.parameters.is_pretty)?.into_response())
 }
 
@@ -42,7 +45,9 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
     if not_serving.is_none() {
         request.require_agent_read().await?;
     }
-    let (contact, bundle) = (api_state.state_cache.last_contact(), api_state.state_cache.bundle());
+
+    let contact = api_state.state_cache.last_contact();
+    let bundle = api_state.state_cache.bundle();
     let leaves = api_state
         .leaves
         .list()
@@ -56,6 +61,7 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
         renews_at: cached.renew_at.to_string(),
         failed_renewals: cached.failures,
     });
+
     let cache = AgentCacheStatus {
         node_name: api_state.identity.node.to_string(),
         datacenter: api_state.identity.datacenter.to_string(),
@@ -64,7 +70,7 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
         error: contact.last_error,
         leaves: if not_serving.is_none() { leaves.collect() } else { Vec::new() },
         not_serving,
-        staleness_max_seconds: api_state.staleness_max.map(|most| most.as_secs()),
+        staleness_max_seconds: api_state.staleness_max.map(|limit| limit.as_secs()),
         bundle_revision: bundle.as_ref().map(|bundle| bundle.revision.0),
         roots: bundle.map_or(0, |bundle| bundle.roots().len()),
         tokens: api_state.state_cache.token_count(),

@@ -31,19 +31,21 @@ pub(crate) async fn send_to_server(
 ) -> Result<ForwardedResponse, HttpError> {
     let is_write = request.method != Method::GET;
     let channel = link.channel(CONNECTION_TIMEOUT).await.ok_or_else(|| {
-        let trouble =
+        let last_error =
             state_cache.last_contact().last_error.unwrap_or_else(|| "no server has been contacted yet".into());
-        HttpError::NoServerReachable(trouble)
+        HttpError::NoServerReachable(last_error)
     })?;
+
     let client = CallsClient::new(channel).max_decoding_message_size(WAN_MESSAGE_BYTES_MAX);
     let mut client = client.max_encoding_message_size(WAN_MESSAGE_BYTES_MAX);
-    let answering = async {
-        let mut answers = client.call(call_to_wire(&to_wire(request))).await?.into_inner();
-        answers.message().await?.ok_or_else(|| Status::unavailable("the server closed the stream without a response"))
+    let call = async {
+        let mut responses = client.call(call_to_wire(&to_wire(request))).await?.into_inner();
+        responses.message().await?.ok_or_else(|| Status::unavailable("the server closed the stream without a response"))
     };
-    let answered = timeout(duration, answering).await;
-    let answered = answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time")));
-    let response = answered.map_err(|status| match status.code() {
+    let result = timeout(duration, call).await;
+    let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("the server did not respond in time")));
+
+    let response = result.map_err(|status| match status.code() {
         Code::Unimplemented => HttpError::NotOffered(
             "the servers of this agent run an older release that does not accept forwarded requests; send the \
              request directly to a server"
@@ -54,6 +56,7 @@ pub(crate) async fn send_to_server(
         _ if is_write => HttpError::OutcomeUnknown(failure_reason(&status)),
         _ => HttpError::Unavailable(failure_reason(&status)),
     })?;
-    let answered = call_response_from_wire(&response).and_then(response_from_wire);
-    answered.map_err(|error| HttpError::Internal(format!("the server's response cannot be read: {error}")))
+
+    let decoded = call_response_from_wire(&response).and_then(response_from_wire);
+    decoded.map_err(|error| HttpError::Internal(format!("the server's response cannot be read: {error}")))
 }

@@ -34,15 +34,17 @@ pub const fn concurrency_limits() -> ForwardingLimits {
 pub(super) async fn forward(api_state: Arc<AgentApiState>, request: Request) -> Result<Response, HttpError> {
     let unread = UnreadBody::for_request(&request);
     let parameters = check_request_head(&api_state, &request).map_err(|error| error.before_body(&unread))?;
-    let _places = api_state.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
+    let _permits = api_state.forwarding.try_acquire(&parameters).map_err(|error| error.before_body(&unread))?;
+
     let (mut parts, body) = request.into_parts();
     let source = parts.extensions.remove().ok_or_else(|| HttpError::Internal("the request has no ID".into()))?;
     let body = body::read(body, &parts.headers, body::CONFIG_ENTRY_BODY_BYTES_MAX).await;
     let body = body.map_err(|error| error.before_body(&unread))?;
+
     let request = ForwardableRequest::new(parts, body, source).to_server(&parameters)?;
-    let answered =
+    let server_response =
         send_to_server(&api_state.link, &api_state.state_cache, request, forward_timeout(&parameters)).await?;
-    Ok(response(answered))
+    Ok(response(server_response))
 }
 
 fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Parameters, HttpError> {
@@ -51,6 +53,7 @@ fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Pa
         return Err(HttpError::PermissionDenied("an agent accepts requests only from clients on the same host".into()));
     }
     refuse_web_pages(request.method(), request.headers())?;
+
     let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
     if is_vault_path(request.uri().path()) {
         read_token(&mut parameters, request.headers())?;

@@ -49,14 +49,16 @@ pub(super) async fn agent_metrics(request: AgentRequestContext) -> Result<Respon
 
 /// Updates the metrics that are computed only at scrape time.
 fn update_gauges(api_state: &AgentApiState) {
-    let (heard, bundle) = (api_state.state_cache.last_contact(), api_state.state_cache.bundle());
+    let contact = api_state.state_cache.last_contact();
+    let bundle = api_state.state_cache.bundle();
     let servers = bundle.as_ref().map(|bundle| bundle.update.servers.as_slice()).unwrap_or_default();
-    let server = heard.server.and_then(|server| servers.iter().position(|one| *one == server));
-    let since = |at: tokio::time::Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
-    let heard_at = heard.at.map(|at| Timestamp(api_state.state_cache.now().0.saturating_sub(since(at))));
+    let server = contact.server.and_then(|server| servers.iter().position(|address| *address == server));
+    let millis_since = |at: tokio::time::Instant| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let last_contact = contact.at.map(|at| Timestamp(api_state.state_cache.now().0.saturating_sub(millis_since(at))));
+
     api_state.metrics.set_agent_status(&AgentReading {
         server: server.map_or(0, |position| position + 1),
-        last_contact: heard_at,
+        last_contact,
         subscriptions: api_state.state_cache.topic_counts(),
     });
     api_state.metrics.set_file_problems(api_state.state_cache.file_errors());

@@ -17,6 +17,7 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
     let service = authorization::parse_path_service(request.variable.as_deref().unwrap_or_default())?;
     let service = service.within(&request.namespace().await?);
     let deadline = Instant::now() + request.wait_time();
+
     loop {
         let token = authorize_service(&request, &service).await?;
         let served = request.api_state.leaves.leaf(token, &service).await.map_err(map_issue_error)?;
@@ -28,6 +29,7 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
                 .respond(&request.parameters, served.is_hit.then(|| request.age()))
                 .map(ResponseBuilder::into_response);
         }
+
         tokio::select! {
             () = request.api_state.leaves.wait_newer(token, &service, served.leaf.index, deadline) => {}
             () = request.permissions_changed() => {}
@@ -37,5 +39,5 @@ pub(super) async fn read(request: AgentRequestContext) -> Result<Response, HttpE
 
 /// Checks that the caller's token has `service:write` on `service`, and returns its accessor id.
 async fn authorize_service(request: &AgentRequestContext, service: &Name) -> Result<AccessorId, HttpError> {
-    request.require(&[RequiredPermission::ServiceWrite(service)]).await.map(|rights| rights.accessor)
+    request.require(&[RequiredPermission::ServiceWrite(service)]).await.map(|permissions| permissions.accessor)
 }

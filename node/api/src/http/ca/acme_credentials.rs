@@ -14,8 +14,13 @@ use crate::http::{
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AcmeCredentialEntry>> {
     let view = request.view().await?;
     let namespaces = request.listed_namespaces(&view);
-    let credentials =
-        view.state().access().acme().credentials().filter(|it| namespaces.includes(it.service.namespace()));
+
+    let credentials = view
+        .state()
+        .access()
+        .acme()
+        .credentials()
+        .filter(|credential| namespaces.includes(credential.service.namespace()));
     let mut entries = Vec::from_iter(credentials.map(|credential| acme::entry(credential, view.state())));
     entries.sort_by(|one, other| (&one.service, &one.create_time).cmp(&(&other.service, &other.create_time)));
     Ok(request.json(&entries)?.with_freshness(view.freshness).with_filtered(namespaces.is_filtered()))
@@ -25,21 +30,23 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AcmeCredentialEnt
 pub(crate) async fn create(request: RequestContext, body: AcmeCredentialRequest) -> Reply<NewAcmeCredential> {
     let missing = || HttpError::BadRequest("Service is missing: set it to the name of a service".into());
     let service = parse_service("Service", &body.service.ok_or_else(missing)?, &request.namespace()?)?;
+
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::AclWrite(&parse_namespace(service.namespace())?), view.state())?;
-    Ok(request
-        .json(&acme::create(&request, service, body.description, body.include_common_name).await?)?
-        .with_no_store())
+    let credential = acme::create(&request, service, body.description, body.include_common_name).await?;
+    Ok(request.json(&credential)?.with_no_store())
 }
 
 /// `DELETE /v1/carrack/acme/credential/<id>`
 pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
-    let (accessor, view) = (AccessorId(parse_id("key ID", request.text())?), request.committed_view().await?);
+    let accessor = AccessorId(parse_id("key ID", request.text())?);
+    let view = request.committed_view().await?;
     let credential = view.state().access().acme().credential(accessor);
     if !credential.is_some_and(|credential| view.is_acl_object_visible(credential.service.namespace(), true)) {
         let text = "no ACME credential has this key ID; `carrack acme credential list` shows those of this datacenter";
         return Err(HttpError::NotFound(text.into()));
     }
+
     request.propose(Command::DeleteToken { accessor }).await?;
     request.respond_true()
 }

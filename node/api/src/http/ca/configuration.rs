@@ -23,9 +23,11 @@ pub(crate) async fn read(request: RequestContext) -> Reply<CaConfigResponse> {
 
 /// `PUT /v1/connect/ca/configuration`. As in Consul, the response to a write has no body.
 pub(crate) async fn write(request: RequestContext, body: CaConfigRequest) -> Reply<Option<CaConfigPlan>> {
-    let (update, parameters) = (CaConfigUpdate::new(body)?, &request.parameters);
+    let update = CaConfigUpdate::new(body)?;
+    let parameters = &request.parameters;
     let apply = Mode::Apply { allows_post_quantum: parameters.flag(CONFIRMATION)? };
     let mode = if parameters.flag("plan")? { Mode::Plan } else { apply };
+
     match ca_config::write_update(&request, &update, parameters.number("cas")?, mode).await? {
         ConfigOutcome::Planned(plan) => request.json(&Some(plan)),
         ConfigOutcome::Applied { rotation, warnings } => {
@@ -54,10 +56,12 @@ mod tests {
     fn a_root_key_is_never_forwarded() {
         let forward =
             |config: &str| forwardable_body(format!(r#"{{"Provider":"consul","Config":{config}}}"#).as_bytes());
+
         for config in [r#"{"private_key":"A SECRET"}"#, r#"{"RootCert":"c"}"#, r#"{"PrivateKey":7}"#] {
             assert!(forward(config).is_err(), "{config}");
         }
         assert!(forward(r#"{"PrivateKey":"","RootCert":"","LeafCertTTL":"48h"}"#).is_ok());
+
         // The last of two fields with the same name counts, and the first is dropped.
         let forwarded = forward(r#"{"PrivateKey":"A SECRET","PrivateKey":""}"#).unwrap();
         assert!(!String::from_utf8_lossy(&forwarded).contains("SECRET"));

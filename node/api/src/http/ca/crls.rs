@@ -44,6 +44,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
     let (mut view, _) = request.watched(WatchKey::Crls).await?;
     view.state().cluster().require(CRLS)?;
     check_not_on_hold(view.state())?;
+
     let deadline = Instant::now() + COMPLETION_WAIT;
     while let Some(gap) = gap(view.state()) {
         if Instant::now() >= deadline {
@@ -52,6 +53,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
         sleep(COMPLETION_POLL_INTERVAL).await;
         view.applied = request.local_view()?.applied;
     }
+
     let body = encode_crls(view.state().revocation().crls().modified_after(Revision::default()));
     Ok(ResponseBuilder::new("text/plain", body)
         .with_index(view.state().revisions().crl_revision().0)
@@ -61,10 +63,11 @@ pub(crate) async fn read(request: RequestContext) -> Reply<Text> {
 /// `GET /v1/carrack/crl/changes`
 pub(crate) async fn changes(request: RequestContext) -> Reply<CrlChanges> {
     let changes = request.read(WatchKey::Crls, |view| {
-        let (state, trusted) =
-            (view.state(), view.state().revocation().trusted_signers(view.state().cluster(), view.state().roots()));
+        let state = view.state();
+        let trusted = view.state().revocation().trusted_signers(view.state().cluster(), view.state().roots());
         state.cluster().require(CRLS)?;
         check_not_on_hold(state)?;
+
         // A later index comes from log entries that a restore has lost.
         let known = Some(Revision(request.parameters.index)).filter(|known| *known <= state.revisions().crl_revision());
         Ok(CrlChanges {
@@ -142,5 +145,6 @@ pub(crate) async fn enforcement(request: RequestContext) -> Reply<CrlEnforcement
             "`serials` may list at most {ENFORCEMENT_SERIALS_MAX} serial numbers"
         )));
     }
+
     request.json(&crl::enforcement(request.server(), request.view().await?.state(), &serials))
 }

@@ -18,6 +18,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<IssuanceLogPage> {
     let after = request.parameters.number("after")?.unwrap_or(0);
     let limit = request.parameters.number("limit")?.unwrap_or(PAGE_RECORDS_MAX).clamp(1, PAGE_RECORDS_MAX);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+
     let deadline = Instant::now() + request.wait();
     loop {
         let view = request.view().await?;
@@ -26,6 +27,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<IssuanceLogPage> {
         if request.parameters.index == 0 || !page.records.is_empty() || Instant::now() >= deadline {
             return Ok(request.json(&page)?.with_index(changed.0).with_freshness(view.freshness));
         }
+
         tokio::select! {
             changed = request.wait_for(WatchKey::Issuances, changed, deadline) => changed?,
             changed = request.token_changed(&view, deadline) => changed?,
@@ -35,24 +37,21 @@ pub(crate) async fn read(request: RequestContext) -> Reply<IssuanceLogPage> {
 
 fn page(state: &State, after: u64, limit: usize) -> IssuanceLogPage {
     let log = state.issuance().log();
-    let records = log.after(after).take(limit).map(|it| record(it, log.names_of(it.sequence))).collect();
+    let records = log.after(after).take(limit).map(|stored| record(stored, log.names_of(stored.sequence))).collect();
     IssuanceLogPage { head: log.head().to_string(), length: log.length(), records }
 }
 
 fn record(record: &IssuanceRecord, dns_names: Option<&BTreeSet<LeafName>>) -> IssuanceEntry {
     let issuance = &record.issuance;
+    let names = || dns_names.into_iter().flatten();
+
     IssuanceEntry {
         sequence: record.sequence,
         serial: issuance.serial.to_string(),
         identity: issuance.identity.to_string(),
-        dns_names: dns_names.into_iter().flatten().filter_map(LeafName::as_dns).map(Into::into).collect(),
-        ip_addresses: dns_names
-            .into_iter()
-            .flatten()
-            .filter_map(LeafName::as_address)
-            .map(|address| address.to_string())
-            .collect(),
-        common_name: dns_names.into_iter().flatten().find_map(LeafName::as_common).map(Into::into),
+        dns_names: names().filter_map(LeafName::as_dns).map(Into::into).collect(),
+        ip_addresses: names().filter_map(LeafName::as_address).map(|address| address.to_string()).collect(),
+        common_name: names().find_map(LeafName::as_common).map(Into::into),
         grant: issuance.grant.to_string(),
         public_key_digest: issuance.public_key.to_string(),
         certificate_digest: issuance.certificate.to_string(),

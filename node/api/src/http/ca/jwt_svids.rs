@@ -29,25 +29,33 @@ pub(crate) const JWKS_PATH: &str = "/.well-known/jwks.json";
 
 /// `PUT /v1/carrack/jwt-svid`. The request is authorized like a request for a leaf.
 pub(crate) async fn sign(request: RequestContext, body: JwtSvidRequest) -> Reply<JwtSvidResponse> {
-    let bad = |text: String| HttpError::BadRequest(text);
-    let (named, audiences, ttl) = (body.service, body.audience, body.ttl.non_zero());
-    let named =
-        named.ok_or_else(|| bad("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
-    let service = parse_service("Service", &named, &request.namespace()?)?;
+    let bad_request = |text: String| HttpError::BadRequest(text);
+    let service_name = body.service;
+    let audiences = body.audience;
+    let ttl = body.ttl.non_zero();
+    let service_name = service_name
+        .ok_or_else(|| bad_request("Service is missing: set it to the service that the JWT-SVID is for".into()))?;
+    let service = parse_service("Service", &service_name, &request.namespace()?)?;
+
     if audiences.is_empty() || audiences.iter().any(String::is_empty) {
-        return Err(bad("Audience is missing: set it to a list of the intended recipients of the JWT-SVID".into()));
+        return Err(bad_request(
+            "Audience is missing: set it to a list of the intended recipients of the JWT-SVID".into(),
+        ));
     }
     if audiences.len() > AUDIENCES_MAX || audiences.iter().any(|audience| audience.len() > AUDIENCE_BYTES_MAX) {
-        let most = format!("at most {AUDIENCES_MAX} audiences of up to {AUDIENCE_BYTES_MAX} bytes each are allowed");
-        return Err(bad(format!("Audience is invalid: {most}")));
+        let limits = format!("at most {AUDIENCES_MAX} audiences of up to {AUDIENCE_BYTES_MAX} bytes each are allowed");
+        return Err(bad_request(format!("Audience is invalid: {limits}")));
     }
+
     // Unlike a leaf, a JWT-SVID is not checked again by a commit, so the local state must have caught up.
     let context = &request.api_state.context;
     context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let accessor = request.local_view()?.token()?.accessor;
     let svid_request = SvidRequest { accessor, service, audiences, ttl };
     let svid = context.issuance_service.sign_svid(&context.svids, svid_request).await.map_err(map_issue_error)?;
-    let (spiffe_id, expires_at) = (svid.subject.to_string(), svid.expires_at.to_string());
+
+    let spiffe_id = svid.subject.to_string();
+    let expires_at = svid.expires_at.to_string();
     Ok(request.json(&JwtSvidResponse { svid: svid.text, spiffe_id, expires_at })?.with_no_store())
 }
 
@@ -76,11 +84,13 @@ pub(crate) async fn revoke(request: RequestContext) -> Reply<bool> {
     let key: KeyId = request.text().parse().map_err(|_| {
         HttpError::BadRequest("a key id must have 40 hexadecimal digits: run `carrack jwt keys` to list the ids".into())
     })?;
+
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a JWT signing key")?;
     if view.state().issuance().jwt_key(&key).is_none() {
         return Err(HttpError::NotFound(format!("there is no JWT signing key {}", jwk::key_id(&key))));
     }
+
     request.propose(Command::DeleteJwtKey { key }).await?;
     log::warn!(%key, accessor = view.caller.accessor().map(log::display), "a JWT signing key was revoked");
     request.respond_true()
@@ -95,12 +105,14 @@ pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
                 .into(),
         )
     })?;
+
     let view = request.local_view()?;
     let mut algorithms: Vec<&str> =
         view.state().issuance().jwt_keys().map(|key| jwk::algorithm(key.public_key.kind)).collect();
     algorithms.push(jwk::algorithm(request.api_state.context.svids.keys.kind()));
     algorithms.sort_unstable();
     algorithms.dedup();
+
     let document = json!({
         "issuer": issuer,
         "jwks_uri": format!("{}{JWKS_PATH}", issuer.trim_end_matches('/')),
@@ -116,6 +128,7 @@ pub(crate) async fn configuration(request: RequestContext) -> Reply<Value> {
 pub(crate) async fn keys(request: RequestContext) -> Reply<Value> {
     let view = request.local_view()?;
     super::roots::check_not_on_hold(view.state())?;
+
     let keys = view.state().issuance().jwt_keys().filter(|key| can_sign_jwts(key.public_key.kind));
     let keys: Vec<Value> = keys.map(|key| jwk::for_oidc(&key.public_key)).collect();
     request.json(&json!({ "keys": keys }))

@@ -79,6 +79,7 @@ async fn send_to_primary(request: &RequestContext, view: &StateView, body: Bytes
     else {
         return Err(HttpError::PermissionDenied("the token is local to this datacenter".into()));
     };
+
     let head = Request::put(request.route.path).body(()).map_err(|error| HttpError::Internal(error.to_string()))?;
     let forwarded = ForwardableRequest::new(head.into_parts().0, body, request.trail.source.clone());
     forwarded.forward_to(&request.api_state, request.route, &request.parameters, primary.as_str()).await
@@ -109,12 +110,16 @@ pub(crate) async fn revoke_all(request: RequestContext, body: BulkRevocationRequ
     };
 
     match response {
-        Ok(all) => {
-            let own = BTreeSet::from_iter(result.revoked.iter().map(|leaf| leaf.serial_number.clone()));
-            result.revoked.extend(all.revoked.into_iter().filter(|leaf| !own.contains(&leaf.serial_number)));
-            result.is_truncated |= all.is_truncated;
-            result.unreached_datacenters = all.unreached_datacenters;
-            result.unreached_datacenters.retain(|it| it.name != request.api_state.context.identity.datacenter.as_str());
+        Ok(from_primary) => {
+            let local_serials = BTreeSet::from_iter(result.revoked.iter().map(|leaf| leaf.serial_number.clone()));
+            result
+                .revoked
+                .extend(from_primary.revoked.into_iter().filter(|leaf| !local_serials.contains(&leaf.serial_number)));
+            result.is_truncated |= from_primary.is_truncated;
+            result.unreached_datacenters = from_primary.unreached_datacenters;
+            result
+                .unreached_datacenters
+                .retain(|datacenter| datacenter.name != request.api_state.context.identity.datacenter.as_str());
         }
         Err(reason) => {
             let reason = format!("only the primary can search it: {reason}");
@@ -129,16 +134,18 @@ pub(crate) async fn revoke_all(request: RequestContext, body: BulkRevocationRequ
 }
 
 fn read_selector(body: BulkRevocationRequest) -> Result<(LeafSelector, String), HttpError> {
-    let bad = |error: &dyn ToString| HttpError::BadRequest(error.to_string());
+    let bad_request = |error: &dyn ToString| HttpError::BadRequest(error.to_string());
     let BulkRevocationRequest { spiffe_id, accessor_id, namespace, reason } = body;
+
     let owner = match (spiffe_id, accessor_id) {
-        (Some(id), None) => LeafOwner::Identity(id.parse().map_err(|error| bad(&error))?),
+        (Some(id), None) => LeafOwner::Identity(id.parse().map_err(|error| bad_request(&error))?),
         (None, Some(id)) => {
-            LeafOwner::Token(AccessorId(parse_uuid(&id).ok_or_else(|| bad(&"AccessorID is not a UUID"))?))
+            LeafOwner::Token(AccessorId(parse_uuid(&id).ok_or_else(|| bad_request(&"AccessorID is not a UUID"))?))
         }
-        _ => return Err(bad(&"the revocation must have either SpiffeID or AccessorID")),
+        _ => return Err(bad_request(&"the revocation must have either SpiffeID or AccessorID")),
     };
-    let namespace = namespace.map(|name| Name::parse_namespace(&name)).transpose().map_err(|error| bad(&error))?;
+    let namespace =
+        namespace.map(|name| Name::parse_namespace(&name)).transpose().map_err(|error| bad_request(&error))?;
     Ok((LeafSelector { owner, namespace }, reason))
 }
 

@@ -29,12 +29,15 @@ pub(crate) async fn list(request: RequestContext) -> Reply<LeavesResponse> {
         let limit = text.parse().ok().filter(|limit| (1..=LEAVES_PER_RESPONSE_MAX).contains(limit));
         limit.ok_or("expected a number from 1 to 1000")
     })?;
+
     let view = request.view().await?;
     let state = view.state();
-    let mut found = filter.search(state, request.now());
-    let leaves =
-        Vec::from_iter(found.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|it| entry(state, it)));
-    let is_truncated = found.next().is_some();
+    let mut records = filter.search(state, request.now());
+    let leaves = Vec::from_iter(
+        records.by_ref().take(limit.unwrap_or(LEAVES_PER_RESPONSE_MAX)).map(|record| entry(state, record)),
+    );
+    let is_truncated = records.next().is_some();
+
     let index = state.modified(&WatchKey::Issuances).0;
     Ok(request.json(&LeavesResponse { leaves, is_truncated })?.with_index(index).with_freshness(view.freshness))
 }
@@ -63,8 +66,8 @@ pub(crate) async fn revocations(request: RequestContext) -> Reply<Vec<Revocation
     let after = request.parameters.text("after").map(serial).transpose()?.map(|serial| RevocationKey::new(&serial));
     request
         .read(WatchKey::Revocations, |view| {
-            let shown = view.state().revocation().revoked_leaves().after(after).take(LEAVES_PER_RESPONSE_MAX);
-            Ok(shown.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
+            let page = view.state().revocation().revoked_leaves().after(after).take(LEAVES_PER_RESPONSE_MAX);
+            Ok(page.map(|revoked| revocation(revoked)).collect::<Vec<_>>())
         })
         .await
 }
@@ -100,11 +103,12 @@ pub(crate) async fn revocation_status(request: RequestContext) -> Reply<Revocati
 
 /// Parses a serial number: pairs of hexadecimal digits, with or without colons.
 pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
-    let bad = || {
+    let invalid = || {
         HttpError::BadRequest(
             "a serial number must be 1 to 20 pairs of hexadecimal digits, with or without colons".into(),
         )
     };
+
     let mut digits: String = text.chars().filter(|character| *character != ':').collect();
     // Tools that print the serial as a number omit the leading zero.
     if !text.contains(':') && !digits.len().is_multiple_of(2) {
@@ -113,14 +117,15 @@ pub(crate) fn serial(text: &str) -> Result<Serial, HttpError> {
     if digits.is_empty()
         || digits.len() > 40
         || !digits.len().is_multiple_of(2)
-        || !digits.bytes().all(|it| it.is_ascii_hexdigit())
+        || !digits.bytes().all(|digit| digit.is_ascii_hexdigit())
     {
-        return Err(bad());
+        return Err(invalid());
     }
+
     let mut serial = [0; 20];
     let bytes = digits.len() / 2;
     for (position, byte) in serial[20 - bytes..].iter_mut().enumerate() {
-        *byte = u8::from_str_radix(&digits[2 * position..2 * position + 2], 16).map_err(|_| bad())?;
+        *byte = u8::from_str_radix(&digits[2 * position..2 * position + 2], 16).map_err(|_| invalid())?;
     }
     Ok(Serial(serial))
 }
@@ -130,17 +135,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn serials_are_read_as_they_are_written_and_nothing_else_is() {
-        let whole = Serial([0x2f; 20]);
-        assert_eq!(serial(&whole.to_string()), Ok(whole));
-        assert_eq!(serial(&"2F".repeat(20)), Ok(whole));
+    fn serial_parser_accepts_hex_with_or_without_colons_and_rejects_malformed_input() {
+        let full_length = Serial([0x2f; 20]);
+        assert_eq!(serial(&full_length.to_string()), Ok(full_length));
+        assert_eq!(serial(&"2F".repeat(20)), Ok(full_length));
+
         let mut short = [0; 20];
         short[18..].copy_from_slice(&[0x33, 0x9b]);
         assert_eq!(serial("33:9b"), Ok(Serial(short)));
         short[18] = 0x03;
         assert_eq!(serial("39b"), Ok(Serial(short)));
-        for wrong in ["", ":", "3:", "xx", &"2f".repeat(21), "\u{e9}"] {
-            assert!(serial(wrong).is_err(), "{wrong}");
+
+        for malformed in ["", ":", "3:", "xx", &"2f".repeat(21), "\u{e9}"] {
+            assert!(serial(malformed).is_err(), "{malformed}");
         }
     }
 }

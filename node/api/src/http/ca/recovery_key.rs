@@ -29,11 +29,13 @@ pub(crate) async fn replace(request: RequestContext, body: RecoveryKeyRequest) -
     let parse = |text: &String| text.trim().parse::<Recipient>().map(|recipient| recipient.to_string());
     let recipients = body.recipients.iter().map(parse).collect::<Result<BTreeSet<_>, _>>();
     let recipients = recipients.map_err(|error| HttpError::BadRequest(error.to_string()))?;
+
     let view = request.committed_view().await?;
     let listed = Vec::from_iter(recipients.iter().cloned()).join(", ");
     request.propose(Command::SetRecoveryRecipients { recipients }).await?;
     let accessor = view.caller.accessor().map(log::display);
     log::warn!(accessor, recipients = listed, "an operator replaced the recovery recipients");
+
     let deadline = Instant::now() + RESEAL_TIMEOUT;
     loop {
         let response = describe(request.committed_view().await?.state());
@@ -45,13 +47,16 @@ pub(crate) async fn replace(request: RequestContext, body: RecoveryKeyRequest) -
 }
 
 fn describe(state: &State) -> RecoveryKeyResponse {
-    let wanted = state.cluster().identity().and_then(|cluster| cluster.recovery.as_ref());
-    let keys = sealed_records(state).filter(|record| record.key().is_some_and(|key| key.recovery.as_ref() != wanted));
+    let current = state.cluster().identity().and_then(|cluster| cluster.recovery.as_ref());
+    let keys = sealed_records(state).filter(|record| record.key().is_some_and(|key| key.recovery.as_ref() != current));
+
     let recipients = state.cluster().reviewer_token_recipients();
     let tokens = state.access().logins().methods().filter(|method| method.kind == KUBERNETES).filter(|method| {
-        Settings::from_stored(&method.config).is_ok_and(|it| it.token.is_some_and(|token| !token.is_for(&recipients)))
+        Settings::from_stored(&method.config)
+            .is_ok_and(|settings| settings.token.is_some_and(|token| !token.is_for(&recipients)))
     });
     let tokens = tokens.map(|method| format!("the reviewer token of the auth method `{}`", method.name));
+
     let succession_key = lacks_succession_key(state).then(|| "the succession key".to_owned());
     RecoveryKeyResponse {
         recipients: state.cluster().recovery_recipients().map(str::to_owned).collect(),

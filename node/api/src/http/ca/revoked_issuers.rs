@@ -63,6 +63,7 @@ pub(crate) async fn revoke(request: RequestContext, body: IssuerRevocationReques
         HttpError::BadRequest("IssuerID is missing: `carrack status` shows the ids of the issuers".into())
     })?;
     let issuer = key_id("IssuerID", &issuer)?;
+
     let view = request.committed_view().await?;
     log::warn!(%issuer, is_forced, accessor = view.caller.accessor().map(log::display), "an operator is revoking an issuer");
     request.propose(Command::RevokeIssuer { issuer, reason, is_forced }).await?;

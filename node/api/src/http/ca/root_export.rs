@@ -16,6 +16,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
     let view = request.committed_view().await?;
     let state = view.state();
     state.cluster().require_primary("the root key")?;
+
     let active = state.roots().mesh().active();
     let stored = &active.ok_or_else(|| HttpError::Unavailable("there is no active root yet".into()))?.material;
     let Some(sealed) = &stored.sealed_key else {
@@ -31,6 +32,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
                     key; add a recovery key with `carrack ca recovery-key`";
         return Err(HttpError::Conflict(text.into()));
     };
+
     log::warn!(root = %stored.id, accessor = view.caller.accessor().map(log::display), "exporting the sealed key (encrypted private key) of the active root");
     request.json(&SealedRoot {
         id: stored.id.to_string(),
@@ -44,7 +46,8 @@ pub(crate) async fn read(request: RequestContext) -> Reply<SealedRoot> {
 /// signed, carrack's root certificate is a self-signed copy of the first chain certificate, and is omitted.
 fn as_supplied(root: &NewRoot) -> String {
     let key = |der: &carrack_authority::key::Der| CertificateFacts::read(der.as_bytes()).map(|facts| facts.public_key);
-    let is_clone = root.chain.first().is_some_and(|above| key(above).ok() == key(&root.certificate).ok());
+    let is_clone = root.chain.first().is_some_and(|first| key(first).ok() == key(&root.certificate).ok());
+
     let own = (!is_clone).then_some(&root.certificate);
     own.into_iter().chain(&root.chain).map(|der| pem::encode(pem::CERTIFICATE, der)).collect()
 }

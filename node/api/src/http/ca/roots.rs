@@ -23,6 +23,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<RootsResponse> {
     if !request.parameters.flag("pem")? {
         return request.read(ROOTS_WATCH_KEY, |view| roots(view.state())).await;
     }
+
     let (view, index) = request.watched(ROOTS_WATCH_KEY).await?;
     let response = ResponseBuilder::new(PEM_CHAIN, Body::from(bundle_pem(view.state())?));
     Ok(response.with_index(index).with_freshness(view.freshness))
@@ -33,8 +34,10 @@ pub(crate) async fn read_as_agent(request: RequestContext) -> Reply<RootsRespons
     let deadline = Instant::now() + request.wait();
     loop {
         let view = request.local_view()?;
-        let (state, index) = (view.state(), view.state().modified(&ROOTS_WATCH_KEY));
+        let state = view.state();
+        let index = view.state().modified(&ROOTS_WATCH_KEY);
         check_not_on_hold(state)?;
+
         let (trust_domain, cluster) = cluster_names(state);
         let roots = state.roots().mesh().bundle();
         let bundle = AgentBundle {
@@ -44,6 +47,7 @@ pub(crate) async fn read_as_agent(request: RequestContext) -> Reply<RootsRespons
             index: index.0,
             freshness: view.freshness,
         };
+
         if let Some(response) = bundle.respond(&request.parameters, Instant::now() >= deadline)? {
             return Ok(response);
         }
@@ -66,26 +70,27 @@ impl AgentBundle<'_> {
     pub(crate) fn respond(
         self,
         parameters: &Parameters,
-        is_late: bool,
+        has_timed_out: bool,
     ) -> Result<Option<ResponseBuilder<RootsResponse>>, HttpError> {
-        if !is_late && !parameters.is_newer(self.index) {
+        if !has_timed_out && !parameters.is_newer(self.index) {
             return Ok(None);
         }
         if self.roots.is_empty() {
             return Err(no_root());
         }
+
         let roots = roots_response(self.trust_domain, &self.cluster, self.roots.iter().copied())?;
         let json = serde_json::to_vec(&roots).map_err(|error| HttpError::Internal(error.to_string()))?;
         let hash = content_hash([json.as_slice()]);
-        if !is_late && !parameters.hash_differs(&hash) {
+        if !has_timed_out && !parameters.hash_differs(&hash) {
             return Ok(None);
         }
-        let response = match parameters.flag("pem")? {
-            true => ResponseBuilder::new(
-                PEM_CHAIN,
-                pem::encode_certificates(self.roots.iter().map(|root| &root.material.certificate)),
-            ),
-            false => ResponseBuilder::json(&roots, parameters.is_pretty)?,
+
+        let response = if parameters.flag("pem")? {
+            let certificates = self.roots.iter().map(|root| &root.material.certificate);
+            ResponseBuilder::new(PEM_CHAIN, pem::encode_certificates(certificates))
+        } else {
+            ResponseBuilder::json(&roots, parameters.is_pretty)?
         };
         let response = response.with_index(self.index).with_hash(&hash).with_freshness(self.freshness);
         Ok(Some(response.with_cache(Some(self.freshness.staleness()))))
@@ -144,7 +149,9 @@ fn entry(cluster: &str, root: &Root) -> Result<RootEntry, HttpError> {
     let stored = &root.material;
     let facts = CertificateFacts::read(stored.certificate.as_bytes());
     let facts = facts.map_err(|error| HttpError::Internal(format!("root {} cannot be read: {error}", stored.id)))?;
-    let cross_certs = root.cross_cert.as_ref().map(|it| vec![pem::encode(pem::CERTIFICATE, &it.certificate)]);
+    let cross_certs =
+        root.cross_cert.as_ref().map(|cross_cert| vec![pem::encode(pem::CERTIFICATE, &cross_cert.certificate)]);
+
     Ok(RootEntry {
         id: stored.id.to_string(),
         name: "carrack CA root".into(),

@@ -36,6 +36,7 @@ pub(crate) async fn plan(request: RequestContext) -> Reply<RotationPlan> {
         allow_self_signed: request.parameters.flag("allow-self-signed")?,
         ..RotationOptions::default()
     };
+
     let view = request.view().await?;
     Ok(request.json(&rotation::plan(&request, view.state(), options).await?)?.with_freshness(view.freshness))
 }
@@ -46,6 +47,7 @@ pub(crate) async fn control(request: RequestContext, body: RotationControlReques
         let text = "the rotation id in the path must be a positive integer: `carrack ca status` shows the id";
         HttpError::BadRequest(text.into())
     })?;
+
     rotation::control(&request, Revision(id), body).await?;
     request.respond_true()
 }
@@ -74,6 +76,7 @@ pub(crate) fn forwardable_csr_request(body: &[u8]) -> Result<Bytes, HttpError> {
     if json_body::decode::<RootCsrRequest>(body)?.config.is_null() {
         return Ok(Bytes::copy_from_slice(body));
     }
+
     let text = "the settings of a CA provider are not forwarded to another datacenter: send the request to a server of \
                 the primary";
     Err(HttpError::BadRequest(text.into()))

@@ -29,6 +29,7 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
     })?;
     let csr = pem::decode_one(&csr, pem::CERTIFICATE_REQUEST, CSR_PEM_BYTES_MAX);
     let csr = csr.map_err(|error| HttpError::BadRequest(format!("the CSR is invalid: {error}")))?;
+
     let token = request.local_view()?.token()?.clone();
     let holder = HolderId::Login(token.accessor);
     let issue_request = IssueRequest {
@@ -40,6 +41,7 @@ pub(crate) async fn sign(request: RequestContext, body: SignRequest) -> Reply<Si
         dns_names: DnsNameSelection::All,
     };
     let issued = request.api_state.context.issuance_service.issue(issue_request).await.map_err(map_issue_error)?;
+
     // The state machine has already authorized the token. This read only fetches the trusted roots for the response.
     let applied = request.api_state.context.replica.state();
     Ok(request.json(&sign_response(&issued, &applied.state)?)?.with_index(issued.index))
@@ -67,6 +69,7 @@ fn certificate_pem(certificate: &Der) -> String {
 pub(crate) async fn halt(request: RequestContext, body: HaltRequest) -> Reply<bool> {
     let halted =
         body.halted.ok_or_else(|| HttpError::BadRequest("Halted is missing: set it to true or false".into()))?;
+
     let view = request.committed_view().await?;
     log::warn!(
         halted,

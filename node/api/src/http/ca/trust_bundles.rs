@@ -43,17 +43,18 @@ fn own_document(state: &State, refresh_hint: Duration) -> Value {
 }
 
 fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBundleEntry {
-    let read = document::read(&bundle.document).unwrap_or_default();
+    let parsed = document::read(&bundle.document).unwrap_or_default();
     let endpoint = bundle.endpoint.as_ref();
     let spiffe_id = endpoint.and_then(|endpoint| match &endpoint.profile {
         BundleProfile::Spiffe(id) => Some(id.clone()),
         BundleProfile::Web => None,
     });
+
     FederatedBundleEntry {
         trust_domain: bundle.trust_domain.to_string(),
-        bundle: (!bundle.document.is_empty()).then(|| read.to_json()),
-        roots: read.roots.len(),
-        jwt_keys: read.keys.len(),
+        bundle: (!bundle.document.is_empty()).then(|| parsed.to_json()),
+        roots: parsed.roots.len(),
+        jwt_keys: parsed.keys.len(),
         url: endpoint.map(|endpoint| endpoint.url.clone()),
         spiffe_id,
         stored_at: (!bundle.document.is_empty() && bundle.received_at > Timestamp::EPOCH)
@@ -69,10 +70,11 @@ fn entry(bundle: &FederatedBundle, fetch_error: Option<String>) -> FederatedBund
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<FederatedBundleEntry>> {
     let errors = &request.api_state.context.bundle_errors;
     let read = |view: &StateView| {
-        let all = view.state().federation().federated_bundles();
-        let mut all: Vec<FederatedBundleEntry> = all.map(|bundle| entry(bundle, errors.last_error(bundle))).collect();
-        all.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
-        Ok(all)
+        let entries = view.state().federation().federated_bundles();
+        let mut entries: Vec<FederatedBundleEntry> =
+            entries.map(|bundle| entry(bundle, errors.last_error(bundle))).collect();
+        entries.sort_by(|one, other| one.trust_domain.cmp(&other.trust_domain));
+        Ok(entries)
     };
     request.read(WatchKey::FederatedBundles, read).await
 }
@@ -86,32 +88,35 @@ struct BundleUpdate {
 
 impl BundleUpdate {
     fn new(body: BundleRequest) -> Result<Self, HttpError> {
-        let bad = |text: String| HttpError::BadRequest(text);
+        let bad_request = |text: String| HttpError::BadRequest(text);
         let BundleRequest { bundle: document, url, spiffe_id } = body;
+
         let document = match document {
             Value::Null => None,
             Value::String(text) => Some(text),
             document => Some(document.to_string()),
         };
-        let refused = |why: String| bad(format!("the bundle is invalid: {why}"));
-        let supplied = document.as_deref().map(document::read_supplied).transpose().map_err(refused)?;
-        let document = supplied.as_ref().map(document::Bundle::to_stored).transpose().map_err(refused)?;
+        let invalid_bundle = |reason: document::BundleError| bad_request(format!("the bundle is invalid: {reason}"));
+        let supplied = document.as_deref().map(document::read_supplied).transpose().map_err(invalid_bundle)?;
+        let document = supplied.as_ref().map(document::Bundle::to_stored).transpose().map_err(invalid_bundle)?;
         let ignored = supplied.map(|bundle| bundle.ignored).unwrap_or_default();
+
         let endpoint = match (url, spiffe_id) {
             (None, None) => None,
             (None, Some(_)) => {
-                return Err(
-                    bad("SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into()),
-                );
+                return Err(bad_request(
+                    "SpiffeID requires URL: set URL to the bundle endpoint that has this SPIFFE ID".into(),
+                ));
             }
             (Some(url), id) => {
-                check_bundle_url(&url, id.is_some()).map_err(|why| bad(format!("URL: {why}")))?;
+                check_bundle_url(&url, id.is_some()).map_err(|reason| bad_request(format!("URL: {reason}")))?;
                 id.as_deref().map(endpoint_id).transpose()?;
                 Some(BundleEndpoint { url, profile: id.map_or(BundleProfile::Web, BundleProfile::Spiffe) })
             }
         };
+
         if document.is_none() && endpoint.is_none() {
-            return Err(bad(
+            return Err(bad_request(
                 "Bundle and URL are missing: supply the bundle in SPIFFE format, or the URL of a bundle endpoint"
                     .into(),
             ));
@@ -121,7 +126,7 @@ impl BundleUpdate {
 }
 
 fn endpoint_id(text: &str) -> Result<SpiffeUri, HttpError> {
-    let invalid = |why: String| HttpError::BadRequest(format!("SpiffeID is invalid: {why}"));
+    let invalid = |reason: String| HttpError::BadRequest(format!("SpiffeID is invalid: {reason}"));
     let id = text.parse::<SpiffeUri>().map_err(|error| invalid(error.to_string()))?;
     if id.path().is_empty() {
         return Err(invalid(format!(
@@ -143,6 +148,7 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
     } else {
         format!("first run `carrack bundle set {domain} FILE`")
     };
+
     Err(HttpError::BadRequest(format!(
         "the endpoint {id} cannot be authenticated without the bundle of {domain}: {advice}"
     )))
@@ -152,18 +158,21 @@ fn check_first_fetch(state: &State, served: &TrustDomain, id: &SpiffeUri) -> Res
 /// their values.
 pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<FederatedBundleEntry> {
     let trust_domain = trust_domain(&request)?;
-    let wanted = BundleUpdate::new(body)?;
-    let warning = wanted.endpoint.as_ref().and_then(|endpoint| address_warnings::for_url("URL", &endpoint.url));
+    let update = BundleUpdate::new(body)?;
+    let warning = update.endpoint.as_ref().and_then(|endpoint| address_warnings::for_url("URL", &endpoint.url));
+
     let view = request.committed_view().await?;
     view.state().cluster().require_primary("a bundle of another trust domain")?;
+
     let former = view.state().federation().federated_bundle(&trust_domain);
-    let document = wanted.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
-    let endpoint = wanted.endpoint.or_else(|| former.and_then(|former| former.endpoint.clone()));
+    let document = update.document.or_else(|| former.map(|former| former.document.clone())).unwrap_or_default();
+    let endpoint = update.endpoint.or_else(|| former.and_then(|former| former.endpoint.clone()));
     if document.is_empty()
         && let Some(BundleEndpoint { profile: BundleProfile::Spiffe(id), .. }) = &endpoint
     {
         check_first_fetch(view.state(), &trust_domain, &endpoint_id(id)?)?;
     }
+
     let expected = former.map_or_else(Revision::default, |former| former.modified);
     let bundle = FederatedBundle {
         trust_domain: trust_domain.clone(),
@@ -175,10 +184,11 @@ pub(crate) async fn put(request: RequestContext, body: BundleRequest) -> Reply<F
     };
     let proposed = request.propose(Command::PutFederatedBundle { expected, bundle: Box::new(bundle.clone()) }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "stored the trust bundle of a federated trust domain");
+
     let applied = request.latest_state_after(proposed.index).await;
     let stored = applied.state.federation().federated_bundle(&trust_domain).map_or(&bundle, |stored| stored);
     request
-        .json(&FederatedBundleEntry { ignored: wanted.ignored, ..entry(stored, None) })?
+        .json(&FederatedBundleEntry { ignored: update.ignored, ..entry(stored, None) })?
         .with_warnings(warning.as_slice())
 }
 
@@ -190,6 +200,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
     if view.state().federation().federated_bundle(&trust_domain).is_none() {
         return Err(HttpError::NotFound("no bundle is configured for this trust domain".into()));
     }
+
     request.propose(Command::DeleteFederatedBundle { trust_domain: trust_domain.clone() }).await?;
     log::info!(%trust_domain, accessor = view.caller.accessor().map(log::display), "deleted the bundle of a federated \
         trust domain; that trust domain is no longer trusted");

@@ -32,8 +32,10 @@ pub(crate) enum Forwarder {
 
 /// Returns the ID and the client's address of a forwarded request. An older release sends neither.
 fn source(api_state: &ApiState, request: &ForwardedRequest, forwarder: Forwarder) -> RequestSource {
-    let header =
-        |wanted| request.headers.iter().find(|(name, _)| *name == wanted).and_then(|(_, value)| value.to_str().ok());
+    let header = |header_name| {
+        request.headers.iter().find(|(name, _)| *name == header_name).and_then(|(_, value)| value.to_str().ok())
+    };
+
     let id = header(REQUEST_ID).and_then(|id| id.parse().ok());
     let (address, via) = match forwarder {
         Forwarder::Agent(node, address) => (address, format!("agent/{node}")),
@@ -42,15 +44,17 @@ fn source(api_state: &ApiState, request: &ForwardedRequest, forwarder: Forwarder
             format!("datacenter/{}/server/{}", server.datacenter, server.node),
         ),
     };
+
     RequestSource { id: id.unwrap_or_else(|| new_request_id(&*api_state.context.entropy)), address, via: Some(via) }
 }
 
 /// Refuses a request from a revoked server, and a token digest or server identity from an unauthorized peer.
 fn check_forwarder(state: &State, forwarder: &Forwarder, request: &ForwardedRequest, path: &str) -> Result<(), String> {
     let server = if let Forwarder::Server(server) = forwarder { Some(server) } else { None };
-    if let Some(server) = server.filter(|it| state.revoked_servers_of(&it.datacenter).contains(&it.node)) {
+    if let Some(server) = server.filter(|server| state.revoked_servers_of(&server.datacenter).contains(&server.node)) {
         return Err(format!("an operator has revoked {server}, so it cannot forward requests; use another server"));
     }
+
     let Some(caller) = request.caller else { return Ok(()) };
     let is_allowed = server.zip(state.cluster().primary()).is_some_and(|(server, primary)| {
         // Another server of this datacenter passes on a request that it has admitted in the same way.
@@ -61,6 +65,7 @@ fn check_forwarder(state: &State, forwarder: &Forwarder, request: &ForwardedRequ
             (AttestedCaller::Server, readers) => readers == ServerRead::ByAnyDatacenter,
         }
     });
+
     let refusal = "the request has no token secret, which only a secondary accepts, and only from its primary";
     is_allowed.then_some(()).ok_or_else(|| refusal.into())
 }
@@ -78,16 +83,20 @@ pub(crate) async fn handle_forwarded(
         log::warn!(reason, "refused a forwarded request");
         return plain_text_response(StatusCode::FORBIDDEN, &format!("{PERMISSION_DENIED}{reason}"));
     }
+
     let table = written_table(&request.method, uri.path());
     let source = source(api_state, &request, forwarder);
     let mut forwarded = Request::new(Body::from(request.body));
     forwarded.extensions_mut().insert(source);
-    request.caller.map(|caller| forwarded.extensions_mut().insert(caller));
+    if let Some(caller) = request.caller {
+        forwarded.extensions_mut().insert(caller);
+    }
     *forwarded.method_mut() = request.method;
     *forwarded.uri_mut() = uri;
     for (name, value) in request.headers {
         forwarded.headers_mut().append(name, value);
     }
+
     let Ok(response) = router.clone().oneshot(forwarded).await;
     let (parts, body) = response.into_parts();
     let Ok(body) = to_bytes(body, FORWARDED_RESPONSE_BYTES_MAX).await else {
@@ -97,6 +106,7 @@ pub(crate) async fn handle_forwarded(
         );
         return plain_text_response(StatusCode::INSUFFICIENT_STORAGE, &text);
     };
+
     // The forwarding server waits until its datacenter has replicated this revision, so it must be a revision of the
     // primary's log.
     let state = &api_state.context.replica.state().state;
@@ -104,6 +114,7 @@ pub(crate) async fn handle_forwarded(
         Some(_) => state.federation().replication_progress(table).cursor.revision.0,
         None => state.revisions().table_revision(table).0,
     });
+
     let headers = parts.headers.iter().filter(|(name, _)| is_forwarded_header(name));
     let headers = headers.map(|(name, value)| (name.clone(), value.clone())).collect();
     ForwardedResponse { status: parts.status, headers, body, index }

@@ -95,25 +95,29 @@ impl ForwardableRequest {
                 Redacted::new(datacenter)
             )));
         }
+
         let body = match route.forward_filter {
             _ if route.method == Method::GET => Bytes::new(),
             Some(forward_filter) => forward_filter(&self.body)?,
             None => self.body.clone(),
         };
-        let _places = api_state.forwarding.try_acquire(parameters)?;
-        let within = forward_timeout(parameters);
+
+        let _permits = api_state.forwarding.try_acquire(parameters)?;
+        let timeout = forward_timeout(parameters);
         let request = ForwardedRequest { body, ..self.to_datacenter(api_state, parameters, datacenter)? };
         let is_write = route.method != Method::GET;
-        let answered = api_state.context.others.call(via, request, within).await;
-        let answered = answered.map_err(|error| map_call_error(error, is_write))?;
+        let reply = api_state.context.others.call(via, request, timeout).await;
+        let reply = reply.map_err(|error| map_call_error(error, is_write))?;
+
         if matches!(route.audit, AuditAction::Always(_)) {
-            let (request_id, status) = (self.source.id, answered.status.as_u16());
+            let request_id = self.source.id;
+            let status = reply.status.as_u16();
             log::info!(%request_id, action = route.audit.name(), datacenter, status, "forwarded a request");
         }
-        if let Some(table) = route.table.filter(|_| answered.status.is_success()) {
-            wait_for_replication(api_state, table, answered.index).await;
+        if let Some(table) = route.table.filter(|_| reply.status.is_success()) {
+            wait_for_replication(api_state, table, reply.index).await;
         }
-        Ok(response(answered))
+        Ok(response(reply))
     }
 
     /// Forwards the request to another server of this datacenter and returns its response.
@@ -123,11 +127,13 @@ impl ForwardableRequest {
         parameters: &Parameters,
         server: &Member,
     ) -> Result<Response, HttpError> {
-        let (context, _places) = (&api_state.context, api_state.forwarding.try_acquire(parameters)?);
+        let context = &api_state.context;
+        let _permits = api_state.forwarding.try_acquire(parameters)?;
         if context.replica.state().state.revoked_servers_of(&context.identity.datacenter).contains(&server.node) {
             let text = format!("an operator has revoked server {}, so no request is forwarded to it", server.name);
             return Err(HttpError::Unavailable(text));
         }
+
         let forwarded = peer_calls::call(context, server, self.to_server(parameters)?).await;
         let unavailable = |reason| HttpError::Unavailable(format!("cannot reach server {}: {reason}", server.name));
         forwarded.map(response).map_err(unavailable)
@@ -144,11 +150,11 @@ impl ForwardableRequest {
         parameters: &Parameters,
         datacenter: &str,
     ) -> Result<Option<Response>, HttpError> {
-        let _places = api_state.forwarding.try_acquire(parameters)?;
+        let _permits = api_state.forwarding.try_acquire(parameters)?;
         let probe = ForwardedRequest { body: "[".into(), ..self.to_datacenter(api_state, parameters, datacenter)? };
-        let answered = api_state.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
-        let answered = answered.map_err(|error| map_call_error(error, false))?;
-        Ok((answered.status != StatusCode::BAD_REQUEST).then(|| response(answered)))
+        let reply = api_state.context.others.call(datacenter, probe, FORWARD_TIMEOUT).await;
+        let reply = reply.map_err(|error| map_call_error(error, false))?;
+        Ok((reply.status != StatusCode::BAD_REQUEST).then(|| response(reply)))
     }
 
     /// Builds the request that an agent forwards to a server in its own datacenter. Any `?dc=` parameter is left for
@@ -175,6 +181,7 @@ impl ForwardableRequest {
             PresentedSecret::Digest(digest) => Some(AttestedCaller::TokenDigest(*digest)),
             PresentedSecret::Server => Some(AttestedCaller::Server),
         });
+
         Ok(ForwardedRequest {
             method: self.parts.method.clone(),
             path_and_query: self.path_and_query(datacenter)?,
@@ -188,15 +195,17 @@ impl ForwardableRequest {
     /// parameter.
     fn path_and_query(&self, datacenter: Option<&str>) -> Result<String, HttpError> {
         let uri = &self.parts.uri;
-        let is_kept = |pair: &&str| {
+        let is_forwarded = |pair: &&str| {
             let Some((name, value)) = decode_pair(pair) else { return true };
             let is_replaced = name == "token" || (name == "dc" && datacenter.is_some());
             !is_replaced && !booleans::is_omitted_when_forwarding(&name, &value)
         };
-        let kept = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).filter(is_kept);
-        let own = datacenter.map(|datacenter| format!("dc={datacenter}"));
-        let query: Vec<&str> = kept.chain(own.as_deref()).collect();
+
+        let pairs = uri.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).filter(is_forwarded);
+        let dc_pair = datacenter.map(|datacenter| format!("dc={datacenter}"));
+        let query: Vec<&str> = pairs.chain(dc_pair.as_deref()).collect();
         let text = format!("{}?{}", uri.path(), query.join("&"));
+
         // The datacenter name comes from the client, so it must not be able to inject query parameters.
         let is_safe = |name: &&str| name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
         match datacenter.filter(|name| !is_safe(name)) {
@@ -211,11 +220,13 @@ impl ForwardableRequest {
         let mut headers = vec![(REQUEST_ID, request_id_header(self.source.id))];
         let client = self.source.address.and_then(|address| HeaderValue::try_from(address.to_string()).ok());
         headers.extend(client.map(|client| (CLIENT_ADDRESS, client)));
+
         for name in [header::CONTENT_TYPE, header::ACCEPT, NAMESPACE] {
             if let Some(value) = self.parts.headers.get(&name) {
                 headers.push((name, value.clone()));
             }
         }
+
         if let Some(secret) = secret {
             // A secret that is not a UUID cannot be a token and may be a password for another system, so it is never
             // forwarded.
@@ -224,6 +235,7 @@ impl ForwardableRequest {
             value.set_sensitive(true);
             headers.push((CONSUL_TOKEN, value));
         }
+
         headers
     }
 }
@@ -266,8 +278,9 @@ pub(crate) async fn wait_for_replication(api_state: &ApiState, table: Table, rev
         {
             return;
         }
-        let seen = applied.state.modified(&WatchKey::Replication);
-        if let Err(error) = replica.wait_for(WatchKey::Replication, seen, deadline).await {
+
+        let current = applied.state.modified(&WatchKey::Replication);
+        if let Err(error) = replica.wait_for(WatchKey::Replication, current, deadline).await {
             log::debug!(%error, "cannot wait for a forwarded write to replicate from the primary datacenter");
             return;
         }
@@ -285,15 +298,15 @@ pub(crate) fn is_forwarded_header(name: &HeaderName) -> bool {
         header::ALLOW,
         header::AGE,
     ];
-    let begins = ["x-consul-", "x-carrack-", "x-cache"];
-    begins.iter().any(|begin| name.as_str().starts_with(begin)) || others.contains(name)
+    let prefixes = ["x-consul-", "x-carrack-", "x-cache"];
+    prefixes.iter().any(|prefix| name.as_str().starts_with(prefix)) || others.contains(name)
 }
 
 /// Converts a forwarded response to the response for the client.
-pub(crate) fn response(answered: ForwardedResponse) -> Response {
-    let mut response = Response::new(Body::from(answered.body));
-    *response.status_mut() = answered.status;
-    for (name, mut value) in answered.headers {
+pub(crate) fn response(reply: ForwardedResponse) -> Response {
+    let mut response = Response::new(Body::from(reply.body));
+    *response.status_mut() = reply.status;
+    for (name, mut value) in reply.headers {
         if is_forwarded_header(&name) {
             value.set_sensitive(false);
             response.headers_mut().insert(name, value);
@@ -308,11 +321,12 @@ mod tests {
 
     use super::*;
 
-    fn passage(query: &str, token: &str) -> (ForwardableRequest, Parameters) {
+    fn forwardable_request(query: &str, token: &str) -> (ForwardableRequest, Parameters) {
         let request = Request::builder().uri(format!("/v1/acl/tokens?{query}")).header("cookie", "a=b");
         let request = if token.is_empty() { request } else { request.header("x-consul-token", token) };
         let (parts, ()) = request.body(()).unwrap().into_parts();
         let parameters = Parameters::read(&parts.uri, &parts.headers, "dc1").unwrap();
+
         let source = RequestSource { id: carrack_authority::id::RequestId([1; 12]), address: None, via: None };
         (ForwardableRequest::new(parts, Bytes::new(), source), parameters)
     }
@@ -325,23 +339,24 @@ mod tests {
             ("stale=false&consistent&expanded=0&%70retty=%46alse", "consistent"),
             ("stale=&plan=no&cas=0&allow-post-quantum", "stale=&plan=no&cas=0&allow-post-quantum"),
         ] {
-            let (request, _) = passage(query, "");
+            let (request, _) = forwardable_request(query, "");
             assert_eq!(request.path_and_query(None), Ok(format!("/v1/acl/tokens?{forwarded}")));
         }
     }
 
     #[test]
-    fn a_token_leaves_the_url_and_nothing_else_of_the_headers_goes_along() {
+    fn forwarding_moves_the_token_from_the_url_to_a_header_and_drops_cookies() {
         for query in [format!("token={SECRET}&dc=dc2&pretty"), format!("dc=dc2&%74oken={SECRET}&pretty")] {
-            let (passage, parameters) = passage(&query, "");
-            assert_eq!(passage.path_and_query(Some("dc2")), Ok("/v1/acl/tokens?pretty&dc=dc2".into()));
-            assert_eq!(passage.path_and_query(None), Ok("/v1/acl/tokens?dc=dc2&pretty".into()));
+            let (request, parameters) = forwardable_request(&query, "");
+            assert_eq!(request.path_and_query(Some("dc2")), Ok("/v1/acl/tokens?pretty&dc=dc2".into()));
+            assert_eq!(request.path_and_query(None), Ok("/v1/acl/tokens?dc=dc2&pretty".into()));
             assert_eq!(
-                passage.headers(parameters.secret.as_ref())[1..],
+                request.headers(parameters.secret.as_ref())[1..],
                 [(CONSUL_TOKEN, HeaderValue::from_static(SECRET))]
             );
         }
-        let (anonymous, parameters) = passage("dc=dc2", "");
+
+        let (anonymous, parameters) = forwardable_request("dc=dc2", "");
         assert_eq!(
             anonymous.headers(parameters.secret.as_ref()),
             [(REQUEST_ID, HeaderValue::from_static("010101010101010101010101"))]
@@ -349,21 +364,21 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_a_token_of_ours_is_nobodys_there_too() {
+    fn secret_that_is_not_a_uuid_is_replaced_before_forwarding() {
         for other in ["a-password", &"x".repeat(100)] {
-            let (passage, parameters) = passage("dc=dc2", other);
+            let (request, parameters) = forwardable_request("dc=dc2", other);
             assert_eq!(
-                passage.headers(parameters.secret.as_ref())[1..],
+                request.headers(parameters.secret.as_ref())[1..],
                 [(CONSUL_TOKEN, HeaderValue::from_static(INVALID_SECRET))]
             );
         }
     }
 
     #[test]
-    fn a_datacenters_name_adds_nothing_to_the_query() {
-        let (passage, _) = passage("pretty", SECRET);
+    fn datacenter_name_cannot_inject_query_parameters() {
+        let (request, _) = forwardable_request("pretty", SECRET);
         for name in ["dc2&stale", "dc2#", "dc2 ", "dc/2", "dc%32"] {
-            assert!(matches!(passage.path_and_query(Some(name)), Err(HttpError::UnknownDatacenter(_))), "{name}");
+            assert!(matches!(request.path_and_query(Some(name)), Err(HttpError::UnknownDatacenter(_))), "{name}");
         }
     }
 }

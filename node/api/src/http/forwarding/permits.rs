@@ -17,8 +17,8 @@ const ANONYMOUS_MAX: usize = 32;
 /// Semaphores that limit concurrent forwarded requests. Blocking queries have their own pool, so they cannot starve
 /// other requests.
 pub struct ForwardingLimits {
-    waiting: Semaphore,
-    prompt: Semaphore,
+    blocking: Semaphore,
+    non_blocking: Semaphore,
     anonymous: Semaphore,
 }
 
@@ -29,12 +29,11 @@ impl Default for ForwardingLimits {
 }
 
 impl ForwardingLimits {
-    /// Creates limits for blocking queries (`waiting`), other requests (`prompt`), and requests of either kind without
-    /// a token (`anonymous`).
-    pub(crate) const fn new(waiting: usize, prompt: usize, anonymous: usize) -> Self {
+    /// Creates limits for blocking queries, other requests, and requests of either kind without a token.
+    pub(crate) const fn new(blocking: usize, non_blocking: usize, anonymous: usize) -> Self {
         Self {
-            waiting: Semaphore::const_new(waiting),
-            prompt: Semaphore::const_new(prompt),
+            blocking: Semaphore::const_new(blocking),
+            non_blocking: Semaphore::const_new(non_blocking),
             anonymous: Semaphore::const_new(anonymous),
         }
     }
@@ -44,15 +43,15 @@ impl ForwardingLimits {
         self.try_acquire_kind(parameters.index > 0, parameters.secret.is_some())
     }
 
-    fn try_acquire_kind(&self, waits: bool, has_token: bool) -> Result<ForwardingPermits<'_>, HttpError> {
-        let kind = if waits { &self.waiting } else { &self.prompt };
+    fn try_acquire_kind(&self, is_blocking: bool, has_token: bool) -> Result<ForwardingPermits<'_>, HttpError> {
+        let pool = if is_blocking { &self.blocking } else { &self.non_blocking };
         let anonymous = if has_token { None } else { Some(try_acquire_permit(&self.anonymous)?) };
-        Ok((try_acquire_permit(kind)?, anonymous))
+        Ok((try_acquire_permit(pool)?, anonymous))
     }
 }
 
-fn try_acquire_permit(of: &Semaphore) -> Result<SemaphorePermit<'_>, HttpError> {
-    of.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
+fn try_acquire_permit(semaphore: &Semaphore) -> Result<SemaphorePermit<'_>, HttpError> {
+    semaphore.try_acquire().map_err(|_| HttpError::RateLimited { retry_after: RETRY_AFTER })
 }
 
 /// The permits that a request holds while it is being forwarded.
@@ -63,15 +62,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_for_long_and_who_has_no_token_take_no_place_of_the_others() {
+    fn blocking_and_anonymous_requests_cannot_starve_other_requests() {
         let forwarding = ForwardingLimits::default();
-        let waiting: Vec<_> = (0..BLOCKING_MAX).map(|_| forwarding.try_acquire_kind(true, true).unwrap()).collect();
+
+        let blocking: Vec<_> = (0..BLOCKING_MAX).map(|_| forwarding.try_acquire_kind(true, true).unwrap()).collect();
         assert!(forwarding.try_acquire_kind(true, true).is_err());
+
         let anonymous: Vec<_> =
             (0..ANONYMOUS_MAX).map(|_| forwarding.try_acquire_kind(false, false).unwrap()).collect();
         assert!(forwarding.try_acquire_kind(false, false).is_err());
-        assert!(forwarding.try_acquire_kind(false, true).is_ok(), "a write with a token");
-        drop((waiting, anonymous));
+        assert!(forwarding.try_acquire_kind(false, true).is_ok(), "a write with a token should get a permit");
+
+        drop((blocking, anonymous));
         assert!(forwarding.try_acquire_kind(true, false).is_ok());
     }
 }

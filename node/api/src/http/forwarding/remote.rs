@@ -38,12 +38,14 @@ pub(crate) async fn forward(
     if route.server_read != ServerRead::Never {
         return read_as_server(api_state, route, parameters, request, datacenter).await.map(Some);
     }
+
     let applied = api_state.context.replica.state();
     let may_run_here = route.falls_back_to_primary && forwards_digest(&applied.state, datacenter);
     if may_run_here && has_global_secret(route, request.body(), &applied.state) {
         return Ok(None);
     }
     drop(applied);
+
     let response = request.forward_to(api_state, route, parameters, datacenter).await?;
     Ok(Some(response).filter(|response| !may_run_here || response.status() != RUN_IN_PRIMARY))
 }
@@ -53,6 +55,7 @@ fn has_global_secret(route: &Route, body: &[u8], state: &State) -> bool {
     if route.method != Method::PUT || !route.path.starts_with("/v1/acl/token") {
         return false;
     }
+
     // An invalid body gets the same error here as in the secondary.
     let Ok(Ok(draft)) = json_body::decode(body).map(TokenDraft::new) else { return true };
     draft.secret.is_some_and(|secret| match route.path {
@@ -83,17 +86,19 @@ async fn read_as_server(
     request: ForwardableRequest,
     datacenter: &str,
 ) -> Result<Response, HttpError> {
-    let (state, moment) = (api_state.context.replica.state().state.clone(), api_state.authorization_context(route));
-    let caller = Caller::identify(parameters.secret.as_ref(), &state, moment.now)?;
+    let state = api_state.context.replica.state().state.clone();
+    let context = api_state.authorization_context(route);
+    let caller = Caller::identify(parameters.secret.as_ref(), &state, context.now)?;
     let token = caller.token()?;
     if token.is_local {
         return Err(HttpError::PermissionDenied("a local token is valid only in its own datacenter".into()));
     }
-    if state.is_stale(token, moment.now, moment.token_staleness_max) {
+    if state.is_stale(token, context.now, context.token_staleness_max) {
         return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
     }
     RequiredPermission::OperatorRead
         .check(token.accessor, &state.access().authorizer_in(state.cluster(), token, datacenter))?;
+
     let is_for_primary = |name: &&str| *name == datacenter || route.server_read == ServerRead::ByPrimary;
     let response = match state.cluster().primary().map(|primary| primary.as_str()).filter(is_for_primary) {
         // The primary trusts no secondary, so it checks the token itself.
@@ -104,6 +109,7 @@ async fn read_as_server(
             request.forward_to(api_state, route, &parameters, datacenter).await?
         }
     };
+
     if response.status() == StatusCode::NOT_FOUND {
         return Err(HttpError::Unavailable(format!(
             "cannot query datacenter {} without sending it your token, because a server on the way runs an older \

@@ -48,35 +48,37 @@ impl AuthorizeRequest {
         is_whole_chain: bool,
     ) -> Result<Self, HttpError> {
         let certificate = chain.map(client_certificate).transpose()?;
-        let certificate = certificate.map(|shown| PresentedCertificate { is_whole_chain, ..shown });
-        let serial = certificate.as_ref().map(|shown| shown.facts.serial);
+        let certificate = certificate.map(|presented| PresentedCertificate { is_whole_chain, ..presented });
+        let serial = certificate.as_ref().map(|presented| presented.facts.serial);
         Ok(Self { destination: Party::Service(target.clone()), target, client, serial, certificate })
     }
 
     /// Validates the request body. The target belongs to `namespace` unless the body names another one.
-    pub(crate) fn new(body: ConnectionRequest, namespace: &Name, ours: &TrustDomain) -> Result<Self, HttpError> {
-        let bad = |text: String| HttpError::BadRequest(text);
+    pub(crate) fn new(body: ConnectionRequest, namespace: &Name, own_domain: &TrustDomain) -> Result<Self, HttpError> {
+        let bad_request = |text: String| HttpError::BadRequest(text);
         let ConnectionRequest {
             target, client_id: client, client_cert_serial: number, client_cert: certificate, ..
         } = body;
-        if body.partition.is_some_and(|value| value != "default") {
-            return Err(bad("Partition must be `default`: carrack does not support admin partitions".into()));
-        }
-        let named = body.namespace.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
-        let named = named.transpose().map_err(|error| bad(error.to_string()))?;
 
-        let target = target.ok_or_else(|| bad("Target service must be specified".into()))?;
-        let client = client.ok_or_else(|| bad("ClientCertURI must be specified".into()))?;
+        if body.partition.is_some_and(|value| value != "default") {
+            return Err(bad_request("Partition must be `default`: carrack does not support admin partitions".into()));
+        }
+        let body_namespace = body.namespace.map(|text| Name::parse_namespace(&text.to_ascii_lowercase()));
+        let body_namespace = body_namespace.transpose().map_err(|error| bad_request(error.to_string()))?;
+
+        let target = target.ok_or_else(|| bad_request("Target service must be specified".into()))?;
+        let client = client.ok_or_else(|| bad_request("ClientCertURI must be specified".into()))?;
         let certificate = certificate.as_deref().map(client_certificate).transpose()?;
         // Fall back to the certificate's serial number if the request does not supply one.
-        let given = number.map(|text| serial(&text)).transpose()?;
-        let target = parse_service("Target", &target, named.as_ref().unwrap_or(namespace))?;
+        let explicit_serial = number.map(|text| serial(&text)).transpose()?;
+        let target = parse_service("Target", &target, body_namespace.as_ref().unwrap_or(namespace))?;
+
         Ok(Self {
             destination: Party::Service(target.clone()),
             target,
-            client: client_id(&client, ours)
-                .map_err(|error| bad(format!("ClientCertURI is not a valid identity: {error}")))?,
-            serial: given.or_else(|| certificate.as_ref().map(|shown| shown.facts.serial)),
+            client: client_id(&client, own_domain)
+                .map_err(|error| bad_request(format!("ClientCertURI is not a valid identity: {error}")))?,
+            serial: explicit_serial.or_else(|| certificate.as_ref().map(|presented| presented.facts.serial)),
             certificate,
         })
     }
@@ -95,8 +97,8 @@ impl AuthorizeRequest {
 
     /// Returns the namespace of the client or the target, if that namespace has been deleted.
     pub(crate) fn deleted_namespace(&self, is_deleted: impl Fn(&str) -> bool) -> Option<&str> {
-        let mut named = self.client.service().into_iter().chain([&self.target]).map(Name::namespace);
-        named.find(|name| *name != DEFAULT_NAMESPACE && is_deleted(name))
+        let mut namespaces = self.client.service().into_iter().chain([&self.target]).map(Name::namespace);
+        namespaces.find(|name| *name != DEFAULT_NAMESPACE && is_deleted(name))
     }
 
     /// Converts this request to the input of the authorization decision.
@@ -113,24 +115,27 @@ impl AuthorizeRequest {
     /// Returns whether the decision depends on the issuer of the client's certificate, and not only on the
     /// certificate's contents.
     pub(crate) fn depends_on_issuer(&self, is_any_revoked: bool) -> bool {
-        self.certificate.as_ref().is_some_and(|shown| is_any_revoked || !shown.intermediates.is_empty())
+        self.certificate.as_ref().is_some_and(|presented| is_any_revoked || !presented.intermediates.is_empty())
     }
 
     /// Returns the known issuers that match the client certificate's authority key identifier. Returns nothing if the
     /// client presented its own CA chain.
     pub(crate) fn issuers<'a, I: Iterator<Item = (KeyId, &'a Der)>>(&self, all: impl Fn() -> I) -> Vec<Der> {
-        let Some(shown) = self.certificate.as_ref().filter(|shown| shown.intermediates.is_empty()) else {
+        let Some(presented) = self.certificate.as_ref().filter(|presented| presented.intermediates.is_empty()) else {
             return Vec::new();
         };
-        let named = shown.facts.authority_key_id;
-        let found: Vec<Der> = all().filter(|(id, _)| Some(*id) == named).map(|(_, der)| der.clone()).collect();
+
+        let authority_key_id = presented.facts.authority_key_id;
+        let found: Vec<Der> =
+            all().filter(|(id, _)| Some(*id) == authority_key_id).map(|(_, der)| der.clone()).collect();
         if !found.is_empty() {
             return found;
         }
+
         // An external CA assigns its own key identifiers to issuers, so compare with the identifier in each issuer's
         // certificate.
         let key_id = |der: &Der| CertificateFacts::read(der.as_bytes()).ok().and_then(|facts| facts.key_id);
-        all().filter(|(_, der)| key_id(der) == named).map(|(_, der)| der.clone()).collect()
+        all().filter(|(_, der)| key_id(der) == authority_key_id).map(|(_, der)| der.clone()).collect()
     }
 
     /// Returns the permissions that the caller needs, as in Consul: `service:write` and `intention:read` on the target.
@@ -152,15 +157,15 @@ pub(crate) fn partner_roots(state: &State, partner: &TrustDomain) -> Vec<Der> {
 
 /// Parses a client's SPIFFE ID. The scheme and trust domain are case-insensitive (SPIFFE-ID, section 2). The path is
 /// case-sensitive and never percent-encoded.
-fn client_id(text: &str, ours: &TrustDomain) -> Result<ClientId, SpiffeError> {
-    let path = text.match_indices('/').nth(2).map_or(text.len(), |(place, _)| place);
+fn client_id(text: &str, own_domain: &TrustDomain) -> Result<ClientId, SpiffeError> {
+    let path = text.match_indices('/').nth(2).map_or(text.len(), |(position, _)| position);
     let (authority, path) = text.split_at(path);
-    ClientId::parse(&(authority.to_ascii_lowercase() + path), ours)
+    ClientId::parse(&(authority.to_ascii_lowercase() + path), own_domain)
 }
 
 fn client_certificate(text: &str) -> Result<PresentedCertificate, HttpError> {
-    let shown = pem::decode_certificates(text).ok().and_then(presented_certificate);
-    shown.ok_or_else(|| HttpError::BadRequest("ClientCert does not begin with a certificate in PEM format".into()))
+    let presented = pem::decode_certificates(text).ok().and_then(presented_certificate);
+    presented.ok_or_else(|| HttpError::BadRequest("ClientCert does not begin with a certificate in PEM format".into()))
 }
 
 fn presented_certificate(chain: Vec<Der>) -> Option<PresentedCertificate> {
@@ -177,44 +182,49 @@ pub(crate) const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// needs no quorum.
 pub(crate) async fn handle(request: RequestContext, body: ConnectionRequest) -> Reply<AuthorizeResponse> {
     let trust_domain = &request.api_state.context.identity.trust_domain;
-    let question = AuthorizeRequest::new(body, &request.namespace()?, trust_domain)?;
+    let query = AuthorizeRequest::new(body, &request.namespace()?, trust_domain)?;
+
     request.api_state.context.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await.map_err(map_read_error)?;
     let view = request.local_view()?;
-    question.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
+    query.required_permissions().into_iter().try_for_each(|need| view.caller.require(need, view.state()))?;
     let state = view.state();
     crate::http::ca::roots::check_not_on_hold(state)?;
+
     let revoked_issuers = state.revocation().revoked_issuers();
     let is_any_revoked = revoked_issuers.count() > 0 || state.shares_issuer_certificates();
-    let roots = match &question.client {
+    let roots = match &query.client {
         ClientId::Foreign(id) => partner_roots(state, id.trust_domain()),
-        ClientId::Local(_) if question.depends_on_issuer(is_any_revoked) => {
+        ClientId::Local(_) if query.depends_on_issuer(is_any_revoked) => {
             state.roots().mesh().bundle().iter().map(|root| root.material.certificate.clone()).collect()
         }
         ClientId::Local(_) => Vec::new(),
     };
-    let known = AuthorizationContext {
+
+    let context = AuthorizationContext {
         trust_domain,
         default: request.api_state.context.default_policy,
-        revocation: question
+        revocation: query
             .serial
             .and_then(|serial| state.revocation().revoked_leaves().find_by_serial(&serial))
             .map(|found| &**found),
         revoked_issuers,
-        revoked_keys: &question.certificate.as_ref().map(|_| state.rejected_keys()).unwrap_or_default(),
+        revoked_keys: &query.certificate.as_ref().map(|_| state.rejected_keys()).unwrap_or_default(),
         requires_known_issuer: is_any_revoked,
-        deleted_namespace: question.deleted_namespace(|name| state.access().is_namespace_deleted(name)),
+        deleted_namespace: query.deleted_namespace(|name| state.access().is_namespace_deleted(name)),
         roots: &roots,
-        issuers: &if is_any_revoked { question.issuers(|| state.issuer_certificates()) } else { Vec::new() },
+        issuers: &if is_any_revoked { query.issuers(|| state.issuer_certificates()) } else { Vec::new() },
         now: request.now(),
     };
-    let rows: Vec<_> = match question.client.source() {
-        Some(source) => state.access().intentions().matching(&source, &question.target).collect(),
+
+    let rows: Vec<_> = match query.client.source() {
+        Some(source) => state.access().intentions().matching(&source, &query.target).collect(),
         None => Vec::new(),
     };
-    question.check_client_path(|partner| !rows.is_empty() || state.federation().federated_bundle(partner).is_some())?;
-    let answered = decide(rows.iter().map(|row| &***row), &question.connection(None), &known);
-    request.api_state.context.metrics.count_decision(answered.is_allowed, answered.basis);
-    Ok(request.json(&AuthorizeResponse::from(answered))?.with_freshness(view.freshness))
+    query.check_client_path(|partner| !rows.is_empty() || state.federation().federated_bundle(partner).is_some())?;
+
+    let decision = decide(rows.iter().map(|row| &***row), &query.connection(None), &context);
+    request.api_state.context.metrics.count_decision(decision.is_allowed, decision.basis);
+    Ok(request.json(&AuthorizeResponse::from(decision))?.with_freshness(view.freshness))
 }
 
 #[cfg(test)]
@@ -222,14 +232,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn scheme_and_trust_domain_of_a_client_have_no_letter_case_and_its_path_has() {
-        let ours = "a.b".parse().unwrap();
-        let id = client_id("SPIFFE://Test.Example/ns/default/dc/dc1/svc/Web", &ours).unwrap();
+    fn client_id_is_case_insensitive_except_for_its_path() {
+        let own_domain = "a.b".parse().unwrap();
+        let id = client_id("SPIFFE://Test.Example/ns/default/dc/dc1/svc/Web", &own_domain).unwrap();
         assert_eq!(id.to_string(), "spiffe://test.example/ns/default/dc/dc1/svc/Web");
+
         for text in
             ["spiffe://a.b/ns/default/dc/dc1/svc/%61a", "spiffe://a.b/NS/default/dc/dc1/svc/a", "SPIFFE://", "", "//é"]
         {
-            assert!(client_id(text, &ours).is_err(), "{text}");
+            assert!(client_id(text, &own_domain).is_err(), "{text}");
         }
     }
 }

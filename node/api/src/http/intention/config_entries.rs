@@ -25,14 +25,16 @@ use crate::http::{
 /// `GET /v1/config/service-intentions`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<EntryDraft>> {
     let (view, index) = request.watched(WatchKey::Intentions).await?;
-    let readable = view.state().authorizer(view.token()?);
+    let authorizer = view.state().authorizer(view.token()?);
     let destinations: Vec<&Party> = view.state().access().intentions().destinations().collect();
+
     let namespace = request.listed_namespace();
     let is_requested = |destination: &&&Party| {
         request.parameters.is_of_every_namespace || ["*", namespace.as_str()].contains(&destination.namespace())
     };
-    let shown = destinations.iter().filter(is_requested).filter(|destination| readable.intention_read(destination));
-    let entries: Vec<_> = shown.filter_map(|destination| config_entry(view.state(), destination)).collect();
+    let visible = destinations.iter().filter(is_requested).filter(|destination| authorizer.intention_read(destination));
+    let entries: Vec<_> = visible.filter_map(|destination| config_entry(view.state(), destination)).collect();
+
     let is_filtered = entries.len() < destinations.len();
     let response = request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
     Ok(response)
@@ -62,6 +64,7 @@ pub(crate) async fn apply(request: RequestContext) -> Reply<bool> {
     let mut rows = entry.verify().map_err(ServiceError::from)?;
     // A valid entry has at least one intention.
     let destination = rows.first().map_or(Party::Any, |row| row.destination.clone());
+
     let expected = cas_index(&request)?;
     refuse_cas_in_secondary(request.committed_view().await?.state(), expected)?;
     let (view, destination) = check_writable(&request, &destination).await?;
@@ -70,6 +73,7 @@ pub(crate) async fn apply(request: RequestContext) -> Reply<bool> {
         request.trail.set_failure("the check-and-set index does not match the entry's");
         return request.json(&false);
     }
+
     rows.iter_mut().for_each(|row| row.destination.clone_from(&destination));
     let warnings = pattern_warnings::for_intentions(&rows);
     let command = Command::PutServiceIntentions { expected, destination, intentions: rows };
@@ -82,6 +86,7 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<EntryDeletion> {
     let expected = cas_index(&request)?;
     refuse_cas_in_secondary(request.committed_view().await?.state(), expected)?;
     let (_, destination) = check_writable(&request, request.destination()?).await?;
+
     let is_written =
         propose_cas(&request, Command::DeleteServiceIntentions { expected, destination }, expected).await?;
     request.json(&expected.map_or(EntryDeletion::Unconditional {}, |_| EntryDeletion::CheckAndSet(is_written)))

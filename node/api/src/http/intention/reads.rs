@@ -37,17 +37,20 @@ const HEADERS_MAX: usize = 32;
 /// `GET /v1/connect/intentions`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<IntentionEntry>> {
     let (view, index) = request.watched(WatchKey::Intentions).await?;
-    let readable = view.state().authorizer(view.token()?);
+    let authorizer = view.state().authorizer(view.token()?);
     let all = view.state().access().intentions();
+
     let is_readable =
-        |row: &&Intention| readable.intention_read(&row.source) || readable.intention_read(&row.destination);
+        |row: &&Intention| authorizer.intention_read(&row.source) || authorizer.intention_read(&row.destination);
     let namespace = request.listed_namespace();
-    let is_requested = |end: &Party| matches!(end.namespace(), "*") || end.namespace() == namespace.as_str();
+    let is_in_namespace = |party: &Party| matches!(party.namespace(), "*") || party.namespace() == namespace.as_str();
     let is_requested = |row: &&Intention| {
-        request.parameters.is_of_every_namespace || is_requested(&row.destination) || is_requested(&row.source)
+        request.parameters.is_of_every_namespace || is_in_namespace(&row.destination) || is_in_namespace(&row.source)
     };
+
     let mut rows: Vec<&Intention> = all.all().map(|row| &**row).filter(is_requested).filter(is_readable).collect();
     rows.sort_by(|one, other| one.sort_key().cmp(&other.sort_key()));
+
     let is_filtered = rows.len() < all.count();
     let entries: Vec<_> = rows.into_iter().map(intention_entry).collect();
     let response = request.json(&entries)?.with_index(index).with_freshness(view.freshness).with_filtered(is_filtered);
@@ -59,35 +62,38 @@ pub(crate) async fn matching(request: RequestContext) -> Reply<BTreeMap<String, 
     let is_by_source = match request.parameters.text("by") {
         Some("source") => true,
         Some("destination") => false,
-        None => return Err(bad("required query parameter 'by' not set")),
-        Some(_) => return Err(bad("'by' parameter must be one of 'source' or 'destination'")),
+        None => return Err(bad_request("required query parameter 'by' not set")),
+        Some(_) => return Err(bad_request("'by' parameter must be one of 'source' or 'destination'")),
     };
+
     let names: Vec<&str> = request.parameters.texts("name").collect();
     if names.is_empty() {
-        return Err(bad("required query parameter 'name' not set"));
+        return Err(bad_request("required query parameter 'name' not set"));
     }
     if names.len() > MATCHED_NAMES_MAX {
         let text =
             format!("the request has {} names, but at most {MATCHED_NAMES_MAX} can be matched together", names.len());
         return Err(HttpError::BadRequest(text));
     }
+
     let namespace = request.namespace()?;
-    let parties = names.iter().map(|name| match is_by_source {
-        true => source("name", name, &namespace),
-        false => party("name", name, &namespace),
-    });
+    let parse = if is_by_source { source } else { party };
+    let parties = names.iter().map(|name| parse("name", name, &namespace));
     let parties: Vec<Party> = parties.collect::<Result<_, _>>()?;
-    let keys: BTreeSet<WatchKey> = match is_by_source {
+    let keys: BTreeSet<WatchKey> = if is_by_source {
         // Any intention write can change the set of destinations of a source, so watch the whole table.
-        true => BTreeSet::from([WatchKey::Intentions]),
-        false => parties.iter().map(WatchKey::for_destination).chain([WatchKey::IntentionsOfAny]).collect(),
+        BTreeSet::from([WatchKey::Intentions])
+    } else {
+        parties.iter().map(WatchKey::for_destination).chain([WatchKey::IntentionsOfAny]).collect()
     };
     let (view, index) = request.watched_any(&keys.into_iter().collect::<Vec<_>>()).await?;
+
     let mut matches = BTreeMap::new();
     for (name, party) in names.into_iter().zip(&parties) {
         view.caller.require(RequiredPermission::IntentionRead(party), view.state())?;
         matches.insert(name.to_owned(), matching_one(&view, is_by_source, party));
     }
+
     Ok(request.json(&matches)?.with_index(index).with_freshness(view.freshness))
 }
 
@@ -105,7 +111,7 @@ fn matching_one(view: &StateView, is_by_source: bool, party: &Party) -> Vec<Inte
             rows.into_iter().map(|row| intention_entry(row)).collect()
         }
         Party::Service(name) => intentions.matching_destination(name).map(|row| intention_entry(row)).collect(),
-        wide => intentions.for_destination(wide).map(|row| intention_entry(row)).collect(),
+        wildcard => intentions.for_destination(wildcard).map(|row| intention_entry(row)).collect(),
     }
 }
 
@@ -114,10 +120,14 @@ pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
     if let Some(kind) = request.parameters.text("source-type").filter(|kind| *kind != "consul") {
         return Err(HttpError::BadRequest(format!("unsupported SourceType: \"{}\"", Redacted::new(kind))));
     }
-    let (party, destination) = (required_source(&request)?, required_service(&request, "destination")?);
-    let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
+    let party = required_source(&request)?;
+    let destination = required_service(&request, "destination")?;
+    let source =
+        Source::from_party(&party).ok_or_else(|| bad_request("source must name a single service, not a wildcard"))?;
+
     let view = request.view().await?;
     view.caller.require(RequiredPermission::ServiceRead(&destination), view.state())?;
+
     let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
     let default = request.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, None, default);
@@ -129,8 +139,10 @@ pub(crate) async fn check(request: RequestContext) -> Reply<CheckResponse> {
 /// Returns a denial reason if the source's trust domain has no trusted root. `authorize` denies such a source
 /// regardless of intentions.
 fn untrusted_source(request: &RequestContext, state: &State, source: &Party) -> Option<String> {
-    let (id, ours) = (source.full_id()?, &request.api_state.context.identity.trust_domain);
-    (id.trust_domain() != ours && partner_roots(state, id.trust_domain()).is_empty()).then(|| not_federated(&id, ours))
+    let id = source.full_id()?;
+    let own_domain = &request.api_state.context.identity.trust_domain;
+    (id.trust_domain() != own_domain && partner_roots(state, id.trust_domain()).is_empty())
+        .then(|| not_federated(&id, own_domain))
 }
 
 fn explanation(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPolicy) -> ExplainResponse {
@@ -138,6 +150,7 @@ fn explanation(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPol
         Decider::L4(intention) | Decider::L7(intention, _) => Some(intention_entry(intention)),
         Decider::Default(_) => None,
     };
+
     ExplainResponse {
         allowed: decision.is_allowed,
         reason: match (source, &intention) {
@@ -160,21 +173,27 @@ fn explanation(decision: &Decision<'_>, source: &Source<'_>, default: DefaultPol
 
 /// `GET /v1/carrack/intention/explain`
 pub(crate) async fn explain(request: RequestContext) -> Reply<ExplainResponse> {
-    let (party, destination) = (required_source(&request)?, required_service(&request, "destination")?);
-    let source = Source::from_party(&party).ok_or_else(|| bad("source must name a single service, not a wildcard"))?;
+    let party = required_source(&request)?;
+    let destination = required_service(&request, "destination")?;
+    let source =
+        Source::from_party(&party).ok_or_else(|| bad_request("source must name a single service, not a wildcard"))?;
     let evaluated = http_request(&request)?;
+
     let bundles = matches!(source, Source::FullId(_)).then_some(WatchKey::FederatedBundles);
     let keys: Vec<WatchKey> = WatchKey::intentions_matching(&destination).into_iter().chain(bundles).collect();
     let (view, index) = request.watched_any(&keys).await?;
     view.caller.require(RequiredPermission::IntentionRead(&Party::Service(destination.clone())), view.state())?;
+
     let rows: Vec<_> = view.state().access().intentions().matching(&source, &destination).collect();
     let default = request.api_state.context.default_policy;
     let decision = decide(rows.iter().map(|row| &***row), &source, &destination, evaluated.as_ref(), default);
+
     let similar_source = similar_source(view.state(), &party, &destination);
     let mut explained = ExplainResponse { similar_source, ..explanation(&decision, &source, default) };
     if let Some(reason) = untrusted_source(&request, view.state(), &party) {
         explained = ExplainResponse { allowed: false, reason, detail: String::new(), ..explained };
     }
+
     let response = request.json(&explained)?.with_index(index).with_freshness(view.freshness);
     Ok(response)
 }
@@ -195,11 +214,11 @@ fn similar_source(state: &State, source: &Party, destination: &Name) -> Option<S
 fn http_request(request: &RequestContext) -> Result<Option<Request>, HttpError> {
     let headers: Vec<&str> = request.parameters.texts("header").collect();
     let Some(path) = request.parameters.text("path") else {
-        let is_alone = request.parameters.text("method").is_none() && headers.is_empty();
-        return if is_alone {
+        let has_no_http_parameters = request.parameters.text("method").is_none() && headers.is_empty();
+        return if has_no_http_parameters {
             Ok(None)
         } else {
-            Err(bad("a check with the `method` or `header` parameter also needs a `path` parameter"))
+            Err(bad_request("a check with the `method` or `header` parameter also needs a `path` parameter"))
         };
     };
     if headers.len() > HEADERS_MAX {
@@ -208,11 +227,13 @@ fn http_request(request: &RequestContext) -> Result<Option<Request>, HttpError> 
             headers.len()
         )));
     }
+
     // The name of a pseudo-header, such as `:authority`, starts with a colon.
     let separator = |header: &str| header.match_indices(':').map(|(index, _)| index).find(|index| *index > 0);
     let pairs = headers.iter().map(|header| separator(header).map(|index| (&header[..index], &header[index + 1..])));
     let pairs: Option<Vec<(&str, &str)>> = pairs.collect();
-    let pairs = pairs.ok_or_else(|| bad("a `header` parameter must have the form `Name: value`"))?;
+    let pairs = pairs.ok_or_else(|| bad_request("a `header` parameter must have the form `Name: value`"))?;
+
     let method = request.parameters.text("method").unwrap_or("GET");
     Ok(Some(Request::new(method, path, pairs, VerifiedClaims::new())))
 }
@@ -232,16 +253,17 @@ pub(crate) async fn read_exact(request: RequestContext) -> Reply<IntentionEntry>
 /// `GET /v1/connect/intentions/<uuid>`
 pub(crate) async fn read(request: RequestContext) -> Reply<IntentionEntry> {
     let id = id(&request)?;
-    let found = |view: &StateView| {
+    let find = |view: &StateView| {
         let row = view.state().access().intentions().find_by_legacy_id(id).cloned();
         // Do not reveal whether the intention exists to a caller that can read neither its source nor its destination.
         let row = row.filter(|row| view.is_visible(require_read_on_either(view, &row.source, &row.destination)));
-        let is_covered = |end: &Party| request.parameters.covers_namespace(end.namespace());
+        let is_covered = |party: &Party| request.parameters.covers_namespace(party.namespace());
         let row = row.filter(|row| is_covered(&row.source) || is_covered(&row.destination));
         row.ok_or(HttpError::IntentionNotFound)
     };
-    let destination = found(&request.view().await?)?.destination.clone();
-    request.read(WatchKey::for_destination(&destination), |view| Ok(intention_entry(&*found(view)?))).await
+
+    let destination = find(&request.view().await?)?.destination.clone();
+    request.read(WatchKey::for_destination(&destination), |view| Ok(intention_entry(&*find(view)?))).await
 }
 
 /// Requires `intention:read` on either the source or the destination, as Consul does.
@@ -291,6 +313,6 @@ fn service(what: &str, text: &str, namespace: &Name) -> Result<Name, HttpError> 
     parse_service_param(text, namespace).map_err(|error| HttpError::BadRequest(format!("{what} is invalid: {error}")))
 }
 
-fn bad(text: &str) -> HttpError {
+fn bad_request(text: &str) -> HttpError {
     HttpError::BadRequest(text.into())
 }

@@ -16,27 +16,29 @@ use crate::http::{
     response::Reply,
 };
 
-fn traffic_edge(flow: &Flow, state: &State, ours: &TrustDomain, default: DefaultPolicy) -> TrafficEdge {
-    let seen = &flow.observation;
-    let client = ClientId::new(seen.source.clone(), ours);
+fn traffic_edge(flow: &Flow, state: &State, own_domain: &TrustDomain, default: DefaultPolicy) -> TrafficEdge {
+    let observation = &flow.observation;
+    let client = ClientId::new(observation.source.clone(), own_domain);
+
     // No intention can allow a client whose trust domain has no trusted root.
     let is_trusted =
-        matches!(client, ClientId::Local(_)) || !partner_roots(state, &seen.source.trust_domain).is_empty();
+        matches!(client, ClientId::Local(_)) || !partner_roots(state, &observation.source.trust_domain).is_empty();
     let source = client.source().filter(|_| is_trusted);
     let decided = source.as_ref().map(|source| {
-        let rows: Vec<_> = state.access().intentions().matching(source, &seen.destination).collect();
-        let decision = decide(rows.iter().map(|row| &***row), source, &seen.destination, None, default);
+        let rows: Vec<_> = state.access().intentions().matching(source, &observation.destination).collect();
+        let decision = decide(rows.iter().map(|row| &***row), source, &observation.destination, None, default);
         (decision.is_allowed, matches!(decision.decider, Decider::Default(_)))
     });
     let (allowed_now, by_default) = decided.unwrap_or((false, false));
+
     TrafficEdge {
         source: client.service().map_or_else(|| client.to_string(), ToString::to_string),
-        destination: seen.destination.to_string(),
-        source_id: seen.source.to_string(),
-        allowed: seen.allowed,
-        denied: seen.denied,
-        last_allowed: seen.is_allowed,
-        last_decider: seen.decider.clone(),
+        destination: observation.destination.to_string(),
+        source_id: observation.source.to_string(),
+        allowed: observation.allowed,
+        denied: observation.denied,
+        last_allowed: observation.is_allowed,
+        last_decider: observation.decider.clone(),
         first_seen: flow.first_at.to_string(),
         last_seen: flow.last_at.to_string(),
         allowed_now,
@@ -61,14 +63,16 @@ pub(crate) const ROWS: &[&str] = &[
 
 /// `GET /v1/carrack/edges`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<TrafficEdge>> {
-    let (default, ours) = (request.api_state.context.default_policy, &request.api_state.context.identity.trust_domain);
+    let default = request.api_state.context.default_policy;
+    let own_domain = &request.api_state.context.identity.trust_domain;
+
     let read = |view: &StateView| {
         // Omit the traffic of deleted namespaces, so that it does not produce suggested intentions.
-        let all = view.state().access().flows().all().filter(|flow| {
-            flow.observation.namespaces(ours).all(|name| view.state().access().has_namespace(name))
-                && flow.observation.namespaces(ours).any(|name| request.parameters.covers_namespace(name))
+        let flows = view.state().access().flows().all().filter(|flow| {
+            flow.observation.namespaces(own_domain).all(|name| view.state().access().has_namespace(name))
+                && flow.observation.namespaces(own_domain).any(|name| request.parameters.covers_namespace(name))
         });
-        Ok(all.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), ours, default)).collect::<Vec<_>>())
+        Ok(flows.map(|flow: &Arc<Flow>| traffic_edge(flow, view.state(), own_domain, default)).collect::<Vec<_>>())
     };
     request.read(WatchKey::Flows, read).await
 }

@@ -39,9 +39,9 @@ pub(crate) async fn put_exact(request: RequestContext, body: IntentionRequest) -
     let former = view.state().access().intentions().exact(&destination, &source);
 
     // As in Consul, an intention from the deprecated API by default loses its ID and takes the config entry's `Meta`.
-    let kept = former.filter(|former| keeps_id || former.legacy_id.is_none());
-    let legacy_id = kept.and_then(|former| former.legacy_id);
-    let meta = kept.map_or_else(|| entry_meta(view.state(), &destination), |former| former.meta.clone());
+    let preserved = former.filter(|former| keeps_id || former.legacy_id.is_none());
+    let legacy_id = preserved.and_then(|former| former.legacy_id);
+    let meta = preserved.map_or_else(|| entry_meta(view.state(), &destination), |former| former.meta.clone());
 
     // As in Consul, a client may send back the `Meta` that it has read.
     if !draft.meta.is_empty() && draft.meta != meta {
@@ -69,14 +69,18 @@ pub(crate) async fn create(request: RequestContext, body: IntentionRequest) -> R
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("ID must be empty when creating a new intention".into()));
     }
+
     let id = random_uuid(&request.api_state.context);
     draft.row.legacy_id = Some(id);
     draft.qualify_destination(&request.namespace()?);
     let mut verified = verified_with_meta(&mut draft, None)?;
+
     let (view, destination) = check_writable(&request, &verified.destination).await?;
     verified.destination = destination;
     refuse_duplicate(view.state(), &verified)?;
-    let (source, destination) = (verified.source.clone(), verified.destination.clone());
+
+    let source = verified.source.clone();
+    let destination = verified.destination.clone();
     let warnings = pattern_warnings::for_intentions([&verified]);
     put(&request, Revision::default(), verified).await.map_err(|error| match error {
         HttpError::Rejected(Rejection::Conflict { .. }) => duplicate(&source, &destination),
@@ -92,10 +96,12 @@ pub(crate) async fn update(request: RequestContext, body: IntentionRequest) -> R
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("Intention ID in URL and payload do not match".into()));
     }
+
     let view = request.committed_view().await?;
     let former = find_writable_by_id(&request, &view, id)?;
     view.state().cluster().require_primary(AN_INTENTION)?;
     draft.check_same(&former.source, &former.destination)?;
+
     draft.row.legacy_id = Some(id);
     let verified = verified_with_meta(&mut draft, Some(former))?;
     let warnings = pattern_warnings::for_intentions([&verified]);
@@ -123,8 +129,9 @@ pub(crate) async fn check_writable(
     let view = request.committed_view().await?;
     view.caller.require(RequiredPermission::IntentionWrite(destination), view.state())?;
     view.state().cluster().require_primary(AN_INTENTION)?;
-    let known = view.state().access().intentions().stored_spelling(destination);
-    Ok((view, known))
+
+    let stored_name = view.state().access().intentions().stored_spelling(destination);
+    Ok((view, stored_name))
 }
 
 /// Reports a missing namespace as a bad request. Commands that write intentions return `Rejection::NotFound` only for a
@@ -164,6 +171,7 @@ fn find_writable_by_id<'a>(
     let found = found.filter(|found| {
         view.is_visible(view.caller.require(RequiredPermission::IntentionWrite(&found.destination), view.state()))
     });
+
     // The error does not echo the ID, because users paste secrets where IDs belong.
     let text = "Cannot modify non-existent intention: no intention has this ID";
     found.map(|found| &**found).ok_or_else(|| HttpError::NotFound(text.into()))

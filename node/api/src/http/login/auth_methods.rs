@@ -21,7 +21,13 @@ use crate::http::{
 /// `GET /v1/acl/auth-methods`
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<MethodEntry>> {
     let list = |view: &StateView| {
-        Ok(view.state().access().logins().methods().map(|it| method_list_entry(it, view.state())).collect::<Vec<_>>())
+        Ok(view
+            .state()
+            .access()
+            .logins()
+            .methods()
+            .map(|method| method_list_entry(method, view.state()))
+            .collect::<Vec<_>>())
     };
     request.read(WatchKey::Policies, list).await
 }
@@ -32,6 +38,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<MethodEntry> {
     let (view, index) = request.watched(WatchKey::Policies).await?;
     let method = view.state().access().logins().method(&name);
     let method = method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
+
     let entry = entry_for_caller(&request, &view, method, view.state()).await?;
     Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness).with_no_store())
 }
@@ -46,6 +53,7 @@ pub(crate) async fn put(request: RequestContext, body: AuthMethodRequest) -> Rep
 pub(crate) async fn update(request: RequestContext, body: AuthMethodRequest) -> Reply<MethodEntry> {
     let name = request.name("auth method")?;
     let draft = MethodDraft::new(body, Some(&name))?;
+
     let view = request.committed_view().await?;
     if view.state().access().logins().method(&name).is_none() {
         return Err(HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")));
@@ -68,10 +76,12 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
     view.state().cluster().require(LOGINS)?;
     let form = draft.form.clone();
     let (method, warning) = draft.into_method(&request.api_state.context, view.state()).await?;
+
     let expected =
         view.state().access().logins().method(&method.name).map(|former| former.modified).unwrap_or_default();
     let name = method.name.clone();
     let proposed = annotations::propose(request, expected, AclObject::AuthMethod(method).annotated(form)).await?;
+
     let applied =
         request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
     let written = applied.state.access().logins().method(&name);
@@ -80,12 +90,14 @@ async fn write(request: &RequestContext, draft: MethodDraft) -> Reply<MethodEntr
             "the auth method was deleted concurrently, or this server has not applied the write yet".into(),
         )
     })?;
+
     let mut warnings =
         if written.kind == KUBERNETES { kubernetes::warnings(request, &applied.state, written)? } else { Vec::new() };
     warnings.extend(carrack_server::service::address_warnings::for_auth_method(written).map(|warning| warning.message));
     // This warning goes last, because it may end with a Kubernetes manifest to apply.
     warnings.extend(warning);
     let warning = (!warnings.is_empty()).then(|| warnings.join("\n"));
+
     let entry = MethodEntry { warning, ..entry_for_caller(request, &view, written, &applied.state).await? };
     Ok(request.json(&entry)?.with_no_store())
 }
@@ -102,6 +114,7 @@ async fn entry_for_caller(
     if method.kind != KUBERNETES {
         return Ok(entry(read_config(method)?));
     }
+
     let settings = stored_settings(method)?;
     let may_read = view.has_acl_access(DEFAULT_NAMESPACE, true);
     let token = if may_read {
@@ -109,10 +122,12 @@ async fn entry_for_caller(
     } else {
         None
     };
+
     if token.is_some() {
         let target = ("auth-method/{name}", method.name.to_string());
         let recorded = request.trail.record_disclosure(&request.api_state.context, "auth-method.read-secret", target);
         recorded.await.map_err(map_propose_error)?;
     }
+
     Ok(entry(kubernetes::config(&settings, token.as_ref().map(|token| token.as_str()))?))
 }

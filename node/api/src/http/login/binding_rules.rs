@@ -44,16 +44,19 @@ pub(crate) async fn create(request: RequestContext, body: BindingRuleRequest) ->
     if draft.id.is_some() {
         return Err(HttpError::BadRequest("Cannot specify the ID when creating a new binding rule".into()));
     }
+
     let id = random_uuid(&request.api_state.context);
     write(&request, Revision::default(), id, draft).await
 }
 
 /// `PUT /v1/acl/binding-rule/<id>`
 pub(crate) async fn update(request: RequestContext, body: BindingRuleRequest) -> Reply<RuleEntry> {
-    let (id, mut draft) = (id(&request)?, RuleDraft::new(body)?);
+    let id = id(&request)?;
+    let mut draft = RuleDraft::new(body)?;
     if draft.id.is_some_and(|other| other != id) {
         return Err(HttpError::BadRequest("BindingRule ID in URL and payload do not match".into()));
     }
+
     let view = request.committed_view().await?;
     let former = find_rule(view.state(), id)?;
     if draft.method.as_ref().is_some_and(|method| *method != former.method) {
@@ -61,6 +64,7 @@ pub(crate) async fn update(request: RequestContext, body: BindingRuleRequest) ->
             "Invalid Binding Rule: the AuthMethod field of an existing rule cannot be changed".into(),
         ));
     }
+
     draft.method = Some(former.method.clone());
     write(&request, former.modified, id, draft).await
 }
@@ -81,11 +85,13 @@ async fn write(request: &RequestContext, expected: Revision, id: Uuid, draft: Ru
     if let Some(name) = &draft.method {
         unix::ensure_built_in(request, view.state(), name).await?;
     }
+
     let view = request.committed_view().await?;
     let form = draft.form.clone();
     let rule = draft.into_rule(view.state(), id)?;
     let warning = rule_warning(&rule, view.state());
     let proposed = annotations::propose(request, expected, AclObject::BindingRule(rule).annotated(form)).await?;
+
     let applied =
         request.state_after(proposed.index).await.unwrap_or_else(|| request.api_state.context.replica.state());
     let written = applied.state.access().logins().rule(&id);

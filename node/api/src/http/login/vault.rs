@@ -29,13 +29,16 @@ pub(crate) async fn login(request: RequestContext, body: VaultLoginRequest) -> R
          `kubernetes` with a `serviceAccountRef`, or a token in `tokenSecretRef`"
         )));
     }
-    let lacks = |field: &str| HttpError::BadRequest(format!("the login request is missing `{field}`"));
-    let role = body.role.ok_or_else(|| lacks("role"))?;
-    let jwt = body.jwt.ok_or_else(|| lacks("jwt"))?;
+
+    let missing = |field: &str| HttpError::BadRequest(format!("the login request is missing `{field}`"));
+    let role = body.role.ok_or_else(|| missing("role"))?;
+    let jwt = body.jwt.ok_or_else(|| missing("jwt"))?;
+
     let login =
         LoginRequest { auth_method: Some(request.text().into()), bearer_token: Some(jwt), ..LoginRequest::default() };
     let scope = LoginScope { namespace: request.parameters.explicit_namespace.as_ref(), role: Some(&role) };
     let LoginResult { token, secret, index, note } = log_in(&request, &login, scope).await?;
+
     let applied = request.latest_state_after(index).await;
     let policies = granted_names(&token, &applied.state);
     let auth = VaultAuth {
@@ -44,7 +47,7 @@ pub(crate) async fn login(request: RequestContext, body: VaultLoginRequest) -> R
         token_policies: policies.clone(),
         policies,
         metadata: json!({ "role": role }),
-        lease_duration: token.expires_at.map_or(0, |end| end.since(request.now()).as_secs()),
+        lease_duration: token.expires_at.map_or(0, |expiry| expiry.since(request.now()).as_secs()),
         token_type: "service".into(),
         orphan: true,
         ..VaultAuth::default()

@@ -6,9 +6,13 @@ use carrack_server::monitoring::denial_history::{minutes_ago, per_minute};
 use crate::http::{request::context::RequestContext, response::Reply};
 
 pub(crate) async fn read(request: RequestContext) -> Reply<Activity> {
-    let (view, now, context) = (request.local_view()?, request.now(), &request.api_state.context);
+    let view = request.local_view()?;
+    let now = request.now();
+    let context = &request.api_state.context;
+
     let times = view.state().issuance().log().before(u64::MAX).map(|record| record.recorded_at);
     let issued = times.take_while(|time| *time > now || minutes_ago(*time, now).is_some()).map(|time| (time, 1));
+
     let activity = Activity {
         time: now.to_string(),
         issued: per_minute(issued, now),

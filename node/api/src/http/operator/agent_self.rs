@@ -28,6 +28,7 @@ pub(crate) fn gossip_member(
     let address = Address::split(address);
     let port_tag = address.port().map(|port| port.to_string()).unwrap_or_default();
     let tags = [("role", role), ("dc", datacenter), ("port", port_tag.as_str())];
+
     GossipMember {
         name: name.to_string(),
         addr: address.host().to_owned(),
@@ -55,6 +56,7 @@ pub(crate) fn describe<'a>(
     let runtime = BTreeMap::from([("arch", std::env::consts::ARCH.into()), ("os", std::env::consts::OS.into())]);
     let owned = |group: BTreeMap<&str, String>| group.into_iter().map(|(name, value)| (name.into(), value)).collect();
     let stats = stats.into_iter().chain([("build", build), ("runtime", runtime)]);
+
     let config = AgentSelfConfig {
         datacenter: datacenter.to_string(),
         primary_datacenter: Some(primary),

@@ -41,8 +41,10 @@ pub(crate) async fn agent_token(
             agent.joined_at
         )
     });
+
     let (token, expires_at) =
         create_agent_token(&request.api_state.context, name, proven, ttl, Some(&request.trail)).await?;
+
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack agent --join {}", *text));
     let entry = JoinToken {
@@ -65,15 +67,16 @@ pub(crate) async fn list(request: RequestContext) -> Reply<Vec<AgentEntry>> {
 
 fn entries(state: &State, connected: &BTreeMap<Digest, ConnectedAgent>, after: &str) -> Vec<AgentEntry> {
     let entry = |agent: &std::sync::Arc<carrack_authority::agent::Agent>| {
-        let here = connected.get(&agent.public_key);
+        let connection = connected.get(&agent.public_key);
         AgentEntry {
             node_name: agent.node.to_string(),
             joined_at: agent.joined_at.to_string(),
-            connected_here: here.is_some(),
-            bundle_revision: here.map(|here| here.has_bundle.0),
+            connected_here: connection.is_some(),
+            bundle_revision: connection.map(|connection| connection.has_bundle.0),
             feature_level: state.cluster().level_of(&Reader::Agent(agent.public_key)).0,
         }
     };
+
     state
         .cluster()
         .agents()
@@ -94,6 +97,7 @@ pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
             Redacted::new(node.as_str())
         ))
     })?;
+
     request.propose(Command::RemoveAgent { node: node.clone(), expected: agent.modified }).await?;
     request.respond_true()
 }

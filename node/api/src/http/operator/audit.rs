@@ -31,10 +31,12 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
         target: text("target"),
         request_id: text("request-id"),
     };
+
     let log = request.parameters.parsed("log", str::parse)?.unwrap_or_default();
     let newest = request.parameters.parsed("newest", |text| text.parse().map_err(|_| "expected a positive number"))?;
     let start = if newest.is_some() { Cursor::END } else { Cursor::default() };
     let cursor = request.parameters.parsed("cursor", str::parse)?.unwrap_or(start);
+
     let server = request
         .local_view()?
         .state()
@@ -48,11 +50,13 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
             "this datacenter has no server `{name}`; `GET /v1/carrack/audit` lists its servers"
         ))
     })?;
+
     // Below that level, no server has an archive, and an older one would reject its name.
     if log == LogName::Archive && !request.local_view()?.state().cluster().supports(AUDIT_ACTORS) {
         let empty = AuditPage { lines: Vec::new(), cursor: cursor.to_string(), has_more: false };
         return request.json(&empty);
     }
+
     let page = query::read(&request.api_state.context, &server, Query { log, cursor, filter, newest }).await;
     let Page { lines, cursor, has_more } = page.map_err(|reason| {
         HttpError::Unavailable(format!("cannot read the audit log of server {}: {reason}", server.name))

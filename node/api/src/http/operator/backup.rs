@@ -19,6 +19,7 @@ pub(crate) async fn save(request: RequestContext) -> Reply<Archive> {
     let index = view.state().index();
     let archive = backup::save(&request.api_state.context, view.state().clone()).await?;
     log::info!(accessor = view.caller.accessor().map(log::display), index, "an operator downloaded a backup");
+
     let response = ResponseBuilder::new("application/x-gzip", archive);
     Ok(response.with_index(index).with_freshness(view.freshness).with_no_store())
 }

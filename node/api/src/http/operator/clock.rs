@@ -59,18 +59,20 @@ pub(crate) async fn set_back(request: RequestContext, _: EmptyRequest) -> Reply<
             clocks.voters, clocks.responding
         )));
     };
+
     // The leader compares the clocks every few seconds. The command is rejected until the leader has recorded the
     // offset, so wait for that.
-    let until = Instant::now() + RECORD_TIMEOUT;
+    let deadline = Instant::now() + RECORD_TIMEOUT;
     loop {
         let state = &request.api_state.context.replica.state().state;
-        if matches_recorded_skew(state.cluster().clock(), request.now(), agreed) || Instant::now() >= until {
+        if matches_recorded_skew(state.cluster().clock(), request.now(), agreed) || Instant::now() >= deadline {
             break;
         }
         sleep(POLL_INTERVAL).await;
     }
-    let set = request.propose(Command::SetTimeBack { clocks: agreed }).await?;
-    let applied = request.latest_state_after(set.index).await;
+
+    let proposed = request.propose(Command::SetTimeBack { clocks: agreed }).await?;
+    let applied = request.latest_state_after(proposed.index).await;
     log::warn!(log_time = %applied.state.now(), "an operator set the cluster time back to match the servers' clocks");
     request.json(&entry(&applied.state, applied.cluster_time(), &clocks))
 }

@@ -33,6 +33,7 @@ pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters
             )));
         }
     }
+
     let text = metrics_text(metrics, now)?;
     let lines = exposition::lines(&text);
     let lines = lines
@@ -41,15 +42,19 @@ pub(crate) fn respond(metrics: &Metrics, now: Timestamp, parameters: &Parameters
 }
 
 fn summarize(lines: &[MetricSample<'_>], now: Timestamp) -> MetricsSummary {
-    let (mut gauges, mut counters, mut samples) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut gauges = Vec::new();
+    let mut counters = Vec::new();
+    let mut samples = BTreeMap::new();
     for line in lines {
-        let (labels, value) = (line.labels.clone(), line.value);
+        let labels = line.labels.clone();
+        let value = line.value;
         match line.kind {
             "counter" => counters.push(counter(line)),
             "histogram" => add(&mut samples, line),
             _ => gauges.push(GaugeEntry { name: format!("{}{}", line.metric, line.suffix), value, labels }),
         }
     }
+
     MetricsSummary {
         timestamp: format_go_time(now),
         gauges,
@@ -60,18 +65,31 @@ fn summarize(lines: &[MetricSample<'_>], now: Timestamp) -> MetricsSummary {
 }
 
 fn counter(line: &MetricSample<'_>) -> CounterEntry {
-    let (count, labels) = (line.value, line.labels.clone());
-    let each = if count > 0.0 { 1.0 } else { 0.0 };
-    CounterEntry { name: line.metric.into(), count, sum: count, min: each, max: each, mean: each, stddev: 0.0, labels }
+    let count = line.value;
+    let labels = line.labels.clone();
+    let increment = if count > 0.0 { 1.0 } else { 0.0 };
+    CounterEntry {
+        name: line.metric.into(),
+        count,
+        sum: count,
+        min: increment,
+        max: increment,
+        mean: increment,
+        stddev: 0.0,
+        labels,
+    }
 }
 
 fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &MetricSample<'_>) {
     if line.suffix == "_bucket" {
         return;
     }
-    let (name, labels) = (line.metric.to_owned(), line.labels.clone());
+
+    let name = line.metric.to_owned();
+    let labels = line.labels.clone();
     let entry = samples.entry((name.clone(), labels.clone()));
     let entry = entry.or_insert_with(|| SampleEntry { name, labels, ..SampleEntry::default() });
+
     match line.suffix {
         "_count" => entry.count = line.value,
         _ => entry.sum = line.value,
@@ -94,23 +112,31 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_of_the_registry_is_in_consuls_form() {
+    fn gauges_counters_and_histograms_are_converted_to_consuls_format() {
         let metrics = Metrics::new();
         metrics.count_issuance(IssuanceOutcome::Recorded);
         metrics.count_issuance(IssuanceOutcome::Recorded);
         metrics.observe_sign(Duration::from_millis(2));
         metrics.observe_sign(Duration::from_millis(4));
         metrics.set_log_bytes(12);
+
         let now = Timestamp::from_seconds(1_502_160_910);
         let text = metrics_text(&metrics, now).unwrap();
-        let all = summarize(&exposition::lines(&text).unwrap(), now);
-        assert_eq!(all.timestamp, "2017-08-08 02:55:10 +0000 UTC");
+        let summary = summarize(&exposition::lines(&text).unwrap(), now);
+
+        assert_eq!(summary.timestamp, "2017-08-08 02:55:10 +0000 UTC");
         let bytes = GaugeEntry { name: "carrack_log_bytes".into(), value: 12.0, labels: Labels::new() };
-        assert!(all.gauges.contains(&bytes));
+        assert!(summary.gauges.contains(&bytes));
+
         let recorded = Labels::from([("outcome".to_owned(), "recorded".to_owned())]);
-        let found = all.counters.iter().find(|one| one.labels == recorded && one.name == "carrack_issuances").unwrap();
+        let found = summary
+            .counters
+            .iter()
+            .find(|counter| counter.labels == recorded && counter.name == "carrack_issuances")
+            .unwrap();
         assert_eq!((found.count, found.sum, found.mean), (2.0, 2.0, 1.0));
-        let sign = all.samples.iter().find(|sample| sample.name == "carrack_sign_seconds").unwrap();
+
+        let sign = summary.samples.iter().find(|sample| sample.name == "carrack_sign_seconds").unwrap();
         assert_eq!(sign.count, 2.0);
         assert!((sign.mean - 0.003).abs() < 1e-9, "{}", sign.mean);
     }

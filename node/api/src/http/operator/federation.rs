@@ -25,6 +25,7 @@ use crate::http::{error::HttpError, request::context::RequestContext, response::
 pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {
     let view = request.view().await?;
     let own = view.state().own_datacenter().ok_or(HttpError::NoLeader)?;
+
     let entry = FederationResponse {
         datacenter: own.name.to_string(),
         primary: view.state().cluster().primary().unwrap_or(&own.name).to_string(),
@@ -40,6 +41,7 @@ pub(crate) async fn list(request: RequestContext) -> Reply<FederationResponse> {
         secondary: secondary(request.server(), view.state()),
         promotion: promotion::policy(view.state(), &own.name),
     };
+
     let index = view.state().modified(&WatchKey::Datacenters).0.max(1);
     Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness))
 }

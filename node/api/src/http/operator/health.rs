@@ -57,11 +57,13 @@ pub(crate) async fn live(_call: RequestContext) -> Reply<Text> {
 /// `GET /readyz`: returns 503 with the reasons if this server cannot issue certificates. With `?api`, it ignores the
 /// conditions that all servers share. Older releases ignore that parameter, so a probe can use it with any of them.
 pub(crate) async fn ready(request: RequestContext) -> Reply<Text> {
-    let (context, applied) = (&request.api_state.context, request.api_state.context.replica.state());
+    let context = &request.api_state.context;
+    let applied = request.api_state.context.replica.state();
     let mut reasons = not_ready_reasons(context, &applied.state);
     if request.parameters.flag("api")? {
         reasons.retain(|reason| !is_shared(reason.code, &applied.state));
     }
+
     if reasons.is_empty() {
         return Ok(ResponseBuilder::new(TEXT, Body::from("ok\n")));
     }
@@ -85,13 +87,17 @@ pub(crate) async fn agent_metrics(request: RequestContext) -> Reply<MetricsSumma
 fn update_gauges(request: &RequestContext) {
     let api_state = &request.api_state;
     let agents = &api_state.context.agents;
-    let (context, metrics) = (&api_state.context, &api_state.context.metrics);
+    let context = &api_state.context;
+    let metrics = &api_state.context.metrics;
+
     metrics.set_agent_streams(agents.stream_count(), agents.topic_count());
     metrics.set_queue_depth(Queue::Signing, context.issuance_service.pool.waiting());
+
     let applied = context.replica.state();
     metrics.set_halted(applied.state.cluster().is_halted());
     let ages = time_since_last_reports(&applied.state, context.replica.cluster_time());
     metrics.set_datacenter_report_ages(ages.map(|(name, age)| (name.to_string(), age)));
+
     let compromised = alerts::compromised_roots(context, &applied.state);
     metrics.set_alerts(&AlertReading {
         is_backup_failing: context.backups.schedule.problem(context.replica.cluster_time()).is_some(),
@@ -102,6 +108,7 @@ fn update_gauges(request: &RequestContext) {
         mismatched_settings: settings::mismatches(context, &applied.state).len(),
     });
     api_state.leaves.update_metrics();
+
     let mut counted_at = api_state.problems_counted_at.lock().unwrap_or_else(PoisonError::into_inner);
     if counted_at.is_none_or(|time| time.elapsed() >= PROBLEM_COUNT_TTL) {
         metrics.set_problems(context.identity.datacenter.as_str(), &problems::list(context, &applied.state));

@@ -45,10 +45,12 @@ pub(crate) async fn remove(request: RequestContext) -> Reply<bool> {
         let name = raft::name(view.state(), node);
         return Err(HttpError::Conflict(format!("cannot remove {name}; keep it running: {reason}")));
     }
+
     request.propose(Command::RequestRemoval { node }).await?;
     if wait_for_removal(&request, node).await? {
         return request.respond_true();
     }
+
     let name = raft::name(view.state(), node);
     // The peers of a server that has just been removed refuse it, which would look like an outage.
     let is_own_removal = node == request.api_state.context.identity.node;
@@ -68,6 +70,7 @@ async fn removal_block_reason(request: &RequestContext, node: NodeId) -> Option<
     if !voters.contains(&node) {
         return None;
     }
+
     let reachable = replica.reachable_voters().await;
     RemainingVoters::without(node, &replica.state().state, &voters, |voter| reachable.contains(voter)).removal_blocker()
 }
@@ -78,12 +81,16 @@ fn resolve_server(view: &StateView, text: &str) -> Result<NodeId, HttpError> {
     if let Some(member) = state.cluster().members().find(|member| member.name.as_str() == text) {
         return Ok(member.node);
     }
+
     let by_id = text.parse().ok().map(NodeId);
     let by_id =
         by_id.filter(|node| state.cluster().member(*node).is_some() || state.cluster().removed_member(*node).is_some());
+
     // The leader removes a revoked server automatically, and may be faster than the operator.
-    let revoked =
-        state.cluster().removed_members().filter(|it| it.name.as_str() == text && state.has_revoked_issuer(it.node));
+    let revoked = state
+        .cluster()
+        .removed_members()
+        .filter(|removed| removed.name.as_str() == text && state.has_revoked_issuer(removed.node));
     by_id.or_else(|| revoked.map(|removed| removed.node).max()).ok_or_else(|| {
         HttpError::NotFound("no server has this name or id; run `carrack members list` to see the servers".into())
     })
@@ -102,8 +109,9 @@ async fn wait_for_removal(request: &RequestContext, node: NodeId) -> Result<bool
         if Instant::now() >= deadline {
             return Ok(false);
         }
-        let seen = applied.state.modified(&WatchKey::Members);
-        request.wait_for(WatchKey::Members, seen, deadline.min(Instant::now() + Duration::from_millis(250))).await?;
+
+        let current = applied.state.modified(&WatchKey::Members);
+        request.wait_for(WatchKey::Members, current, deadline.min(Instant::now() + Duration::from_millis(250))).await?;
     }
 }
 
@@ -112,12 +120,14 @@ pub(crate) async fn transfer_leader(request: RequestContext, _: EmptyRequest) ->
     let view = request.committed_view().await?;
     let target = request.parameters.text("id").filter(|text| !text.is_empty());
     let target = target.map(|text| resolve_server(&view, text)).transpose()?;
+
     let former = request.api_state.context.replica.subscribe().borrow().leader;
     let leader = leadership_transfer::transfer(&request.api_state.context, target).await.map_err(|status| {
         let error =
             if status.code() == tonic::Code::FailedPrecondition { HttpError::Conflict } else { HttpError::Unavailable };
         error(format!("cannot transfer leadership: {}", failure_reason(&status)))
     })?;
+
     if former != Some(leader) {
         request.trail.set_effect();
     }
@@ -140,6 +150,7 @@ pub(crate) async fn issue_join_token(request: RequestContext, body: JoinTokenReq
         HttpError::BadRequest("NodeName is missing: a join token must name the server that it is for".into())
     })?;
     let name = Name::parse("node name", &name).map_err(|error| HttpError::BadRequest(error.to_string()))?;
+
     let creator = request.committed_view().await?.caller.accessor();
     let (token, expires_at) =
         create_join_token(&request.api_state.context, name, ttl, creator, Some(&request.trail)).await?;
@@ -148,6 +159,7 @@ pub(crate) async fn issue_join_token(request: RequestContext, body: JoinTokenReq
         node = %Redacted::new(token.node_name.as_str()), %expires_at, accessor,
         "created a join token; anyone who has the token can join as the named server and will receive the CA's keys"
     );
+
     let text = token.expose_text();
     let command = Zeroizing::new(format!("carrack server --join {}", *text));
     let entry = JoinToken {

@@ -19,6 +19,7 @@ fn id(token: &UnusedToken) -> String {
 pub(crate) async fn list(request: RequestContext) -> Reply<Vec<UnusedTokenEntry>> {
     let keys = [WatchKey::JoinTokens, WatchKey::FederationTokens, WatchKey::AgentTokens];
     let (view, index) = request.watched_any(&keys).await?;
+
     let entries = view.state().unused_tokens().map(|token| UnusedTokenEntry {
         id: id(&token),
         kind: token.joiner.token_kind().into(),
@@ -38,7 +39,9 @@ pub(crate) async fn delete(request: RequestContext) -> Reply<bool> {
         let text = "no unused token has this ID; run `carrack token list` to see the unused tokens";
         HttpError::NotFound(text.into())
     })?;
-    let (kind, name) = (found.joiner, &found.name);
+
+    let kind = found.joiner;
+    let name = &found.name;
     log::info!(kind = kind.token_kind(), %name, accessor = view.caller.accessor().map(log::display), "deleting an unused one-time token");
     request.propose(Command::DeleteUnusedToken { secret: found.secret }).await?;
     request.respond_true()

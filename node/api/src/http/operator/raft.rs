@@ -45,9 +45,11 @@ pub(crate) async fn datacenters(request: RequestContext) -> Reply<Vec<String>> {
 /// Agents are listed at `/v1/carrack/agents`.
 pub(crate) async fn gossip_members(request: RequestContext) -> Reply<Vec<GossipMember>> {
     let view = request.local_view()?;
-    let (state, summary) = (view.state(), ReplicaSummary::capture(&request.api_state.context.replica));
+    let state = view.state();
+    let summary = ReplicaSummary::capture(&request.api_state.context.replica);
     let permissions = state.authorizer(view.token()?);
     let own = request.api_state.context.identity.node;
+
     let readable = state.cluster().members().filter(|member| permissions.node_read(&member.name));
     let members: Vec<_> = readable.map(|member| gossip_member(member, state, &summary, own)).collect();
     request.json(&members)
@@ -62,16 +64,18 @@ pub(crate) fn gossip_member(member: &Member, state: &State, summary: &ReplicaSum
         _ if member.is_leaving => MemberStatus::Leaving,
         _ => MemberStatus::Alive,
     };
-    let mut about = agent_self::gossip_member(&member.name, &member.addresses.raft, "consul", &datacenter, status);
-    about.tags.insert("id".into(), member.node.to_string());
-    about.tags.extend((member.node == own).then(|| ("build".into(), VERSION.into())));
-    about
+
+    let mut entry = agent_self::gossip_member(&member.name, &member.addresses.raft, "consul", &datacenter, status);
+    entry.tags.insert("id".into(), member.node.to_string());
+    entry.tags.extend((member.node == own).then(|| ("build".into(), VERSION.into())));
+    entry
 }
 
 /// `GET /v1/operator/raft/configuration`
 pub(crate) async fn raft_configuration(request: RequestContext) -> Reply<RaftConfiguration> {
     let view = request.view().await?;
     let summary = ReplicaSummary::capture(&request.api_state.context.replica);
+
     let servers = summary.voters.iter().chain(&summary.learners).map(|node| RaftServer {
         id: node.to_string(),
         node: name(view.state(), *node),

@@ -35,8 +35,10 @@ use crate::http::{
 
 /// `PUT /v1/carrack/promotion`
 pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> Reply<PromotionResponse> {
-    let (is_plan, root_key) = (body.plan, body.private_key.map(Zeroizing::new));
-    let (view, context) = (request.committed_view().await?, &request.api_state.context);
+    let is_plan = body.plan;
+    let root_key = body.private_key.map(Zeroizing::new);
+    let view = request.committed_view().await?;
+    let context = &request.api_state.context;
     let state = view.state();
     check_token_staleness(&request, &view)?;
 
@@ -56,6 +58,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
         PromotionError::UnknownPrimary => HttpError::NoLeader,
         conflict => HttpError::Conflict(conflict.to_string()),
     })?;
+
     let root_key = root_key.map(|pem| lost_keys::seal_key(&request, state, &root, &pem)).transpose()?;
     let root_key = root_key.map(|sealed| (root.material.id, sealed));
     let paused = requests_pause && root_key.is_none();
@@ -93,6 +96,7 @@ pub(crate) async fn promote(request: RequestContext, body: PromotionRequest) -> 
     request.propose(command).await?;
     let accessor = view.caller.accessor().map(log::display);
     log::warn!(accessor, former_primary = %primary.name, "an operator promoted this datacenter to primary");
+
     let response = promoted(&request, request.committed_view().await?.state());
     let response =
         response.ok_or_else(|| HttpError::Conflict("the datacenter was reattached after its promotion".into()))?;

@@ -35,19 +35,21 @@ pub(crate) struct SignInLinks(Mutex<VecDeque<Link>>);
 
 impl SignInLinks {
     fn unexpired(&self) -> MutexGuard<'_, VecDeque<Link>> {
-        let (mut links, now) = (self.0.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let mut links = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
         links.retain(|link| link.expires_at > now);
         links
     }
 
     fn add(&self, id: RequestId, accessor: AccessorId) {
         let mut links = self.unexpired();
-        let own = Vec::from_iter((0..links.len()).filter(|at| links[*at].accessor == accessor));
+        let own = Vec::from_iter((0..links.len()).filter(|index| links[*index].accessor == accessor));
         if own.len() >= LINKS_PER_TOKEN_MAX {
             links.remove(own[0]);
         } else if links.len() >= LINKS_MAX {
             links.pop_front();
         }
+
         links.push_back(Link { id, accessor, expires_at: Instant::now() + LINK_TTL });
     }
 
@@ -63,6 +65,7 @@ async fn admit(request: &RequestContext) -> Result<AccessorId, HttpError> {
     let view = request.local_view()?;
     let token = view.token().ok().filter(|token| !token.is_anonymous());
     let token = token.ok_or_else(|| HttpError::PermissionDenied("signing in to the web UI needs a token".into()))?;
+
     request.trail.admit(&request.api_state.context).await.map_err(map_propose_error)?;
     request.trail.set_effect();
     Ok(token.accessor)
@@ -70,8 +73,10 @@ async fn admit(request: &RequestContext) -> Result<AccessorId, HttpError> {
 
 /// `POST /v1/carrack/ui/link`
 pub(crate) async fn create_link(request: RequestContext, _: EmptyRequest) -> Reply<SignInLink> {
-    let (accessor, id) = (admit(&request).await?, new_request_id(&*request.api_state.context.entropy));
+    let accessor = admit(&request).await?;
+    let id = new_request_id(&*request.api_state.context.entropy);
     request.api_state.sign_in_links.add(id, accessor);
+
     let link =
         SignInLink { id: id.to_string(), expires_at: request.now().plus(LINK_TTL).floor_to_second().to_string() };
     Ok(request.json(&link)?.with_no_store())
@@ -94,13 +99,16 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_link_works_once_for_its_token_until_it_expires_or_that_token_displaces_it() {
+    async fn sign_in_link_is_single_use_bound_to_its_token_and_expires_or_is_evicted() {
         let links = SignInLinks::default();
-        let (id, [alice, bob]) = (|byte| RequestId([byte; 12]), [1, 2].map(|it| AccessorId(Uuid::from_u128(it))));
+        let id = |byte| RequestId([byte; 12]);
+        let [alice, bob] = [1, 2].map(|number| AccessorId(Uuid::from_u128(number)));
         links.add(id(0), alice);
         (1..=100).for_each(|byte| links.add(id(byte), bob));
+
         assert!(!links.redeem(id(0), bob) && !links.redeem(id(1), bob));
         assert!(links.redeem(id(0), alice) && !links.redeem(id(0), alice) && links.redeem(id(99), bob));
+
         tokio::time::advance(LINK_TTL).await;
         assert!(!links.redeem(id(100), bob));
     }

@@ -18,16 +18,18 @@ pub(crate) async fn read(request: RequestContext) -> Reply<UpgradeStatus> {
 /// `PUT /v1/carrack/upgrade/finish`
 pub(crate) async fn finish(request: RequestContext, _: EmptyRequest) -> Reply<UpgradeStatus> {
     let view = request.committed_view().await?;
-    let now = upgrade(view.state());
-    if !now.older.is_empty() {
-        return Err(HttpError::Conflict(older_servers_message(&now)));
+    let progress = upgrade(view.state());
+    if !progress.older.is_empty() {
+        return Err(HttpError::Conflict(older_servers_message(&progress)));
     }
-    if !now.is_in_progress() {
-        return request.json(&upgrade_status(&now));
+    if !progress.is_in_progress() {
+        return request.json(&upgrade_status(&progress));
     }
-    let raised = request.propose(Command::RaiseFeatureLevel { expected: now.level, level: now.newest }).await?;
+
+    let raised =
+        request.propose(Command::RaiseFeatureLevel { expected: progress.level, level: progress.newest }).await?;
     let after = request.state_after(raised.index).await;
-    let after = after.map_or(UpgradeProgress { level: now.newest, ..now }, |applied| upgrade(&applied.state));
+    let after = after.map_or(UpgradeProgress { level: progress.newest, ..progress }, |applied| upgrade(&applied.state));
     request.json(&upgrade_status(&after))
 }
 

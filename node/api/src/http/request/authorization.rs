@@ -97,9 +97,9 @@ pub enum PathVariable {
 impl PathVariable {
     /// Parses a path variable as the type that the route's permission applies to. An unqualified name belongs to the
     /// request's namespace.
-    pub fn parse(right: RoutePermission, text: Option<&str>, namespace: &Name) -> Result<Self, HttpError> {
+    pub fn parse(permission: RoutePermission, text: Option<&str>, namespace: &Name) -> Result<Self, HttpError> {
         let Some(text) = text else { return Ok(Self::None) };
-        match right {
+        match permission {
             RoutePermission::ServiceWrite => parse_path_service(text).map(|name| Self::Service(name.within(namespace))),
             RoutePermission::IntentionRead | RoutePermission::IntentionWrite => {
                 party("the name", text, namespace).map(Self::Destination)
@@ -158,12 +158,12 @@ pub enum RequiredPermission<'a> {
 impl<'a> RequiredPermission<'a> {
     /// Returns the permission that a route requires for this path variable, or `None` if the route is public.
     fn for_route(
-        right: RoutePermission,
+        permission: RoutePermission,
         variable: &'a PathVariable,
-        machine: &'a Name,
-        [here, within]: [&'a Name; 2],
+        node: &'a Name,
+        [default_namespace, namespace]: [&'a Name; 2],
     ) -> Result<Option<Self>, HttpError> {
-        Ok(Some(match (right, variable) {
+        Ok(Some(match (permission, variable) {
             (RoutePermission::Public, _) => return Ok(None),
             (RoutePermission::AnyToken, _) => Self::AnyToken,
             (RoutePermission::ServiceWrite, PathVariable::Service(service)) => Self::ServiceWrite(service),
@@ -175,13 +175,13 @@ impl<'a> RequiredPermission<'a> {
             }
             (RoutePermission::OperatorRead | RoutePermission::NamesRead, _) => Self::OperatorRead,
             (RoutePermission::OperatorWrite | RoutePermission::NamesWrite, _) => Self::OperatorWrite,
-            (RoutePermission::AclRead, _) => Self::AclRead(here),
-            (RoutePermission::AclWrite, _) => Self::AclWrite(here),
-            (RoutePermission::AclReadScoped, _) => Self::AclRead(within),
-            (RoutePermission::AclWriteScoped, _) => Self::AclWrite(within),
+            (RoutePermission::AclRead, _) => Self::AclRead(default_namespace),
+            (RoutePermission::AclWrite, _) => Self::AclWrite(default_namespace),
+            (RoutePermission::AclReadScoped, _) => Self::AclRead(namespace),
+            (RoutePermission::AclWriteScoped, _) => Self::AclWrite(namespace),
             (RoutePermission::NamespaceRead, PathVariable::Namespace(name)) => Self::NamespaceRead(name),
             (RoutePermission::NamespaceWrite, PathVariable::Namespace(name)) => Self::NamespaceWrite(name),
-            (RoutePermission::AgentRead, _) => Self::AgentRead(machine),
+            (RoutePermission::AgentRead, _) => Self::AgentRead(node),
             (RoutePermission::AuditRead, _) => Self::AuditRead,
             (RoutePermission::Management, _) => Self::Management,
             (
@@ -215,7 +215,7 @@ impl<'a> RequiredPermission<'a> {
             Self::AclWrite(namespace) => ("acl:write", Some(namespace.as_str()).filter(|_| !namespace.is_default())),
             Self::NamespaceRead(namespace) => ("namespace:read", Some(namespace.as_str())),
             Self::NamespaceWrite(namespace) => ("namespace:write", Some(namespace.as_str())),
-            Self::AgentRead(machine) => ("agent:read", Some(machine.as_str())),
+            Self::AgentRead(node) => ("agent:read", Some(node.as_str())),
             Self::AuditRead => ("audit:read", None),
             Self::Management => (GLOBAL_MANAGEMENT, None),
         }
@@ -235,7 +235,7 @@ impl<'a> RequiredPermission<'a> {
             Self::AclWrite(namespace) => authorizer.acl_write(namespace),
             Self::NamespaceRead(namespace) => authorizer.namespace_read(namespace),
             Self::NamespaceWrite(namespace) => authorizer.namespace_write(namespace),
-            Self::AgentRead(machine) => authorizer.agent_read(machine),
+            Self::AgentRead(node) => authorizer.agent_read(node),
             Self::AuditRead => authorizer.audit_read(),
             Self::Management => {
                 authorizer.is_management()
@@ -255,18 +255,24 @@ impl<'a> RequiredPermission<'a> {
         if self == Self::AnyToken {
             return HttpError::PermissionDenied("anonymous token: this request requires a token".into());
         }
-        let who = match token {
+
+        let subject = match token {
             None | Some((AccessorId::ANONYMOUS, _)) => "anonymous token".into(),
             Some((accessor, _)) => format!("token with AccessorID '{accessor}'"),
         };
-        let (permission, on) = self.name_and_resource();
+
+        let (permission, resource) = self.name_and_resource();
         let is_service = matches!(
             self,
             Self::ServiceRead(_) | Self::ServiceWrite(_) | Self::IntentionRead(_) | Self::IntentionWrite(_)
         );
-        let qualifier = |on| token.filter(|_| is_service).map_or("", |(_, authorizer)| authorizer.qualifier(on));
-        let on = on.map(|on| format!(" on \"{}{}\"", qualifier(on), Redacted::new(on))).unwrap_or_default();
-        HttpError::PermissionDenied(format!("{who} lacks permission '{permission}'{on}"))
+        let qualifier =
+            |resource| token.filter(|_| is_service).map_or("", |(_, authorizer)| authorizer.qualifier(resource));
+        let resource = resource
+            .map(|resource| format!(" on \"{}{}\"", qualifier(resource), Redacted::new(resource)))
+            .unwrap_or_default();
+
+        HttpError::PermissionDenied(format!("{subject} lacks permission '{permission}'{resource}"))
     }
 }
 
@@ -290,6 +296,7 @@ impl Caller {
             let anonymous = anonymous.filter(|token| state.authorizer(token).allows_something());
             return Ok(anonymous.map_or(Self::Anonymous, |token| Self::Token(token.clone())));
         };
+
         let digest = secret.digest().ok_or(HttpError::AclNotFound)?;
         let token = state.access().acl().token_by_secret(&digest, now).ok_or(HttpError::AclNotFound)?;
         // The lookup time depends only on the digest, which an attacker cannot choose. The final comparison is
@@ -299,10 +306,10 @@ impl Caller {
     }
 
     /// Returns an error if the caller lacks the permission.
-    pub fn require(&self, need: RequiredPermission<'_>, state: &State) -> Result<(), HttpError> {
+    pub fn require(&self, required: RequiredPermission<'_>, state: &State) -> Result<(), HttpError> {
         match self {
-            Self::Anonymous => Err(need.refusal(None)),
-            Self::Token(token) => need.check(token.accessor, &state.authorizer(token)),
+            Self::Anonymous => Err(required.refusal(None)),
+            Self::Token(token) => required.check(token.accessor, &state.authorizer(token)),
         }
     }
 
@@ -352,11 +359,11 @@ impl RoutePermission {
         namespace: &Name,
         variable: &PathVariable,
         state: &State,
-        moment: AuthorizationContext<'_>,
+        context: AuthorizationContext<'_>,
     ) -> Result<Caller, HttpError> {
-        let here = Name::default_namespace();
-        let need = RequiredPermission::for_route(self, variable, moment.node, [&here, namespace])?;
-        let need = match need {
+        let default_namespace = Name::default_namespace();
+        let required = RequiredPermission::for_route(self, variable, context.node, [&default_namespace, namespace])?;
+        let required = match required {
             None => return Ok(Caller::Anonymous),
             // `forwarding::inbound` admits a server's identity only on the routes that declare it.
             Some(RequiredPermission::OperatorRead) if matches!(parameters.secret, Some(PresentedSecret::Server)) => {
@@ -365,16 +372,17 @@ impl RoutePermission {
             Some(RequiredPermission::AclRead(_)) if self == Self::AclReadScoped && parameters.is_of_every_namespace => {
                 RequiredPermission::AclReadAnyNamespace
             }
-            Some(need) => need,
+            Some(required) => required,
         };
-        let caller = Caller::identify(parameters.secret.as_ref(), state, moment.now)?;
+
+        let caller = Caller::identify(parameters.secret.as_ref(), state, context.now)?;
         if let Caller::Token(token) = &caller
-            && state.is_stale(token, moment.now, moment.token_staleness_max)
+            && state.is_stale(token, context.now, context.token_staleness_max)
         {
             return Err(HttpError::PermissionDenied(TOKEN_IS_STALE.into()));
         }
 
-        match caller.require(need, state) {
+        match caller.require(required, state) {
             Err(denial) if !self.is_delegated_to(&caller, state) => Err(denial),
             _ => Ok(caller),
         }

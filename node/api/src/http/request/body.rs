@@ -36,10 +36,10 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
     if announced.is_some_and(|announced| announced > bytes_max as u64) {
         return Err(HttpError::BodyTooLarge { bytes_max });
     }
+
     let limit = BODY_TIMEOUT.max(Duration::from_secs((bytes_max / BYTES_PER_SECOND_MIN) as u64));
-    match timeout(limit, collect(body, announced.and_then(|it| it.try_into().ok()).unwrap_or_default(), bytes_max))
-        .await
-    {
+    let expected_len = announced.and_then(|length| length.try_into().ok()).unwrap_or_default();
+    match timeout(limit, collect(body, expected_len, bytes_max)).await {
         Ok(collected) => collected,
         Err(_) => Err(HttpError::BodyTimeout(limit)),
     }
@@ -48,14 +48,16 @@ pub async fn read(body: Body, headers: &HeaderMap, bytes_max: usize) -> Result<B
 async fn collect(body: Body, announced: usize, bytes_max: usize) -> Result<Bytes, HttpError> {
     let mut stream = body.into_data_stream();
     let mut collected = BytesMut::new();
-    while let Some(part) = stream.next().await {
-        let part =
-            part.map_err(|_| HttpError::BadRequest("the request body was cut off before it was complete".into()))?;
-        if collected.len() + part.len() > bytes_max {
+    while let Some(chunk) = stream.next().await {
+        let chunk =
+            chunk.map_err(|_| HttpError::BadRequest("the request body was cut off before it was complete".into()))?;
+        if collected.len() + chunk.len() > bytes_max {
             return Err(HttpError::BodyTooLarge { bytes_max });
         }
+
         let had_start = collected.len() >= START_BYTES;
-        collected.extend_from_slice(&part);
+        collected.extend_from_slice(&chunk);
+
         // Only the routes for backups have this limit. They buffer nothing else, and avoid copying a growing buffer.
         if bytes_max == ARCHIVE_BYTES_MAX && !had_start && collected.len() >= START_BYTES {
             if !may_be_archive(&collected) {
@@ -64,6 +66,7 @@ async fn collect(body: Body, announced: usize, bytes_max: usize) -> Result<Bytes
             collected.reserve(announced.saturating_sub(collected.len()));
         }
     }
+
     Ok(collected.freeze())
 }
 
@@ -74,19 +77,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_body_that_is_too_long_is_refused_with_and_without_its_length() {
+    async fn oversized_body_is_rejected_with_or_without_content_length() {
         let limit = BODY_BYTES_MAX;
         let too_large = Err(HttpError::BodyTooLarge { bytes_max: limit });
+
         let headers = HeaderMap::from_iter([(header::CONTENT_LENGTH, "65537".parse().unwrap())]);
         let never = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
         assert_eq!(read(never, &headers, limit).await, too_large);
+
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024])));
         assert_eq!(read(Body::from_stream(endless), &HeaderMap::new(), limit).await, too_large);
         assert_eq!(read(Body::from("{}"), &HeaderMap::new(), limit).await, Ok(Bytes::from_static(b"{}")));
     }
 
     #[tokio::test]
-    async fn an_upload_that_is_no_backup_is_refused_after_its_first_bytes() {
+    async fn backup_upload_that_is_not_gzip_is_rejected_after_its_first_bytes() {
         let start = stream::iter([Ok::<_, std::io::Error>(Bytes::from_static(&[b'a'; 1024]))]);
         let refused =
             read(Body::from_stream(start.chain(stream::pending())), &HeaderMap::new(), ARCHIVE_BYTES_MAX).await;
@@ -94,14 +99,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_body_that_never_comes_is_given_up() {
+    async fn stalled_body_times_out() {
         let never = Body::from_stream(stream::pending::<Result<Bytes, std::io::Error>>());
         let error = read(never, &HeaderMap::new(), BODY_BYTES_MAX).await;
         assert_eq!(error, Err(HttpError::BodyTimeout(BODY_TIMEOUT)));
     }
 
     #[tokio::test]
-    async fn a_body_that_breaks_off_is_the_caller_s_mistake() {
+    async fn truncated_body_is_a_bad_request() {
         let broken = stream::iter([Ok(Bytes::from_static(b"{")), Err(std::io::Error::other("reset"))]);
         let error = read(Body::from_stream(broken), &HeaderMap::new(), BODY_BYTES_MAX).await;
         assert!(matches!(error, Err(HttpError::BadRequest(_))));

@@ -146,22 +146,23 @@ impl StateView {
         self.caller.token()
     }
 
-    /// Returns whether this request may read (or write, if `is_written`) the tokens, policies and roles of a namespace.
+    /// Returns whether this request may read (or write, if `is_write`) the tokens, policies and roles of a namespace.
     /// The caller must have the permission in that namespace, and the request must not name a different one.
-    pub fn has_acl_access(&self, namespace: &str, is_written: bool) -> bool {
+    pub fn has_acl_access(&self, namespace: &str, is_write: bool) -> bool {
         let Ok(name) = Name::parse_namespace(namespace) else { return false };
         if self.scope.as_ref().is_some_and(|scope| *scope != name) {
             return false;
         }
-        let need = if is_written { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
-        self.caller.require(need, self.state()).is_ok()
+
+        let required = if is_write { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
+        self.caller.require(required, self.state()).is_ok()
     }
 
     /// Like [`Self::has_acl_access`], for an object that the request names by its ID.
-    pub fn is_acl_object_visible(&self, namespace: &str, is_written: bool) -> bool {
+    pub fn is_acl_object_visible(&self, namespace: &str, is_write: bool) -> bool {
         let Ok(name) = Name::parse_namespace(namespace) else { return false };
-        let need = if is_written { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
-        self.is_visible(self.caller.require(need, self.state())) && self.has_acl_access(namespace, is_written)
+        let required = if is_write { RequiredPermission::AclWrite(&name) } else { RequiredPermission::AclRead(&name) };
+        self.is_visible(self.caller.require(required, self.state())) && self.has_acl_access(namespace, is_write)
     }
 
     /// Returns whether a permission check on an object has passed. If not, the response says that the object does not
@@ -176,7 +177,7 @@ pub struct ListedNamespaces<'a> {
     only: Option<Name>,
     view: &'a StateView,
     /// Caches, for each namespace checked so far, whether the caller may read its objects.
-    seen: Mutex<BTreeMap<String, bool>>,
+    readable: Mutex<BTreeMap<String, bool>>,
 }
 
 impl ListedNamespaces<'_> {
@@ -185,18 +186,20 @@ impl ListedNamespaces<'_> {
         if let Some(only) = &self.only {
             return only.as_str() == namespace;
         }
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(may) = seen.get(namespace) {
-            return *may;
+
+        let mut readable = self.readable.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(is_readable) = readable.get(namespace) {
+            return *is_readable;
         }
-        let may = self.view.has_acl_access(namespace, false);
-        seen.insert(namespace.to_owned(), may);
-        may
+
+        let is_readable = self.view.has_acl_access(namespace, false);
+        readable.insert(namespace.to_owned(), is_readable);
+        is_readable
     }
 
     /// Returns whether any namespace was omitted because the caller may not read it.
     pub fn is_filtered(&self) -> bool {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).values().any(|may| !may)
+        self.readable.lock().unwrap_or_else(PoisonError::into_inner).values().any(|is_readable| !is_readable)
     }
 
     /// Returns the namespace if the list request covers exactly one and it is not `default`. Its objects can then be
@@ -241,7 +244,7 @@ impl RequestContext {
     /// Returns the namespace filter for a list response.
     pub fn listed_namespaces<'a>(&self, view: &'a StateView) -> ListedNamespaces<'a> {
         let only = (!self.parameters.is_of_every_namespace).then(|| self.listed_namespace());
-        ListedNamespaces { only, view, seen: Mutex::default() }
+        ListedNamespaces { only, view, readable: Mutex::default() }
     }
 
     /// Returns the service in the path. The route's permission has been checked on it.
@@ -294,10 +297,11 @@ impl RequestContext {
             // staleness.
             let applied = replica.state();
             let age = applied.published_at.elapsed();
-            if self.parameters.max_stale.is_none_or(|most| age <= most) {
+            if self.parameters.max_stale.is_none_or(|limit| age <= limit) {
                 return self.authorized_view(applied, consistency);
             }
         }
+
         let _permit = self.anonymous_permit(&self.api_state.anonymous_reads)?;
         let applied = replica.read_linearizable(Instant::now() + READ_TIMEOUT).await.map_err(map_read_error)?;
         let consistency = if consistency == Consistency::Stale { Consistency::Default } else { consistency };
@@ -313,7 +317,8 @@ impl RequestContext {
     }
 
     fn authorized_view(&self, applied: Arc<AppliedState>, consistency: Consistency) -> Result<StateView, HttpError> {
-        let (permission, namespace) = (self.route.permission, self.listed_namespace());
+        let permission = self.route.permission;
+        let namespace = self.listed_namespace();
         let caller = permission.check(
             &self.parameters,
             &namespace,
@@ -321,8 +326,10 @@ impl RequestContext {
             &applied.state,
             self.api_state.authorization_context(self.route),
         )?;
+
         let freshness = self.freshness(&applied, consistency);
-        let (scope, trail) = (self.parameters.explicit_namespace.clone(), self.trail.clone());
+        let scope = self.parameters.explicit_namespace.clone();
+        let trail = self.trail.clone();
         Ok(StateView { applied, caller, freshness, scope, trail })
     }
 
@@ -330,6 +337,7 @@ impl RequestContext {
         if consistency != Consistency::Stale {
             return Freshness { consistency, is_leader_known: true, last_contact: Duration::ZERO };
         }
+
         let is_leader_known = self.api_state.context.replica.reachable_leader().is_some();
         Freshness { consistency, is_leader_known, last_contact: applied.published_at.elapsed() }
     }
@@ -360,7 +368,9 @@ impl RequestContext {
             if let Some(index) = self.response_index(&view, keys, deadline) {
                 return Ok((view, index));
             }
+
             let Some(applied) = self.sleep_until_change(&view, keys, deadline).await? else { continue };
+
             // Applied entries are already committed, so skip a second linearizable read. Otherwise every woken query
             // would contact the leader at once.
             let view = self.authorized_view(applied, view.freshness.consistency)?;
@@ -420,6 +430,7 @@ impl RequestContext {
         if authorize(&command, self.route.permission, &view.caller, view.state())? == Verdict::NothingToDelete {
             return Ok(ProposalResult { index: view.state().index(), outcome: Outcome::Done });
         }
+
         // The state machine makes this check only from feature level 4.
         view.state().access().check_default_roles(&command)?;
         if view.token().is_ok_and(|token| !view.state().is_operator(token)) {
@@ -455,12 +466,11 @@ impl RequestContext {
         if !self.parameters.has_filter() {
             return ResponseBuilder::json(value, self.parameters.is_pretty)?.with_warnings(&self.query_warnings());
         }
+
         let value = serde_json::to_value(value).map_err(|error| HttpError::Internal(error.to_string()))?;
         let rows = self.parameters.filtered(value, self.route.rows);
-        Ok(ResponseBuilder::json(&rows, self.parameters.is_pretty)?
-            .with_warnings(&self.query_warnings())?
-            .into_response()
-            .into())
+        let response = ResponseBuilder::json(&rows, self.parameters.is_pretty)?;
+        Ok(response.with_warnings(&self.query_warnings())?.into_response().into())
     }
 
     /// Returns the warnings about patterns in the route's query parameters.
@@ -504,7 +514,7 @@ pub(crate) fn map_propose_error(error: ProposeError) -> HttpError {
         ProposeError::Overloaded => HttpError::RateLimited { retry_after: RETRY_AFTER },
         ProposeError::TooLarge { .. } => HttpError::BadRequest(error.to_string()),
         ProposeError::NotLeader => HttpError::Internal(error.to_string()),
-        ProposeError::InsufficientDiskSpace(lack) => HttpError::NoDiskSpace(lack),
+        ProposeError::InsufficientDiskSpace(reason) => HttpError::NoDiskSpace(reason),
         ProposeError::AuditUnavailable(reason) => HttpError::AuditUnavailable(reason),
         ProposeError::Stopped => shutting_down_error(),
     }

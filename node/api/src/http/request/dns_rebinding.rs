@@ -17,8 +17,9 @@ pub(crate) fn refuse_unknown_host(
     node: &str,
     configured: &[String],
 ) -> Result<(), HttpError> {
-    let sent_to = || headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Authority>().ok());
-    let Some(authority) = uri.authority().cloned().or_else(sent_to) else { return Ok(()) };
+    let host_header = || headers.get(header::HOST).and_then(|host| host.to_str().ok()?.parse::<Authority>().ok());
+    let Some(authority) = uri.authority().cloned().or_else(host_header) else { return Ok(()) };
+
     let host = authority.host().trim_end_matches('.');
     let is_address = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>().is_ok();
     let mut own = ["localhost", node].into_iter().chain(configured.iter().map(String::as_str));
@@ -26,6 +27,7 @@ pub(crate) fn refuse_unknown_host(
     if host.is_empty() || is_address || is_below_localhost || own.any(|own| own.eq_ignore_ascii_case(host)) {
         return Ok(());
     }
+
     Err(HttpError::PermissionDenied(format!(
         "a request without a token has the Host header `{}`, which is not a known host name of this machine. If \
          the name is correct, add it to listen.http_names (`--http-name`); otherwise use the address 127.0.0.1",
@@ -53,7 +55,7 @@ pub(crate) fn refuse_web_pages(method: &Method, headers: &HeaderMap) -> Result<(
 mod tests {
     use super::*;
 
-    fn is_taken(host: &str) -> bool {
+    fn is_accepted(host: &str) -> bool {
         let mut headers = HeaderMap::new();
         headers.insert(header::HOST, host.parse().unwrap());
         let configured = ["consul.example.org".to_owned()];
@@ -61,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_of_this_machine_are_taken() {
+    fn only_host_names_of_this_machine_are_accepted() {
         for own in [
             "127.0.0.1:8500",
             "[::1]:8500",
@@ -71,16 +73,17 @@ mod tests {
             "Web-1:8500",
             "consul.example.org",
         ] {
-            assert!(is_taken(own), "{own}");
+            assert!(is_accepted(own), "{own}");
         }
         for foreign in ["page.example:8500", "127.0.0.1.page.example", "localhost.page.example", "web-1.page.example"] {
-            assert!(!is_taken(foreign), "{foreign}");
+            assert!(!is_accepted(foreign), "{foreign}");
         }
-        let of_http_2 = Uri::from_static("http://page.example:8500/v1/status/leader");
-        assert!(refuse_unknown_host(&of_http_2, &HeaderMap::new(), "a", &[]).is_err());
+
+        let http_2_uri = Uri::from_static("http://page.example:8500/v1/status/leader");
+        assert!(refuse_unknown_host(&http_2_uri, &HeaderMap::new(), "a", &[]).is_err());
         assert!(
             refuse_unknown_host(&Uri::from_static("/"), &HeaderMap::new(), "a", &[]).is_ok(),
-            "no browser leaves it out"
+            "a request without a Host header cannot come from a browser"
         );
     }
 }

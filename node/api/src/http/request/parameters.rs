@@ -161,57 +161,67 @@ pub struct Parameters {
 impl Parameters {
     /// Parses the query string and headers. `datacenter` is the name of the local datacenter.
     pub fn read(uri: &Uri, headers: &HeaderMap, datacenter: &str) -> Result<Self, HttpError> {
-        let bad = |text: &str| HttpError::BadRequest(text.into());
+        let bad_request = |text: &str| HttpError::BadRequest(text.into());
         if uri.query().is_some_and(|query| query.len() > QUERY_BYTES_MAX) {
-            return Err(bad("the query has more than 8192 bytes"));
+            return Err(bad_request("the query has more than 8192 bytes"));
         }
         let Query(pairs) = Query::<Vec<(String, String)>>::try_from_uri(uri)
-            .map_err(|_| bad("the URL query string cannot be decoded"))?;
+            .map_err(|_| bad_request("the URL query string cannot be decoded"))?;
         if pairs.len() > PARAMETERS_MAX {
-            return Err(bad("the query has more than 64 parameters"));
+            return Err(bad_request("the query has more than 64 parameters"));
         }
-        let mut read = Self { others: pairs, ..Self::default() };
-        read.refuse_repeated()?;
-        read.other_datacenter = read.text("dc").filter(|dc| *dc != datacenter).map(str::to_owned);
-        read.refuse_unsupported()?;
-        read.read_namespace(headers)?;
-        read.index = match read.text("index") {
-            Some(text) => text.parse().map_err(|_| bad("Invalid index"))?,
+
+        let mut parameters = Self { others: pairs, ..Self::default() };
+        parameters.refuse_repeated()?;
+        parameters.other_datacenter = parameters.text("dc").filter(|dc| *dc != datacenter).map(str::to_owned);
+        parameters.refuse_unsupported()?;
+        parameters.read_namespace(headers)?;
+
+        parameters.index = match parameters.text("index") {
+            Some(text) => text.parse().map_err(|_| bad_request("Invalid index"))?,
             None => 0,
         };
-        let wait = read.text("wait").map(|text| duration::parse_request(text).ok_or_else(|| bad("Invalid wait time")));
-        read.wait = wait.transpose()?.map(|wait| wait.min(WAIT_MAX));
-        let max_stale = read
+        let wait = parameters
+            .text("wait")
+            .map(|text| duration::parse_request(text).ok_or_else(|| bad_request("Invalid wait time")));
+        parameters.wait = wait.transpose()?.map(|wait| wait.min(WAIT_MAX));
+
+        let max_stale = parameters
             .text("max_stale")
-            .map(|text| duration::parse_request(text).ok_or_else(|| bad("Invalid max_stale value")));
-        read.max_stale = max_stale.transpose()?;
-        read.consistency = read.read_consistency()?;
-        read.hash = read.text("hash").map(str::to_owned);
-        read.stale_if_error = stale_if_error(headers)?;
-        read.is_pretty = read.flag("pretty")?;
-        read.metrics_form = MetricsFormat::negotiate(headers);
-        read.secret = read.take_secret(headers);
-        read.bootstrap_secret = headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret::Text(secret_text(value)));
-        read.is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
-        Ok(read)
+            .map(|text| duration::parse_request(text).ok_or_else(|| bad_request("Invalid max_stale value")));
+        parameters.max_stale = max_stale.transpose()?;
+        parameters.consistency = parameters.read_consistency()?;
+        parameters.hash = parameters.text("hash").map(str::to_owned);
+        parameters.stale_if_error = stale_if_error(headers)?;
+
+        parameters.is_pretty = parameters.flag("pretty")?;
+        parameters.metrics_form = MetricsFormat::negotiate(headers);
+
+        parameters.secret = parameters.take_secret(headers);
+        parameters.bootstrap_secret =
+            headers.get(BOOTSTRAP_SECRET).map(|value| PresentedSecret::Text(secret_text(value)));
+        parameters.is_proxied = PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
+        Ok(parameters)
     }
 
     /// Takes the token secret from a non-Consul header, such as Vault's, unless the request has already presented a
     /// secret.
-    pub(crate) fn set_fallback_secret(&mut self, shown: Option<&HeaderValue>) {
-        let shown = shown.filter(|value| !value.is_empty() && self.secret.is_none());
-        self.secret = self.secret.take().or_else(|| shown.map(secret_text).map(PresentedSecret::new));
+    pub(crate) fn set_fallback_secret(&mut self, presented: Option<&HeaderValue>) {
+        let presented = presented.filter(|value| !value.is_empty() && self.secret.is_none());
+        self.secret = self.secret.take().or_else(|| presented.map(secret_text).map(PresentedSecret::new));
     }
 
     /// Reads the namespace from `?ns=`, or else from `X-Consul-Namespace`.
     fn read_namespace(&mut self, headers: &HeaderMap) -> Result<(), HttpError> {
-        let of_header = headers.get(NAMESPACE).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
-        let Some(text) = self.text("ns").or(of_header).map(str::to_ascii_lowercase) else { return Ok(()) };
+        let from_header =
+            headers.get(NAMESPACE).and_then(|value| value.to_str().ok()).filter(|value| !value.is_empty());
+        let Some(text) = self.text("ns").or(from_header).map(str::to_ascii_lowercase) else { return Ok(()) };
+
         self.is_of_every_namespace = text == "*";
         if !self.is_of_every_namespace {
             let named = Name::parse_namespace(&text);
-            let bad = |error| HttpError::BadRequest(format!("Invalid query parameter: \"ns\" - {error}"));
-            self.namespace = Some(named.map_err(bad)?);
+            let bad_request = |error| HttpError::BadRequest(format!("Invalid query parameter: \"ns\" - {error}"));
+            self.namespace = Some(named.map_err(bad_request)?);
             self.explicit_namespace.clone_from(&self.namespace);
         }
         Ok(())
@@ -219,18 +229,18 @@ impl Parameters {
 
     /// Rejects a single-valued parameter that is repeated with different values, because the request is ambiguous.
     fn refuse_repeated(&self) -> Result<(), HttpError> {
-        let is_repeated = |place: usize, name: &str, value: &str| {
-            let mut earlier = self.others[..place].iter();
-            !MULTI_VALUE_PARAMETERS.contains(&name) && earlier.any(|(other, former)| other == name && former != value)
-        };
-        let mut all = self.others.iter().enumerate();
-        match all.find(|(place, (name, value))| is_repeated(*place, name, value)) {
-            Some((_, (name, _))) => Err(HttpError::BadRequest(format!(
-                "Invalid query parameter: \"{}\" is repeated with different values; specify it only once",
-                Redacted::new(name)
-            ))),
-            None => Ok(()),
+        for (position, (name, value)) in self.others.iter().enumerate() {
+            let mut earlier = self.others[..position].iter();
+            let is_single_valued = !MULTI_VALUE_PARAMETERS.contains(&name.as_str());
+            if is_single_valued && earlier.any(|(other, former)| other == name && former != value) {
+                return Err(HttpError::BadRequest(format!(
+                    "Invalid query parameter: \"{}\" is repeated with different values; specify it only once",
+                    Redacted::new(name)
+                )));
+            }
         }
+
+        Ok(())
     }
 
     /// Returns the request's namespace, if it has one. Rejects `*`, which is valid only for lists and would otherwise
@@ -267,21 +277,24 @@ impl Parameters {
     /// authorization. The exception is an empty `fields`, which rejects any filter without parsing it.
     pub fn compile_filter(&mut self, fields: &[&str]) -> Result<(), HttpError> {
         let Some(text) = self.text("filter") else { return Ok(()) };
-        let bad = |text: &str| HttpError::BadRequest(format!("Invalid query parameter: \"filter\": {text}"));
+        let bad_request = |text: &str| HttpError::BadRequest(format!("Invalid query parameter: \"filter\": {text}"));
         if fields.is_empty() {
-            return Err(bad("this route does not support filtering; remove the parameter"));
+            return Err(bad_request("this route does not support filtering; remove the parameter"));
         }
+
         let filter = Expression::parse(text).map_err(|error| {
             HttpError::BadRequest(format!("Failed to create boolean expression evaluator: {error}"))
         })?;
+
         let is_known = |names: &[String]| fields.iter().any(|field| selector_matches(names, field));
         if let Some((unknown, _)) = filter.comparisons().into_iter().find(|(names, _)| !is_known(names)) {
             let unknown = Redacted::new(&unknown.join(".")).to_string();
-            return Err(bad(&format!(
+            return Err(bad_request(&format!(
                 "Selector \"{unknown}\" is not valid; the filterable fields are {}",
                 fields.join(", ")
             )));
         }
+
         self.filter = Some(Arc::new(filter));
         Ok(())
     }
@@ -313,6 +326,7 @@ impl Parameters {
             inner.is_some_and(|inner| inner != ANY_NAME)
         };
         let is_list = |name: &str| fields.iter().any(|field| is_within(field, name));
+
         if let (Some(filter), Value::Array(rows)) = (&self.filter, &mut response) {
             rows.retain(|row| filter.matches_row(row, &is_list));
         }
@@ -340,12 +354,13 @@ impl Parameters {
     fn take_secret(&mut self, headers: &HeaderMap) -> Option<PresentedSecret> {
         let (tokens, others) = std::mem::take(&mut self.others).into_iter().partition(|(name, _)| name == "token");
         self.others = others;
+
         let tokens: Vec<(String, String)> = tokens;
         let mut tokens = tokens.into_iter().map(|(_, secret)| Zeroizing::new(secret));
-        let of_query = tokens.next().filter(|secret| !secret.is_empty());
-        let of_header = || headers.get("x-consul-token").filter(|value| !value.is_empty()).map(secret_text);
+        let from_query = tokens.next().filter(|secret| !secret.is_empty());
+        let from_header = || headers.get("x-consul-token").filter(|value| !value.is_empty()).map(secret_text);
         let bearer = || bearer(headers.get(header::AUTHORIZATION)?.as_bytes());
-        of_query.or_else(of_header).or_else(bearer).map(PresentedSecret::new)
+        from_query.or_else(from_header).or_else(bearer).map(PresentedSecret::new)
     }
 
     /// Returns the blocking query's wait time. As in Consul, `wait=0` selects the default.
@@ -355,7 +370,8 @@ impl Parameters {
 
     /// Returns the blocking query's wait time plus a random jitter of up to `1 / WAIT_JITTER_DIVISOR` of it.
     pub fn wait_time_with_jitter(&self, entropy: &dyn Entropy) -> Duration {
-        let (wait, mut random) = (self.wait_time(), [0; 2]);
+        let wait = self.wait_time();
+        let mut random = [0; 2];
         entropy.fill(&mut random);
         wait + wait / WAIT_JITTER_DIVISOR / u32::from(u16::MAX) * u32::from(u16::from_be_bytes(random))
     }
@@ -368,17 +384,17 @@ impl Parameters {
 
     /// Returns whether `hash` differs from the blocking query's content hash. Always true if the request has no hash.
     pub fn hash_differs(&self, hash: &str) -> bool {
-        self.hash.as_deref().is_none_or(|asked| asked != hash)
+        self.hash.as_deref().is_none_or(|previous| previous != hash)
     }
 
     /// Returns an error if the data is staler than the request's `stale-if-error` directive allows.
-    pub fn check_staleness(&self, staleness: Duration, why: impl FnOnce() -> String) -> Result<(), HttpError> {
+    pub fn check_staleness(&self, staleness: Duration, reason: impl FnOnce() -> String) -> Result<(), HttpError> {
         match self.stale_if_error {
-            Some(most) if staleness > most => Err(HttpError::Unavailable(format!(
+            Some(limit) if staleness > limit => Err(HttpError::Unavailable(format!(
                 "the locally cached data is {} s old, but stale-if-error allows only {} s; {}",
                 staleness.as_secs(),
-                most.as_secs(),
-                why()
+                limit.as_secs(),
+                reason()
             ))),
             _ => Ok(()),
         }
@@ -415,9 +431,11 @@ fn stale_if_error(headers: &HeaderMap) -> Result<Option<Duration>, HttpError> {
     let directives = values.flat_map(|value| value.split([',', ' '])).filter_map(|directive| directive.split_once('='));
     let mut found = directives.filter(|(name, _)| name.eq_ignore_ascii_case("stale-if-error"));
     let Some((_, seconds)) = found.next() else { return Ok(None) };
+
     let seconds = seconds.trim_matches('"').parse();
-    let bad = |_| HttpError::BadRequest("Invalid stale-if-error in Cache-Control: expected a number of seconds".into());
-    seconds.map(Duration::from_secs).map(Some).map_err(bad)
+    let bad_request =
+        |_| HttpError::BadRequest("Invalid stale-if-error in Cache-Control: expected a number of seconds".into());
+    seconds.map(Duration::from_secs).map(Some).map_err(bad_request)
 }
 
 fn secret_text(value: &HeaderValue) -> Zeroizing<String> {

@@ -67,7 +67,10 @@ impl From<ServiceError> for HttpError {
             ServiceError::Unavailable(text) => Self::Unavailable(text),
             ServiceError::Rejected(rejection) => rejection.into(),
             ServiceError::Internal(text) => Self::Internal(text),
-            ServiceError::Session(error) => error.downcast().map_or_else(|it| Self::Internal(it.to_string()), |it| *it),
+            ServiceError::Session(error) => match error.downcast::<Self>() {
+                Ok(http_error) => *http_error,
+                Err(other) => Self::Internal(other.to_string()),
+            },
         }
     }
 }

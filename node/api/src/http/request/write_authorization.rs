@@ -28,28 +28,31 @@ pub(crate) enum Verdict {
     NothingToDelete,
 }
 
-/// Checks that the caller may propose `command`, given the objects that it changes in `state`. `right` is the
+/// Checks that the caller may propose `command`, given the objects that it changes in `state`. `permission` is the
 /// permission that the request's route requires.
 pub(crate) fn authorize(
     command: &Command,
-    right: RoutePermission,
+    permission: RoutePermission,
     caller: &Caller,
     state: &State,
 ) -> Result<Verdict, HttpError> {
-    let require = |need: RequiredPermission<'_>| caller.require(need, state);
+    let require = |required: RequiredPermission<'_>| caller.require(required, state);
     let require_acl_write = |namespace: &str| require(RequiredPermission::AclWrite(&parse_namespace(namespace)?));
     let require_for_token = |token: &Token| require(RequiredPermission::AclWrite(&state.access().namespace_of(token)));
     // Include expired tokens, because they become valid again if the cluster time is set back.
     let stored_token = |accessor| state.access().acl().token(accessor, Timestamp::EPOCH);
+
     match command {
         // These routes take no token. Their handlers verify another credential: the bootstrap secret, or a platform's
         // JWT.
-        Command::BootstrapAcl { .. } if right == RoutePermission::Public => {}
+        Command::BootstrapAcl { .. } if permission == RoutePermission::Public => {}
         Command::PutToken { expected, token }
-            if right == RoutePermission::Public && *expected == Revision::default() && token.auth_method.is_some() => {}
-        Command::PutLoginToken { .. } | Command::RecordLogin(_) if right == RoutePermission::Public => {}
+            if permission == RoutePermission::Public
+                && *expected == Revision::default()
+                && token.auth_method.is_some() => {}
+        Command::PutLoginToken { .. } | Command::RecordLogin(_) if permission == RoutePermission::Public => {}
         Command::PutAnnotated { expected, object } => {
-            return authorize(&object.object.clone().into_command(*expected), right, caller, state);
+            return authorize(&object.object.clone().into_command(*expected), permission, caller, state);
         }
         Command::PutLoginToken { token, .. } => require_for_token(token)?,
         Command::Acme(AcmeCommand::CreateCredential(new)) => require_for_token(&new.token)?,
@@ -134,6 +137,7 @@ pub(crate) fn authorize(
         // Everything else, including any command added later, changes the datacenter as a whole.
         _ => require(RequiredPermission::OperatorWrite)?,
     }
+
     Ok(Verdict::Propose)
 }
 
@@ -141,12 +145,12 @@ pub(crate) fn authorize(
 /// `acl:write`.
 fn require_for_role(role: &Role, caller: &Caller, state: &State) -> Result<(), HttpError> {
     let namespace = parse_namespace(role.namespace())?;
-    let need = if role.of_namespace.is_some() {
+    let required = if role.of_namespace.is_some() {
         RequiredPermission::NamespaceWrite(&namespace)
     } else {
         RequiredPermission::AclWrite(&namespace)
     };
-    caller.require(need, state)
+    caller.require(required, state)
 }
 
 /// Ignores deleted policies and roles, because every write drops the links to them.
@@ -160,6 +164,7 @@ fn has_same_defaults(namespace: &Role, stored: Option<&Role>, state: &State) -> 
         let policies = role.policies.iter().filter(|id| state.access().policy(state.cluster(), **id).is_some());
         (Vec::from_iter(policies.copied()), Vec::from_iter(roles.copied()))
     };
+
     defaults(namespace) == stored.map(defaults).unwrap_or_default()
 }
 
@@ -184,19 +189,20 @@ mod tests {
     }
 
     #[test]
-    fn a_handler_cannot_propose_what_the_caller_may_not_write() {
+    fn command_is_denied_if_the_caller_lacks_write_permission() {
         let state = State::default();
-        let weak = Caller::Token(Arc::new(token(Vec::new())));
+        let unprivileged = Caller::Token(Arc::new(token(Vec::new())));
         let management = Caller::Token(Arc::new(token(vec![PolicyId::GLOBAL_MANAGEMENT])));
+
         for command in [
             Command::PutToken { expected: Revision::default(), token: Token::anonymous() },
             Command::DeleteBindingRule { id: Uuid::from_u128(1001) },
             Command::SetHalt { halted: true },
         ] {
-            for (right, caller) in
-                [(RoutePermission::AclWriteScoped, &weak), (RoutePermission::Public, &Caller::Anonymous)]
+            for (permission, caller) in
+                [(RoutePermission::AclWriteScoped, &unprivileged), (RoutePermission::Public, &Caller::Anonymous)]
             {
-                let verdict = authorize(&command, right, caller, &state);
+                let verdict = authorize(&command, permission, caller, &state);
                 assert!(matches!(verdict, Err(HttpError::PermissionDenied(_))), "{command:?}: {verdict:?}");
             }
             assert_eq!(authorize(&command, RoutePermission::AnyToken, &management, &state), Ok(Verdict::Propose));
@@ -207,6 +213,7 @@ mod tests {
     fn deleting_a_missing_object_is_not_proposed() {
         let caller = Caller::Token(Arc::new(token(Vec::new())));
         let command = Command::DeleteToken { accessor: AccessorId(Uuid::from_u128(1001)) };
+
         let verdict = authorize(&command, RoutePermission::AclWriteScoped, &caller, &State::default());
         assert_eq!(verdict, Ok(Verdict::NothingToDelete));
     }

@@ -36,6 +36,7 @@ pub(super) fn route<B, R, A>(
             NamespaceUse::Refused
         }
     };
+
     Route {
         method: operation.method.clone(),
         path: operation.path,
@@ -64,6 +65,7 @@ impl Route {
         self.method = Method::PUT;
         self
     }
+
     /// Declares the action under which the audit log records every request to the route.
     pub(super) fn audited(mut self, action: &'static str) -> Self {
         self.audit = AuditAction::Always(action);

@@ -36,7 +36,7 @@ struct State {
     last: Instant,
     /// When the first byte of the still incomplete request headers arrived.
     head_since: Option<Instant>,
-    has_asked: bool,
+    has_received_request: bool,
     protocol: Protocol,
 }
 
@@ -53,7 +53,8 @@ pub(super) struct InFlight(Activity);
 impl Activity {
     pub(super) fn new() -> Self {
         let last = Instant::now();
-        let state = State { in_flight: 0, last, head_since: None, has_asked: false, protocol: Protocol::Unknown };
+        let state =
+            State { in_flight: 0, last, head_since: None, has_received_request: false, protocol: Protocol::Unknown };
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
 
@@ -61,9 +62,10 @@ impl Activity {
     pub(super) fn begin(&self) -> InFlight {
         let mut state = self.lock();
         state.in_flight += 1;
-        state.has_asked = true;
+        state.has_received_request = true;
         state.head_since = None;
         drop(state);
+
         self.0.changed.notify_one();
         InFlight(self.clone())
     }
@@ -85,7 +87,7 @@ impl Activity {
 
     /// Completes when the connection's first request has started, or immediately if it already has.
     pub(super) async fn first_request(&self) {
-        while !self.lock().has_asked {
+        while !self.lock().has_received_request {
             self.0.changed.notified().await;
         }
     }
@@ -96,6 +98,7 @@ impl Activity {
             let is_http_2 = HTTP_2_PREFACE_START.starts_with(&bytes[..bytes.len().min(HTTP_2_PREFACE_START.len())]);
             state.protocol = if is_http_2 { Protocol::Http2 } else { Protocol::Http1 };
         }
+
         if state.protocol == Protocol::Http1 && state.in_flight == 0 && state.head_since.is_none() {
             state.head_since = Some(Instant::now());
             drop(state);
@@ -182,11 +185,15 @@ impl<S> TrackedStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> AsyncRead for TrackedStream<S> {
-    fn poll_read(mut self: Pin<&mut Self>, context: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let before = into.filled().len();
-        let polled = Pin::new(&mut self.stream).poll_read(context, into);
-        if polled.is_ready() && into.filled().len() > before {
-            self.activity.received(&into.filled()[before..]);
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let polled = Pin::new(&mut self.stream).poll_read(context, buffer);
+        if polled.is_ready() && buffer.filled().len() > before {
+            self.activity.received(&buffer.filled()[before..]);
         }
         polled
     }

@@ -17,13 +17,15 @@ pub(super) fn chain_to_root(served: &[Der], bundle: &[impl AsRef<Root>]) -> Resu
         Ok((CertificateFacts::read(root.material.certificate.as_bytes())?, root.material.certificate.clone()))
     };
     let roots = bundle.iter().map(|root| read(root.as_ref())).collect::<Result<Vec<_>, CertificateError>>()?;
-    let mut line = None;
+
+    let mut chain = None;
     for (position, certificate) in served.iter().enumerate() {
         let facts = CertificateFacts::read(certificate.as_bytes())?;
-        let is_above = |root: &CertificateFacts| root.subject == facts.issuer && root.key_id == facts.authority_key_id;
-        if let Some((_, root)) = roots.iter().find(|(root, _)| is_above(root)) {
-            line = Some(served[..=position].iter().chain([root]).cloned().collect());
+        let is_issuer = |root: &CertificateFacts| root.subject == facts.issuer && root.key_id == facts.authority_key_id;
+        if let Some((_, root)) = roots.iter().find(|(root, _)| is_issuer(root)) {
+            chain = Some(served[..=position].iter().chain([root]).cloned().collect());
         }
     }
-    Ok(line)
+
+    Ok(chain)
 }

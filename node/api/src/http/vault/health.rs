@@ -42,6 +42,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
     let context = &request.api_state.context;
     let applied = context.replica.state();
     let state = &applied.state;
+
     let condition = match state.cluster().identity() {
         Some(_) if state.roots().mesh().active().is_some() => {
             let is_leader = ReplicaSummary::capture(&context.replica).is_leader();
@@ -54,6 +55,7 @@ pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
         }
         _ => VaultHealthState::Uninitialized,
     };
+
     let health = VaultHealth {
         initialized: condition != VaultHealthState::Uninitialized,
         sealed: matches!(condition, VaultHealthState::Uninitialized | VaultHealthState::Sealed),
@@ -71,11 +73,11 @@ pub(crate) async fn read(request: RequestContext) -> Reply<VaultHealth> {
 
 /// Returns the HTTP status for `condition`. As in Vault, query parameters such as `standbycode` override it.
 fn status(request: &RequestContext, condition: VaultHealthState) -> Result<StatusCode, HttpError> {
-    let is_well = condition == VaultHealthState::Standby && request.parameters.flag("standbyok")?;
-    let (default, parameter) = if is_well { VaultHealthState::Active.status() } else { condition.status() };
-    let chosen = request.parameters.number(parameter)?.unwrap_or(default);
-    let status =
-        Some(chosen).filter(|chosen| STATUS_CODE_RANGE.contains(chosen)).and_then(|chosen| u16::try_from(chosen).ok());
+    let counts_as_active = condition == VaultHealthState::Standby && request.parameters.flag("standbyok")?;
+    let (default, parameter) = if counts_as_active { VaultHealthState::Active.status() } else { condition.status() };
+    let code = request.parameters.number(parameter)?.unwrap_or(default);
+
+    let status = Some(code).filter(|code| STATUS_CODE_RANGE.contains(code)).and_then(|code| u16::try_from(code).ok());
     let status = status.and_then(|status| StatusCode::from_u16(status).ok());
     status.ok_or_else(|| HttpError::BadRequest(format!("Invalid {parameter}: expected a status code from 200 to 599")))
 }

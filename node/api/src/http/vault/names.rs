@@ -69,16 +69,16 @@ impl RequestedNames {
 
 /// Parses a list of names from a JSON array or a comma-separated string.
 fn parse_names(name: &str, value: Value) -> Result<Vec<String>, HttpError> {
-    let wrong =
+    let invalid =
         || HttpError::BadBody(format!("the field `{name}` of the request must be a comma-separated list of names"));
     let list = match value {
         Value::Null => Vec::new(),
         Value::String(text) => text.split(',').map(|name| name.trim().to_owned()).collect(),
         Value::Array(list) => {
             let texts = list.iter().map(|value| value.as_str().map(str::to_owned));
-            texts.collect::<Option<Vec<_>>>().ok_or_else(wrong)?
+            texts.collect::<Option<Vec<_>>>().ok_or_else(invalid)?
         }
-        _ => return Err(wrong()),
+        _ => return Err(invalid()),
     };
     Ok(list.into_iter().filter(|name| !name.is_empty()).collect())
 }
@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_come_parted_by_commas_or_as_a_list() {
+    fn names_are_parsed_from_a_comma_separated_string_or_an_array() {
         assert_eq!(parse_names("alt_names", json!("a, b,")), Ok(vec!["a".into(), "b".into()]));
         assert_eq!(parse_names("alt_names", json!(["a"])), Ok(vec!["a".into()]));
         assert!(parse_names("alt_names", json!([1])).is_err() && parse_names("alt_names", json!(1)).is_err());

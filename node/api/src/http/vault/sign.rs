@@ -74,41 +74,45 @@ impl SignOptions {
 
     /// Returns warnings for requested properties that the certificate lacks, which the client might not notice.
     fn warnings(&self, issued: &RecordedLeaf, facts: &CertificateFacts, now: Timestamp) -> Vec<String> {
-        let given = issued.issuance.not_after.since(now) + Duration::from_secs(1);
-        let shortened = self.ttl.filter(|ttl| *ttl > given).map(|ttl| {
-            let (requested, end) = (format_go_duration(ttl), issued.issuance.not_after);
+        let granted_ttl = issued.issuance.not_after.since(now) + Duration::from_secs(1);
+        let shortened = self.ttl.filter(|ttl| *ttl > granted_ttl).map(|ttl| {
+            let requested = format_go_duration(ttl);
+            let expiry = issued.issuance.not_after;
             format!(
                 "the requested ttl {requested} exceeds the maximum certificate lifetime (LeafCertTTL, or the service's \
-                 limit); this certificate expires at {end}"
+                 limit); this certificate expires at {expiry}"
             )
         });
-        let is_given = |name: &String| {
+
+        let is_certified = |name: &String| {
             facts.uris.contains(name)
                 || facts.dns_names.contains(&name.to_ascii_lowercase())
                 || common_name(&facts.subject).as_ref() == Some(name)
                 || name.parse().is_ok_and(|address| facts.ip_addresses.contains(&address))
         };
-        let missing = self.names.all().find(|name| !is_given(name)).map(|name| {
+        let missing = self.names.all().find(|name| !is_certified(name)).map(|name| {
             format!(
                 "the certificate contains only the names from the CSR, and does not include `{}`",
                 Redacted::new(name)
             )
         });
+
         shortened.into_iter().chain(missing).collect()
     }
 }
 
 /// Parses a TTL as Vault does: whole seconds, or a number with a unit.
 fn ttl(value: Value) -> Result<Option<Duration>, HttpError> {
-    let read = match &value {
+    let parsed = match &value {
         Value::Null => return Ok(None),
         Value::String(text) if text.is_empty() => return Ok(None),
         Value::Number(seconds) => seconds.as_u64().map(Duration::from_secs),
         Value::String(text) => text.parse().map(Duration::from_secs).or_else(|_| duration::parse(text)).ok(),
         _ => None,
     };
-    let wrong = || HttpError::BadBody("the field `ttl` of the request must be a duration such as 72h or 30m".into());
-    Ok(Some(read.ok_or_else(wrong)?).filter(|ttl| !ttl.is_zero()))
+
+    let invalid = || HttpError::BadBody("the field `ttl` of the request must be a duration such as 72h or 30m".into());
+    Ok(Some(parsed.ok_or_else(invalid)?).filter(|ttl| !ttl.is_zero()))
 }
 
 /// `POST /v1/<mount>/sign/<service>`
@@ -186,10 +190,10 @@ async fn certify(
     let now = request.now();
     let issued = context.issuance_service.issue(issuance).await.map_err(explain)?;
 
-    let unread = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
-    let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unread)?;
+    let unreadable = |error| HttpError::Internal(format!("a certificate of this CA cannot be read: {error}"));
+    let facts = CertificateFacts::read(issued.certificate.as_bytes()).map_err(unreadable)?;
     let applied = context.replica.state();
-    let chain = chain_to_root(&issued.chain, &applied.state.roots().mesh().bundle()).map_err(unread)?;
+    let chain = chain_to_root(&issued.chain, &applied.state.roots().mesh().bundle()).map_err(unreadable)?;
     let chain = chain.ok_or_else(|| {
         HttpError::Unavailable("the root was replaced while the certificate was being issued; retry the request".into())
     })?;
@@ -235,9 +239,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_to_live_is_read_as_vault_and_its_clients_write_it() {
+    fn ttl_parser_accepts_vaults_duration_formats() {
         let hours = |hours: u64| Some(Duration::from_secs(hours * 3600));
-        for (value, read) in [
+        for (value, expected) in [
             (json!("2160h0m0s"), hours(2160)),
             (json!("7200"), hours(2)),
             (json!(3600), hours(1)),
@@ -246,8 +250,9 @@ mod tests {
             (json!(0), None),
             (Value::Null, None),
         ] {
-            assert_eq!(ttl(value.clone()), Ok(read), "{value}");
+            assert_eq!(ttl(value.clone()), Ok(expected), "{value}");
         }
+
         for value in [json!("-5h"), json!("soon"), json!(-1), json!(["1h"]), json!("99999999999999999999d")] {
             assert!(ttl(value.clone()).is_err(), "{value}");
         }

@@ -15,16 +15,17 @@ use crate::http::{
 };
 
 fn describe(token: &Token, state: &State, request: &RequestContext) -> VaultTokenLookup {
-    let remaining = |since| token.expires_at.map_or(0, |end| end.since(since).as_secs());
+    let remaining = |since| token.expires_at.map_or(0, |expiry| expiry.since(since).as_secs());
     let method = token.auth_method.as_ref();
     let secret = request.parameters.secret.as_ref().and_then(PresentedSecret::as_uuid);
+
     VaultTokenLookup {
         id: secret.map(|secret| secret.to_string().into()),
         accessor: token.accessor.to_string(),
         creation_time: token.created_at.seconds(),
         creation_ttl: remaining(token.created_at),
         display_name: token.description.clone(),
-        expire_time: token.expires_at.map(|end| end.to_string()),
+        expire_time: token.expires_at.map(|expiry| expiry.to_string()),
         issue_time: token.created_at.to_string(),
         orphan: true,
         path: method.map_or_else(|| "auth/token/create".into(), |method| format!("auth/{method}/login")),

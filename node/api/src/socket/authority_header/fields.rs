@@ -39,11 +39,11 @@ pub(super) struct HeaderScanner {
     next: ScanState,
     /// Number of strings in the current field that follow the current one. A field has a value string, preceded by a
     /// name string unless its name is indexed.
-    texts: u8,
+    strings_after: u8,
     is_authority: bool,
     is_huffman: bool,
     /// Number of bytes that remain in the current string.
-    left: usize,
+    remaining: usize,
     /// The partially read Huffman code, as (length, bits).
     code: (u8, u16),
 }
@@ -52,63 +52,68 @@ impl HeaderScanner {
     /// Processes the next byte, and rewrites it if necessary.
     pub(super) fn read(&mut self, byte: &mut u8) {
         let number = usize::from(*byte & 0x7f);
-        let is_marked = *byte & 0x80 != 0;
+        let has_high_bit = *byte & 0x80 != 0;
+
         match self.next {
-            ScanState::Field => self.begin(*byte),
-            ScanState::Index if !is_marked => self.next_text(),
+            ScanState::Field => self.begin_field(*byte),
+            ScanState::Index if !has_high_bit => self.next_string(),
             ScanState::Index | ScanState::Malformed => {}
             ScanState::Length => {
-                (self.is_huffman, self.left, self.code) = (is_marked, number, (0, 0));
-                if number == 0x7f { self.next = ScanState::LengthFrom(0) } else { self.begin_text() }
+                self.is_huffman = has_high_bit;
+                self.remaining = number;
+                self.code = (0, 0);
+                if number == 0x7f { self.next = ScanState::LengthFrom(0) } else { self.begin_string() }
             }
             ScanState::LengthFrom(bit) if bit >= LENGTH_BITS_MAX => self.next = ScanState::Malformed,
             ScanState::LengthFrom(bit) => {
-                self.left += number << bit;
-                if is_marked { self.next = ScanState::LengthFrom(bit + 7) } else { self.begin_text() }
+                self.remaining += number << bit;
+                if has_high_bit { self.next = ScanState::LengthFrom(bit + 7) } else { self.begin_string() }
             }
             ScanState::Text => {
-                if self.texts > 0 {
+                if self.strings_after > 0 {
                     let name = self.name();
-                    self.is_authority = self.is_authority && name[name.len() - self.left] == *byte;
+                    self.is_authority = self.is_authority && name[name.len() - self.remaining] == *byte;
                 } else if self.is_authority {
                     self.rewrite_byte(byte);
                 }
-                self.left -= 1;
-                if self.left == 0 {
-                    self.next_text();
+
+                self.remaining -= 1;
+                if self.remaining == 0 {
+                    self.next_string();
                 }
             }
         }
     }
 
     /// Starts a header field. Its first byte selects the representation (RFC 7541 section 6).
-    fn begin(&mut self, byte: u8) {
-        let (has_texts, most) = match byte {
+    fn begin_field(&mut self, byte: u8) {
+        let (has_strings, index_mask) = match byte {
             0x80.. => (false, 0x7f),
             0x40.. => (true, 0x3f),
             0x20.. => (false, 0x1f),
             _ => (true, 0x0f),
         };
-        let index = byte & most;
-        self.texts = if has_texts { 1 + u8::from(index == 0) } else { 0 };
-        self.is_authority = has_texts && index == AUTHORITY;
-        if index == most { self.next = ScanState::Index } else { self.next_text() }
+
+        let index = byte & index_mask;
+        self.strings_after = if has_strings { 1 + u8::from(index == 0) } else { 0 };
+        self.is_authority = has_strings && index == AUTHORITY;
+        if index == index_mask { self.next = ScanState::Index } else { self.next_string() }
     }
 
-    fn next_text(&mut self) {
-        self.next = if self.texts > 0 { ScanState::Length } else { ScanState::Field };
-        self.texts = self.texts.saturating_sub(1);
+    fn next_string(&mut self) {
+        self.next = if self.strings_after > 0 { ScanState::Length } else { ScanState::Field };
+        self.strings_after = self.strings_after.saturating_sub(1);
     }
 
     const fn name(&self) -> &'static [u8] {
         if self.is_huffman { HUFFMAN_NAME } else { NAME }
     }
 
-    fn begin_text(&mut self) {
-        if self.texts > 0 {
-            self.is_authority = self.left == self.name().len();
+    fn begin_string(&mut self) {
+        if self.strings_after > 0 {
+            self.is_authority = self.remaining == self.name().len();
         }
-        if self.left > 0 { self.next = ScanState::Text } else { self.next_text() }
+        if self.remaining > 0 { self.next = ScanState::Text } else { self.next_string() }
     }
 
     fn rewrite_byte(&mut self, byte: &mut u8) {
@@ -118,17 +123,21 @@ impl HeaderScanner {
             }
             return;
         }
-        for place in (0..u8::BITS).rev() {
-            let (former, bit) = (self.code, *byte >> place & 1);
+
+        for position in (0..u8::BITS).rev() {
+            let former = self.code;
+            let bit = *byte >> position & 1;
             self.code = (former.0.saturating_add(1), former.1 << 1 | u16::from(bit));
+
             // Rewrite the last two bits of the code. They can span two bytes, and the first byte may be passed on
             // before the second arrives. A space therefore also becomes `-`, which is harmless because no valid
             // authority contains a space.
             if self.code == PERCENT_PREFIX {
-                *byte |= 1 << place;
+                *byte |= 1 << position;
             } else if former == PERCENT_PREFIX {
-                *byte &= !(1 << place);
+                *byte &= !(1 << position);
             }
+
             if LAST_CODES.iter().any(|(bits, last)| self.code.0 == *bits && self.code.1 <= *last) {
                 self.code = (0, 0);
             }
@@ -143,8 +152,8 @@ mod tests {
     /// Encodes text with the HPACK Huffman code.
     fn coded(text: &str) -> Vec<u8> {
         let mut bits = String::new();
-        for sign in text.chars() {
-            bits += match sign {
+        for character in text.chars() {
+            bits += match character {
                 'a' => "00011",
                 's' => "01000",
                 'o' => "00111",
@@ -158,9 +167,10 @@ mod tests {
                 '-' => "010110",
                 '~' => "1111111111101",
                 'X' => "11111100",
-                _ => unreachable!("{sign} is not in the test's table"),
+                _ => unreachable!("{character} is not in the test's table"),
             };
         }
+
         bits += &"1".repeat((8 - bits.len() % 8) % 8);
         bits.as_bytes()
             .chunks(8)
@@ -169,13 +179,14 @@ mod tests {
     }
 
     fn read(sent: &[u8]) -> Vec<u8> {
-        let (mut read, mut fields) = (sent.to_vec(), HeaderScanner::default());
+        let mut read = sent.to_vec();
+        let mut fields = HeaderScanner::default();
         read.iter_mut().for_each(|byte| fields.read(byte));
         read
     }
 
     #[test]
-    fn an_authority_in_huffmans_code_is_mended() {
+    fn huffman_coded_authority_is_rewritten() {
         for text in ["%2Fa%2Fk.sock", "a%2Fk.sock", "ka%2F%2F%25.sock", "~X%2Fso", "so%%%", "%"] {
             for name in [b"\x41".as_slice(), b"\x01", b"\x11", b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f"] {
                 let field = |text: &str| {
@@ -188,13 +199,14 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_and_numbers_are_walked_and_what_has_no_end_is_left_alone() {
+    fn multi_byte_integers_are_decoded_and_an_overlong_length_stops_the_scanner() {
         let long = "%".repeat(300);
-        let value = |sign: &str| [b"\x7f\xad\x01".as_slice(), sign.repeat(300).as_bytes()].concat();
+        let value = |character: &str| [b"\x7f\xad\x01".as_slice(), character.repeat(300).as_bytes()].concat();
         // A table size update, a two-byte index with a value, a field with an empty value, and then the authority.
         let before = [b"\x3f\xe1\x1f\x7f\x05".as_slice(), &value("%"), b"\x44\0"].concat();
-        let field = |sign: &str| [before.as_slice(), b"\x41", &value(sign)].concat();
+        let field = |character: &str| [before.as_slice(), b"\x41", &value(character)].concat();
         assert_eq!(read(&field("%")), field("-"));
+
         let endless = [b"\x41\x7f\xff\xff\xff\xff\xff\xff\xff".as_slice(), long.as_bytes()].concat();
         assert_eq!(read(&endless), endless);
     }

@@ -79,11 +79,13 @@ impl<'a> Resources<'a> {
         let roots = &identity.roots;
         let own =
             TrustDomain { name: roots.trust_domain(), trust_bundle: inline(encode_certificates(roots.anchors())) };
+
         let served = roots.federated_anchors().filter(|(name, _)| !withheld.iter().any(|other| other == name.as_str()));
         let partners = served.map(|(name, roots)| TrustDomain {
             name: name.to_string(),
             trust_bundle: inline(encode_certificates(&roots)),
         });
+
         Self { identity, own, partners: partners.collect(), wants_validator }
     }
 
@@ -141,6 +143,7 @@ impl<'a> Resources<'a> {
                 leaf.identity.to_string() == name || leaf.service().is_some_and(|service| service.as_str() == name)
             })?)
         };
+
         Some(Secret { name: name.into(), r#type: Some(secret) })
     }
 
@@ -151,8 +154,8 @@ impl<'a> Resources<'a> {
     /// occur.
     pub(super) fn deny_all_secret(&self, name: &str) -> Option<Secret> {
         name.strip_prefix(SCHEME)?.parse::<spiffe::TrustDomain>().ok()?;
-        let nobody = TrustDomain { name: UNMATCHABLE_DOMAIN.into(), ..self.own.clone() };
-        Some(Secret { name: name.into(), r#type: Some(validator_only(vec![nobody])) })
+        let unmatchable = TrustDomain { name: UNMATCHABLE_DOMAIN.into(), ..self.own.clone() };
+        Some(Secret { name: name.into(), r#type: Some(validator_only(vec![unmatchable])) })
     }
 
     pub(super) fn unknown(&self, name: &str) -> Status {

@@ -33,14 +33,17 @@ struct HexPrefix(Vec<u32>);
 
 impl HexPrefix {
     fn parse(text: &str) -> Result<Self, &'static str> {
-        let digits: Option<Vec<_>> =
-            text.chars().filter(|it| !matches!(it, ':' | '-')).map(|it| it.to_digit(16)).collect();
+        let digits: Option<Vec<_>> = text
+            .chars()
+            .filter(|character| !matches!(character, ':' | '-'))
+            .map(|character| character.to_digit(16))
+            .collect();
         digits.filter(|digits| digits.len() <= 40).map(Self).ok_or("expected up to 40 hexadecimal digits")
     }
 
     fn matches(&self, id: &[u8]) -> bool {
         let mut digits = id.iter().flat_map(|byte| [byte >> 4, byte & 15]).map(u32::from);
-        self.0.iter().all(|wanted| digits.next() == Some(*wanted))
+        self.0.iter().all(|expected| digits.next() == Some(*expected))
     }
 }
 
@@ -65,10 +68,12 @@ impl LeafFilter {
     pub(super) fn read(request: &RequestContext) -> Result<Self, HttpError> {
         let parameters = &request.parameters;
         let text = |name: &str| parameters.text(name).map(str::to_owned);
-        let explicit = parameters.explicit_namespace.as_ref();
-        let within = explicit.cloned().unwrap_or_else(Name::default_namespace);
-        let service =
-            text("service").map(|text| parse_service("service", &text, &within).map_or(text, |name| name.to_string()));
+
+        let explicit_namespace = parameters.explicit_namespace.as_ref();
+        let service_namespace = explicit_namespace.cloned().unwrap_or_else(Name::default_namespace);
+        let service = text("service")
+            .map(|text| parse_service("service", &text, &service_namespace).map_or(text, |name| name.to_string()));
+
         let usage = parameters.parsed("usage", |text| match text {
             "in-use" => Ok(Usage::InUse),
             "expiring" => Ok(Usage::Expiring),
@@ -76,9 +81,11 @@ impl LeafFilter {
             _ => Err("expected in-use, expiring or unrenewed"),
         })?;
         let before = parameters.parsed("before", |text| text.parse().map_err(|_| "expected a sequence number"))?;
+
         Ok(Self {
             // A service name that includes its namespace takes precedence.
-            namespace: text("namespace").or_else(|| explicit.filter(|_| service.is_none()).map(Name::to_string)),
+            namespace: text("namespace")
+                .or_else(|| explicit_namespace.filter(|_| service.is_none()).map(Name::to_string)),
             service,
             node: text("node"),
             token: parameters.text("accessor").map(parse_uuid),
@@ -95,12 +102,22 @@ impl LeafFilter {
     /// Returns the matching certificates, newest first.
     pub(super) fn search<'a>(&'a self, state: &'a State, now: Timestamp) -> impl Iterator<Item = &'a IssuanceRecord> {
         let log = state.issuance().log();
-        let is = |wanted: &Option<String>, id: KeyId| wanted.as_ref().is_none_or(|wanted| *wanted == id.to_string());
-        let issuers =
-            state.issuance().issuers().filter(|it| is(&self.issuer, it.id) && is(&self.root, it.root)).map(|it| it.id);
+
+        let matches_id =
+            |expected: &Option<String>, id: KeyId| expected.as_ref().is_none_or(|expected| *expected == id.to_string());
+        let issuers = state
+            .issuance()
+            .issuers()
+            .filter(|issuer| matches_id(&self.issuer, issuer.id) && matches_id(&self.root, issuer.root))
+            .map(|issuer| issuer.id);
         let issuers = (self.issuer.is_some() || self.root.is_some()).then(|| BTreeSet::from_iter(issuers));
-        let server =
-            state.cluster().members().find(|it| Some(it.name.as_str()) == self.node.as_deref()).map(|it| it.node);
+
+        let server = state
+            .cluster()
+            .members()
+            .find(|member| Some(member.name.as_str()) == self.node.as_deref())
+            .map(|member| member.node);
+
         self.candidates(state).filter(move |record| {
             record.issuance.not_after >= now
                 && issuers.as_ref().is_none_or(|issuers| issuers.contains(&record.issuance.issuer))
@@ -115,12 +132,16 @@ impl LeafFilter {
         if let Some(serial) = &self.serial {
             return Box::new(log.find(serial).into_iter());
         }
+
         let service = self.service.as_ref().and_then(|text| Name::parse_service("service", text).ok());
         let Some((service, cluster)) = service.zip(state.cluster().identity()) else {
             return Box::new(log.before(self.before));
         };
+
         let id = SpiffeId::service(cluster.trust_domain.clone(), cluster.datacenter.clone(), service);
-        Box::new(log.for_identity(&Arc::new(Identity::Spiffe(id))).rev().skip_while(|it| it.sequence >= self.before))
+        Box::new(
+            log.for_identity(&Arc::new(Identity::Spiffe(id))).rev().skip_while(|record| record.sequence >= self.before),
+        )
     }
 
     /// `server` is the server that the `node` parameter names.
@@ -128,13 +149,20 @@ impl LeafFilter {
         let issuance = &record.issuance;
         let token = if let Grant::Token(accessor) = *issuance.grant { Some(accessor.0) } else { None };
         let service = || service_of(&issuance.identity);
+
         self.serial_prefix.as_ref().is_none_or(|prefix| prefix.matches(&issuance.serial.0))
-            && self.token_prefix.as_ref().is_none_or(|prefix| token.is_some_and(|it| prefix.matches(it.as_bytes())))
-            && self.service.as_deref().is_none_or(|wanted| service().is_some_and(|it| it.as_str() == wanted))
-            && self.namespace.as_deref().is_none_or(|wanted| service().is_some_and(|it| it.namespace() == wanted))
-            && self.token.is_none_or(|wanted| wanted.is_some() && wanted == token)
-            && self.node.as_deref().is_none_or(|wanted| match &issuance.holder.id {
-                HolderId::Agent(node) => node.as_str() == wanted,
+            && self
+                .token_prefix
+                .as_ref()
+                .is_none_or(|prefix| token.is_some_and(|accessor| prefix.matches(accessor.as_bytes())))
+            && self.service.as_deref().is_none_or(|expected| service().is_some_and(|name| name.as_str() == expected))
+            && self
+                .namespace
+                .as_deref()
+                .is_none_or(|expected| service().is_some_and(|name| name.namespace() == expected))
+            && self.token.is_none_or(|expected| expected.is_some() && expected == token)
+            && self.node.as_deref().is_none_or(|expected| match &issuance.holder.id {
+                HolderId::Agent(node) => node.as_str() == expected,
                 HolderId::Server(node) => Some(*node) == server,
                 HolderId::Login(_) | HolderId::Pod(_) => false,
             })

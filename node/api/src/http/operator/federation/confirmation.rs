@@ -43,8 +43,10 @@ pub(crate) async fn wait(request: RequestContext) -> Reply<ConfirmationResponse>
         "leaves" => Subject::Leaves,
         _ => return Err(HttpError::BadRequest("the path must end with halt, roots, issuers or leaves".into())),
     };
+
     let view = request.committed_view().await?;
     let deadline = Instant::now() + WAIT_MAX;
+
     // The primary can only confirm the revocations that it has received.
     while subject == Subject::Leaves
         && request.local_view()?.state().revocation().unforwarded_revocations().next().is_some()
@@ -55,6 +57,7 @@ pub(crate) async fn wait(request: RequestContext) -> Reply<ConfirmationResponse>
         }
         sleep(POLL_INTERVAL).await;
     }
+
     view.state().cluster().require_primary("the confirmation of a change")?;
     loop {
         let confirmation = check(&request, view.state(), subject);
@@ -88,11 +91,11 @@ fn check(request: &RequestContext, target: &State, subject: Subject) -> Confirma
 fn confirmed_halt_state(
     request: &RequestContext,
     target: &State,
-    now: &State,
+    current: &State,
     other: &Datacenter,
     subject: Subject,
 ) -> Option<bool> {
-    let status = now.roots().progress_of(&other.name);
+    let status = current.roots().progress_of(&other.name);
     let Some(report) = request.api_state.context.reports().current(other, request.now()) else {
         // Older releases send no replication report, but their periodic status includes whether they are halted.
         let status =
@@ -100,6 +103,7 @@ fn confirmed_halt_state(
         let is_halted = status.progress.is_halted;
         return (subject == Subject::Halt && is_halted == target.cluster().is_halted()).then_some(is_halted);
     };
+
     let (table, revision) = match subject {
         Subject::Halt | Subject::Roots => (Table::Ca, report.ca_revision),
         Subject::Issuers => (Table::RevokedIssuers, report.revoked_issuers_revision),
@@ -107,8 +111,12 @@ fn confirmed_halt_state(
     };
     let cursor = Cursor { revision: Revision(revision), ..Cursor::default() };
     let is_replicated = next_update(target, table, &cursor).is_none();
+
     // A secondary keeps a revoked root for as long as it still issues certificates under that root.
-    let has_no_revoked_root =
-        || status.is_some_and(|it| it.progress.roots.iter().all(|root| now.roots().mesh().find(&root.root).is_some()));
+    let has_no_revoked_root = || {
+        status.is_some_and(|status| {
+            status.progress.roots.iter().all(|root| current.roots().mesh().find(&root.root).is_some())
+        })
+    };
     (is_replicated && (subject != Subject::Roots || has_no_revoked_root())).then_some(report.is_halted)
 }
