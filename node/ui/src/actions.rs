@@ -44,6 +44,7 @@ impl Action {
         let field = |name| visit.field(name);
         let rotation = || field("id").parse::<u64>().map_err(|_| invalid("the rotation's ID is missing"));
         let optional = |name| Some(field(name).to_owned()).filter(|text| !text.is_empty());
+
         let (request, command, page) = match name {
             "halt" | "unhalt" => {
                 // In a shell that is set up for the primary, the plain command would affect every datacenter.
@@ -54,7 +55,8 @@ impl Action {
                 (encode(request, &[])?, command.option("http-addr", &origin), "/ui/".into())
             }
             "rotate" => {
-                let (key_type, pause) = (field("key-type"), field("pause-before"));
+                let key_type = field("key-type");
+                let pause = field("pause-before");
                 let command = Command::new("ca rotate").option("key-type", key_type).option("pause-before", pause);
                 let body = RotationOptions {
                     key_type: optional("key-type"),
@@ -91,6 +93,7 @@ impl Action {
             "save-intention" | "delete-intention" => return Self::intention(visit, name == "save-intention"),
             _ => return Err(Failure::new(StatusCode::NOT_FOUND, "the web UI has no such action")),
         };
+
         Ok(Self { request, command, page })
     }
 
@@ -138,7 +141,9 @@ fn root_key_warning(visit: &Visit<'_>) -> Option<Warning> {
 pub(crate) async fn handle(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
     // A form that may be too long for a URL requests its confirmation with POST.
     let is_confirmed = visit.request.method() == Method::POST && visit.field("review").is_empty();
-    match if is_confirmed { perform(visit, name).await } else { confirm(visit, name).await } {
+    let result = if is_confirmed { perform(visit, name).await } else { confirm(visit, name).await };
+
+    match result {
         Err(failure) if name == "save-intention" => intentions::edit_after_failure(visit, failure),
         response => response,
     }
@@ -146,8 +151,10 @@ pub(crate) async fn handle(visit: &Visit<'_>, name: &str) -> Result<Response, Fa
 
 async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
     let Action { command, page, .. } = Action::read(visit, name)?;
-    let (api, field) = (&visit.api, |name| visit.field(name));
+    let api = &visit.api;
+    let field = |name| visit.field(name);
     let mut values = json!({ "action": name, "command": command.to_string(), "page": page });
+
     match name {
         "save-intention" | "delete-intention" => values["existing"] = json!(intentions::existing(visit).await?),
         "revoke" => {
@@ -157,6 +164,7 @@ async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
         "halt" | "unhalt" => values["ca"] = json!(api.get(&READ_CA_STATUS, &[]).await?),
         _ => values["ca"] = json!(rotation::primary_status(visit).await?.0),
     }
+
     if name == "save-intention" && field("effect") == "permissions" {
         let warnings = pattern_warnings::for_unsaved_permissions(field("permissions"));
         values["warnings"] = warnings.into_iter().map(|warning| warning.message).collect();
@@ -164,15 +172,18 @@ async fn confirm(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
     if name == "rotate" {
         let mut plan = api.get(&PLAN_ROTATION, &[("key-type", field("key-type"))]).await?;
         // The primary may run an older release, which does not send this warning.
-        let missing = root_key_warning(visit).filter(|own| plan.warnings.details.iter().all(|it| it.code != own.code));
+        let missing =
+            root_key_warning(visit).filter(|own| plan.warnings.details.iter().all(|warning| warning.code != own.code));
         plan.warnings.messages.extend(missing.map(|warning| warning.message));
         values["plan"] = json!(plan);
     }
+
     visit.render("confirm.html", values)
 }
 
 async fn perform(visit: &Visit<'_>, name: &str) -> Result<Response, Failure> {
     let Action { request, page, .. } = Action::read(visit, name)?;
     visit.api.send(request).await?;
-    Ok(Redirect::to(&format!("{page}{}done={name}", if page.contains('?') { '&' } else { '?' })).into_response())
+    let separator = if page.contains('?') { '&' } else { '?' };
+    Ok(Redirect::to(&format!("{page}{separator}done={name}")).into_response())
 }

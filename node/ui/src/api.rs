@@ -57,13 +57,17 @@ pub(crate) struct Api<'a> {
 impl<'a> Api<'a> {
     pub(crate) fn new(ui: &'a Ui, request: &BrowserRequest, token: Uuid) -> Self {
         fn copy<T: Clone + Send + Sync + 'static>(from: &Extensions, to: &mut Extensions) {
-            from.get::<T>().map(|value| to.insert(value.clone()));
+            if let Some(value) = from.get::<T>() {
+                to.insert(value.clone());
+            }
         }
+
         // The other extensions hold the path variables of the UI's own route.
         let mut extensions = Extensions::new();
         for copy in [copy::<ConnectInfo<SocketAddr>>, copy::<ConnectionSlot>, copy::<RequestSource>] {
             copy(&request.parts.extensions, &mut extensions);
         }
+
         Self { router: &ui.api, extensions, token }
     }
 
@@ -71,9 +75,11 @@ impl<'a> Api<'a> {
     pub(crate) async fn send(&self, mut request: http::Request<Body>) -> Result<Response<()>, Failure> {
         request.headers_mut().insert(header::TOKEN, self.token.to_string().try_into().map_err(Failure::internal)?);
         *request.extensions_mut() = self.extensions.clone();
+
         let Ok(response) = self.router.clone().oneshot(request).await;
         let (head, body) = response.into_parts();
         let bytes = to_bytes(body, RESPONSE_BYTES_MAX).await.map_err(Failure::internal)?;
+
         if !head.status.is_success() {
             return Err(Failure::new(head.status, String::from_utf8_lossy(&bytes)));
         }
@@ -114,15 +120,17 @@ impl<'a> Api<'a> {
 
 /// Converts a request for the router, and adds the parameters in `query` that are not empty.
 pub(crate) fn encode<R>(mut request: Request<R>, query: &Query<'_>) -> Result<http::Request<Body>, Failure> {
-    request
-        .query
-        .extend(query.iter().filter(|(_, value)| !value.is_empty()).map(|(name, value)| (*name, (*value).into())));
+    let non_empty = query.iter().filter(|(_, value)| !value.is_empty());
+    request.query.extend(non_empty.map(|(name, value)| (*name, (*value).into())));
+
     let builder = http::Request::builder().method(&request.operation.method).uri(request.target());
     builder.body(request.body.map_or_else(Body::empty, Body::from)).map_err(Failure::internal)
 }
 
 pub(crate) fn permission(resource: &str, access: &str, namespace: Option<&str>) -> PermissionCheck {
-    let (resource, access, namespace) = (resource.into(), access.into(), namespace.map(str::to_owned));
+    let resource = resource.into();
+    let access = access.into();
+    let namespace = namespace.map(str::to_owned);
     PermissionCheck { resource, access, namespace, ..PermissionCheck::default() }
 }
 

@@ -51,11 +51,13 @@ impl BrowserRequest {
                 "this port has no TLS and accepts only loopback clients; use the HTTPS port",
             ));
         }
+
         let mut request = Self { parts, fields: BTreeMap::new() };
         if request.method() != Method::POST {
             request.fields = parse(request.parts.uri.query().unwrap_or_default().as_bytes());
             return Ok(request);
         }
+
         // A link request is authenticated by a header, which a page of another site cannot set.
         if request.path() != LINK_PATH && !request.is_same_origin(ui.is_tls) {
             return Err(request.refuse_forgery(
@@ -63,6 +65,7 @@ impl BrowserRequest {
                 "the form was not sent from this web UI; if a proxy is in between, it must preserve the Host header",
             ));
         }
+
         let form = timeout(FORM_TIMEOUT, to_bytes(body, FORM_BYTES_MAX)).await.ok().and_then(Result::ok);
         let incomplete = || Failure::new(StatusCode::BAD_REQUEST, "the form is incomplete, or larger than 64 KiB");
         request.fields = parse(&form.ok_or_else(incomplete)?);
@@ -89,7 +92,8 @@ impl BrowserRequest {
     /// Returns the values of the session cookie. Other programs on the host can add cookies with any bytes and any
     /// name.
     pub(crate) fn session_cookies(&self, ui: &Ui) -> impl Iterator<Item = &str> {
-        let (name, headers) = (sign_in::cookie_name(ui), self.parts.headers.get_all(header::COOKIE));
+        let name = sign_in::cookie_name(ui);
+        let headers = self.parts.headers.get_all(header::COOKIE);
         let pairs = headers.into_iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
         pairs.filter_map(move |pair| str::from_utf8(pair).ok()?.trim().strip_prefix(&name)?.strip_prefix('='))
     }
@@ -113,6 +117,7 @@ impl BrowserRequest {
             }
             trail.refuse(&ui.context, Refusal::Denied, &reason);
         }
+
         Failure::forbidden(reason)
     }
 
@@ -135,7 +140,9 @@ impl BrowserRequest {
 }
 
 fn parse(encoded: &[u8]) -> BTreeMap<String, String> {
-    let trim = |value: &str| value.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}').to_owned();
+    let trim = |value: &str| {
+        value.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}').to_owned()
+    };
     let pairs = form_urlencoded::parse(encoded).take(FIELDS_MAX).map(|(name, value)| (name.into_owned(), trim(&value)));
     pairs.filter(|(_, value)| !value.is_empty()).collect()
 }

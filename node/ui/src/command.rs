@@ -43,9 +43,10 @@ impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { subcommand, flags, .. } = self;
         let arguments: String = self.arguments.iter().flat_map(|value| [" ".into(), shell_quote(value)]).collect();
-        match self.arguments.iter().any(|value| value.starts_with('-')) {
-            true => write!(f, "carrack {subcommand}{flags} --{arguments}"),
-            false => write!(f, "carrack {subcommand}{arguments}{flags}"),
+        if self.arguments.iter().any(|value| value.starts_with('-')) {
+            write!(f, "carrack {subcommand}{flags} --{arguments}")
+        } else {
+            write!(f, "carrack {subcommand}{arguments}{flags}")
         }
     }
 }

@@ -2,6 +2,9 @@
 //!
 //! Pages are rendered on the server. Every read and action is an in-process request to the HTTP API with the user's
 //! token, so the UI has no separate permissions. It runs no background task.
+//!
+//! Start reading at `route`. It parses a `BrowserRequest`, and authenticates its session cookie to get a `Visit`. The
+//! pages in `views` and the changes in `actions` then call the API through `Visit::api`, and render a template.
 
 mod actions;
 mod api;
@@ -47,6 +50,7 @@ pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> R
     if !context.serves_ui || !matches!(listener, Listener::LoopbackHttp | Listener::Https) {
         return api;
     }
+
     let ui = Arc::new(Ui {
         api: api.clone(),
         context: context.clone(),
@@ -58,6 +62,7 @@ pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> R
         let response = route(&ui, request).await.unwrap_or_else(|failure| templates::failure_page(&failure));
         browser::with_security_headers(response)
     });
+
     let api = api.route("/", get(async || Redirect::temporary("/ui/")));
     api.route("/ui", handler.clone()).route("/ui/", handler.clone()).route("/ui/{*page}", handler)
 }
@@ -65,6 +70,7 @@ pub fn mount(api: Router, context: &Arc<ServerContext>, listener: Listener) -> R
 async fn route(ui: &Ui, request: Request) -> Result<Response, Failure> {
     let request = BrowserRequest::read(ui, request).await?;
     let asset = |media_type, text: &'static str| Ok(([(header::CONTENT_TYPE, media_type)], text).into_response());
+
     match (request.method().as_str(), request.path()) {
         ("GET", "/ui/assets/ui.css") => asset("text/css; charset=utf-8", include_str!("../assets/ui.css")),
         ("GET", "/ui/assets/ui.js") => asset("text/javascript; charset=utf-8", include_str!("../assets/ui.js")),
@@ -77,6 +83,7 @@ async fn route(ui: &Ui, request: Request) -> Result<Response, Failure> {
             let Some(visit) = Visit::authenticate(ui, &request).await? else {
                 return Ok(sign_in::redirect(ui, &request));
             };
+
             let busy = |_| Failure::new(StatusCode::SERVICE_UNAVAILABLE, "too many pages are open on this server");
             let _permit = ui.pages.try_acquire().map_err(busy)?;
             Ok(Box::pin(route_visit(&visit)).await.unwrap_or_else(|failure| visit.failure_page(&failure)))
@@ -86,10 +93,12 @@ async fn route(ui: &Ui, request: Request) -> Result<Response, Failure> {
 }
 
 async fn route_visit(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let (method, path) = (visit.request.method().as_str(), visit.request.path());
+    let method = visit.request.method().as_str();
+    let path = visit.request.path();
     if let Some(action) = path.strip_prefix("/ui/actions/") {
         return actions::handle(visit, action).await;
     }
+
     match (method, path) {
         ("GET", "/ui" | "/ui/") if !visit.may_inspect => {
             Ok(Redirect::to(if visit.may_audit { "/ui/audit" } else { "/ui/intentions" }).into_response())

@@ -102,10 +102,12 @@ impl Sessions {
         };
         let applied = self.context.replica.state();
         let root = applied.state.roots().server().active().ok_or_else(|| unavailable(&"it is not initialized"))?;
+
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, key)) = cached.as_ref().filter(|(id, _)| *id == root.material.id) {
             return Ok(key.clone());
         }
+
         let secret = self.context.builtin.derive_secret(root, "carrack web UI session key");
         let key = SessionKey::new(&secret.map_err(|error| unavailable(&error))?);
         let key = Arc::new(key.ok_or_else(|| unavailable(&"the derived key has the wrong length"))?);
@@ -119,12 +121,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cookie_opens_only_unchanged_unexpired_and_with_its_key() {
-        let ([key, other], token) = ([1, 2].map(|byte| SessionKey::new(&[byte; 32]).unwrap()), Uuid::from_u128(7));
-        let (start, end) = (Timestamp(1000), Timestamp(1000).plus(SESSION_TTL));
+    fn cookie_is_rejected_if_modified_expired_or_sealed_with_another_key() {
+        let [key, other] = [1, 2].map(|byte| SessionKey::new(&[byte; 32]).unwrap());
+        let token = Uuid::from_u128(7);
+        let start = Timestamp(1000);
+        let end = Timestamp(1000).plus(SESSION_TTL);
+
         let cookie = key.seal_cookie(token, [9; NONCE_LEN], start);
         assert_eq!(key.open_cookie(&cookie, start).map(|session| session.token), Some(token));
         assert!(key.open_cookie(&cookie, end).is_none() && other.open_cookie(&cookie, start).is_none());
+
         for position in 0..cookie.len() {
             let replacement = if cookie[position..].starts_with('A') { "B" } else { "A" };
             let changed = [&cookie[..position], replacement, &cookie[position + 1..]].concat();
@@ -132,6 +138,7 @@ mod tests {
                 key.open_cookie(&changed, start).is_none() && key.open_cookie(&cookie[..position], start).is_none()
             );
         }
+
         let link = key.seal_link(&Link { token, id: RequestId([3; 12]), server: "zzzzzzzz".into() });
         assert!(key.open_link(&link).is_some() && key.open_cookie(&link, start).is_none());
     }

@@ -48,6 +48,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     let mut templates = Environment::new();
     // The API omits empty fields, and older servers omit newer ones. A test therefore checks the names of the fields.
     templates.set_undefined_behavior(UndefinedBehavior::Chainable);
+
     templates.add_filter("relative", relative);
     templates.add_filter("percent_between", percent_between);
     templates.add_filter("number", number);
@@ -58,6 +59,7 @@ static TEMPLATES: LazyLock<Environment<'static>> = LazyLock::new(|| {
     templates.add_filter("phase", |phase: &str| describe_phase(phase).to_owned());
     templates.add_filter("printable", |text: String| single_line(&text));
     templates.add_function("url", url);
+
     for (name, source) in SOURCES {
         templates.add_template(name, source).expect("a test compiles every template");
     }
@@ -83,6 +85,7 @@ fn time(value: &Value) -> Option<Timestamp> {
 fn relative(value: &Value, now: &Value) -> String {
     const DAY: u64 = 86_400;
     let Some((time, now)) = time(value).zip(time(now)) else { return "unknown".into() };
+
     let (unit, name) = match time.seconds().abs_diff(now.seconds()) {
         0..5 => return "just now".into(),
         5..90 => (1, "second"),
@@ -92,13 +95,14 @@ fn relative(value: &Value, now: &Value) -> String {
         seconds if seconds < 730 * DAY => (30 * DAY + DAY / 2, "month"),
         _ => (365 * DAY, "year"),
     };
+
     let span = counted(Some((time.seconds().abs_diff(now.seconds()) + unit / 2) / unit), name);
     if time > now { format!("in {span}") } else { format!("{span} ago") }
 }
 
 /// Returns the position of a time on a timeline, from 0 to 100.
 fn percent_between(value: &Value, start: &Value, end: &Value) -> f64 {
-    let [value, start, end] = [value, start, end].map(|it| time(it).unwrap_or(Timestamp::EPOCH));
+    let [value, start, end] = [value, start, end].map(|point| time(point).unwrap_or(Timestamp::EPOCH));
     let fraction = value.since(start).as_secs_f64() / end.since(start).as_secs_f64().max(1.0);
     (fraction.min(1.0) * 1e4).round() / 100.0
 }
@@ -117,7 +121,7 @@ fn counted(count: Option<u64>, noun: &str) -> String {
 
 /// Returns the first four bytes of a key ID, a serial number or a UUID. Returns any other text as it is.
 fn short_id(id: &str) -> String {
-    if id.len() < 36 || !id.chars().all(|it| it.is_ascii_hexdigit() || matches!(it, ':' | '-')) {
+    if id.len() < 36 || !id.chars().all(|character| character.is_ascii_hexdigit() || matches!(character, ':' | '-')) {
         return id.into();
     }
     id.chars().take(if id.contains(':') { 11 } else { 8 }).collect()
@@ -146,8 +150,12 @@ fn url(path: &str, fields: Option<Serde<BTreeMap<String, String>>>, replaced: Kw
     let mut fields = fields.map(|fields| fields.0).unwrap_or_default();
     fields.remove("done");
     for name in replaced.args() {
-        fields.insert(name.into(), replaced.get::<Option<Value>>(name)?.map(|it| it.to_string()).unwrap_or_default());
+        fields.insert(
+            name.into(),
+            replaced.get::<Option<Value>>(name)?.map(|value| value.to_string()).unwrap_or_default(),
+        );
     }
+
     Ok(browser::url(path, fields.iter().map(|(name, value)| (&**name, &**value))))
 }
 
@@ -162,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_template_compiles_and_none_disables_escaping_or_needs_an_exception_from_the_policy() {
+    fn templates_compile_keep_escaping_and_comply_with_the_content_security_policy() {
         assert_eq!(TEMPLATES.templates().count(), SOURCES.len());
         for (name, source) in SOURCES {
             let source = source.replace(' ', "");
@@ -195,6 +203,7 @@ mod tests {
             "trust.html" => &[&READ_CA_STATUS.operation, &READ_STATUS.operation, &LIST_BUNDLES.operation],
             _ => &[],
         };
+
         let mut generator = schemars::SchemaGenerator::default();
         operations.iter().for_each(|operation| drop((operation.response_schema)(&mut generator)));
         json!(generator.definitions()).to_string()
@@ -211,11 +220,12 @@ mod tests {
     /// Returns the fields that a template reads, and that neither its responses nor the pages' code define.
     fn undefined_fields(name: &str, source: &str) -> Vec<String> {
         let pattern = |text| Regex::new(text).unwrap();
-        let (block, field) = (
-            pattern(r"(?s)\{\{.*?\}\}|\{%.*?%\}"),
-            pattern(r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts)\.\w+|\.([A-Za-z]\w*)"#),
-        );
-        let (schemas, code) = (schemas(name), rust_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src")));
+        let block = pattern(r"(?s)\{\{.*?\}\}|\{%.*?%\}");
+        let field =
+            pattern(r#"(?:attribute=|attr\()"(\w+)"|"[^"]*"|'[^']*'|(?:query|loop|parts)\.\w+|\.([A-Za-z]\w*)"#);
+
+        let schemas = schemas(name);
+        let code = rust_sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
         let shows_records = ["audit.html", "parts.html", "rotation.html"].contains(&name);
         let record = if shows_records { include_str!("../../server/src/audit/record.rs") } else { "" };
         let is_defined = |field: &&str| {
@@ -223,12 +233,13 @@ mod tests {
                 record.contains(&format!("\"{field}\"")) || record.split([' ', ':']).any(|word| is_name(word, field));
             schemas.contains(&format!("\"{field}\":{{"))
                 || is_in_record
-                || [format!("\"{field}\""), format!(" {field}: ")].iter().any(|it| code.contains(it))
+                || [format!("\"{field}\""), format!(" {field}: ")].iter().any(|definition| code.contains(definition))
         };
+
         let fields = block.find_iter(source).flat_map(|block| field.captures_iter(block.as_str()));
         fields
-            .filter_map(|it| Some(it.get(1).or(it.get(2))?.as_str()))
-            .filter(|it| !is_defined(it))
+            .filter_map(|captures| Some(captures.get(1).or(captures.get(2))?.as_str()))
+            .filter(|field| !is_defined(field))
             .map(str::to_owned)
             .collect()
     }
@@ -238,6 +249,7 @@ mod tests {
         for (name, source) in SOURCES {
             assert_eq!(undefined_fields(name, source), [""; 0], "{name}");
         }
+
         let misspelled =
             r#"{{ policy.Name ~ policy.Rule }} {% if user.may_oprate %}{{ all | map(attribute="Id") }}{% endif %}"#;
         assert_eq!(undefined_fields("policy.html", misspelled), ["Rule", "may_oprate", "Id"]);
@@ -249,6 +261,7 @@ mod tests {
         let times =
             ["2030-01-01T00:00:03Z", "2029-12-31T23:58:00Z", "2030-01-04T00:00:00Z", "2040-01-01T00:00:00Z", ""];
         let expected = ["just now", "2 minutes ago", "in 3 days", "in 10 years", "unknown"];
+
         assert_eq!(times.map(|time| relative(&time.into(), &now)), expected);
         assert_eq!([1, 1_000_020].map(|count| counted(Some(count), "root")), ["1 root", "1,000,020 roots"]);
     }

@@ -21,6 +21,6 @@ const PAGE_ROWS: usize = 50;
 fn paginate<'a, T>(visit: &Visit<'_>, rows: &'a [T]) -> (&'a [T], Value) {
     let last = rows.len().div_ceil(PAGE_ROWS).max(1);
     let number = visit.field("page").parse().unwrap_or(1).clamp(1, last);
-    let shown = rows.chunks(PAGE_ROWS).nth(number - 1).unwrap_or_default();
-    (shown, json!({ "number": number, "last": last, "total": rows.len() }))
+    let page_rows = rows.chunks(PAGE_ROWS).nth(number - 1).unwrap_or_default();
+    (page_rows, json!({ "number": number, "last": last, "total": rows.len() }))
 }

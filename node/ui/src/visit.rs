@@ -45,15 +45,19 @@ impl<'a> Visit<'a> {
                 request.refuse_forgery(ui, "the form belongs to another session; reload its page and try again")
             );
         }
+
         let api = Api::new(ui, request, session.token);
         let token = match api.get(&READ_OWN_TOKEN, &[]).await {
             Err(Failure { status: StatusCode::FORBIDDEN, .. }) => return Ok(None),
             token => token?,
         };
+
         let checks = [("operator", "write"), ("operator", "read"), ("audit", "read"), ("acl", "read")];
         let allowed = api.check(checks.map(|(resource, access)| permission(resource, access, None)).into());
         let [may_operate, may_inspect, may_audit, may_read_logins] = allowed.await?.try_into().unwrap_or_default();
-        let (may_read_acls, csrf_token) = (may_read_logins || may_read_any_acls(&api).await?, session.csrf_token);
+        let may_read_acls = may_read_logins || may_read_any_acls(&api).await?;
+        let csrf_token = session.csrf_token;
+
         Ok(Some(Self {
             ui,
             request,
@@ -104,12 +108,13 @@ impl<'a> Visit<'a> {
             "trust_domain": context.identity.trust_domain.as_str(),
             "has_leader": context.replica.reachable_leader().is_some(),
         });
+
         templates::render(template, &values)
     }
 
     pub(crate) fn failure_page(&self, failure: &Failure) -> Response {
         let values = json!({ "status": failure.status.as_u16(), "message": failure.message });
-        let mut response = self.render("failure.html", values).unwrap_or_else(|it| templates::failure_page(&it));
+        let mut response = self.render("failure.html", values).unwrap_or_else(|error| templates::failure_page(&error));
         *response.status_mut() = failure.status;
         response
     }
@@ -117,6 +122,6 @@ impl<'a> Visit<'a> {
 
 async fn may_read_any_acls(api: &Api<'_>) -> Result<bool, Failure> {
     let namespaces = api.get(&LIST_NAMESPACES, &[]).await?;
-    let checks = namespaces.iter().map(|it| permission("acl", "read", Some(&it.name)));
+    let checks = namespaces.iter().map(|namespace| permission("acl", "read", Some(&namespace.name)));
     Ok(api.check(Vec::from_iter(checks)).await?.contains(&true))
 }

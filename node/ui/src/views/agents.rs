@@ -15,12 +15,16 @@ use super::paginate;
 use crate::{api::Failure, visit::Visit};
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let (status, listed) = (visit.api.get(&READ_STATUS, &[]).await?, visit.api.get(&LIST_AGENTS, &[]).await?);
+    let status = visit.api.get(&READ_STATUS, &[]).await?;
+    let agents = visit.api.get(&LIST_AGENTS, &[]).await?;
+
     // Each server knows only its own connections.
     let servers = Vec::from_iter(status.members.iter().map(|member| member.node_name.as_str()));
     let read = async |server: &&str| visit.api.get(&LIST_AGENTS, &[("server", server)]).await;
     let lists = join_all(servers.iter().map(read)).await;
-    let (mut connections, mut unreachable) = (BTreeMap::new(), Vec::new());
+
+    let mut connections = BTreeMap::new();
+    let mut unreachable = Vec::new();
     for (server, list) in servers.iter().zip(&lists) {
         let Ok(list) = list else {
             unreachable.push(server);
@@ -29,17 +33,19 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
         let connected = list.iter().filter(|agent| agent.connected_here);
         connections.extend(connected.map(|agent| (&agent.node_name, (server, agent.bundle_revision))));
     }
+
     let search = visit.field("search").to_lowercase();
-    let found = listed.iter().filter(|agent| agent.node_name.to_lowercase().contains(&search));
-    let found = Vec::from_iter(found);
-    let (shown, pages) = paginate(visit, &found);
+    let matching = agents.iter().filter(|agent| agent.node_name.to_lowercase().contains(&search));
+    let matching = Vec::from_iter(matching);
+    let (page_rows, pages) = paginate(visit, &matching);
+
     let row = |agent: &&AgentEntry| {
         let (server, bundle) = connections.get(&agent.node_name).copied().unzip();
         json!({ "agent": agent, "server": server, "bundle": bundle })
     };
     let values = json!({
-        "rows": Vec::from_iter(shown.iter().map(row)), "pages": pages, "unreachable": unreachable,
-        "bundle": status.bundle.as_ref().map(|bundle| bundle.revision), "is_truncated": listed.len() >= AGENTS_LISTED_MAX,
+        "rows": Vec::from_iter(page_rows.iter().map(row)), "pages": pages, "unreachable": unreachable,
+        "bundle": status.bundle.as_ref().map(|bundle| bundle.revision), "is_truncated": agents.len() >= AGENTS_LISTED_MAX,
     });
     visit.render("agents.html", values)
 }

@@ -25,7 +25,7 @@ use crate::{
 const PAGES_MAX: usize = 16;
 
 #[derive(Default)]
-pub(super) struct Found {
+pub(super) struct SearchResult {
     pub(super) records: Vec<Record>,
     has_damage: bool,
     /// Whether the search stopped at its page limit.
@@ -41,27 +41,33 @@ pub(super) async fn newest(
     filters: &Query<'_>,
     count: usize,
     pages: usize,
-) -> Result<Found, Failure> {
-    let (mut cursor, mut found) = (String::new(), Found::default());
+) -> Result<SearchResult, Failure> {
+    let mut cursor = String::new();
+    let mut found = SearchResult::default();
     let mut has_archive = matches!(log, "" | "changes");
+
     for _ in 0..pages {
-        let wanted = (count - found.records.len()).to_string();
-        let query = [filters, &[("log", log), ("newest", &wanted), ("cursor", &cursor)]].concat();
+        let remaining = (count - found.records.len()).to_string();
+        let query = [filters, &[("log", log), ("newest", &remaining), ("cursor", &cursor)]].concat();
         let page: AuditPage = visit.api.read(READ_AUDIT_LOG.request().variable(server), &query).await?.decode()?.value;
         for line in &page.lines {
             let record = Record::parse_verified(line).map(|(record, _)| record);
             found.has_damage |= record.is_none();
             found.records.extend(record);
         }
+
         if found.records.len() >= count || !(page.has_more || has_archive) {
             return Ok(found);
         }
         cursor = page.cursor;
         if !page.has_more {
-            (log, has_archive, cursor) = ("archive", false, String::new());
+            log = "archive";
+            has_archive = false;
+            cursor = String::new();
         }
     }
-    Ok(Found { is_partial: true, ..found })
+
+    Ok(SearchResult { is_partial: true, ..found })
 }
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
@@ -70,9 +76,13 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let since = duration::parse(visit.field("period")).map(|period| now.minus(period).to_string()).unwrap_or_default();
     let fields = ["actor", "action", "target", "request-id", "until"].map(|name| (name, visit.field(name)));
     let filters = [&fields[..], &[("since", &since)]].concat();
+
     let search = |server| newest(visit, server, visit.field("log"), &filters, PAGE_ROWS + 1, PAGES_MAX);
     let results = join_all(servers.iter().map(String::as_str).map(search)).await;
-    let (mut records, mut warnings, mut is_partial) = (Vec::new(), Vec::new(), false);
+
+    let mut records = Vec::new();
+    let mut warnings = Vec::new();
+    let mut is_partial = false;
 
     let patterns = fields.iter().filter_map(|(name, value)| pattern_warnings::for_list_parameter(name, value));
     warnings.extend(patterns.map(|warning| warning.message));
@@ -86,14 +96,17 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
                 continue;
             }
         };
+
         let damage = format!("server {server} has changed or damaged records; run `carrack audit verify`");
         warnings.extend(found.has_damage.then_some(damage));
         is_partial |= found.is_partial;
         records.extend(found.records);
     }
+
     let mut seen = BTreeSet::new();
     records.retain(|record| record.change_id().is_none_or(|id| seen.insert(id)));
     records.sort_by_key(|record| Reverse((record.time, record.index, record.position)));
+
     // The next page starts at a time, so a page does not end between two records of the same time unless it must.
     let mut older = records.get(PAGE_ROWS).map(|record| record.time);
     records.truncate(PAGE_ROWS);
@@ -101,7 +114,9 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
         older = older.map(|time| time.minus(Duration::from_millis(1)));
     }
     records.retain(|record| Some(record.time) != older);
-    let (rows, older) = (Vec::from_iter(records.iter().map(row)), older.map(|time| time.to_string()));
+
+    let rows = Vec::from_iter(records.iter().map(row));
+    let older = older.map(|time| time.to_string());
     let searched = is_partial.then_some(PAGES_MAX);
     visit.render("audit.html", json!({ "rows": rows, "older": older, "warnings": warnings, "searched": searched }))
 }
@@ -120,6 +135,7 @@ fn fields(change: &ChangeEntry) -> Vec<[String; 3]> {
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
+
     let differing = names.into_iter().filter(|name| sides[0][name] != sides[1][name]);
     differing.map(|name| [name.clone(), show(&sides[0][name]), show(&sides[1][name])]).collect()
 }

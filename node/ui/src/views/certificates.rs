@@ -15,9 +15,12 @@ use crate::{api::Failure, visit::Visit};
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let (datacenters, _) = datacenters::names(visit).await?;
     let ca = visit.api.get(&READ_CA_STATUS, &[]).await?;
+
     let limit = PAGE_ROWS.to_string();
-    let mut query = Vec::from(["dc", "service", "node", "root", "usage", "before"].map(|it| (it, visit.field(it))));
+    let mut query =
+        Vec::from(["dc", "service", "node", "root", "usage", "before"].map(|name| (name, visit.field(name))));
     query.extend([("serial-prefix", visit.field("serial")), ("limit", &limit)]);
+
     // The form stays visible, so that the user can correct the search.
     let (found, error) = match visit.api.get(&LIST_LEAVES, &query).await {
         Ok(found) => (Some(found), None),
@@ -33,14 +36,17 @@ pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
 }
 
 pub(crate) async fn details(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let (serial, datacenter) = (visit.field("serial"), ("dc", visit.field("dc")));
+    let serial = visit.field("serial");
+    let datacenter = ("dc", visit.field("dc"));
     let found = visit.api.get(&LIST_LEAVES, &[("serial", serial), ("limit", "1"), datacenter]).await?;
     let leaf = found.leaves.first().filter(|_| !serial.is_empty()).ok_or_else(|| {
         Failure::new(StatusCode::NOT_FOUND, "this datacenter has no unexpired certificate with this serial number")
     })?;
+
     let after = leaf.sequence.saturating_sub(1).to_string();
     let log = visit.api.get(&READ_ISSUANCE_LOG, &[("after", &after), ("limit", "1"), datacenter]).await?;
     let record = log.records.first().filter(|record| record.sequence == leaf.sequence);
+
     let enforcement = if leaf.revoked { crl_enforcement(visit, &leaf.serial_number).await } else { Vec::new() };
     visit.render("certificate.html", json!({ "leaf": leaf, "record": record, "enforcement": enforcement }))
 }
@@ -51,11 +57,13 @@ async fn crl_enforcement(visit: &Visit<'_>, serial: &str) -> Vec<Value> {
         Ok(found) => json!(found),
         Err(failure) => json!({ "Datacenter": name, "Error": failure.message }),
     };
+
     let issuing = match visit.api.get(&READ_CRL_ENFORCEMENT, &[("serials", serial), ("dc", visit.field("dc"))]).await {
         Ok(issuing) if issuing.has_subscribers() => issuing,
         Ok(_) => return Vec::new(),
         failed => return vec![row(visit.field("dc"), failed)],
     };
+
     // A certificate of a revoked issuer has no entry, and every subscriber with the current CRLs rejects it.
     let serial = if issuing.withdrawn.is_empty() { serial } else { "" };
     let others = issuing.other_datacenters.iter().filter(|other| other.has_subscribers).map(|other| async {

@@ -26,9 +26,10 @@ pub(super) struct Datacenter {
 /// Returns the names of the datacenters that the token is valid in, with the primary first, and the primary's name.
 pub(super) async fn names(visit: &Visit<'_>) -> Result<(Vec<String>, String), Failure> {
     let FederationResponse { primary, datacenters, .. } = visit.api.get(&READ_FEDERATION, &[]).await?;
+
     // The secret of a local token must not be sent to another datacenter.
     let others = datacenters.into_iter().filter(|_| !visit.token.local);
-    let mut names = Vec::from_iter(others.map(|it| it.name).chain([visit.datacenter().to_owned()]));
+    let mut names = Vec::from_iter(others.map(|datacenter| datacenter.name).chain([visit.datacenter().to_owned()]));
     names.sort_by_key(|name| (*name != primary, name.clone()));
     Ok((names, primary))
 }
@@ -45,13 +46,15 @@ async fn read(visit: &Visit<'_>, is_primary: bool, name: String) -> Datacenter {
         Ok(status) => (Some(status), None),
         Err(failure) => (None, Some(failure.message)),
     };
+
     let mut follower_status = None;
     // If the leader does not respond, the follower's status reports that as a problem.
     if let Some(StatusResponse { leader: Some(leader), node_name, .. }) = &status
         && *node_name != leader.node_name
-        && let Ok(of_leader) = visit.api.get(route, &[("dc", &name), ("server", &leader.node_name)]).await
+        && let Ok(leader_status) = visit.api.get(route, &[("dc", &name), ("server", &leader.node_name)]).await
     {
-        follower_status = status.replace(of_leader);
+        follower_status = status.replace(leader_status);
     }
+
     Datacenter { name, is_primary, status, follower_status, error }
 }

@@ -91,6 +91,7 @@ async fn edges(visit: &Visit<'_>) -> Result<Vec<TrafficEdge>, Failure> {
     if !visit.may_inspect {
         return Ok(Vec::new());
     }
+
     let mut edges = visit.api.get(&LIST_EDGES, &[]).await?;
     for name in edges.iter_mut().flat_map(|edge| [&mut edge.source, &mut edge.destination]) {
         *name = qualified(visit, DEFAULT_NAMESPACE, name);
@@ -100,22 +101,27 @@ async fn edges(visit: &Visit<'_>) -> Result<Vec<TrafficEdge>, Failure> {
 
 pub(crate) async fn list(visit: &Visit<'_>) -> Result<Response, Failure> {
     let search = visit.field("search").to_lowercase();
-    let matches = |ends: [&str; 2]| search.is_empty() || ends.iter().any(|it| it.to_lowercase().contains(&search));
+    let matches =
+        |services: [&str; 2]| search.is_empty() || services.iter().any(|name| name.to_lowercase().contains(&search));
+
     let listed = visit.api.read(LIST_INTENTIONS.request(), &[("ns", "*")]).await?;
     let is_filtered = listed.header(header::FILTERED).is_some_and(|value| value == "true");
-    let all = Vec::from_iter(listed.decode::<Vec<_>>()?.value.into_iter().map(|it| Row::new(visit, it)));
+    let all = Vec::from_iter(listed.decode::<Vec<_>>()?.value.into_iter().map(|intention| Row::new(visit, intention)));
     let rows = Vec::from_iter(all.iter().filter(|row| matches([&row.source, &row.destination])));
+
     let mut edges = edges(visit).await?;
     edges.retain(|edge| matches([&edge.source, &edge.destination]));
     edges.sort_by_key(|edge| Reverse((edge.denied, edge.allowed)));
-    let observed = edges.iter().map(|it| (&*it.source, &*it.destination));
-    let pairs = observed.chain(rows.iter().map(|it| (&*it.source, &*it.destination))).collect();
+
+    let observed = edges.iter().map(|edge| (&*edge.source, &*edge.destination));
+    let pairs = observed.chain(rows.iter().map(|row| (&*row.source, &*row.destination))).collect();
     let matrix = matrix::build(visit, pairs, &edges, &all).await?;
-    let (shown, pages) = paginate(visit, &rows);
-    let shown = mark_writable(visit, shown.iter().copied().cloned().collect()).await?;
+
+    let (page_rows, pages) = paginate(visit, &rows);
+    let page_rows = mark_writable(visit, page_rows.iter().copied().cloned().collect()).await?;
     visit.render(
         "intentions.html",
-        json!({ "matrix": matrix, "intentions": shown, "pages": pages, "is_filtered": is_filtered }),
+        json!({ "matrix": matrix, "intentions": page_rows, "pages": pages, "is_filtered": is_filtered }),
     )
 }
 
@@ -124,6 +130,7 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
     if source.1.is_empty() || destination.1.is_empty() {
         return visit.render("explain.html", json!({}));
     }
+
     let path = visit.field("path");
     let method = if path.is_empty() { "" } else { visit.field("method") };
     let query = [source, destination, namespace, ("path", path), ("method", method)];
@@ -131,12 +138,16 @@ pub(crate) async fn explain(visit: &Visit<'_>) -> Result<Response, Failure> {
         Ok(decision) => decision,
         Err(failure) => return visit.render("explain.html", json!({ "error": failure.message })),
     };
-    let matching = decision.intention.iter().chain(&decision.overridden).map(|it| Row::new(visit, it.clone()));
+
+    let matching =
+        decision.intention.iter().chain(&decision.overridden).map(|intention| Row::new(visit, intention.clone()));
     let matching = mark_writable(visit, matching.collect()).await?;
     let is_writable = check_destinations(visit, "write", &[destination.1]).await? == [true];
-    let ends = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
+
+    let services = [source, destination].map(|(_, name)| qualified(visit, namespace.1, name));
     let mut traffic = edges(visit).await?;
-    traffic.retain(|edge| [&edge.source, &edge.destination] == ends.each_ref());
+    traffic.retain(|edge| [&edge.source, &edge.destination] == services.each_ref());
+
     let values = json!({ "decision": decision, "matching": matching, "traffic": traffic, "is_writable": is_writable });
     visit.render("explain.html", values)
 }
@@ -145,6 +156,7 @@ pub(crate) async fn edit(visit: &Visit<'_>) -> Result<Response, Failure> {
     let is_new = visit.field("source").is_empty() || visit.field("destination").is_empty();
     let existing = if is_new { None } else { existing(visit).await? };
     let exists = existing.is_some();
+
     let IntentionEntry { action, permissions, description, .. } = existing.unwrap_or_default();
     let permissions = (!permissions.is_empty()).then(|| format!("{:#}", json!(permissions)));
     let effect = if permissions.is_some() { "permissions" } else { action.as_deref().unwrap_or("allow") };

@@ -29,13 +29,19 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let datacenters = datacenters::all(visit).await?;
     let mut problems = Vec::from_iter(datacenters.iter().flat_map(problems));
     problems.sort_by_key(|problem| problem["is_critical"] != true);
+
     let is_stopped = |datacenter: &&Datacenter| {
-        let stops = |problem: &ProblemEntry| STOPS_ISSUING.iter().any(|it| problem.code == it.as_str());
+        let stops = |problem: &ProblemEntry| STOPS_ISSUING.iter().any(|code| problem.code == code.as_str());
         datacenter.status.as_ref().is_some_and(|status| status.halted || status.problem_details.iter().any(stops))
     };
     let stopped = Vec::from_iter(datacenters.iter().filter(is_stopped).map(|datacenter| &datacenter.name));
-    let local = datacenters.iter().find(|it| it.name == visit.datacenter()).and_then(|it| it.status.as_ref());
+
+    let local = datacenters
+        .iter()
+        .find(|datacenter| datacenter.name == visit.datacenter())
+        .and_then(|datacenter| datacenter.status.as_ref());
     let activity = activity(visit, local.map_or(&[], |status| &status.members)).await;
+
     let values = json!({
         "datacenters": datacenters, "local": local, "stopped": stopped, "problems": problems, "activity": activity,
     });
@@ -45,8 +51,9 @@ pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
 /// Returns the leader's problems, and those of another server that have a different code.
 fn problems(datacenter: &Datacenter) -> Vec<Value> {
     let [first, other] = [&datacenter.status, &datacenter.follower_status]
-        .map(|it| it.as_ref().map_or(&[][..], |it| &it.problem_details));
+        .map(|status| status.as_ref().map_or(&[][..], |status| &status.problem_details));
     let other = other.iter().filter(|problem| first.iter().all(|known| known.code != problem.code));
+
     let describe = |problem: &ProblemEntry| {
         let code = ProblemCode::ALL.iter().find(|code| problem.code == code.as_str());
         let definition = code.map(|code| code.definition());
@@ -54,8 +61,8 @@ fn problems(datacenter: &Datacenter) -> Vec<Value> {
             "datacenter": datacenter.name,
             "code": problem.code,
             "message": problem.message,
-            "is_critical": definition.is_some_and(|it| it.severity == Severity::Critical),
-            "remedy": definition.map(|it| without_links(it.remedy)),
+            "is_critical": definition.is_some_and(|definition| definition.severity == Severity::Critical),
+            "remedy": definition.map(|definition| without_links(definition.remedy)),
         })
     };
     first.iter().chain(other).map(describe).collect()
@@ -65,7 +72,8 @@ fn problems(datacenter: &Datacenter) -> Vec<Value> {
 fn without_links(markdown: &str) -> String {
     let mut text = markdown.to_owned();
     while let Some(middle) = text.find("](") {
-        let (start, end) = (text[..middle].rfind('['), text[middle..].find(')'));
+        let start = text[..middle].rfind('[');
+        let end = text[middle..].find(')');
         let Some((start, length)) = start.zip(end) else { break };
         text.replace_range(middle..=middle + length, "");
         text.remove(start);
@@ -78,14 +86,16 @@ async fn activity(visit: &Visit<'_>, members: &[MemberEntry]) -> Value {
     let reachable = members.iter().filter(|member| member.reachable != Some(false));
     let read = async |member: &MemberEntry| visit.api.get(&READ_ACTIVITY, &[("server", &member.node_name)]).await;
     let servers = Vec::from_iter(join_all(reachable.map(read)).await.into_iter().flatten());
+
     let series = |counts: fn(&Activity) -> &[u64], combine: fn(u64, u64) -> u64| {
-        let count = |minute: usize| servers.iter().filter_map(|it| counts(it).get(minute).copied()).fold(0, combine);
+        let count =
+            |minute: usize| servers.iter().filter_map(|server| counts(server).get(minute).copied()).fold(0, combine);
         Vec::from_iter((0..60).map(count))
     };
     json!({
-        "issued": series(|it| &it.issued, u64::max),
-        "denied_connections": series(|it| &it.denied_connections, u64::saturating_add),
-        "denied_requests": series(|it| &it.denied_requests, u64::saturating_add),
+        "issued": series(|server| &server.issued, u64::max),
+        "denied_connections": series(|server| &server.denied_connections, u64::saturating_add),
+        "denied_requests": series(|server| &server.denied_requests, u64::saturating_add),
         "missing_servers": members.len() - servers.len(),
     })
 }

@@ -25,26 +25,29 @@ pub(crate) async fn primary_status(visit: &Visit<'_>) -> Result<(CaStatus, Optio
             return Ok((status, Some("your token is valid only in this datacenter".into())));
         }
         match visit.api.get(&READ_CA_STATUS, &[("dc", &primary)]).await {
-            Ok(of_primary) => status = of_primary,
+            Ok(from_primary) => status = from_primary,
             Err(failure) => return Ok((status, Some(failure.message))),
         }
     }
+
     // A follower's status lacks only the leader's errors and its view of unreachable servers.
     if let Some(leader) = &status.leader
-        && let Ok(of_leader) = visit.api.get(&READ_CA_STATUS, &[("dc", &primary), ("server", leader)]).await
+        && let Ok(from_leader) = visit.api.get(&READ_CA_STATUS, &[("dc", &primary), ("server", leader)]).await
     {
-        status = of_leader;
+        status = from_leader;
     }
     Ok((status, None))
 }
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
     let (ca, primary_error) = primary_status(visit).await?;
-    let datacenters = Vec::from_iter(ca.datacenters.iter().map(|it| datacenter_progress(&ca, it)));
-    let history = match visit.may_audit {
-        true => history(visit).await.map_or_else(|it| json!({ "error": it.message }), |rows| json!({ "rows": rows })),
-        false => Value::Null,
+    let datacenters = Vec::from_iter(ca.datacenters.iter().map(|datacenter| datacenter_progress(&ca, datacenter)));
+    let history = if visit.may_audit {
+        history(visit).await.map_or_else(|failure| json!({ "error": failure.message }), |rows| json!({ "rows": rows }))
+    } else {
+        Value::Null
     };
+
     let values = json!({
         "step": step(&ca), "datacenters": datacenters, "ca": ca, "primary_error": primary_error, "history": history,
         "open_waits": Vec::from_iter(ca.other_waits()),
@@ -67,6 +70,7 @@ fn step(ca: &CaStatus) -> usize {
             None => 6,
         };
     };
+
     match ca.roots.iter().find(|root| Some(&root.id) == rotation.root.as_ref()) {
         None => 0,
         Some(_) if rotation.activated_at.is_some() || (rotation.paused && rotation.waits.len() == 1) => 3,
@@ -81,10 +85,13 @@ fn datacenter_progress(ca: &CaStatus, datacenter: &DatacenterProgress) -> Value 
         Some(rotation) => ca.roots.iter().find(|root| Some(&root.id) == rotation.root.as_ref()),
         None => ca.active_root(),
     };
+
     let waits = ca.rotation.iter().flat_map(RotationEntry::typed_waits);
     let waits =
         waits.filter(|wait| wait.datacenter.as_ref().unwrap_or(&ca.datacenter) == name).map(|wait| wait.message);
-    let following = ca.following.iter().filter(|_| *name == ca.datacenter).flat_map(|it| it.waits.clone());
+    let following =
+        ca.following.iter().filter(|_| *name == ca.datacenter).flat_map(|following| following.waits.clone());
+
     json!({
         "report": datacenter,
         "moved": target.map_or(0, |root| root.in_use(Some(name))),

@@ -11,12 +11,16 @@ use super::datacenters;
 use crate::{api::Failure, visit::Visit};
 
 pub(crate) async fn show(visit: &Visit<'_>) -> Result<Response, Failure> {
-    let (ca, datacenters) = (visit.api.get(&READ_CA_STATUS, &[]).await?, datacenters::all(visit).await?);
+    let ca = visit.api.get(&READ_CA_STATUS, &[]).await?;
+    let datacenters = datacenters::all(visit).await?;
     let partners = visit.api.get(&LIST_BUNDLES, &[]).await?;
     let revoked = visit.api.get(&LIST_REVOKED_ISSUERS, &[]).await?;
     let revoked = Vec::from_iter(revoked.iter().map(|revocation| &revocation.issuer));
+
     // RFC 3339 times in UTC sort as text.
-    let (start, end) = (ca.roots.iter().map(|it| &it.not_before).min(), ca.roots.iter().map(|it| &it.not_after).max());
+    let start = ca.roots.iter().map(|root| &root.not_before).min();
+    let end = ca.roots.iter().map(|root| &root.not_after).max();
+
     let values = json!({
         "roots": ca.roots, "datacenters": datacenters, "partners": partners, "revoked": revoked,
         "start": start, "end": end,

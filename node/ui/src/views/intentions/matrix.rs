@@ -11,7 +11,8 @@ const MATRIX_SERVICES_MAX: usize = 12;
 
 /// Returns the first distinct names, sorted with the wildcards last, and whether there are more.
 fn first_names<'a>(names: impl Iterator<Item = &'a str>) -> (Vec<&'a str>, bool) {
-    let (mut found, mut is_truncated) = (Vec::new(), false);
+    let mut found = Vec::new();
+    let mut is_truncated = false;
     // A wildcard for another trust domain is only in the list.
     for name in names.filter(|name| !(name.contains(':') && name.contains('*'))) {
         if !found.contains(&name) {
@@ -22,6 +23,7 @@ fn first_names<'a>(names: impl Iterator<Item = &'a str>) -> (Vec<&'a str>, bool)
             found.push(name);
         }
     }
+
     found.sort_unstable_by_key(|name| (name.matches('*').count(), *name));
     (found, is_truncated)
 }
@@ -36,38 +38,46 @@ pub(super) async fn build(
     let others = qualified(visit, visit.namespace(), "*");
     let (sources, has_more_sources) = first_names([&*others].into_iter().chain(pairs.iter().map(|pair| pair.0)));
     let (destinations, has_more_destinations) = first_names(pairs.iter().map(|pair| pair.1));
+
     let readable = check_destinations(visit, "read", &destinations).await?;
-    let destinations = Vec::from_iter(destinations.iter().zip(readable).filter_map(|(name, may)| may.then_some(*name)));
+    let destinations = Vec::from_iter(
+        destinations.iter().zip(readable).filter_map(|(name, is_readable)| is_readable.then_some(*name)),
+    );
     let edges = Vec::from_iter(edges.iter().filter(|edge| sources.contains(&&*edge.source)));
     let omitted = Vec::from_iter(destinations.iter().map(|destination| omitted(destination, &sources, all)));
+
     let mut rows = Vec::new();
     for source in sources {
         let mut cells = Vec::new();
         for destination in destinations.iter().copied() {
-            let ends = [source, destination].map(|name| name.replace('*', UNNAMED));
-            let query = [("source", &*ends[0]), ("destination", &*ends[1]), ("ns", visit.namespace())];
+            let services = [source, destination].map(|name| name.replace('*', UNNAMED));
+            let query = [("source", &*services[0]), ("destination", &*services[1]), ("ns", visit.namespace())];
             let decision = visit.api.get(&EXPLAIN_INTENTION, &query).await;
-            let decision = decision.map_or_else(|it| json!({ "Error": it.message }), |it| json!(it));
+            let decision = match decision {
+                Ok(decision) => json!(decision),
+                Err(failure) => json!({ "Error": failure.message }),
+            };
+
             // The same service has one edge for each of its datacenters.
             let traffic = || edges.iter().filter(|edge| (&*edge.source, &*edge.destination) == (source, destination));
             let sum = |count: fn(&&TrafficEdge) -> u64| traffic().map(count).fold(0, u64::saturating_add);
             cells.push(json!({
-                "destination": destination, "ends": ends, "decision": decision,
+                "destination": destination, "ends": services, "decision": decision,
                 "allowed": sum(|edge| edge.allowed), "denied": sum(|edge| edge.denied),
             }));
         }
         rows.push(json!({ "source": source, "cells": cells }));
     }
-    Ok(
-        json!({ "destinations": destinations, "rows": rows, "omitted": omitted, "is_truncated": has_more_sources || has_more_destinations }),
-    )
+    let is_truncated = has_more_sources || has_more_destinations;
+    Ok(json!({ "destinations": destinations, "rows": rows, "omitted": omitted, "is_truncated": is_truncated }))
 }
 
 /// Counts the intentions that apply to a column's destination, and whose sources have no row.
 fn omitted(destination: &str, sources: &[&str], all: &[Row]) -> Value {
     let wildcard = destination.split_once('/').map_or("*".into(), |(namespace, _)| format!("{namespace}/*"));
     let applies =
-        |row: &&Row| [destination, &wildcard, "*/*"].iter().any(|it| it.eq_ignore_ascii_case(&row.destination));
+        |row: &&Row| [destination, &wildcard, "*/*"].iter().any(|name| name.eq_ignore_ascii_case(&row.destination));
+
     let rows = Vec::from_iter(all.iter().filter(applies).filter(|row| !sources.contains(&&*row.source)));
     let allowing = rows.iter().filter(|row| row.intention.action.as_deref() != Some("deny")).count();
     json!({ "destination": destination, "sources": rows.len(), "allowing": allowing })
