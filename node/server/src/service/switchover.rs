@@ -57,8 +57,8 @@ async fn awaited_name(context: &ServerContext, state: &State, secondary: &Datace
 
     // A reattachment resets the cursors. They need not be current, because a busy primary is always ahead.
     let mut unsynced = report.cursors.iter().filter(|(_, cursor)| cursor.revision == Revision(0));
-    let lacks_records = unsynced.any(|(table, _)| state.revisions().table_revision(*table) > Revision(0));
-    lacks_records.then(|| secondary.name.to_string())
+    let is_missing_records = unsynced.any(|(table, _)| state.revisions().table_revision(*table) > Revision(0));
+    is_missing_records.then(|| secondary.name.to_string())
 }
 
 async fn read_report(session: &dyn Session, state: &State, name: &Name) -> Result<SwitchoverReport, ServiceError> {

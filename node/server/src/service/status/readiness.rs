@@ -27,12 +27,14 @@ pub fn is_shared(code: Code, state: &State) -> bool {
     let has_issuer =
         |node| active.is_some_and(|root| state.issuance().has_issuer(state.cluster(), node, &root.material.id));
     let can_any_server_sign = state.cluster().members().any(|member| has_issuer(member.node));
+
     SHARED_CONDITIONS.contains(&code) || (code == Code::NoIssuer && !can_any_server_sign)
 }
 
 /// Returns the reasons why this server cannot issue certificates now. The list is empty if it can.
 pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem> {
     let summary = ReplicaSummary::capture(&context.replica);
+
     // Any other problem would be a consequence of this one, so report it alone.
     if let Some(refusal) = context.replica.exclusion_reason() {
         return vec![Code::ServerExcluded.with(refusal)];
@@ -43,6 +45,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
     if let Some(promoted) = state.cluster().superseded_by() {
         return vec![Code::PrimarySuperseded.with(superseded_problem(state, promoted))];
     }
+
     let mut reasons = Vec::new();
     if state.cluster().identity().is_none() {
         reasons.push(Code::NotInitialized.with("the datacenter is not initialized yet: this server has no state"));
@@ -54,19 +57,22 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
         reasons.push(Code::NotInitialized.with("this server is not a member of the datacenter"));
     }
     reasons.extend(Code::RecoveryHold.each(state.handback_hold()));
-    let (now, most) = (context.replica.cluster_time(), context.halt_staleness_max);
+
+    let now = context.replica.cluster_time();
+    let staleness_max = context.halt_staleness_max;
     if let Some(since) = context.halt_seen.observe(state.cluster().is_halted(), now) {
         let primary = state.cluster().primary().filter(|_| state.cluster().is_primary_halted());
-        let there = primary.map_or_else(String::new, |primary| {
+        let location = primary.map_or_else(String::new, |primary| {
             format!(" in the primary datacenter, {primary}, where issuance was halted")
         });
         reasons.push(Code::IssuingHalted.with(format!(
-            "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{there}"
+            "issuing is halted (since {since} or earlier); an operator can resume it with `carrack ca unhalt`{location}"
         )));
     }
+
     reasons.extend(
         Code::HaltUnknown.each(
-            halt_unknown_reason(state, now, most)
+            halt_unknown_reason(state, now, staleness_max)
                 .filter(|_| state.cluster().identity().is_some() && !state.cluster().is_halted()),
         ),
     );
@@ -76,6 +82,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
         &context.replica.status(),
     )));
     reasons.extend(Code::DiskFull.each(context.replica.disk_shortage_error()));
+
     if state.roots().mesh().active().is_none() {
         reasons.push(Code::NotInitialized.with("the CA has no active root yet"));
     } else if context.issuance_service.issuer().is_none() {
@@ -83,6 +90,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
             Code::NoIssuer.with(format!("this server has {}", missing_issuer_reason(state, context.identity.node))),
         );
     }
+
     reasons
 }
 

@@ -54,6 +54,7 @@ impl ReplicaSummary {
     pub fn capture(replica: &Replica) -> Self {
         let status = replica.status();
         let leadership = status.leadership;
+
         Self {
             node: leadership.node,
             role: leadership.role,
@@ -74,7 +75,7 @@ impl ReplicaSummary {
                 .collect(),
             sending: status.sending,
             receiving: status.receiving,
-            lags: status.replication.into_iter().filter_map(|(node, it)| Some((node, it.lag()?))).collect(),
+            lags: status.replication.into_iter().filter_map(|(node, progress)| Some((node, progress.lag()?))).collect(),
         }
     }
 

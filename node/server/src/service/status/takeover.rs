@@ -13,10 +13,12 @@ use carrack_base::telemetry::problems::{Problem, ProblemCode as Code};
 /// Returns the problems that remain after a recovery or a promotion.
 pub(super) fn problems(state: &State) -> Vec<Problem> {
     let takeover = state.recovery().takeover();
-    let lost_servers = takeover.filter(|it| !it.is_dismissed).and_then(|it| lost_servers_problem(state, it));
-    let was_promoted = takeover.is_some_and(|it| matches!(it.lost, LostServers::Primary(..)));
+    let lost_servers =
+        takeover.filter(|takeover| !takeover.is_dismissed).and_then(|takeover| lost_servers_problem(state, takeover));
+
+    let was_promoted = takeover.is_some_and(|takeover| matches!(takeover.lost, LostServers::Primary(..)));
     let awaited = state.recovery().awaited_handbacks().map(|name| {
-        let next = if was_promoted && can_reattach_without_token(state) {
+        let advice = if was_promoted && can_reattach_without_token(state) {
             "The datacenter reattaches by itself once the switchover is complete, if it can reach both the old and \
              the new primary"
                 .to_owned()
@@ -30,10 +32,11 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
         };
         format!(
             "datacenter `{name}` has not connected since this datacenter took over, so revocations and token deletions \
-             that only `{name}` has are not in effect here. {next}; if `{name}` is lost too, run `carrack federation \
+             that only `{name}` has are not in effect here. {advice}; if `{name}` is lost too, run `carrack federation \
              remove {name}`"
         )
     });
+
     let keyless = state.roots().mesh().active().filter(|root| root.material.is_key_lost());
     // During a switchover, the old primary keeps the key until this datacenter has stored it.
     let switchover = state.recovery().switchover_in(SwitchoverPhase::Promoted);
@@ -47,6 +50,7 @@ pub(super) fn problems(state: &State) -> Vec<Problem> {
                 root.material.id
             )
         });
+
     let problems = Code::LostServersTrusted.each(lost_servers).chain(Code::HandbackPending.each(awaited));
     let no_management = state.has_lost_management().then(|| NO_MANAGEMENT_TOKEN.to_owned());
     problems.chain(Code::RootKeyLost.each(keyless)).chain(Code::NoManagementToken.each(no_management)).collect()
@@ -59,21 +63,22 @@ fn can_reattach_without_token(state: &State) -> bool {
 /// Returns a problem if a rotation away from a lost key waits for agents.
 pub(super) fn missing_agents_problem(state: &State, now: Timestamp) -> Option<String> {
     let reports = state.cluster().members().filter_map(|member| state.roots().acknowledgement(member.node));
-    let missing = &reports.max_by_key(|it| it.lagging.count).filter(|it| it.lagging.count > 0)?.lagging;
+    let missing = &reports.max_by_key(|report| report.lagging.count).filter(|report| report.lagging.count > 0)?.lagging;
     let more = missing.count.saturating_sub(missing.named.len() as u64);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
 
     let waits = Waits::new(state, now, &Presence::default()).of_rotation();
     let in_outage = waits.iter().find(|wait| wait.kind == WaitKind::RootReceiptInOutage);
-    let bound = in_outage.and_then(|wait| wait.deadline).map(|end| {
-        format!(". No server can issue certificates, so the rotation continues without these agents at {end}")
+    let deadline_note = in_outage.and_then(|wait| wait.deadline).map(|deadline| {
+        format!(". No server can issue certificates, so the rotation continues without these agents at {deadline}")
     });
+
     Some(format!(
         "the next root is not cross-signed, and waits for these agents, which do not have it yet: {}{more}. Start them, \
          or remove those that are gone with `carrack agent remove`. To activate the root anyway, run `carrack ca rotate \
          --force-activate` in the primary; their workloads then reject new certificates until they reconnect{}",
         Vec::from_iter(missing.named.iter().map(Name::as_str)).join(", "),
-        bound.unwrap_or_default()
+        deadline_note.unwrap_or_default()
     ))
 }
 
@@ -84,6 +89,7 @@ fn lost_servers_problem(state: &State, takeover: &Takeover) -> Option<String> {
         LostServers::Own(_) => "a server from before this datacenter's recovery".to_owned(),
         LostServers::Primary(name, _) => format!("a server of the former primary `{name}`"),
     };
+
     (!roots.is_empty()).then(|| {
         format!(
             "{servers} can still sign certificates under the roots {} if it returns where this datacenter cannot reach \
