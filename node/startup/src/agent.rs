@@ -188,10 +188,12 @@ impl Agent {
         let directory = AgentDirectory::open(data_dir, &ports.open_storage)?;
         let Some((_, mut contacts)) = directory.joined()? else { return Ok(false) };
         contacts.servers.extend(servers);
+
         let identity = Arc::new(ServerIdentity::default());
         identity.set_credential(&directory.credential(&*ports.key_factory)?)?;
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
+
         Ok(registration::is_rejected(&contacts, &identity, &ports.network, &clock).await)
     }
 
@@ -201,31 +203,38 @@ impl Agent {
     }
 
     async fn join_and_run(options: AgentOptions, ports: AgentPorts) -> Result<Self, AgentStartError> {
-        if let Some(address) = options.https.into_iter().chain([options.http]).find(|it| !it.ip().is_loopback()) {
+        if let Some(address) =
+            options.https.into_iter().chain([options.http]).find(|address| !address.ip().is_loopback())
+        {
             return Err(AgentStartError::NotLoopback(address));
         }
+
         let directory = Arc::new(AgentDirectory::open(&options.data_dir, &ports.open_storage)?);
         let wall_clock = ports.wall_clock.clone();
         let clock = TlsClock::new(move || wall_clock.now());
+
         let listener = ports.network.listen(options.http).await;
         let listener = listener.map_err(|source| AgentStartError::Listen { address: options.http, source })?;
         let https_listener = bind_optional(&*ports.network, Port::Https, options.https).await?;
+
         let (identity, contacts) = load_or_join(&options, &directory, &ports, &clock).await?;
-        let shown = Arc::new(ServerIdentity::default());
-        shown.set_credential(&directory.credential(&*ports.key_factory)?)?;
+        let tls_identity = Arc::new(ServerIdentity::default());
+        tls_identity.set_credential(&directory.credential(&*ports.key_factory)?)?;
+
         let state_cache = Arc::new(StateCache::new(ports.wall_clock.clone(), directory.revocations()?));
         let metrics = Arc::new(Metrics::for_agent());
-        let https_problem = options.https.map(|_| initial_https_problem(&shown));
+        let https_problem = options.https.map(|_| initial_https_problem(&tls_identity));
         let link = ServerLink::new(
             ports.network.clone(),
             ports.entropy.clone(),
             clock.clone(),
-            shown.clone(),
+            tls_identity.clone(),
             state_cache.clone(),
             metrics.clone(),
             contacts.clone(),
         );
         let link = Arc::new(link.with_node(&identity.node, options.servers.clone()));
+
         let source = RemoteLeafSource {
             identity: identity.clone(),
             state_cache: state_cache.clone(),
@@ -239,6 +248,7 @@ impl Agent {
             log_limiter: LogLimiter::default(),
         };
         let leaves = Arc::new(LeafCache::new(Arc::new(source), metrics.clone()));
+
         let api_state = Arc::new(AgentApiState {
             identity: identity.clone(),
             address: options.http,
@@ -253,26 +263,29 @@ impl Agent {
             traffic: Traffic::default(),
             https_problem: https_problem.clone(),
         });
+
         let stop = watch::Sender::new(false);
-        let own = CertificateRenewalTask {
+        let certificate_renewal = CertificateRenewalTask {
             identity: identity.clone(),
             directory: directory.clone(),
-            tls_identity: shown.clone(),
+            tls_identity: tls_identity.clone(),
             https_problem,
             link: link.clone(),
             state_cache: state_cache.clone(),
             key_factory: ports.key_factory.clone(),
             entropy: ports.entropy.clone(),
         };
+
         let mut tasks = JoinSet::new();
         let work = {
-            let (link, leaves, state_cache, identity) = (link.clone(), leaves, state_cache, identity.clone());
+            let link = link.clone();
+            let identity = identity.clone();
             let directory = directory.clone();
             async move {
                 tokio::join!(
                     link.run(),
                     leaves.run_renewals(),
-                    own.run(),
+                    certificate_renewal.run(),
                     report_crl_subscribers(&link, &state_cache),
                     report_loaded_trust(&state_cache, &leaves),
                     detect_suspension(&link, &state_cache),
@@ -283,6 +296,7 @@ impl Agent {
             }
         };
         tasks.spawn(run_until_stopped(stop.subscribe(), work));
+
         let limits = ConnectionLimits::loopback(options.http_connections);
         let quota = ports.open_files.divide_by(1 + usize::from(options.https.is_some())).for_one_port();
         let mut serve_api = |acceptor: Acceptor, listener| {
@@ -290,12 +304,17 @@ impl Agent {
             let router = agent_api::router(&api_state);
             tasks.spawn(serve::serve(router, accepted, stop.subscribe(), api_state.entropy.clone()));
         };
+
         serve_api(Acceptor::plain(Port::Http, limits, metrics.clone()), listener);
         if let Some((listener, problem)) = https_listener.zip(api_state.https_problem.as_ref()) {
             // After the timeout, `/readyz` and the log report why the certificate is missing.
             let _ = timeout(HTTPS_CERTIFICATE_TIMEOUT, problem.subscribe().wait_for(Option::is_none)).await;
-            serve_api(Acceptor::public(Port::Https, shown, &clock, Alpn::Http2OrHttp1, limits, metrics), listener);
+            serve_api(
+                Acceptor::public(Port::Https, tls_identity, &clock, Alpn::Http2OrHttp1, limits, metrics),
+                listener,
+            );
         }
+
         Ok(Self { identity, directory, api_state, stop, tasks: Mutex::new(tasks), socket_logins: Mutex::default() })
     }
 
@@ -320,18 +339,21 @@ impl Agent {
 
     /// Starts tasks that write leaves to files and keep them renewed. Errors are logged, and reported by
     /// [`StateCache::last_contact`].
-    pub fn start_leaf_files(&self, all: Vec<AgentFiles>, ports: &AgentPorts) {
+    pub fn start_leaf_files(&self, configured_files: Vec<AgentFiles>, ports: &AgentPorts) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
-        for AgentFiles { files, token_file } in all {
-            let (state_cache, leaves) = (self.api_state.state_cache.clone(), self.api_state.leaves.clone());
+        for AgentFiles { files, token_file } in configured_files {
+            let state_cache = self.api_state.state_cache.clone();
+            let leaves = self.api_state.leaves.clone();
             let mut feed =
                 FileFeed { service: files.service.clone(), token_file, state_cache, leaves, last_returned: None };
-            let troubles = self.api_state.state_cache.file_errors().clone();
-            let (clock, entropy) = (ports.wall_clock.clone(), ports.entropy.clone());
+
+            let problems = self.api_state.state_cache.file_errors().clone();
+            let clock = ports.wall_clock.clone();
+            let entropy = ports.entropy.clone();
             let crls = self.api_state.state_cache.crls().clone();
             let programs = self.api_state.state_cache.programs().clone();
-            let kept = LeafFileWriter { settings: files, problems: troubles, crls, programs, clock, entropy };
-            tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { kept.run_forever(&mut feed).await }));
+            let writer = LeafFileWriter { settings: files, problems, crls, programs, clock, entropy };
+            tasks.spawn(run_until_stopped(self.stop.subscribe(), async move { writer.run_forever(&mut feed).await }));
         }
     }
 
@@ -346,13 +368,15 @@ impl Agent {
     pub fn serve_socket(&self, settings: SocketSettings, ports: &AgentPorts) -> Result<(), AgentStartError> {
         let SocketSettings { path, auth_method, bearer_token_file, pod_auth_method, identifies_units, allowed_cgroups } =
             settings;
-        let (method, pod_method) = (auth_method.to_string(), pod_auth_method.map(|name| name.to_string()));
-        let proof = match bearer_token_file {
+        let method = auth_method.to_string();
+        let pod_method = pod_auth_method.map(|name| name.to_string());
+        let authentication = match bearer_token_file {
             Some(token_file) => CallerAuthentication::Platform { method, token_file },
             None => CallerAuthentication::Kernel { method, pod_method, identifies_units, allowed_cgroups },
         };
-        let share = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
-        let socket = Socket::open(&*ports.sockets, &path, proof, self.api_state.clone(), share);
+
+        let fd_quota = ports.open_files.divide_by(SOCKET_SHARE_DIVISOR).for_one_port();
+        let socket = Socket::open(&*ports.sockets, &path, authentication, self.api_state.clone(), fd_quota);
         let socket = socket.map_err(|source| AgentStartError::Socket { path, source })?;
 
         *self.socket_logins.lock().unwrap_or_else(PoisonError::into_inner) = Some(socket.logins());
@@ -365,6 +389,7 @@ impl Agent {
         let listener = bind(&*ports.network, Port::Metrics, address).await?;
         let acceptor = Acceptor::plain(Port::Metrics, ConnectionLimits::HTTP, self.api_state.metrics.clone());
         let acceptor = acceptor.with_fd_quota(ports.open_files.divide_by(METRICS_SHARE_DIVISOR).for_one_port());
+
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         let accepted = accept(acceptor, listener, &mut tasks);
         tasks.spawn(serve::serve(
@@ -394,9 +419,10 @@ impl Agent {
     /// Stops the agent, and waits a limited time for its tasks to finish.
     pub async fn stop(&self) {
         self.stop.send_replace(true);
+
         let mut tasks = std::mem::take(&mut *self.tasks.lock().unwrap_or_else(PoisonError::into_inner));
-        let ended = async { while tasks.join_next().await.is_some() {} };
-        if timeout(STOP_TIMEOUT, ended).await.is_err() {
+        let all_finished = async { while tasks.join_next().await.is_some() {} };
+        if timeout(STOP_TIMEOUT, all_finished).await.is_err() {
             log::warn!("the agent's tasks did not stop in time");
         }
     }
@@ -489,11 +515,13 @@ async fn watch_revocations(state_cache: &StateCache, leaves: &LeafCache) {
 async fn save_revocations(state_cache: &StateCache, directory: &AgentDirectory) {
     let mut revocations = state_cache.known_revocations();
     let mut saved = revocations.borrow().clone();
+
     while revocations.changed().await.is_ok() {
         let known = revocations.borrow_and_update().clone();
         if known == saved {
             continue;
         }
+
         match directory.save_revocations(&known) {
             Ok(()) => saved = known,
             Err(error) => {
@@ -512,19 +540,21 @@ async fn watch_bundles(
     leaves: &LeafCache,
     directory: &AgentDirectory,
     identity: &AgentIdentity,
-    mut kept: ServerContacts,
+    mut saved: ServerContacts,
 ) {
     let mut bundles = state_cache.bundles();
     while bundles.changed().await.is_ok() {
         leaves.wake();
+
         let Some(bundle) = bundles.borrow_and_update().clone() else { continue };
         let contacts =
             ServerContacts { servers: bundle.update.servers.clone(), server_roots: bundle.update.server_roots.clone() };
-        if contacts == kept {
+        if contacts == saved {
             continue;
         }
+
         match directory.save(identity, &contacts) {
-            Ok(()) => kept = contacts,
+            Ok(()) => saved = contacts,
             // The disk may be full, for example. Keep running, and retry with the next bundle.
             Err(error) => {
                 log::warn!(error = %format_chain(&error), "cannot save the addresses of the servers for the next start");
