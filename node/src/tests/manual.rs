@@ -11,22 +11,25 @@ use crate::{
     manual_tables::{expect_tables, prose},
 };
 
-/// Code as it stands in the cell of a table.
+/// Formats inline code for a Markdown table cell.
 pub(crate) fn code(text: &str) -> String {
     format!("`{}`", text.replace('|', "\\|"))
 }
 
 #[test]
-fn the_page_on_commands_says_what_the_command_line_takes() {
+fn the_page_on_commands_matches_the_cli() {
     let mut root = Cli::command();
     root.build();
+
     let mut flags = String::from("| flag | description |\n|---|---|\n");
     for argument in root.get_arguments().filter(|argument| argument.is_global_set()) {
         let help = argument.get_help().map(ToString::to_string).unwrap_or_default();
         writeln!(flags, "| {} | {} |", code(&flag(argument)), prose(&help)).unwrap();
     }
+
     let mut commands = String::from("| command | description | other flags |\n|---|---|---|\n");
     add_commands(&mut root, &mut commands);
+
     expect_tables("reference/commands.md", &[("flags", flags), ("commands", commands)]);
 }
 
@@ -34,6 +37,7 @@ fn add_commands(command: &mut Command, table: &mut String) {
     if !command.is_subcommand_required_set() {
         let usage = command.render_usage().to_string();
         let usage = usage.lines().next().unwrap_or_default().trim_start_matches("Usage: ").replace(" [OPTIONS]", "");
+
         // Settings have a page of their own.
         let own = |argument: &&Arg| {
             !argument.is_positional()
@@ -43,9 +47,11 @@ fn add_commands(command: &mut Command, table: &mut String) {
         };
         let flags = command.get_arguments().filter(own).map(flag).filter(|flag| !usage.contains(flag));
         let flags: Vec<String> = flags.map(|flag| code(&flag)).collect();
+
         let about = command.get_about().map(ToString::to_string).unwrap_or_default();
         writeln!(table, "| {} | {} | {} |", code(&usage), prose(&about), flags.join(", ")).unwrap();
     }
+
     for command in command.get_subcommands_mut().filter(|command| command.get_name() != "help") {
         add_commands(command, table);
     }

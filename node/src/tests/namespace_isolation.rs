@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     datacenter::Datacenter,
-    namespaces::{made, secret, team},
+    namespaces::{put_as_operator, secret, team},
     security::method,
 };
 
@@ -48,21 +48,24 @@ async fn populate(datacenter: &Datacenter) -> (KnownIds, Vec<String>) {
     let mut ids =
         KnownIds { tokens: vec![ANONYMOUS.into()], policies: vec![GLOBAL_MANAGEMENT.into()], ..KnownIds::default() };
     let mut secrets = vec![team(datacenter, "team-b").await];
+
     for namespace in ["default", "team-b"] {
         let path = |kind: &str| format!("/v1/acl/{kind}?ns={namespace}");
-        let policy = made(datacenter, &path("policy"), json!({ "Name": "shared", "Rules": RULES[2] })).await;
+        let policy = put_as_operator(datacenter, &path("policy"), json!({ "Name": "shared", "Rules": RULES[2] })).await;
         let role = json!({ "Name": "shared", "Policies": [{ "Name": "shared" }] });
-        let role = made(datacenter, &path("role"), role).await;
-        let token = made(datacenter, &path("token"), json!({ "Roles": [{ "Name": "shared" }] })).await;
+        let role = put_as_operator(datacenter, &path("role"), role).await;
+        let token = put_as_operator(datacenter, &path("token"), json!({ "Roles": [{ "Name": "shared" }] })).await;
         let intention = json!({ "SourceName": "team-a/web", "DestinationName": "web", "Action": "deny" });
         let path = format!("/v1/connect/intentions?ns={namespace}");
         let intention = datacenter.ask("POST", &path).managed().json(&intention).ok().await;
+
         ids.policies.push(text(&policy["ID"]));
         ids.roles.push(text(&role["ID"]));
         ids.tokens.push(text(&token["AccessorID"]));
         ids.intentions.push(text(&intention["ID"]));
         secrets.push(secret(&token));
     }
+
     // A namespace is stored as a role.
     let applied = datacenter.server.context().replica.state();
     ids.roles.extend(applied.state.access().namespaces().map(|record| record.id.to_string()));
@@ -80,12 +83,14 @@ async fn permissions(datacenter: &Datacenter, secret: Option<&str>) -> Vec<bool>
             }
         }
     }
+
     let request = datacenter.ask("POST", "/v1/acl/authorize").token(secret.unwrap_or_default());
     let response = request.json(&json!(questions)).send().await;
     if response.status == 403 {
         return vec![false; questions.len()];
     }
-    response.json().as_array().unwrap().iter().map(|answer| answer["Allow"].as_bool().unwrap()).collect()
+
+    response.json().as_array().unwrap().iter().map(|decision| decision["Allow"].as_bool().unwrap()).collect()
 }
 
 /// Everything that `team-a` must not be able to change.
@@ -94,6 +99,7 @@ async fn observe(datacenter: &Datacenter, secrets: &[String]) -> Vec<(String, Va
     for (number, secret) in secrets.iter().enumerate() {
         observed.push((format!("token {number}"), json!(permissions(datacenter, Some(secret)).await)));
     }
+
     let scoped = ["acl/tokens", "acl/policies", "acl/roles", "config/service-intentions"];
     let scoped = scoped.into_iter().flat_map(|path| ["default", "team-b"].map(|name| format!("{path}?ns={name}")));
     let shared = ["namespaces", "acl/auth-methods", "acl/binding-rules", "connect/ca/configuration"];
@@ -101,6 +107,7 @@ async fn observe(datacenter: &Datacenter, secrets: &[String]) -> Vec<(String, Va
         let value = datacenter.get(&format!("/v1/{path}")).managed().ok().await;
         observed.push((path, value));
     }
+
     observed
 }
 
@@ -112,7 +119,9 @@ fn pick<T: Clone>(random: &mut StdRng, choices: &[T]) -> T {
 fn random_call(random: &mut StdRng, route: &Route, ids: &KnownIds) -> (String, Value) {
     let is = |prefix: &str| route.path.starts_with(prefix);
     let name = pick(random, &["shared", "own", "global-management", "team-b/shared"]);
-    let (source, destination) = (pick(random, &SERVICES), pick(random, &SERVICES));
+    let source = pick(random, &SERVICES);
+    let destination = pick(random, &SERVICES);
+
     let (targets, mut body) = if is("/v1/acl/token") {
         (&ids.tokens, json!({ "Description": "changed" }))
     } else if is("/v1/acl/policy") {
@@ -129,6 +138,7 @@ fn random_call(random: &mut StdRng, route: &Route, ids: &KnownIds) -> (String, V
     } else {
         (&ids.tokens, json!({}))
     };
+
     if (is("/v1/acl/token") || is("/v1/acl/role")) && !route.path.ends_with("/clone") {
         let (field, value) = match random.random_range(0..6) {
             0 | 1 => ("Policies", json!([{ "ID": pick(random, &ids.policies) }])),
@@ -139,12 +149,14 @@ fn random_call(random: &mut StdRng, route: &Route, ids: &KnownIds) -> (String, V
         };
         body[field] = value;
     }
+
     if random.random_ratio(1, 6) {
         body["Namespace"] = json!(pick(random, &["default", "team-a", "team-b"]));
     }
     if route.path == "/v1/acl/token" && random.random_ratio(1, 6) {
         body["AccessorID"] = json!(pick(random, &ids.tokens));
     }
+
     // The first three IDs of each kind are not the administrator's own; prefer them as its objects accumulate.
     let target =
         if random.random_ratio(2, 3) { pick(random, &targets[..targets.len().min(3)]) } else { pick(random, targets) };
@@ -155,6 +167,7 @@ fn random_call(random: &mut StdRng, route: &Route, ids: &KnownIds) -> (String, V
         _ => part,
     };
     let path: Vec<&str> = route.path.split('/').map(fill).collect();
+
     let namespace = pick(random, &["", "", "", "team-a", "team-a", "team-b", "default", "*"]);
     (format!("{}?source={source}&destination={destination}&ns={namespace}", path.join("/")), body)
 }
@@ -177,36 +190,45 @@ async fn check_isolation(seeds: std::ops::Range<u64>) {
         .copied()
         .filter(|route| route.table.is_some() && !route.path.starts_with("/v1/carrack/"))
         .collect();
+
     for seed in seeds {
-        let (datacenter, mut random) = (Datacenter::begin().await, StdRng::seed_from_u64(seed));
+        let datacenter = Datacenter::begin().await;
+        let mut random = StdRng::seed_from_u64(seed);
         let administrator = team(&datacenter, "team-a").await;
         let (mut ids, mut secrets) = populate(&datacenter).await;
+
         // On a fresh cluster the anonymous token has never been written.
         if seed % 2 == 1 {
             let readers = json!({ "Policies": [{ "Name": "shared" }] });
-            made(&datacenter, &format!("/v1/acl/token/{ANONYMOUS}"), readers).await;
+            put_as_operator(&datacenter, &format!("/v1/acl/token/{ANONYMOUS}"), readers).await;
         }
+
         secrets.push(administrator.clone());
         let before = observe(&datacenter, &secrets).await;
         let mut accepted = 0;
+
         for _ in 0..CALLS {
             let routes = if random.random_ratio(1, 5) { &writes } else { &replicated };
             let route = pick(&mut random, routes);
             let (path, body) = random_call(&mut random, route, &ids);
             let response = datacenter.ask(method(route), &path).token(&administrator).json(&body).send().await;
+
             let call = format!("seed {seed}: {} {path} {body}", route.method);
             assert!(response.status != 500, "{call}: {}", response.text);
             if response.status != 200 {
                 continue;
             }
+
             accepted += 1;
             for (expected, found) in before.iter().zip(observe(&datacenter, &secrets).await) {
                 assert_eq!(*expected, found, "{call}");
             }
+
             let created = response.json();
             if let Some(secret) = created["SecretID"].as_str() {
                 assert!(!permissions(&datacenter, Some(secret)).await.contains(&true), "{call}");
             }
+
             match (route.path, route.method.as_str()) {
                 ("/v1/acl/token", _) => ids.tokens.push(text(&created["AccessorID"])),
                 ("/v1/acl/policy", _) => ids.policies.push(text(&created["ID"])),
@@ -215,6 +237,7 @@ async fn check_isolation(seeds: std::ops::Range<u64>) {
                 _ => {}
             }
         }
+
         assert_eq!(observe(&datacenter, &secrets).await, before, "seed {seed}: a refused call changed something");
         assert!(accepted >= 30, "seed {seed}: only {accepted} calls were accepted, so the test exercises too little");
     }
@@ -224,17 +247,20 @@ async fn check_isolation(seeds: std::ops::Range<u64>) {
 /// object that cannot be deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_order_of_operator_writes_grants_a_namespace_management_or_blocks_a_deletion() {
-    let (datacenter, mut random) = (Datacenter::begin().await, StdRng::seed_from_u64(0));
+    let datacenter = Datacenter::begin().await;
+    let mut random = StdRng::seed_from_u64(0);
     let mut statuses = BTreeSet::new();
     for round in 0..12 {
         let name = format!("team-{round}");
         let administrator = team(&datacenter, &name).await;
+
         let mut objects = vec![format!("/v1/namespace/{name}")];
         for kind in ["policy", "role", "role"] {
             let body = json!({ "Name": format!("{kind}-{round}-{}", objects.len()) });
-            let created = made(&datacenter, &format!("/v1/acl/{kind}"), body).await;
+            let created = put_as_operator(&datacenter, &format!("/v1/acl/{kind}"), body).await;
             objects.push(format!("/v1/acl/{kind}/{}", text(&created["ID"])));
         }
+
         let link = |number: usize| json!({ "ID": objects[number].rsplit('/').next() });
         for _ in 0..12 {
             let policies = pick(&mut random, &[json!([]), json!([link(1)]), json!([{ "ID": GLOBAL_MANAGEMENT }])]);
@@ -245,6 +271,7 @@ async fn no_order_of_operator_writes_grants_a_namespace_management_or_blocks_a_d
             } else {
                 json!({ "Name": format!("role-{round}-{target}"), "Policies": policies })
             };
+
             let response = datacenter.put(&objects[target]).managed().json(&body).send().await;
             statuses.insert((target.min(1), response.status.as_u16()));
             assert!(
@@ -253,11 +280,13 @@ async fn no_order_of_operator_writes_grants_a_namespace_management_or_blocks_a_d
                 objects[target]
             );
         }
+
         objects.shuffle(&mut random);
         for path in &objects {
             datacenter.delete(path).managed().expect(200).await;
         }
     }
+
     assert_eq!(Vec::from_iter(statuses), [(0, 200), (0, 400), (1, 200), (1, 400)]);
 }
 
@@ -267,6 +296,7 @@ async fn the_anonymous_token_is_hidden_from_a_namespace_administrator_and_status
     let administrator = team(&datacenter, "team-a").await;
     let path = format!("/v1/acl/token/{ANONYMOUS}");
     let problems = async || datacenter.get("/v1/carrack/status").managed().ok().await["Problems"].to_string();
+
     for (rules, reported) in [
         (r#"acl = "read""#, None),
         (RULES[0], Some("acl:write")),
@@ -280,8 +310,9 @@ async fn the_anonymous_token_is_hidden_from_a_namespace_administrator_and_status
         let management = json!({ "Policies": [{ "ID": GLOBAL_MANAGEMENT }] });
         datacenter.put(&path).token(&administrator).json(&management).expect(404).await;
 
-        let policy = made(&datacenter, "/v1/acl/policy", json!({ "Name": "anonymous", "Rules": rules })).await;
-        made(&datacenter, &path, json!({ "Policies": [{ "Name": "anonymous" }] })).await;
+        let policy =
+            put_as_operator(&datacenter, "/v1/acl/policy", json!({ "Name": "anonymous", "Rules": rules })).await;
+        put_as_operator(&datacenter, &path, json!({ "Policies": [{ "Name": "anonymous" }] })).await;
         let expected = format!("the anonymous token has {}", reported.unwrap_or_default());
         assert_eq!(problems().await.contains(&expected), reported.is_some(), "{rules}");
         datacenter.delete(&format!("/v1/acl/policy/{}", text(&policy["ID"]))).managed().ok().await;

@@ -32,6 +32,7 @@ async fn nested_der_is_rejected_wherever_a_csr_certificate_or_key_is_expected() 
     const CA: &str = "/v1/connect/ca/configuration";
     const METHOD: &str = "/v1/acl/auth-method";
     const URL: &str = "https://127.0.0.1:1";
+
     let datacenter = &Datacenter::begin().await;
     let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap().to_pem();
     datacenter.put("/v1/carrack/ca/root-request").managed().json(&json!({})).ok().await;
@@ -46,6 +47,7 @@ async fn nested_der_is_rejected_wherever_a_csr_certificate_or_key_is_expected() 
         let question = json!({ "Target": "db", "ClientCertURI": client, "ClientCert": certificate });
         let kubernetes = json!({ "Host": URL, "CACert": certificate, "ServiceAccountJWT": "a.b.c" });
         let discovery = json!({ "OIDCDiscoveryURL": URL, "OIDCDiscoveryCACert": certificate });
+
         let mut cases = vec![
             ("/v1/carrack/sign", json!({ "Csr": csr }), "CSR"),
             ("/v1/pki/sign/web", json!({ "csr": csr }), "CSR"),
@@ -60,6 +62,7 @@ async fn nested_der_is_rejected_wherever_a_csr_certificate_or_key_is_expected() 
         for label in ["PRIVATE KEY", "EC PRIVATE KEY", "RSA PRIVATE KEY"] {
             cases.push((CA, ca(json!({ "PrivateKey": pem::encode(label, &nested) })), "key"));
         }
+
         for (path, body, reason) in cases {
             expect_rejected(datacenter, path, body, reason).await;
         }
@@ -69,6 +72,7 @@ async fn nested_der_is_rejected_wherever_a_csr_certificate_or_key_is_expected() 
 #[tokio::test(flavor = "multi_thread")]
 async fn nested_json_and_hcl_do_not_overflow_the_stack_on_any_route() {
     let datacenter = &Datacenter::begin().await;
+
     // 120 levels pass serde_json's limit of 128 and reach the handlers.
     for depth in [120, 10_000] {
         let body = format!("{}1{}", r#"{"a":"#.repeat(depth), "}".repeat(depth));
@@ -77,6 +81,7 @@ async fn nested_json_and_hcl_do_not_overflow_the_stack_on_any_route() {
             assert_ne!(response.status, 500, "{}: {}", route.path, response.text);
         }
     }
+
     for rules in ["a {".repeat(10_000), format!("a = {}", "[".repeat(30_000))] {
         expect_rejected(datacenter, "/v1/acl/policy", json!({ "Name": "nested", "Rules": rules }), "nested").await;
     }
@@ -90,6 +95,7 @@ async fn nested_regular_expressions_are_compiled_up_to_the_limit_and_rejected_be
         json!({ "Kind": "service-intentions", "Name": "db", "Sources": [{ "Name": "web", "Permissions": [permission] }] })
     };
     let groups = |depth| format!("/{}a{}", "(".repeat(depth), ")".repeat(depth));
+
     datacenter.put("/v1/config").managed().json(&entry(groups(240))).ok().await;
     expect_rejected(datacenter, "/v1/config", entry(groups(400)), "PathRegex").await;
 }

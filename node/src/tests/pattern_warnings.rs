@@ -3,14 +3,14 @@
 use carrack_client::header::WARNINGS;
 use serde_json::json;
 
-use super::{datacenter::Datacenter, namespaces::made};
+use super::{datacenter::Datacenter, namespaces::put_as_operator};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn acl_objects_have_the_warning_in_the_body() {
     let datacenter = Datacenter::begin().await;
 
     let rules = r#"service "web-*" { policy = "write" }"#;
-    let policy = made(&datacenter, "/v1/acl/policy", json!({ "Name": "pattern", "Rules": rules })).await;
+    let policy = put_as_operator(&datacenter, "/v1/acl/policy", json!({ "Name": "pattern", "Rules": rules })).await;
     assert!(policy["Warnings"].to_string().contains("service_prefix"), "{policy}");
 
     // The warning does not turn `*` into a wildcard.
@@ -19,7 +19,7 @@ async fn acl_objects_have_the_warning_in_the_body() {
 
     let namespace_rule = json!({ "Selector": r#"unix.user == "a*""#, "BindNamespace": "default" });
     let method = json!({ "Name": "hosts", "Type": "unix", "NamespaceRules": [namespace_rule] });
-    let method = made(&datacenter, "/v1/acl/auth-method", method).await;
+    let method = put_as_operator(&datacenter, "/v1/acl/auth-method", method).await;
     assert!(method["Warning"].to_string().contains("namespace rule 1"), "{method}");
 
     for (method, selector, name, expected) in [
@@ -30,7 +30,7 @@ async fn acl_objects_have_the_warning_in_the_body() {
         ("unix", "unix.uid == 1", "web-${unix.user}", "null"),
     ] {
         let rule = json!({ "AuthMethod": method, "Selector": selector, "BindType": "service", "BindName": name });
-        let rule = made(&datacenter, "/v1/acl/binding-rule", rule).await;
+        let rule = put_as_operator(&datacenter, "/v1/acl/binding-rule", rule).await;
         assert!(rule["Warning"].to_string().contains(expected), "{rule}");
     }
 }

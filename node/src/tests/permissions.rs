@@ -1,4 +1,4 @@
-//! Each route times each right: what the table says holds, and `docs/reference/permissions.md` is printed from it.
+//! Checks every route against every permission, and generates `docs/reference/permissions.md` from the route table.
 
 use std::fmt::Write as _;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::datacenter::Datacenter;
 
-/// Rules that give one right on `web` and on this machine, and what comes with it.
+/// Rules that each grant one permission on `web` or this node, with all the permissions that they imply.
 const GRANTS: [(&str, &[&str]); 13] = [
     (r#"service "web" { policy = "read" intentions = "deny" }"#, &["service:read"]),
     (r#"service "web" { policy = "write" intentions = "deny" }"#, &["service:read", "service:write"]),
@@ -28,22 +28,23 @@ const GRANTS: [(&str, &[&str]); 13] = [
     (r#"agent_prefix "" { policy = "read" }"#, &["agent:read"]),
 ];
 
-/// Only who has logged in can log out.
-pub(super) const ENDS_A_LOGIN: [&str; 2] = ["/v1/acl/logout", "/v1/auth/token/revoke-self"];
+/// The logout routes, which accept only a token that comes from a login.
+pub(super) const LOGOUT_ROUTES: [&str; 2] = ["/v1/acl/logout", "/v1/auth/token/revoke-self"];
 
-/// The path and body with which a route comes as far as its rights, and does nothing after them where that would change
-/// what others ask.
+/// Returns a path and body that reach the route's permission check, without side effects on other test requests.
 fn request(route: &Route) -> Option<(String, String)> {
     let path = ["{service}", "{name}"].iter().fold(route.path.to_owned(), |path, part| path.replace(part, "web"));
     let path = ["{accessor}", "{id}"].iter().fold(path, |path, part| path.replace(part, "1"));
     let path = ["{member}", "{server}", "{datacenter}", "{node}", "{mount}"]
         .iter()
         .fold(path, |path, part| path.replace(part, "absent"));
+
     let deny = json!({ "Action": "deny", "SourceName": "api", "DestinationName": "web" }).to_string();
     let question = json!({ "Target": "web", "ClientCertURI": "spiffe://test.carrack/ns/default/dc/dc1/svc/api" });
     let entry =
         json!({ "Kind": "service-intentions", "Name": "web", "Sources": [{ "Name": "api", "Action": "deny" }] });
     let pair = format!("{path}?source=api&destination=web");
+
     Some(match (route.method.as_str(), route.path) {
         (_, "/v1/agent/connect/authorize") => (path, question.to_string()),
         ("POST", "/v1/connect/intentions") => (path, deny),
@@ -54,34 +55,37 @@ fn request(route: &Route) -> Option<(String, String)> {
         ("PUT", "/v1/config") => (path, entry.to_string()),
         (_, "/v1/carrack/jwt-svid") => (path, json!({ "Service": "web", "Audience": ["a"] }).to_string()),
         ("PUT", "/v1/namespace") => (path, json!({ "Name": "web" }).to_string()),
-        // Whoever lacks the right is not told whether there is one; and a request for a certificate is verified first.
+        // The first route hides whether the intention exists. The second verifies the CSR before the permission.
         (_, "/v1/connect/intentions/{id}" | "/v1/carrack/sign") => return None,
-        // Whoever has the right is told that this is no JSON.
+        // An authorized caller gets a JSON syntax error.
         _ => (path, "[".into()),
     })
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_route_asks_for_the_rights_that_the_table_says_and_for_no_other() {
+async fn every_route_requires_exactly_its_declared_permissions() {
     let datacenter = Datacenter::begin().await;
-    let mut asked = 0;
-    for (number, (rules, given)) in GRANTS.iter().enumerate() {
+    let mut checked = 0;
+
+    for (number, (rules, granted)) in GRANTS.iter().enumerate() {
         let secret = datacenter.token_with_rules(&format!("grant-{number}"), rules).await;
         for route in ROUTES.iter().filter(|route| route.permission != RoutePermission::Public) {
             let Some((path, body)) = request(route) else { continue };
             let method = ["GET", "PUT", "POST", "DELETE"].into_iter().find(|method| *method == route.method.as_str());
-            let answered = datacenter.ask(method.unwrap(), &path).token(&secret).body(body).send().await;
-            let is_enough = route.permissions().iter().all(|right| given.contains(right));
-            let what = format!("{} {path} with {given:?}: {}", route.method, answered.text);
-            assert_eq!(answered.status.as_u16() != 403, is_enough, "{what}");
-            asked += 1;
+            let response = datacenter.ask(method.unwrap(), &path).token(&secret).body(body).send().await;
+
+            let is_enough = route.permissions().iter().all(|permission| granted.contains(permission));
+            let context = format!("{} {path} with {granted:?}: {}", route.method, response.text);
+            assert_eq!(response.status.as_u16() != 403, is_enough, "{context}");
+            checked += 1;
         }
     }
-    assert!(asked > 400, "only {asked} cells");
+
+    assert!(checked > 400, "only {checked} combinations were checked");
 }
 
 #[test]
-fn the_page_on_rights_says_what_the_table_says() {
+fn the_page_on_permissions_matches_the_route_table() {
     let mut page = String::from(
         "# Permissions\n\n\
          This page lists the ACL permission that each route of a server's HTTP API requires. It is generated from the\n\
@@ -95,15 +99,16 @@ fn the_page_on_rights_says_what_the_table_says() {
          - `refused`: the route responds with status 400 to a namespace other than `default` or `*`.\n\n\
          | route | required permission | applies to | namespace |\n|---|---|---|---|\n",
     );
+
     for route in ROUTES.iter() {
-        let rights: Vec<String> = route.permissions().iter().map(|right| format!("`{right}`")).collect();
-        let (rights, on) = match (route.permission, route.named) {
+        let permissions: Vec<String> = route.permissions().iter().map(|permission| format!("`{permission}`")).collect();
+        let (permissions, scope) = match (route.permission, route.named) {
             (RoutePermission::Public, _) => ("none".into(), ""),
-            (RoutePermission::AnyToken, []) if ENDS_A_LOGIN.contains(&route.path) => {
+            (RoutePermission::AnyToken, []) if LOGOUT_ROUTES.contains(&route.path) => {
                 ("any token".into(), "the caller's token, which must come from a login")
             }
             (RoutePermission::AnyToken, []) => ("any token".into(), "only the data that the token may read"),
-            (RoutePermission::AnyToken, _) => (rights.join(" and "), "the resource named in the request"),
+            (RoutePermission::AnyToken, _) => (permissions.join(" and "), "the resource named in the request"),
             (
                 RoutePermission::ServiceWrite
                 | RoutePermission::IntentionRead
@@ -111,23 +116,25 @@ fn the_page_on_rights_says_what_the_table_says() {
                 | RoutePermission::NamespaceRead
                 | RoutePermission::NamespaceWrite,
                 _,
-            ) => (rights.join(""), "the resource named in the path"),
+            ) => (permissions.join(""), "the resource named in the path"),
             (RoutePermission::AclReadScoped | RoutePermission::AclWriteScoped, _) => {
-                (rights.join(""), "the request's namespace, which defaults to the token's")
+                (permissions.join(""), "the request's namespace, which defaults to the token's")
             }
             (RoutePermission::NamesRead | RoutePermission::NamesWrite, _) => {
-                (rights.join(""), "any service; the same `acl` access suffices in a namespace with DNS suffixes")
+                (permissions.join(""), "any service; the same `acl` access suffices in a namespace with DNS suffixes")
             }
-            (RoutePermission::AgentRead, _) => (rights.join(""), "the node that receives the request"),
-            _ => (rights.join(""), ""),
+            (RoutePermission::AgentRead, _) => (permissions.join(""), "the node that receives the request"),
+            _ => (permissions.join(""), ""),
         };
+
         let namespace = match route.namespace_use {
             NamespaceUse::Scoped => "scoped",
             NamespaceUse::Independent => "independent",
             NamespaceUse::Refused => "refused",
         };
-        writeln!(page, "| `{} {}` | {rights} | {on} | {namespace} |", route.method, route.path).unwrap();
+        writeln!(page, "| `{} {}` | {permissions} | {scope} | {namespace} |", route.method, route.path).unwrap();
     }
+
     expect_test::expect_file!["../../../docs/reference/permissions.md"].assert_eq(&page);
 }
 
@@ -147,6 +154,7 @@ fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
         "policy.preview",
     ];
     let manual = include_str!("../../../docs/operations/audit.md");
+
     for route in ROUTES.iter().filter(|route| route.method != "GET" || route.audit != AuditAction::READ) {
         let is_declared = match route.audit {
             AuditAction::Always(_) => true,
