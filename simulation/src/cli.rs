@@ -81,6 +81,7 @@ impl Cli {
             Command::Mutants(mutants) => mutants.run(),
             Command::One(ChildRunArgs { spec, until_input_ends }) => one::report(&spec, until_input_ends),
         };
+
         match result {
             Ok(true) => ExitCode::SUCCESS,
             Ok(false) => ExitCode::from(1),
@@ -123,6 +124,7 @@ mod tests {
         Cli::command().debug_assert();
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/seeds/reads-after-leadership.json");
         let accepts = |arguments: &[&str]| Cli::try_parse_from([&["simulation", "replay"], arguments].concat()).is_ok();
+
         assert!(accepts(&["7"]) && accepts(&["--file", file]) && accepts(&["--file", file, "--only", "1,2"]));
         assert!(!accepts(&[]) && !accepts(&["7", "--file", file]) && !accepts(&["--file", "absent.json"]));
     }

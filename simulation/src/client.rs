@@ -168,6 +168,7 @@ impl Client {
     ) -> Result<ApiResponse, RequestFailure> {
         let result = timeout(call.within, self.exchange(host, &call, body)).await;
         let result = result.unwrap_or_else(|_| Err(RequestFailure::NoAnswer("the request timed out".into())));
+
         if result.is_err() {
             self.connections.remove(host);
         }
@@ -192,9 +193,11 @@ impl Client {
             request = request.header(BOOTSTRAP_SECRET, secret);
         }
         let request = request.body(Full::new(body)).map_err(|error| RequestFailure::NotSent(error.to_string()))?;
+
         let connection = self.connection(host).await?;
         let response =
             connection.send_request(request).await.map_err(|error| RequestFailure::NoAnswer(error.to_string()))?;
+
         let status = response.status().as_u16();
         let index = response.headers().get("X-Consul-Index").and_then(|index| index.to_str().ok()?.parse().ok());
         let code =
@@ -203,12 +206,15 @@ impl Client {
         let reason = reason.and_then(|reason| ErrorReason::from_response(Some(reason.as_bytes()), status, ""));
         let is_cached = response.headers().get("X-Cache").is_some_and(|cache| cache == "HIT");
         let headers = response.headers().clone();
+
         let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
         let body = body.map_err(|error| RequestFailure::NoAnswer(error.to_string()))?.to_bytes();
+
         let what = format!("the response from {host} to {} {}", call.method, call.path);
         let scanned =
             if matches!(self.transport, ClientTransport::Loopback) { without_key(&body) } else { body.clone() };
         self.shared.saw(Observation::Client(ClientEvent::ResponseReceived { what, body: scanned }));
+
         Ok(ApiResponse { status, code, reason, index, is_cached, headers, body })
     }
 
@@ -228,6 +234,7 @@ impl Client {
             Some(connection) => connection.ready().await.is_ok(),
             None => false,
         };
+
         if !is_open {
             let not_sent = |error: &dyn std::fmt::Display| RequestFailure::NotSent(error.to_string());
             let stream = self.stream(host).await.map_err(|error| not_sent(&error))?;
@@ -236,6 +243,7 @@ impl Client {
             tokio::spawn(async move { drop(driver.await) });
             self.connections.insert(host.to_owned(), connection);
         }
+
         self.connections.get_mut(host).ok_or_else(|| RequestFailure::NotSent("the connection is closed".into()))
     }
 }
@@ -244,6 +252,7 @@ impl Client {
 /// two replacements of the server CA (docs/operations/rotation.md), but not for a third.
 fn server_ca_if_outdated(shared: &RunContext, host: &str) -> Option<String> {
     const REPLACEMENTS_MAX: u64 = 2;
+
     let applied = shared.servers.get(host)?.context()?.replica.state();
     let roots = applied.state.roots().server();
     let is_outdated = roots.activation() > 1 + REPLACEMENTS_MAX;

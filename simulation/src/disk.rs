@@ -109,6 +109,7 @@ impl Disk {
     pub fn wipe(&self) {
         let mut state = self.lock();
         state.begin_process();
+
         state.deferred_cut = 0;
         (state.log, state.files, state.keys) = Default::default();
         state.journal.note(DiskEvent::Wiped { part: None });
@@ -118,11 +119,13 @@ impl Disk {
     pub fn wipe_part(&self, part: &str) {
         let mut state = self.lock();
         state.begin_process();
+
         match part {
             LOG => state.log = Log::default(),
             KEYS => state.keys = Keys::new(),
             area => state.files.remove_area(area),
         }
+
         state.journal.note(DiskEvent::Wiped { part: Some(part.to_owned()) });
     }
 
@@ -145,6 +148,7 @@ impl Disk {
     pub fn restore(&self, image: &DiskImage) {
         let mut state = self.lock();
         state.begin_process();
+
         state.deferred_cut = 0;
         state.log = Log::from_contents(image.log.clone());
         state.files = image.files.clone();

@@ -65,8 +65,10 @@ impl<'a> FormationModel<'a> {
     fn new(random: &'a mut Stream) -> Self {
         let count = random.random_range(1..=5);
         let hosts = Vec::from_iter((0..count).map(|_| Host::empty(random)));
-        let (has_marker, survivor) = (random.random_bool(0.3), random.random_range(0..count));
+        let has_marker = random.random_bool(0.3);
+        let survivor = random.random_range(0..count);
         let disk_losses_left = random.random_range(0..3) * count;
+
         Self {
             random,
             hosts,
@@ -102,6 +104,7 @@ impl<'a> FormationModel<'a> {
         if self.hosts.iter().all(|host| host.commitment.is_none()) {
             return;
         }
+
         for number in 0..self.hosts.len() {
             if self.disk_losses_left > 0 && (self.has_marker || number != self.survivor) && self.random.random_bool(0.7)
             {
@@ -120,6 +123,7 @@ impl<'a> FormationModel<'a> {
         if let Some(founder) = self.hosts[number].datacenter {
             return self.create_ca(founder);
         }
+
         let count = self.hosts.len();
         let mut peers = (0..count).map(|offset| (first_peer + offset) % count);
         if let Some(peer) = peers.find(|peer| !self.hosts[number].reports.contains_key(&peer.to_string())) {
@@ -131,6 +135,7 @@ impl<'a> FormationModel<'a> {
             self.hosts[number].reports.insert(peer.to_string(), report);
             return Ok(());
         }
+
         let reports = std::mem::take(&mut self.hosts[number].reports);
         match plan(&self.report(number), self.hosts[number].commitment.as_ref(), Some(count), &reports) {
             FormationStep::Join(members) => {
@@ -152,6 +157,7 @@ impl<'a> FormationModel<'a> {
         if may_create_ca(voters, self.hosts.len()) {
             self.authorities.insert(founder);
         }
+
         match self.authorities.len() {
             0 | 1 => Ok(()),
             _ => Err(self.violation("one_ca_per_datacenter", "a second CA was created")),
@@ -180,11 +186,13 @@ impl<'a> FormationModel<'a> {
         for _ in 0..HEALTHY_ROUNDS * (count + 1) {
             (0..count).try_for_each(|number| self.advance(number, 0))?;
         }
+
         let datacenters = BTreeSet::from_iter(self.hosts.iter().map(|host| host.datacenter));
         let has_formed = datacenters.len() == 1 && !datacenters.contains(&None) && !self.authorities.is_empty();
         let asks_operator = self.hosts.iter().all(|host| {
             matches!(host.blocker, Some(FormationBlocker::FounderLost(_) | FormationBlocker::Refused { .. }))
         });
+
         if has_formed || (self.has_lost_disks && asks_operator) {
             return Ok(());
         }

@@ -141,6 +141,7 @@ impl DatacenterInvariants {
             Box::new(raft::connected_majority_elects::ConnectedMajorityElects::default()),
             Box::new(coverage_observer::CoverageObserver::default()),
         ];
+
         let (stores, views, digests) = Default::default();
         Self { number, stores, views, digests, invariants }
     }
@@ -179,6 +180,7 @@ impl Invariants {
             Box::new(revocation::revoked_stays_rejected::RevokedStaysRejected::default()),
             Box::new(revocation::status_reports_revoked_trust::StatusReportsRevokedTrust::default()),
         ];
+
         let datacenters =
             (0..shared.scenario.datacenters()).map(|number| DatacenterInvariants::new(&shared, number)).collect();
         Self { shared, datacenters, federation, views: BTreeMap::new(), steps: 0 }
@@ -204,6 +206,7 @@ impl Invariants {
     fn dispatch_disk_events(&mut self) -> Vec<String> {
         let shared = self.shared.clone();
         let mut active_hosts = Vec::new();
+
         for (host, agent) in &shared.agents {
             for event in agent.disk.journal() {
                 self.notify_federation(agent.datacenter, |invariant, context| {
@@ -211,6 +214,7 @@ impl Invariants {
                 });
             }
         }
+
         for (host, server) in &shared.servers {
             let events = server.disk.journal();
             for event in &events {
@@ -221,6 +225,7 @@ impl Invariants {
                 active_hosts.push(host.clone());
             }
         }
+
         active_hosts
     }
 
@@ -257,6 +262,7 @@ impl Invariants {
     fn capture_views(&mut self, active_hosts: &[String]) {
         let shared = self.shared.clone();
         let is_periodic = self.steps.is_multiple_of(CAPTURE_INTERVAL_STEPS);
+
         for (host, server) in &shared.servers {
             let number = server.datacenter;
             let Some(running) = server.context() else {
@@ -264,6 +270,7 @@ impl Invariants {
                 self.datacenters[number].views.remove(host);
                 continue;
             };
+
             if is_periodic || active_hosts.contains(host) || !self.views.contains_key(host) {
                 let view = ServerView::capture(&running.replica, server.starts());
                 self.views.insert(host.clone(), view.clone());
@@ -271,6 +278,7 @@ impl Invariants {
                 self.notify(number, |invariant, context| invariant.on_server_view(context, host, &view));
             }
         }
+
         if is_periodic || !active_hosts.is_empty() {
             self.datacenters.iter().for_each(|datacenter| datacenter.update_voters(&self.shared));
         }
@@ -280,6 +288,7 @@ impl Invariants {
     fn notify(&mut self, number: usize, mut call: impl FnMut(&mut dyn Invariant, &InvariantContext<'_>)) {
         let datacenter = &mut self.datacenters[number];
         datacenter.notify(&self.shared, &mut call);
+
         let context = InvariantContext {
             shared: &self.shared,
             datacenter: number,
@@ -301,6 +310,7 @@ impl Invariants {
         for datacenter in &mut self.datacenters {
             datacenter.notify(&self.shared, &mut call);
         }
+
         let stores = &self.datacenters[PRIMARY].stores;
         let context = InvariantContext { shared: &self.shared, datacenter: PRIMARY, stores, views: &self.views };
         self.federation.iter_mut().for_each(|invariant| call(&mut **invariant, &context));

@@ -23,10 +23,13 @@ pub(super) fn failure(spec: &RunSpec, report: &Report) -> String {
         commit()
     )];
     lines.extend(report.violations.iter().map(|violation| format!("  {}: {}", violation.invariant, violation.text)));
+
     let scenario = serde_json::to_string(&spec.scenario()).unwrap_or_else(|error| error.to_string());
     lines.push(format!("  configuration: {scenario}"));
+
     lines.push(format!("  the last {} events:", report.last_events.len()));
     lines.extend(report.last_events.iter().map(|event| format!("    {event}")));
+
     lines.push(format!("  to replay: cargo simulate replay {} --trace", spec.arguments().join(" ")));
     lines.push(format!("  to shrink: cargo simulate shrink {}", spec.arguments().join(" ")));
     lines.join("\n")

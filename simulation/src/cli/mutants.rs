@@ -47,28 +47,34 @@ impl MutantsArgs {
             let exists = mutants.iter().any(|mutant| mutant.name == *name);
             ensure!(exists, "no mutant is named `{name}`; they are the files in {}", catalog::DIRECTORY);
         }
+
         let build = MutatedBuild::new(root, &mutants)?;
         let chosen: Vec<&Mutant> =
             mutants.iter().filter(|mutant| self.only.is_empty() || self.only.contains(&mutant.name)).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (bar, mut caught) = (bar(Some(chosen.len() as u64)), 0);
+
+        let bar = bar(Some(chosen.len() as u64));
+        let mut caught = 0;
         for &mutant in &chosen {
             bar.set_message(mutant.name.clone());
-            let found = runtime.block_on(self.find_seed(&build, mutant))?;
-            bar.suspend(|| print_status(&describe(mutant, found.as_ref())));
-            if let Some(found) = found {
+            let detection = runtime.block_on(self.find_seed(&build, mutant))?;
+            bar.suspend(|| print_status(&describe(mutant, detection.as_ref())));
+
+            if let Some(detection) = detection {
                 caught += 1;
                 if self.update {
-                    record(root, mutant, &found)?;
+                    record(root, mutant, &detection)?;
                 }
             }
             bar.inc(1);
         }
         bar.finish_and_clear();
+
         if self.update {
             let table = catalog::table(&catalog::load(root)?);
             fs::write(root.join(catalog::TABLE), table).with_context(|| format!("cannot write {}", catalog::TABLE))?;
         }
+
         print_status(&format!("{caught} of {} mutants were caught", chosen.len()));
         print_status(&format!("to replay one: {}=NAME {} replay SEED", catalog::VARIABLE, build.program.display()));
         Ok(caught == chosen.len())
@@ -82,8 +88,9 @@ impl MutantsArgs {
         let others = (from..from.saturating_add(self.seeds)).filter(|seed| *seed != mutant.seed);
         let seeds = iter::once(mutant.seed).chain(others);
         let specs = seeds.map(|seed| RunSpec { build: Some(build.with_active(mutant)), ..RunSpec::from_seed(seed) });
+
         let mut results = pin!(runner::run_in_order(specs, jobs));
-        let found = loop {
+        let detection = loop {
             let Some(result) = results.next().await.transpose()? else { return Ok(None) };
             // A seed whose process exits without a report has not caught the mutant, because it names no violated
             // invariant.
@@ -91,14 +98,17 @@ impl MutantsArgs {
                 break MutantDetection { seed: result.spec.seed, invariant: violation.invariant.clone() };
             }
         };
-        let control = runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(found.seed) }).await?;
+
+        let control =
+            runner::run_one(RunSpec { build: Some(build.clone()), ..RunSpec::from_seed(detection.seed) }).await?;
         ensure!(
             control.report.is_some_and(|report| report.violations.is_empty()),
             "seed {} does not pass with all mutants inactive. If it passes in `cargo simulate replay`, an edit changes behavior \
              without its switch",
-            found.seed
+            detection.seed
         );
-        Ok(Some(found))
+
+        Ok(Some(detection))
     }
 }
 
@@ -108,8 +118,8 @@ struct MutantDetection {
     invariant: String,
 }
 
-fn describe(mutant: &Mutant, found: Option<&MutantDetection>) -> String {
-    let Some(MutantDetection { seed, invariant }) = found else { return format!("{}: NOT CAUGHT", mutant.name) };
+fn describe(mutant: &Mutant, detection: Option<&MutantDetection>) -> String {
+    let Some(MutantDetection { seed, invariant }) = detection else { return format!("{}: NOT CAUGHT", mutant.name) };
     let line = format!("{}: caught by {invariant} with seed {seed}", mutant.name);
     if (*seed, invariant) == (mutant.seed, &mutant.invariant) {
         line
@@ -119,12 +129,14 @@ fn describe(mutant: &Mutant, found: Option<&MutantDetection>) -> String {
 }
 
 /// Updates the `invariant` and `seed` lines in the mutant's file, and preserves its comments and layout.
-fn record(root: &Path, mutant: &Mutant, found: &MutantDetection) -> anyhow::Result<()> {
+fn record(root: &Path, mutant: &Mutant, detection: &MutantDetection) -> anyhow::Result<()> {
     let path = root.join(catalog::DIRECTORY).join(format!("{}.toml", mutant.name));
     let mut lines: Vec<String> = fs::read_to_string(&path)?.lines().map(str::to_owned).collect();
-    for (key, value) in [("invariant", format!("{:?}", found.invariant)), ("seed", found.seed.to_string())] {
+
+    for (key, value) in [("invariant", format!("{:?}", detection.invariant)), ("seed", detection.seed.to_string())] {
         let line = lines.iter_mut().find(|line| line.split('=').next().is_some_and(|start| start.trim() == key));
         *line.with_context(|| format!("{} has no line `{key} = ...`", path.display()))? = format!("{key} = {value}");
     }
+
     fs::write(&path, lines.join("\n") + "\n").with_context(|| format!("cannot write {}", path.display()))
 }

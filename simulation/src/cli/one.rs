@@ -55,6 +55,7 @@ impl RunSpec {
             (None, Some(hundredths)) => Scenario::year(self.seed, hundredths),
             (None, None) => Scenario::derive(self.seed),
         };
+
         if let Some(only) = &self.only {
             scenario.plan.retain(|planned| only.0.contains(&planned.number));
         }
@@ -82,6 +83,7 @@ pub(super) fn report(spec: &RunSpec, until_input_ends: bool) -> anyhow::Result<b
             std::process::exit(3);
         });
     }
+
     let report = without_panic_output(|| SimulationRun::build(spec.scenario(), TraceRetention::Last).run());
     println(&serde_json::to_string(&report)?);
     Ok(report.violations.is_empty())
@@ -97,10 +99,12 @@ pub(super) fn replay(
     if let Some(filter) = filter {
         logs::init(&LogSettings { format: LogFormat::Pretty, level: filter.to_owned() }, None)?;
     }
+
     let retention = if is_traced || html.is_some() { TraceRetention::All } else { TraceRetention::Last };
     let simulation = SimulationRun::build(spec.scenario(), retention);
     let shared = simulation.shared();
     let report = without_panic_output(|| simulation.run());
+
     if is_traced {
         shared.trace().kept().for_each(|event| println(&event.to_string()));
     }
@@ -109,9 +113,11 @@ pub(super) fn replay(
         std::fs::write(path, timeline).with_context(|| format!("cannot write {}", path.display()))?;
         print_status(&format!("wrote the timeline to {}", path.display()));
     }
-    match report.violations.is_empty() {
-        true => print_status(&describe::success(&report)),
-        false => print_status(&describe::failure(spec, &report)),
+
+    if report.violations.is_empty() {
+        print_status(&describe::success(&report));
+    } else {
+        print_status(&describe::failure(spec, &report));
     }
     Ok(report.violations.is_empty())
 }

@@ -92,12 +92,14 @@ impl RunArgs {
     pub(super) fn run(self) -> anyhow::Result<bool> {
         let jobs = self.jobs.map_or_else(|| available_parallelism().map_or(1, NonZeroUsize::get), NonZeroUsize::get);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+
         if self.regressions {
             let runs = SavedScenario::read_all(Path::new(FOLDER))?;
             print_status(&format!("{} saved scenarios, {jobs} in parallel", runs.len()));
             let bar = bar(Some(runs.len() as u64));
             return runtime.block_on(self.run_all(runs.into_iter().map(RunSpec::saved), jobs, &bar));
         }
+
         let first = match self.from {
             Some(first) => first,
             None if self.takeovers => (SysRng.try_next_u64()? >> 40) * 8 * SEEDS_PER_BLOCK + SEEDS_PER_BLOCK,
@@ -108,6 +110,7 @@ impl RunArgs {
         };
         let count = self.seeds.or_else(|| self.minutes.is_none().then_some(DEFAULT_SEED_COUNT));
         let last = first.saturating_add(count.unwrap_or(u64::MAX));
+
         let seeds = match count {
             Some(_) => format!("seeds {first} to {}", last.saturating_sub(1)),
             None => format!("seeds from {first}"),
@@ -115,11 +118,13 @@ impl RunArgs {
         let limit = self.minutes.map(|minutes| format!(" for {minutes} minutes")).unwrap_or_default();
         let more = if self.also.is_empty() { String::new() } else { format!(" and {} more", self.also.len()) };
         print_status(&format!("{seeds}{more}{limit}, {jobs} in parallel"));
-        let end = self.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes.saturating_mul(60)));
+
+        let deadline = self.minutes.map(|minutes| Instant::now() + Duration::from_secs(minutes.saturating_mul(60)));
         let times = |seed: u64| if seed - first < self.twice { 2 } else { 1 };
         let runs = (first..last).flat_map(|seed| std::iter::repeat_n(RunSpec::from_seed(seed), times(seed)));
         let runs = runs.chain(self.also.iter().copied().map(RunSpec::from_seed));
-        let runs = runs.take_while(|_| end.is_none_or(|end| Instant::now() < end));
+        let runs = runs.take_while(|_| deadline.is_none_or(|deadline| Instant::now() < deadline));
+
         let bar =
             bar(count.map(|count| count.saturating_add(self.twice.min(count)).saturating_add(self.also.len() as u64)));
         runtime.block_on(self.run_all(runs, jobs, &bar))
@@ -135,11 +140,13 @@ impl RunArgs {
         let mut summary = Summary::new();
         let mut traces = TraceDigests::default();
         let mut last = None;
+
         let mut results = std::pin::pin!(runner::run(runs, jobs));
         while let Some(result) = results.next().await {
             let RunResult { spec, report } = result?;
             bar.inc(1);
             last = last.max(Some(spec.seed));
+
             let Some(mut report) = report else {
                 summary.add_slow(spec.seed);
                 continue;
@@ -148,25 +155,30 @@ impl RunArgs {
             if !self.regressions && traces.check_repeat(&mut report) && report.violations.is_empty() {
                 continue;
             }
+
             bar.set_message(summary.add(&report));
             if !report.violations.is_empty() {
-                let text = match summary.failures() <= DETAILED_FAILURES_MAX {
-                    true => describe::failure(&spec, &report),
-                    false => describe::failure_line(&spec, &report),
+                let text = if summary.failures() <= DETAILED_FAILURES_MAX {
+                    describe::failure(&spec, &report)
+                } else {
+                    describe::failure_line(&spec, &report)
                 };
                 bar.suspend(|| print_status(&text));
             }
         }
         bar.finish_and_clear();
+
         summary.print();
         if let Some(last) = last.filter(|_| self.minutes.is_some()) {
             print_status(&format!("the last seed was {last}"));
         }
+
         let missed = summary.missed_coverage_points();
         if self.marks && !missed.is_empty() {
             print_status(&format!("coverage points not reached: {}", missed.join("; ")));
             return Ok(false);
         }
+
         if summary.is_empty() {
             print_status("no result: no seed ran to completion");
         }

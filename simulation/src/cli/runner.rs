@@ -53,10 +53,13 @@ pub(super) async fn run_one(spec: RunSpec) -> anyhow::Result<RunResult> {
     };
     command.args(["one", "--until-input-ends"]).args(spec.arguments()).kill_on_drop(true);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+
     // `wait_with_output` would close the child's standard input, which makes the child exit. Keep it open until the
     // child is done.
     let _input = child.stdin.take();
-    let (id, started) = (child.id(), Instant::now());
+
+    let id = child.id();
+    let started = Instant::now();
     let mut exit = pin!(child.wait_with_output());
     let mut remaining = SEED_TIMEOUT;
     let output = loop {
@@ -72,6 +75,7 @@ pub(super) async fn run_one(spec: RunSpec) -> anyhow::Result<RunResult> {
             }
         }
     };
+
     match serde_json::from_slice(&output.stdout) {
         Ok(report) => Ok(RunResult { spec, report: Some(report) }),
         Err(_) => {

@@ -50,6 +50,7 @@ impl SavedScenario {
         let mut paths = listed.map(|entry| Ok(entry?.path())).collect::<std::io::Result<Vec<_>>>()?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "json"));
         paths.sort();
+
         paths.iter().map(|path| Self::read(path)).collect()
     }
 
@@ -98,6 +99,7 @@ pub(super) fn write(path: &Path, spec: &RunSpec, found: &str, commit: &str) -> a
     let saved = ScenarioFile { found: found.into(), commit: commit.into(), scenario: spec.scenario() };
     let text = format!("{}\n", serde_json::to_string_pretty(&saved)?);
     std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
+
     print_status(&format!("saved the scenario to {}", path.display()));
     Ok(())
 }
@@ -110,6 +112,7 @@ mod tests {
     fn every_regression_scenario_is_valid_and_describes_its_bug() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds");
         let all = SavedScenario::read_all(&folder).unwrap();
+
         assert!(!all.is_empty());
         for file in &all {
             assert!(!file.saved.found.is_empty() && !file.saved.commit.is_empty(), "{}", file.path.display());
@@ -122,6 +125,7 @@ mod tests {
         let scenario = Scenario::derive(7);
         let saved = ScenarioFile { found: "something".into(), commit: "0123456".into(), scenario };
         let text = serde_json::to_string_pretty(&saved).unwrap();
+
         assert_eq!(serde_json::from_str::<ScenarioFile>(&text).unwrap(), saved);
         assert!(serde_json::from_str::<ScenarioFile>(&text.replace("\"think\"", "\"thinks\"")).is_err());
     }

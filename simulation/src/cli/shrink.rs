@@ -39,14 +39,17 @@ async fn shrink(spec: &RunSpec, save: Option<&Path>) -> anyhow::Result<bool> {
         print_status(&format!("seed {} does not fail: there is nothing to shrink", spec.seed));
         return Ok(true);
     };
-    let wanted = violation.invariant.clone();
+
+    let invariant = violation.invariant.clone();
     let mut numbers: Vec<usize> = spec.scenario().plan.iter().map(|planned| planned.number).collect();
-    print_status(&format!("seed {} violates {wanted} with {} faults", spec.seed, numbers.len()));
-    let (mut parts, mut tries) = (1, 0);
+    print_status(&format!("seed {} violates {invariant} with {} faults", spec.seed, numbers.len()));
+
+    let mut parts = 1;
+    let mut tries = 0;
     while !numbers.is_empty() && tries < TRIES_MAX {
         let candidates = candidates(&numbers, parts);
         tries += candidates.len();
-        match first_failing(spec, &wanted, candidates).await? {
+        match first_failing(spec, &invariant, candidates).await? {
             Some(smaller) => {
                 parts = parts.saturating_sub(1).clamp(1, smaller.len().max(1));
                 numbers = smaller;
@@ -56,10 +59,12 @@ async fn shrink(spec: &RunSpec, save: Option<&Path>) -> anyhow::Result<bool> {
             None => parts = (parts * 2).min(numbers.len()),
         }
     }
+
     let minimal = RunSpec { only: Some(FaultNumbers(numbers.into_iter().collect())), ..spec.clone() };
     let report = runner::run_one(minimal.clone()).await?.report;
     let report = report.with_context(|| format!("the machine is too busy to run {}", minimal.arguments().join(" ")))?;
     print_status(&describe::failure(&minimal, &report));
+
     if let Some(path) = save {
         let texts = report.violations.iter().map(|violation| format!("{}: {}", violation.invariant, violation.text));
         saved::write(path, &minimal, &texts.collect::<Vec<_>>().join("; "), &describe::commit())?;
@@ -74,6 +79,7 @@ fn candidates(numbers: &[usize], parts: usize) -> Vec<Vec<usize>> {
         let half = numbers.len() / 2;
         return vec![Vec::new(), numbers[..half].to_vec(), numbers[half..].to_vec()];
     }
+
     let size = numbers.len().div_ceil(parts);
     let without = |part: usize| {
         let dropped = part * size..((part + 1) * size).min(numbers.len());
@@ -87,10 +93,10 @@ fn candidates(numbers: &[usize], parts: usize) -> Vec<Vec<usize>> {
     (0..numbers.len().div_ceil(size)).map(without).collect()
 }
 
-/// Runs the candidates in parallel, and returns the first to finish with a violation of the invariant `wanted`.
+/// Runs the candidates in parallel, and returns the first to finish with a violation of `invariant`.
 async fn first_failing(
     spec: &RunSpec,
-    wanted: &str,
+    invariant: &str,
     candidates: Vec<Vec<usize>>,
 ) -> anyhow::Result<Option<Vec<usize>>> {
     let jobs = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
@@ -98,14 +104,16 @@ async fn first_failing(
         only: Some(FaultNumbers(numbers.into_iter().collect::<BTreeSet<_>>())),
         ..spec.clone()
     });
+
     let mut results = std::pin::pin!(runner::run(specs, jobs));
     while let Some(result) = results.next().await {
         let result = result?;
         let violations = result.report.iter().flat_map(|report| &report.violations);
-        if violations.into_iter().any(|violation| violation.invariant == wanted) {
+        if violations.into_iter().any(|violation| violation.invariant == invariant) {
             return Ok(result.spec.only.map(|only| only.0.into_iter().collect()));
         }
     }
+
     Ok(None)
 }
 

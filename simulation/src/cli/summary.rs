@@ -50,10 +50,12 @@ impl Summary {
         self.simulated += Duration::from_micros(report.simulated_micros);
         self.events += report.events;
         self.counts.add(&report.counts);
+
         report.marks.iter().for_each(|point| self.marks.entry(*point).or_default().push(report.seed));
         for violation in &report.violations {
             self.violations.entry(violation.invariant.clone()).or_default().insert(report.seed);
         }
+
         format!("{:.0}x real time, {} failed", self.speed(), self.failed)
     }
 
@@ -98,6 +100,7 @@ impl Summary {
             // `.ci/steps.sh` searches the output for "were given up".
             println!("{} seeds were given up, because the machine was busy: {}", seeds.len(), seeds.join(" "));
         }
+
         println!("{}", self.operations());
         println!(
             "{}",
@@ -106,12 +109,14 @@ impl Summary {
                 self.counts.faults.iter().map(|(class, times)| [class.clone(), times.to_string()])
             )
         );
+
         let marks = CoveragePoint::ALL.iter().map(|point| {
             let seeds = self.marks.get(point).map(Vec::as_slice).unwrap_or_default();
             let lowest = seeds.iter().min().map(u64::to_string).unwrap_or_default();
             [point.name().to_owned(), seeds.len().to_string(), lowest]
         });
         println!("{}", table(["coverage point", "seeds", "lowest seed"], marks));
+
         if !self.violations.is_empty() {
             let rows = self.violations.iter().map(|(invariant, seeds)| {
                 [invariant.clone(), seeds.iter().map(u64::to_string).collect::<Vec<_>>().join(" ")]
@@ -133,8 +138,8 @@ impl Summary {
 fn table<const COLUMNS: usize>(head: [&str; COLUMNS], rows: impl Iterator<Item = [String; COLUMNS]>) -> Table {
     let mut table = Table::new();
     table.load_style(UTF8_FULL_CONDENSED).set_header(head);
-    rows.for_each(|row| {
+    for row in rows {
         table.add_row(row);
-    });
+    }
     table
 }

@@ -40,6 +40,7 @@ pub(super) fn encrypt(plaintext: &[u8], points: &[[u8; 32]], entropy: &SeededEnt
         header.push_str(&stanza(&file_key, point, entropy)?);
     }
     header.push_str("---");
+
     let mac_key = derive(&[], &*file_key, b"header")?;
     let mac = hmac::sign(&hmac::Key::new(HMAC_SHA256, &*mac_key), header.as_bytes());
 
@@ -56,10 +57,12 @@ fn stanza(file_key: &[u8; 16], point: &[u8; 32], entropy: &SeededEntropy) -> Res
     let ephemeral = Zeroizing::new(entropy.bytes::<32>());
     let ephemeral = PrivateKey::from_private_key(&X25519, &*ephemeral)?;
     let share = ephemeral.compute_public_key()?;
+
     let salt = [share.as_ref(), point].concat();
     let peer = UnparsedPublicKey::new(&X25519, point);
     let wrap_key =
         agree(&ephemeral, peer, Unspecified, |shared| derive(&salt, shared, b"age-encryption.org/v1/X25519"))?;
+
     // The wrap key is used only once, so the format specifies a zero nonce.
     let wrapped = seal(&wrap_key, [0; 12], file_key)?;
     let [share, wrapped] = [share.as_ref(), &wrapped].map(|bytes| BASE64_STANDARD_NO_PAD.encode(bytes));

@@ -59,11 +59,13 @@ macro_rules! deterministic_ecdsa {
             let secret = *key.to_nonzero_scalar();
             let order = <$order>::ORDER.to_be_byte_array();
             let nonce = rfc6979::generate_k::<$hash, _>(&secret.to_repr(), &order, &digest.to_repr(), b"");
+
             // Compute the nonce times the base point by treating the nonce as a private key. The public key is encoded
             // as a tag byte, x and y (SEC 1 section 2.3.3).
             let point = agreement::PrivateKey::from_private_key($agreement, &nonce).ok()?.compute_public_key().ok()?;
             let abscissa = $curve::FieldBytes::from_slice(&point.as_ref()[1..=nonce.len()]);
             let r = <$curve::Scalar as Reduce<_>>::reduce_bytes(abscissa);
+
             let nonce = Option::<$curve::Scalar>::from($curve::Scalar::from_repr(nonce))?;
             let s = Option::<$curve::Scalar>::from(nonce.invert_vartime())? * (digest + r * secret);
             Some($curve::ecdsa::Signature::from_scalars(r, s).ok()?.to_der().as_bytes().to_vec())
@@ -78,9 +80,10 @@ impl CurveSigner {
     /// Creates a signer from a P-256 or P-384 private key and its public key.
     pub(super) fn new(key: &SecretKey, public_key: PublicKey) -> Result<Self, KeyError> {
         let kind = key.kind();
-        let read = agreement::PrivateKey::from_private_key_der(curve_of(kind), key.expose_pkcs8()).ok();
+        let parsed = agreement::PrivateKey::from_private_key_der(curve_of(kind), key.expose_pkcs8()).ok();
         let scalar: EcPrivateKeyBin<'_> =
-            read.and_then(|read| read.as_be_bytes().ok()).ok_or(KeyError::Damaged { kind })?;
+            parsed.and_then(|parsed| parsed.as_be_bytes().ok()).ok_or(KeyError::Damaged { kind })?;
+
         let damaged = |_| KeyError::Damaged { kind };
         let key = if kind == KeyKind::EcP384 {
             CurveKey::P384(p384::SecretKey::from_slice(scalar.as_ref()).map_err(damaged)?)
@@ -101,6 +104,7 @@ impl Signer for CurveSigner {
             CurveKey::P256(key) => sign_p256(key, message),
             CurveKey::P384(key) => sign_p384(key, message),
         };
+
         signed.inspect(|signature| cache_own_signature(&self.public_key, message, signature)).ok_or_else(|| {
             SignerError {
                 kind: self.public_key.kind,
@@ -137,6 +141,7 @@ mod tests {
             }
             [vec![2, u8::try_from(bytes.len()).unwrap()], bytes].concat()
         };
+
         let both = [integer(r), integer(s)].concat();
         [vec![0x30, u8::try_from(both.len()).unwrap()], both].concat()
     }
@@ -159,6 +164,7 @@ mod tests {
             "F1ABB023518351CD71D881567B1EA663ED3EFCF6C5132B354F28D3B0B7D38367",
             "019F4113742A2B14BD25926B49C649155F267E60D3814B4C0CC84250E46F0083",
         );
+
         assert_eq!(sign(KeyKind::EcP256, scalar, b"sample"), of_sample);
         assert_eq!(sign(KeyKind::EcP256, scalar, b"test"), of_test);
     }
@@ -174,6 +180,7 @@ mod tests {
             "99EF4AEB15F178CEA1FE40DB2603138F130E740A19624526203B6351D0A3A94F
              A329C145786E679E7B82C71A38628AC8",
         );
+
         assert_eq!(sign(KeyKind::EcP384, scalar, b"sample"), of_sample);
     }
 

@@ -79,6 +79,7 @@ mod tests {
             let entropy = SeededEntropy::new(Seed(seed), &ProcessIncarnation::new(host, number));
             entropy.bytes::<16>()
         };
+
         assert_eq!(first(1, "a", 1), first(1, "a", 1));
         for other in [first(2, "a", 1), first(1, "b", 1), first(1, "a", 2)] {
             assert_ne!(first(1, "a", 1), other);

@@ -80,9 +80,11 @@ impl SimulatedExternalProvider {
             let latency = random.random_range(1..=LATENCY_MAX_MILLIS);
             (latency, random.random_ratio(1, FAILS_ONE_IN), random.random_ratio(1, HANGS_ONE_IN))
         };
+
         if hangs {
             return std::future::pending().await;
         }
+
         sleep(Duration::from_millis(latency)).await;
         let refused = || ProviderError::Refused { provider: OUTSIDE.into(), reason: "the provider is busy".into() };
         if fails { Err(refused()) } else { Ok(()) }
@@ -106,18 +108,23 @@ impl CaProvider for SimulatedExternalProvider {
     fn create_root(&self, request: RootRequest) -> BoxFuture<'_, Result<NewRoot, ProviderError>> {
         async move {
             self.simulate_request().await?;
+
             // Offer a revoked root again, like a Vault mount that still holds it.
             let revoked = std::mem::take(&mut self.shared.book().revoked_roots);
             if let Some(root) = revoked.iter().find_map(|id| self.state().roots.get(id).cloned()) {
                 return Ok(root);
             }
+
             let key = self.key_factory.generate(request.key_kind)?;
             let signer: Arc<dyn Signer> = self.key_factory.signer(&key)?;
+
             let mut serial = [0; 20];
             self.state().random.fill(&mut serial);
-            let (trust_domain, (now, ttl)) = (&request.trust_domain, request.validity());
+            let trust_domain = &request.trust_domain;
+            let (now, ttl) = request.validity();
             let profile = RootProfile { trust_domain, serial: Serial::from_random(serial), now, ttl };
             let signed = create_root(&*signer, &profile).map_err(certificate_error)?;
+
             let id = signer.public_key().id;
             self.state().keys.insert(id, key);
             let root = NewRoot {
@@ -143,6 +150,7 @@ impl CaProvider for SimulatedExternalProvider {
     ) -> BoxFuture<'a, Result<SignedCertificate, ProviderError>> {
         async move {
             self.simulate_request().await?;
+
             let authority = self.open(root)?;
             let profile = IssuerProfile {
                 csr: &request.csr,
@@ -153,6 +161,7 @@ impl CaProvider for SimulatedExternalProvider {
                 now: request.now,
                 ttl: request.ttl,
             };
+
             // External CAs compute the subject key identifier in their own way. Reverse it here, to check that carrack
             // never uses it as its own key ID.
             let mut key_id = request.csr.public_key().id;
@@ -181,11 +190,13 @@ impl CaProvider for SimulatedExternalProvider {
     ) -> BoxFuture<'a, Result<CrossCert, ProviderError>> {
         async move {
             self.simulate_request().await?;
+
             let new_root = CertificateFacts::read(request.next_root.as_bytes()).map_err(certificate_error)?;
             let authority = self.open(root)?;
             let CrossCertToSign { trust_domain, now, serial, .. } = &request;
             let profile = CrossCertProfile { new_root: &new_root, trust_domain, serial: *serial, now: *now };
             let signed = sign_cross_cert(&authority, &profile).map_err(certificate_error)?;
+
             let SignedCertificate { der: certificate, facts: CertificateFacts { not_before, not_after, .. } } = signed;
             Ok(CrossCert { certificate, signed_by: root.material.id, not_before, not_after })
         }

@@ -88,8 +88,10 @@ mod tests {
         let factory = FailingKeyFactory::new(factory, switch.clone());
         let signer = factory.signer(&factory.generate(KeyKind::EcP256).unwrap()).unwrap();
         let before = signer.sign(b"x").unwrap();
+
         switch.fail(true);
         assert!(signer.sign(b"x").unwrap_err().to_string().contains("is unreachable"));
+
         switch.fail(false);
         assert_eq!(signer.sign(b"x").unwrap(), before);
     }

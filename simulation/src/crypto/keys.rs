@@ -56,6 +56,7 @@ impl SeededKeyFactory {
     fn generate_ecdsa(&self, kind: KeyKind) -> SecretKey {
         let mut buffer = Zeroizing::new([0; SCALAR_BYTES_MAX]);
         let scalar = &mut buffer[..scalar_bytes(kind)];
+
         loop {
             // A random scalar is out of range with a probability of 2^-32 for P-256, and less for P-384.
             self.entropy.fill(scalar);
@@ -70,6 +71,7 @@ impl SeededKeyFactory {
         let seed = Zeroizing::new(self.entropy.bytes::<32>());
         let pair = Ed25519KeyPair::from_seed_unchecked(&*seed).ok()?;
         let pkcs8: Pkcs8V1Der<'_> = pair.as_der().ok()?;
+
         self.registry.note(&self.owner, KeyKind::Ed25519, [Secret::new("seed", &*seed)]);
         Some(SecretKey::from_checked_pkcs8(KeyKind::Ed25519, Zeroizing::new(pkcs8.as_ref().to_vec())))
     }
@@ -77,6 +79,7 @@ impl SeededKeyFactory {
     fn choose_rsa(&self, kind: KeyKind) -> Result<SecretKey, KeyError> {
         let [drawn] = self.entropy.bytes();
         let key = rsa_pool::choose(kind, drawn)?;
+
         let secrets = rsa_pool::secrets(&key).ok_or(KeyError::Damaged { kind })?;
         self.registry.note(&SecretOwner::Pool, kind, secrets.map(|(what, bytes)| Secret::new(what, &bytes)));
         Ok(key)
@@ -108,6 +111,7 @@ impl KeyFactory for SeededKeyFactory {
         if let Some((_, signer)) = signers.iter().find(|(known, _)| known.as_slice() == key.expose_pkcs8()) {
             return Ok(signer.clone());
         }
+
         let signer = new_signer(key)?;
         self.registry.keep_signer(signer.clone());
         signers.truncate(SIGNERS_MAX - 1);

@@ -12,21 +12,22 @@ const SPLIT_BYTES_MAX: usize = 1024;
 /// A filter that selects the writes on one connection that may contain a secret.
 pub struct SecretPrefilter {
     keys: KeyRegistry,
-    kept: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl SecretPrefilter {
     /// Creates a filter for the secrets in `keys`.
     pub fn new(keys: KeyRegistry) -> Self {
-        Self { keys, kept: Vec::new() }
+        Self { keys, buffer: Vec::new() }
     }
 
     /// Processes the next write. If it may contain a secret, returns it preceded by the tail of the earlier writes.
     pub fn take(&mut self, written: &[u8]) -> Option<Bytes> {
-        self.kept.extend_from_slice(written);
-        let suspect = self.keys.has_anchor(&self.kept).then(|| Bytes::copy_from_slice(&self.kept));
+        self.buffer.extend_from_slice(written);
+        let suspect = self.keys.has_anchor(&self.buffer).then(|| Bytes::copy_from_slice(&self.buffer));
+
         let keep = if suspect.is_some() { SPLIT_BYTES_MAX } else { ANCHOR_BYTES - 1 };
-        self.kept.drain(..self.kept.len().saturating_sub(keep));
+        self.buffer.drain(..self.buffer.len().saturating_sub(keep));
         suspect
     }
 }
@@ -38,8 +39,10 @@ mod tests {
 
     #[test]
     fn a_secret_is_found_however_writes_split_it() {
-        let (keys, secret) = (KeyRegistry::default(), b"the private key of server number 1");
+        let keys = KeyRegistry::default();
+        let secret = b"the private key of server number 1";
         keys.note(&SecretOwner::Pool, "a key", [Secret::new("scalar", secret)]);
+
         for form in [secret.to_vec(), format!("{secret:?}").into_bytes()] {
             let stream = [b"what comes before ", &form[..], b" and behind"].concat();
             for size in 1..=stream.len() {

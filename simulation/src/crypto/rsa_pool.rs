@@ -37,6 +37,7 @@ pub(super) fn choose(kind: KeyKind, drawn: u8) -> Result<SecretKey, KeyError> {
 pub(super) fn secrets(key: &SecretKey) -> Option<[(&'static str, Vec<u8>); 3]> {
     let info = PrivateKeyInfo::from_der(key.expose_pkcs8()).ok()?;
     let mut fields = SliceReader::new(info.private_key).ok()?;
+
     fields
         .sequence(|fields| {
             let mut next = || UintRef::decode(fields).map(|number| number.as_bytes().to_vec());
@@ -58,11 +59,13 @@ mod tests {
             for drawn in [0, 1, 255] {
                 let key = choose(kind, drawn).unwrap();
                 assert_eq!(key.kind(), kind);
+
                 let [exponent, first, second] = secrets(&key).unwrap().map(|(_, number)| number.len());
                 assert!(exponent > bytes - 8 && exponent <= bytes, "{exponent}");
                 assert_eq!((first, second), (bytes / 2, bytes / 2));
             }
         }
+
         assert_ne!(
             choose(KeyKind::Rsa2048, 0).unwrap().expose_pkcs8(),
             choose(KeyKind::Rsa2048, 1).unwrap().expose_pkcs8()

@@ -46,6 +46,7 @@ impl Sealer for SeededSealer {
 
     fn seal(&self, plaintext: &[u8], recipients: &[Recipient]) -> Result<Vec<u8>, SealError> {
         check_sealable(plaintext, recipients)?;
+
         let points = recipients.iter().map(|recipient| age_file::recipient_point(recipient.as_str()));
         let points: Vec<[u8; 32]> = points.collect::<Result<_, _>>().map_err(|_| SealError::EncryptionFailed)?;
         age_file::encrypt(plaintext, &points, &self.entropy).map_err(|_| SealError::EncryptionFailed)
@@ -73,8 +74,10 @@ mod tests {
     #[test]
     fn the_seeded_and_production_sealers_are_compatible() {
         let sealer = sealer(1, "a");
-        let (server, recovery) = (sealer.generate().unwrap(), AgeSealer.generate().unwrap());
+        let server = sealer.generate().unwrap();
+        let recovery = AgeSealer.generate().unwrap();
         let recipients = [server.recipient().clone(), recovery.recipient().clone()];
+
         for plaintext in [&b""[..], b"root key", &vec![3; SEALED_BYTES_MAX / 2]] {
             let seeded = sealer.seal(plaintext, &recipients).unwrap();
             let production = AgeSealer.seal(plaintext, &recipients).unwrap();
@@ -90,9 +93,11 @@ mod tests {
         let [first, second, third] = ["a", "b", "c"].map(|host| sealer(1, host).generate().unwrap());
         let recipients = [first.recipient().clone(), second.recipient().clone()];
         let sealed = sealer(1, "d").seal(b"root key", &recipients).unwrap();
+
         for identity in [&first, &second] {
             assert_eq!(sealer(1, "e").unseal(&sealed, identity).unwrap().as_slice(), b"root key");
         }
+
         let refused = sealer(1, "c").unseal(&sealed, &third).unwrap_err();
         assert_eq!(refused, SealError::NotARecipient(third.recipient().clone()));
     }
@@ -105,6 +110,7 @@ mod tests {
             let sealed = sealer.seal(b"root key", std::slice::from_ref(identity.recipient())).unwrap();
             (identity.expose_text().to_owned(), sealed)
         };
+
         assert_eq!(run(1, "a"), run(1, "a"));
         for other in [run(2, "a"), run(1, "b")] {
             assert_ne!(run(1, "a").0, other.0);
@@ -120,6 +126,7 @@ mod tests {
         let large = vec![0; SEALED_BYTES_MAX + 1];
         let cases: [(&[u8], &[Recipient]); 4] =
             [(b"x", &[]), (b"x", &[one.clone(), one.clone()]), (b"x", &many), (&large, &many[..1])];
+
         for (plaintext, recipients) in cases {
             assert_eq!(sealer.seal(plaintext, recipients), AgeSealer.seal(plaintext, recipients));
             assert!(sealer.seal(plaintext, recipients).is_err());
@@ -132,9 +139,11 @@ mod tests {
         let registry = KeyRegistry::default();
         let sealer = SeededSealer::new(Seed(1), &ProcessIncarnation::new("a", 1), registry.clone());
         let identity = sealer.generate().unwrap();
+
         for text in [identity.expose_text().to_owned(), identity.expose_text().to_lowercase()] {
             assert_eq!(registry.search(text.as_bytes()).len(), 1);
         }
+
         let sealed = sealer.seal(b"root key", std::slice::from_ref(identity.recipient())).unwrap();
         for public in [&sealed[..], identity.recipient().as_str().as_bytes(), format!("{identity:?}").as_bytes()] {
             assert_eq!(registry.search(public), []);

@@ -62,6 +62,7 @@ impl SecretEncoding {
     fn encode(self, secret: &SearchTarget) -> Option<Vec<u8>> {
         let bytes = &secret.bytes;
         let hex = || bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+
         let text = match self {
             Self::Raw => return Some(bytes.clone()),
             Self::Base64(before) => within_base64(&BASE64_STANDARD_NO_PAD, bytes, before),
@@ -131,6 +132,7 @@ impl SecretIndex {
             "a secret of {} bytes is too short to index",
             secret.bytes.len()
         );
+
         for form in SecretEncoding::ALL {
             let Some(encoded) = form.encode(&secret) else { continue };
             for &at in form.anchors() {
@@ -140,6 +142,7 @@ impl SecretIndex {
                 self.filter[bit / 64] |= 1 << (bit % 64);
             }
         }
+
         self.secrets.push(secret);
     }
 
@@ -164,6 +167,7 @@ impl SecretIndex {
                 break;
             }
         }
+
         found.into_values().take(FINDINGS_MAX).collect()
     }
 
@@ -247,8 +251,10 @@ mod tests {
 
     #[test]
     fn each_encoding_is_found_at_any_offset() {
-        let (first, second) = (random_bytes::<32>("first"), random_bytes::<48>("second"));
+        let first = random_bytes::<32>("first");
+        let second = random_bytes::<48>("second");
         let index = index_of(&[&first, &second]);
+
         for before in 0..9 {
             let bytes = [&vec![0xa5; before][..], &second, &[1, 2]].concat();
             let mut texts = vec![bytes.clone(), format!("{bytes:?}").into_bytes()];
@@ -256,6 +262,7 @@ mod tests {
             texts.push(bytes.iter().map(|byte| format!("{byte:02X}")).collect::<String>().into_bytes());
             texts.push(BASE64_STANDARD_NO_PAD.encode(&bytes).into_bytes());
             texts.push(BASE64_URL_SAFE_NO_PAD.encode(&bytes).into_bytes());
+
             for text in texts {
                 let hits = index.search(&[b"before ", &text[..], b" behind"].concat());
                 assert_eq!(hits.iter().map(|hit| hit.secret).collect::<Vec<_>>(), [1], "{before}");
@@ -267,6 +274,7 @@ mod tests {
     fn line_wrapped_base64_is_found() {
         let secret = random_bytes::<32>("secret");
         let index = index_of(&[&secret]);
+
         for before in 0..3 {
             let text = BASE64_STANDARD_NO_PAD.encode([&vec![7; before][..], &secret].concat());
             for at in 0..text.len() {
@@ -282,6 +290,7 @@ mod tests {
     fn partial_secrets_and_noise_do_not_match() {
         let secret = random_bytes::<32>("secret");
         let index = index_of(&[&secret]);
+
         assert!(index.search(&secret[..31]).is_empty());
         assert!(index.search(&secret[1..]).is_empty());
         assert!(index.search(&random_bytes::<100_000>("noise")).is_empty());
@@ -293,6 +302,7 @@ mod tests {
     fn matches_are_deduplicated_and_limited() {
         let secrets: Vec<[u8; 32]> = (0..FINDINGS_MAX + 5).map(|number| random_bytes(&number.to_string())).collect();
         let index = index_of(&secrets.iter().map(|secret| &secret[..]).collect::<Vec<_>>());
+
         assert_eq!(index.search(&[secrets[0], secrets[0]].concat()).len(), 1);
         assert_eq!(index.search(&secrets.concat()).len(), FINDINGS_MAX);
     }

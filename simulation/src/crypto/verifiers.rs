@@ -45,9 +45,10 @@ pub fn install() {
 /// handling. Tests with real processes cover the production cipher suites and key exchanges.
 pub(crate) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
-        let usual = aws_lc_rs::default_provider();
-        let WebPkiSupportedAlgorithms { all, mapping } = usual.signature_verification_algorithms;
+        let defaults = aws_lc_rs::default_provider();
+        let WebPkiSupportedAlgorithms { all, mapping } = defaults.signature_verification_algorithms;
         let mapping: Vec<_> = mapping.iter().map(|(scheme, verifiers)| (*scheme, with_cache(verifiers))).collect();
+
         Arc::new(CryptoProvider {
             kx_groups: vec![&FixedSecretKeyExchange],
             cipher_suites: vec![aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256],
@@ -55,9 +56,10 @@ pub(crate) fn provider() -> Arc<CryptoProvider> {
                 all: with_cache(all),
                 mapping: mapping.leak(),
             },
-            ..usual
+            ..defaults
         })
     });
+
     PROVIDER.clone()
 }
 
@@ -114,7 +116,8 @@ struct CachingVerifier(&'static dyn SignatureVerificationAlgorithm);
 
 impl SignatureVerificationAlgorithm for CachingVerifier {
     fn verify_signature(&self, key: &[u8], message: &[u8], signature: &[u8]) -> Result<(), InvalidSignature> {
-        let (kind, algorithm) = (self.public_key_alg_id(), self.signature_alg_id());
+        let kind = self.public_key_alg_id();
+        let algorithm = self.signature_alg_id();
         once(&[&kind, &algorithm, key, message, signature], || self.0.verify_signature(key, message, signature))
     }
 
@@ -142,20 +145,22 @@ mod tests {
         let factory = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("a", 1), KeyRegistry::default());
         for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519] {
             let [signer, other] = [(); 2].map(|()| factory.signer(&factory.generate(kind).unwrap()).unwrap());
-            let [key, other_key] = [&signer, &other].map(|it| it.public_key().subject_public_key());
-            let [signed, other_signed] = [&signer, &other].map(|it| it.sign(b"yes").unwrap());
+            let [key, other_key] = [&signer, &other].map(|signer| signer.public_key().subject_public_key());
+            let [signed, other_signed] = [&signer, &other].map(|signer| signer.sign(b"yes").unwrap());
             let cases = [
                 (key, b"yes", &signed),
                 (key, b"no!", &signed),
                 (other_key, b"yes", &signed),
                 (key, b"yes", &other_signed),
             ];
+
             let results = |verifiers: Verifiers| -> Vec<bool> {
-                let each = verifiers
-                    .iter()
-                    .map(|it| cases.map(|(key, message, signed)| it.verify_signature(key, message, signed).is_ok()));
+                let each = verifiers.iter().map(|verifier| {
+                    cases.map(|(key, message, signed)| verifier.verify_signature(key, message, signed).is_ok())
+                });
                 each.collect::<Vec<_>>().concat()
             };
+
             let real = results(signature::ALL);
             assert_eq!(real.iter().filter(|is_good| **is_good).count(), 1);
             for _ in 0..2 {

@@ -25,11 +25,12 @@ impl DiskState {
             *self.queued.entry(fault).or_default() += 1;
             return true;
         }
-        let is_done = self.damage(fault);
-        if is_done {
+
+        let is_damaged = self.damage(fault);
+        if is_damaged {
             self.journal.note(DiskEvent::FaultInjected { what: fault });
         }
-        is_done
+        is_damaged
     }
 
     fn damage(&mut self, fault: DiskFault) -> bool {
@@ -81,6 +82,7 @@ impl DiskState {
         let Some(from) = self.durable_entry(0) else { return false };
         let others: Vec<u64> = self.log.durable.entries.keys().copied().filter(|index| *index != from).collect();
         let Some(to) = others.choose(&mut self.random).copied() else { return false };
+
         let page = self.log.durable.entries[&from].clone();
         self.log.damage(PageLocation::Entry(to), Some(page));
         true
@@ -108,8 +110,9 @@ impl DiskState {
     fn flip_bit_in_file(&mut self, name: &str) -> bool {
         let content = self.files.get(SNAPSHOTS, name).filter(|content| !content.is_empty());
         let Some(mut bytes) = content.map(|content| content.to_vec()) else { return false };
-        let place = self.random.random_range(0..bytes.len());
-        bytes[place] ^= 1u8 << self.random.random_range(0..8u32);
+
+        let position = self.random.random_range(0..bytes.len());
+        bytes[position] ^= 1u8 << self.random.random_range(0..8u32);
         self.files.damage(SNAPSHOTS, name, Some(bytes.into()));
         true
     }
@@ -118,6 +121,7 @@ impl DiskState {
         let Some(newest) = self.newest_snapshot() else { return false };
         let deleted: Option<(String, Content)> =
             self.files.areas.get(SNAPSHOTS).and_then(|area| area.deleted_last.clone());
+
         self.files.damage(SNAPSHOTS, &newest, None);
         if let Some((name, content)) = deleted {
             self.files.damage(SNAPSHOTS, &name, Some(Arc::clone(&content)));
@@ -126,8 +130,8 @@ impl DiskState {
     }
 
     fn remove_high_water(&mut self) -> bool {
-        let is_there = self.files.get(SNAPSHOTS, HIGH_WATER).is_some();
+        let existed = self.files.get(SNAPSHOTS, HIGH_WATER).is_some();
         self.files.damage(SNAPSHOTS, HIGH_WATER, None);
-        is_there
+        existed
     }
 }

@@ -49,6 +49,7 @@ impl DiskEngine {
         if self.has_failed {
             return Err(failed(Error::new(ErrorKind::BrokenPipe, "an earlier write failed")));
         }
+
         let changed = self.state(operation).and_then(|mut state| change(&mut state).map_err(failed));
         self.has_failed = changed.is_err();
         changed
@@ -92,8 +93,10 @@ impl Engine for DiskEngine {
     fn put(&mut self, slot: Slot, record: &[u8]) -> Result<(), EngineError> {
         self.change("write a record", |state| {
             state.check_write(Log::size_of(record))?;
-            let (place, bytes): (PageLocation, Arc<[u8]>) = (PageLocation::Slot(slot), record.into());
-            state.log.write(place, Some(Page::new(place, bytes.clone())));
+
+            let location = PageLocation::Slot(slot);
+            let bytes: Arc<[u8]> = record.into();
+            state.log.write(location, Some(Page::new(location, bytes.clone())));
             state.journal.note(DiskEvent::Put { slot, bytes });
             Ok(())
         })
@@ -137,6 +140,7 @@ fn open(disk: &Disk, process: u64) -> Result<(), EngineError> {
         let reason = "it is open already".to_owned();
         return Err(EngineError::Open { path: state.name.clone(), reason });
     }
+
     state.is_log_open = true;
     state.apply_deferred_cut();
     state.journal.note(DiskEvent::Opened);
@@ -155,12 +159,16 @@ impl DiskState {
     fn append(&mut self, entries: &[IndexedEntry]) -> Result<(), Error> {
         let fails = self.should_inject(DiskFault::WriteError, self.faults.write_error);
         let written = if fails { self.random.random_range(0..=entries.len()) } else { entries.len() };
+
         for (index, bytes) in &entries[..written] {
             self.check_capacity(Log::size_of(bytes))?;
-            let (place, bytes): (PageLocation, Arc<[u8]>) = (PageLocation::Entry(*index), bytes.as_slice().into());
-            self.log.write(place, Some(Page::new(place, bytes.clone())));
+
+            let location = PageLocation::Entry(*index);
+            let bytes: Arc<[u8]> = bytes.as_slice().into();
+            self.log.write(location, Some(Page::new(location, bytes.clone())));
             self.journal.note(DiskEvent::Appended { index: *index, bytes });
         }
+
         if fails { Err(Error::other("the disk fails to write")) } else { Ok(()) }
     }
 
@@ -172,10 +180,10 @@ impl DiskState {
     }
 
     fn check_read(&mut self) -> Result<(), Error> {
-        match self.should_inject(DiskFault::ReadError, self.faults.read_error) {
-            true => Err(Error::other("the disk fails to read")),
-            false => Ok(()),
+        if self.should_inject(DiskFault::ReadError, self.faults.read_error) {
+            return Err(Error::other("the disk fails to read"));
         }
+        Ok(())
     }
 
     fn sync(&mut self) -> Result<(), Error> {
@@ -183,10 +191,12 @@ impl DiskState {
             self.is_sync_failed = true;
             return Err(Error::other("the disk fails to flush"));
         }
+
         let lies = self.faults.lies_about_sync || self.should_inject(DiskFault::LyingSync, super::Rate::NEVER);
         if !lies {
             self.log.sync();
         }
+
         self.journal.note(DiskEvent::Synced);
         Ok(())
     }

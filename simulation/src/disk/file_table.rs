@@ -48,6 +48,7 @@ impl DirectoryFiles {
     fn set_unsynced(&mut self, name: &str, content: Option<Content>) -> Option<Content> {
         let old = self.set(name, content);
         self.unsynced.entry(name.to_owned()).or_insert_with(|| old.clone());
+
         if self.unsynced.len() > UNSYNCED_MAX {
             self.unsynced.pop_first();
         }
@@ -96,6 +97,7 @@ impl FileTable {
     pub(super) fn remove(&mut self, area: &str, name: &str) -> bool {
         let Some(area) = self.areas.get_mut(area).filter(|area| area.written.contains_key(name)) else { return false };
         let Some(old) = area.set_unsynced(name, None) else { return false };
+
         self.bytes -= old.len() as u64;
         area.deleted_last = Some((name.to_owned(), old));
         true
@@ -127,6 +129,7 @@ impl FileTable {
     pub(super) fn damage(&mut self, area: &str, name: &str, content: Option<Content>) {
         let Some(area) = self.areas.get_mut(area) else { return };
         area.unsynced.remove(name);
+
         self.bytes += content.as_ref().map_or(0, |content| content.len() as u64);
         let old = area.set(name, content);
         self.bytes -= old.map_or(0, |old| old.len() as u64);

@@ -50,6 +50,7 @@ impl Files for DiskFiles {
     fn open(&self, name: &str) -> Result<Box<dyn Read + Send>> {
         let mut state = self.state()?;
         state.check_file_read()?;
+
         let missing = || Error::new(ErrorKind::NotFound, format!("there is no file {name} in {}", self.area));
         let content = state.files.get(&self.area, name).ok_or_else(missing)?.clone();
         Ok(Box::new(OpenFile { files: self.clone(), content, position: 0 }))
@@ -58,6 +59,7 @@ impl Files for DiskFiles {
     fn list(&self) -> Result<Vec<String>> {
         let mut state = self.state()?;
         state.check_file_read()?;
+
         let area = state.files.areas.get(&*self.area);
         Ok(area.map(|area| area.written.keys().cloned().collect()).unwrap_or_default())
     }
@@ -65,8 +67,10 @@ impl Files for DiskFiles {
     fn remove(&self, name: &str) -> Result<()> {
         let mut state = self.state()?;
         state.check_file_write(0)?;
+
         if state.files.remove(&self.area, name) {
-            let (area, name) = (self.area.to_string(), name.to_owned());
+            let area = self.area.to_string();
+            let name = name.to_owned();
             state.journal.note(DiskEvent::FileRemoved { area, name });
         }
         Ok(())
@@ -96,11 +100,15 @@ impl AuditFiles for DiskFiles {
             Err(error) if error.kind() == ErrorKind::StorageFull => 0,
             Err(_) => state.random.random_range(0..=bytes.len()),
         };
+
         let content = [state.files.get(&self.area, name).map_or(&[][..], |content| content), &bytes[..length]].concat();
         let is_durable = checked.is_ok() && !state.faults.lies_about_files;
         state.files.put(&self.area, name, content.into(), is_durable);
+
         // The journal gets only the new bytes, so that the searches for secrets do not scan the whole file again.
-        let (area, name, bytes) = (self.area.to_string(), name.to_owned(), bytes[..length].into());
+        let area = self.area.to_string();
+        let name = name.to_owned();
+        let bytes = bytes[..length].into();
         state.journal.note(DiskEvent::FileReplaced { area, name, bytes, reported_success: checked.is_ok() });
         checked
     }
@@ -160,10 +168,10 @@ impl Read for OpenFile {
 
 impl DiskState {
     pub(super) fn check_file_read(&mut self) -> Result<()> {
-        match self.should_inject(DiskFault::FileReadError, self.faults.file_read_error) {
-            true => Err(Error::other("the disk fails to read")),
-            false => Ok(()),
+        if self.should_inject(DiskFault::FileReadError, self.faults.file_read_error) {
+            return Err(Error::other("the disk fails to read"));
         }
+        Ok(())
     }
 
     pub(super) fn check_file_write(&mut self, bytes: usize) -> Result<()> {
@@ -175,15 +183,21 @@ impl DiskState {
 
     fn put_file(&mut self, area: &str, name: &str, bytes: Content) -> Result<()> {
         let checked = self.check_file_write(bytes.len());
+
         // The failure may have been in the final directory sync, after the rename, so the file may exist despite the
         // error.
         let is_full = checked.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
         if checked.is_ok() || (!is_full && self.random.random_bool(0.5)) {
             let is_durable = checked.is_ok() && !self.faults.lies_about_files;
             self.files.put(area, name, bytes.clone(), is_durable);
-            let (area, name, is_told) = (area.to_owned(), name.to_owned(), checked.is_ok());
-            self.journal.note(DiskEvent::FileReplaced { area, name, bytes, reported_success: is_told });
+            self.journal.note(DiskEvent::FileReplaced {
+                area: area.to_owned(),
+                name: name.to_owned(),
+                bytes,
+                reported_success: checked.is_ok(),
+            });
         }
+
         checked
     }
 }

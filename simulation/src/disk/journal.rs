@@ -129,8 +129,8 @@ impl fmt::Debug for DiskEvent {
             Self::Purged { last } => write!(f, "Purged({last})"),
             Self::Put { slot, bytes } => write!(f, "Put({}, {} bytes)", slot.name(), bytes.len()),
             Self::Synced => f.write_str("Synced"),
-            Self::FileReplaced { area, name, bytes, reported_success: is_told } => {
-                let how = if *is_told { "" } else { ", reported as failed" };
+            Self::FileReplaced { area, name, bytes, reported_success } => {
+                let how = if *reported_success { "" } else { ", reported as failed" };
                 write!(f, "FileReplaced({area}/{name}, {} bytes{how})", bytes.len())
             }
             Self::FileRemoved { area, name } => write!(f, "FileRemoved({area}/{name})"),
@@ -159,6 +159,7 @@ impl Journal {
     pub(super) fn note(&mut self, event: DiskEvent) {
         self.bytes += event.bytes();
         self.events.push_back(event);
+
         while self.events.len() > EVENTS_MAX || self.bytes > BYTES_MAX {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.bytes();

@@ -40,6 +40,7 @@ impl DiskKeys {
     /// Applies a change, which is durable on success. The change may also take effect if an error is returned.
     fn change(&self, bytes: usize, change: impl FnOnce(&mut DiskState)) -> Result<()> {
         let mut state = self.state()?;
+
         if state.key_changes_before_crash.take_if(|left| *left == 0).is_some() {
             if state.random.random_bool(0.5) {
                 change(&mut state);
@@ -48,6 +49,7 @@ impl DiskKeys {
             return Err(Error::other(POWER_FAILURE));
         }
         state.key_changes_before_crash = state.key_changes_before_crash.map(|left| left - 1);
+
         let checked = state.check_file_write(bytes);
         let is_full = checked.as_ref().is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull);
         if checked.is_ok() || (!is_full && state.random.random_bool(0.5)) {
@@ -64,6 +66,7 @@ impl KeyStore for DiskKeys {
             Ok(state.keys.get(&slot).cloned())
         });
         let bytes = read.map_err(self.failed("read", slot))?;
+
         if bytes.as_ref().is_some_and(|bytes| bytes.len() > slot.bytes_max()) {
             let path = self.path(&slot.to_string());
             return Err(KeyStoreError::TooLarge { path, bytes_max: slot.bytes_max() });
@@ -80,10 +83,11 @@ impl KeyStore for DiskKeys {
     }
 
     fn rename(&self, from: KeySlot, to: KeySlot) -> std::result::Result<(), KeyStoreError> {
-        let is_there = self.state().map(|state| state.keys.contains_key(&from));
-        if !is_there.map_err(self.failed("rename", from))? {
+        let exists = self.state().map(|state| state.keys.contains_key(&from));
+        if !exists.map_err(self.failed("rename", from))? {
             return Err(KeyStoreError::Missing { slot: from });
         }
+
         let renamed = self.change(0, |state| {
             if let Some(bytes) = state.keys.remove(&from) {
                 state.keys.insert(to, bytes);

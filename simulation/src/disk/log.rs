@@ -26,8 +26,8 @@ pub(super) struct Page {
 }
 
 impl Page {
-    pub(super) fn new(place: PageLocation, bytes: Arc<[u8]>) -> Self {
-        Self { checksum: checksum(place, &bytes), bytes, is_whole: true }
+    pub(super) fn new(location: PageLocation, bytes: Arc<[u8]>) -> Self {
+        Self { checksum: checksum(location, &bytes), bytes, is_whole: true }
     }
 
     /// Returns a copy of the stored value without a random prefix, to simulate a torn write.
@@ -40,6 +40,7 @@ impl Page {
         let bit = 1u8 << random.random_range(0..8u32);
         let mut bytes = self.bytes.to_vec();
         let mut checksum = self.checksum;
+
         match bytes.len() {
             0 => checksum ^= u32::from(bit),
             length => bytes[random.random_range(0..length)] ^= bit,
@@ -47,13 +48,15 @@ impl Page {
         Self { checksum, bytes: bytes.into(), is_whole: self.is_whole }
     }
 
-    fn verify(&self, place: PageLocation) -> Result<(), EngineError> {
-        let (found, computed) = (self.checksum, checksum(place, &self.bytes));
+    fn verify(&self, location: PageLocation) -> Result<(), EngineError> {
+        let found = self.checksum;
+        let computed = checksum(location, &self.bytes);
         if found == computed {
             return Ok(());
         }
+
         let reason = format!("the stored checksum is {found:#010x}, but the computed one is {computed:#010x}");
-        Err(EngineError::Damaged { location: place.to_string(), reason })
+        Err(EngineError::Damaged { location: location.to_string(), reason })
     }
 
     fn size(&self) -> u64 {
@@ -81,8 +84,8 @@ impl std::fmt::Display for PageLocation {
     }
 }
 
-fn checksum(place: PageLocation, bytes: &[u8]) -> u32 {
-    let sum = match place {
+fn checksum(location: PageLocation, bytes: &[u8]) -> u32 {
+    let sum = match location {
         PageLocation::Entry(index) => crc32c::crc32c(&index.to_be_bytes()),
         PageLocation::Slot(slot) => crc32c::crc32c(slot.name().as_bytes()),
     };
@@ -101,16 +104,16 @@ pub(super) struct LogContents {
 }
 
 impl LogContents {
-    fn get(&self, place: PageLocation) -> Option<&Page> {
-        match place {
+    fn get(&self, location: PageLocation) -> Option<&Page> {
+        match location {
             PageLocation::Entry(index) => self.entries.get(&index),
             PageLocation::Slot(slot) => self.slots.get(&slot),
         }
     }
 
-    fn set(&mut self, place: PageLocation, page: Option<Page>) {
+    fn set(&mut self, location: PageLocation, page: Option<Page>) {
         self.bytes += page.as_ref().map_or(0, Page::size);
-        let old = match (place, page) {
+        let old = match (location, page) {
             (PageLocation::Entry(index), Some(page)) => self.entries.insert(index, page),
             (PageLocation::Entry(index), None) => self.entries.remove(&index),
             (PageLocation::Slot(slot), Some(page)) => self.slots.insert(slot, page),
@@ -137,8 +140,8 @@ pub(super) struct Log {
 
 impl Log {
     /// Creates a log whose contents are all durable.
-    pub(super) fn from_contents(layer: LogContents) -> Self {
-        Self { written: layer.clone(), durable: layer, pending: VecDeque::new() }
+    pub(super) fn from_contents(contents: LogContents) -> Self {
+        Self { written: contents.clone(), durable: contents, pending: VecDeque::new() }
     }
 
     /// Returns the size of the log on disk.
@@ -155,13 +158,14 @@ impl Log {
         self.written.entries.is_empty() && self.written.slots.is_empty()
     }
 
-    pub(super) fn write(&mut self, place: PageLocation, page: Option<Page>) {
-        self.written.set(place, page.clone());
-        self.pending.push_back((place, page));
+    pub(super) fn write(&mut self, location: PageLocation, page: Option<Page>) {
+        self.written.set(location, page.clone());
+        self.pending.push_back((location, page));
+
         if self.pending.len() > PENDING_MAX
-            && let Some((place, page)) = self.pending.pop_front()
+            && let Some((location, page)) = self.pending.pop_front()
         {
-            self.durable.set(place, page);
+            self.durable.set(location, page);
         }
     }
 
@@ -192,6 +196,7 @@ impl Log {
         if let Some(purged) = purged {
             self.purge(purged);
         }
+
         let mut entries: Vec<IndexedEntry> = Vec::with_capacity(self.written.entries.len());
         let mut torn = Vec::new();
         for (index, page) in &self.written.entries {
@@ -199,14 +204,17 @@ impl Log {
                 torn.push(*index);
                 continue;
             }
+
             let next = entries.last().map(|(last, _)| last + 1).or(purged.map(|purged| purged + 1)).unwrap_or(*index);
             let missing = torn.first().copied().unwrap_or(next);
             if missing != *index {
                 return Err(EngineError::Gap { missing, found: *index });
             }
+
             page.verify(PageLocation::Entry(*index))?;
             entries.push((*index, page.bytes.to_vec()));
         }
+
         for index in torn {
             self.write(PageLocation::Entry(index), None);
         }
@@ -215,8 +223,8 @@ impl Log {
 
     /// Makes all unsynced changes to the Raft log durable.
     pub(super) fn sync(&mut self) {
-        for (place, page) in self.pending.drain(..) {
-            self.durable.set(place, page);
+        for (location, page) in self.pending.drain(..) {
+            self.durable.set(location, page);
         }
     }
 
@@ -224,32 +232,37 @@ impl Log {
     /// be torn.
     pub(super) fn kill(&mut self, random: &mut Stream) -> CrashChanges {
         let length = self.pending.len();
-        let kept = match random.random_range(0..4u32) {
+        let surviving = match random.random_range(0..4u32) {
             0 => 0,
             1 => length,
             _ => random.random_range(0..=length),
         };
-        let dropped = self.pending.split_off(kept);
-        let places: BTreeSet<PageLocation> = dropped.iter().map(|(place, _)| *place).collect();
+        let dropped = self.pending.split_off(surviving);
+
+        let locations: BTreeSet<PageLocation> = dropped.iter().map(|(location, _)| *location).collect();
         let before: Vec<(PageLocation, Option<Page>)> =
-            places.into_iter().map(|place| (place, self.written.get(place).cloned())).collect();
+            locations.into_iter().map(|location| (location, self.written.get(location).cloned())).collect();
+
         let reached: BTreeMap<PageLocation, &Option<Page>> =
-            self.pending.iter().map(|(place, page)| (*place, page)).collect();
-        for (place, _) in &before {
-            let page = reached.get(place).map_or_else(|| self.durable.get(*place).cloned(), |page| (*page).clone());
-            self.written.set(*place, page);
+            self.pending.iter().map(|(location, page)| (*location, page)).collect();
+        for (location, _) in &before {
+            let page =
+                reached.get(location).map_or_else(|| self.durable.get(*location).cloned(), |page| (*page).clone());
+            self.written.set(*location, page);
         }
+
         if let Some(change) = dropped.front().filter(|_| random.random_bool(0.5)) {
             self.tear(change, random);
         }
+
         self.compare(before)
     }
 
     /// Simulates a power loss. A prefix of the unsynced changes becomes durable, and the rest is lost.
     pub(super) fn crash(&mut self, random: &mut Stream) -> CrashChanges {
-        let settled = self.kill(random);
+        let changes = self.kill(random);
         self.sync();
-        settled
+        changes
     }
 
     /// Applies the write or deletion of a log entry only partly, to simulate a torn write.
@@ -268,36 +281,40 @@ impl Log {
     }
 
     fn compare(&self, before: Vec<(PageLocation, Option<Page>)>) -> CrashChanges {
-        let mut settled = CrashChanges::default();
-        for (place, old) in before {
-            let PageLocation::Entry(index) = place else { continue };
-            let (old, new) = (old.filter(|page| page.is_whole), self.written.get(place).filter(|page| page.is_whole));
+        let mut changes = CrashChanges::default();
+        for (location, old) in before {
+            let PageLocation::Entry(index) = location else { continue };
+            let old = old.filter(|page| page.is_whole);
+            let new = self.written.get(location).filter(|page| page.is_whole);
             if let (Some(old), Some(new)) = (&old, new)
                 && old.is_same(new)
             {
                 continue;
             }
+
             if old.is_some() {
-                settled.lost.push(index);
+                changes.lost.push(index);
             }
             if new.is_some() {
-                settled.returned.push(index);
+                changes.returned.push(index);
             }
         }
-        settled
+
+        changes
     }
 
     /// Silently overwrites or deletes a durable value, to simulate corruption.
-    pub(super) fn damage(&mut self, place: PageLocation, page: Option<Page>) {
-        let shows = match (self.written.get(place), self.durable.get(place)) {
+    pub(super) fn damage(&mut self, location: PageLocation, page: Option<Page>) {
+        let is_visible = match (self.written.get(location), self.durable.get(location)) {
             (Some(written), Some(durable)) => written.is_same(durable),
             (None, None) => true,
             _ => false,
         };
-        if shows {
-            self.written.set(place, page.clone());
+
+        if is_visible {
+            self.written.set(location, page.clone());
         }
-        self.durable.set(place, page);
+        self.durable.set(location, page);
     }
 
     /// Silently drops this many entries from the end of the log.

@@ -87,6 +87,7 @@ impl DiskState {
         if is_full {
             self.journal.note(DiskEvent::FaultInjected { what: DiskFault::StorageFull });
         }
+
         if is_full || (bytes > 0 && self.should_inject(DiskFault::StorageFull, Rate::NEVER)) {
             return Err(Error::new(ErrorKind::StorageFull, format!("no room for {bytes} bytes beside {used}")));
         }
@@ -99,6 +100,7 @@ impl DiskState {
         if self.slow_syncs == 0 && self.happens(faults.slow_spell) {
             self.begin_slow_spell(faults.slow_spell_syncs);
         }
+
         let (min, max) = match self.slow_syncs {
             0 => (faults.sync_time_min, faults.sync_time_max),
             _ => (faults.sync_time_max, faults.slow_sync_time_max),
@@ -114,9 +116,10 @@ impl DiskState {
 
     /// Simulates a power loss.
     pub(super) fn crash(&mut self) {
-        let settled = self.log.crash(&mut self.random);
+        let changes = self.log.crash(&mut self.random);
         let files = self.files.crash(&mut self.random);
-        self.journal.note(DiskEvent::Crashed { lost: settled.lost, returned: settled.returned, files });
+        self.journal.note(DiskEvent::Crashed { lost: changes.lost, returned: changes.returned, files });
+
         self.begin_process();
         self.apply_deferred_cut();
     }
@@ -128,8 +131,10 @@ impl DiskState {
             // remains.
             return self.crash();
         }
-        let settled = self.log.kill(&mut self.random);
-        self.journal.note(DiskEvent::Crashed { lost: settled.lost, returned: settled.returned, files: Vec::new() });
+
+        let changes = self.log.kill(&mut self.random);
+        self.journal.note(DiskEvent::Crashed { lost: changes.lost, returned: changes.returned, files: Vec::new() });
+
         self.begin_process();
         self.apply_deferred_cut();
     }

@@ -46,6 +46,7 @@ impl DiskView {
         let keys: Vec<KeySlot> = state.keys.keys().copied().collect();
         let written = areas.iter().map(|(name, area)| (name.clone(), area.written.clone())).collect();
         let durable = areas.iter().map(|(name, area)| (name.clone(), area.durable())).collect();
+
         Self {
             written: content_of(&state.log.written, written, keys.clone()),
             durable: content_of(&state.log.durable, durable, keys),
@@ -72,6 +73,7 @@ fn content_of(
         pages.map(|(index, page): (&u64, &Page)| (*index, page.bytes.clone())).collect()
     };
     let slots = log.slots.iter().map(|(slot, page)| (*slot, page.bytes.clone())).collect();
+
     DiskContent { log: entries(true), torn: entries(false), slots, files, keys }
 }
 

@@ -78,26 +78,34 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     if agents == 0 {
         return plan;
     }
+
     let mut add = |at, lasts, agent: usize, fault| {
-        let (datacenter, fault) = (scenario.mesh.agents[agent], Fault::Agent(agent, fault));
+        let datacenter = scenario.mesh.agents[agent];
+        let fault = Fault::Agent(agent, fault);
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
+
     for (per_minute, draw) in CLASSES {
         if random.random_ratio(1, 2) {
             continue;
         }
+
         let rate = per_minute * random.random_range(0.3..3.0) / 60.0;
         let mut at = gap(random, rate);
         while at < scenario.chaos {
-            let (agent, (fault, lasts)) = (random.random_range(0..agents), draw(random));
+            let agent = random.random_range(0..agents);
+            let (fault, lasts) = draw(random);
             add(at, lasts, agent, fault);
+
             // Half of the killed agents restart while no server is reachable.
             if fault == AgentFault::Kill && random.random_ratio(1, 2) {
                 add(at, lasts + seconds(random, 1.0, 12.0), agent, AgentFault::Cut);
             }
+
             at += gap(random, rate);
         }
     }
+
     plan
 }
 
@@ -111,7 +119,10 @@ impl FaultInjector {
         fault: AgentFault,
     ) -> Option<(String, Option<FaultRecovery>)> {
         let agent = self.shared.agents.values().nth(agent).filter(|agent| agent.belongs())?.clone();
-        let (class, host, now) = (fault.class(), agent.host.clone(), self.shared.clock.micros());
+        let class = fault.class();
+        let host = agent.host.clone();
+        let now = self.shared.clock.micros();
+
         match fault {
             AgentFault::Kill => {
                 self.kill(sim, &host);
@@ -126,16 +137,18 @@ impl FaultInjector {
                 let is_stalled = self.links.stall(sim, &host, &others);
                 is_stalled.then(|| (format!("{class} of {host}"), Some(FaultRecovery::ResumeConnections(host))))
             }
-            AgentFault::Sleep(longer) => {
+            AgentFault::Sleep(extra_millis) => {
                 if !agent.is_up() || agent.is_asleep() {
                     return None;
                 }
-                let longer = i64::try_from(longer).unwrap_or(i64::MAX);
+
+                let extra_millis = i64::try_from(extra_millis).unwrap_or(i64::MAX);
                 let directions = self.links.cut(sim, &both_ways(&self.to_servers(&host)));
                 agent.fall_asleep();
-                agent.step_clock(-longer, now);
-                let text = format!("{class}: {host}, {longer} ms longer by its clock");
-                Some((text, Some(FaultRecovery::WakeAgent(host, longer, directions))))
+                agent.step_clock(-extra_millis, now);
+
+                let text = format!("{class}: {host}, {extra_millis} ms longer by its clock");
+                Some((text, Some(FaultRecovery::WakeAgent(host, extra_millis, directions))))
             }
             AgentFault::ClockStep(milliseconds) => {
                 agent.step_clock(milliseconds, now);
@@ -158,26 +171,27 @@ impl FaultInjector {
     }
 
     /// Resumes a suspended agent. Its clock jumps forward, as after a long suspension.
-    pub(super) fn wake(&mut self, sim: &Sim, host: &str, longer: i64, directions: &[(String, String)]) {
+    pub(super) fn wake(&mut self, sim: &Sim, host: &str, extra_millis: i64, directions: &[(String, String)]) {
         let agent = self.shared.agents[host].clone();
         self.links.restore(sim, directions);
+
         // An agent that was killed while suspended has restarted with the clock still behind.
-        agent.clock.step(longer);
+        agent.clock.step(extra_millis);
         agent.wake(self.shared.clock.micros());
         self.shared.note(host, crate::trace::Kind::Heal, "resumes from suspension");
     }
 
     /// Kills or suspends each agent, at random, for a long outage. Returns the hosts of the killed agents.
     pub(super) fn kill_or_suspend_agents(&mut self, sim: &mut Sim) -> Vec<String> {
-        let mut off = Vec::new();
+        let mut killed = Vec::new();
         for agent in self.shared.agents.values().filter(|agent| agent.belongs()).cloned().collect::<Vec<_>>() {
             if self.random.random_ratio(1, 2) {
                 self.kill(sim, &agent.host);
-                off.push(agent.host.clone());
+                killed.push(agent.host.clone());
             } else {
                 agent.wake(self.shared.clock.micros());
             }
         }
-        off
+        killed
     }
 }

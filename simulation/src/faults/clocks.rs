@@ -22,14 +22,16 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     if !random.random_ratio(1, 4) {
         return plan;
     }
+
     let mut at = gap(random, RATE_PER_MINUTE / 60.0);
     while at < scenario.chaos {
-        let fault = Fault::WrongStart(FaultTarget::Any(random.random_range(0..7)), error(random));
+        let fault = Fault::WrongStart(FaultTarget::Any(random.random_range(0..7)), clock_error(random));
         let lasts = Duration::from_secs(2) + seconds(random, 1.0, 15.0);
         let datacenter = random.random_range(0..scenario.datacenters());
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, RATE_PER_MINUTE / 60.0);
     }
+
     plan
 }
 
@@ -40,14 +42,15 @@ pub(super) fn plan_for_whole_datacenter(scenario: &Scenario, random: &mut Stream
     if !random.random_ratio(1, 8) || scenario.is_upgraded() {
         return Vec::new();
     }
+
     let at = scenario.chaos.mul_f64(random.random_range(0.0..0.8));
     // The fault is short, so the leader sees the corrected clocks before anything expires by the wrong time.
     let lasts = seconds(random, 2.0, 8.0);
     let datacenter = random.random_range(0..scenario.datacenters());
-    vec![PlannedFault { number: 0, at, lasts, datacenter, fault: Fault::AllStartWrong(error(random)) }]
+    vec![PlannedFault { number: 0, at, lasts, datacenter, fault: Fault::AllStartWrong(clock_error(random)) }]
 }
 
-fn error(random: &mut Stream) -> i64 {
+fn clock_error(random: &mut Stream) -> i64 {
     let size = match random.random_range(0..4) {
         0 => random.random_range(5000..=10 * MINUTE_MS),
         1 | 2 => random.random_range(10 * MINUTE_MS..=DAY_MS),

@@ -19,6 +19,7 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     if random.random_ratio(2, 3) {
         return plan;
     }
+
     let mut at = gap(random, RATE_PER_MINUTE / 60.0);
     while at < scenario.chaos {
         let fault = Fault::OldCopy(FaultTarget::Any(random.random_range(0..7)));
@@ -27,5 +28,6 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, RATE_PER_MINUTE / 60.0);
     }
+
     plan
 }

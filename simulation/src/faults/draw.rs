@@ -66,7 +66,7 @@ const CLASSES: &[(f64, Draw)] = &[
 
 /// The additional fault classes of runs with several datacenters.
 const WAN_CLASSES: &[(f64, Draw)] = &[
-    (2.0, |random, _| (Fault::Wan(way(random)), seconds(random, 0.5, 12.0))),
+    (2.0, |random, _| (Fault::Wan(blocked_direction(random)), seconds(random, 0.5, 12.0))),
     (0.5, |random, _| (Fault::Wan(BlockedDirection::Both), seconds(random, 15.0, 60.0))),
 ];
 
@@ -84,9 +84,11 @@ pub fn plan(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     plan.extend(rotations::plan_server_revocation(scenario, &mut seed.stream("stolen servers")));
     plan.extend(rotations::plan_compromise(scenario, &mut seed.stream("compromise procedures")));
     plan.extend(rotations::plan_issuer_withdrawal(scenario, &mut seed.stream("issuer withdrawals")));
+
     rotations::repeat_rollbacks(&mut plan, &mut seed.stream("roll backs said twice"));
     partial::add_withheld_vote(&mut plan, scenario, &mut seed.stream("held votes"));
     rotations::add_rollback_race(&mut plan, scenario, &mut seed.stream("rollback races"));
+
     sort_and_number(plan)
 }
 
@@ -96,6 +98,7 @@ pub fn plan_for_script(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
     // indexes wrap around.
     let mut plan = plan_server_faults(&Scenario { servers: 3, ..scenario.clone() }, &mut seed.stream("faults"));
     plan.extend(agents::plan(scenario, &mut seed.stream("faults of agents")));
+
     plan.retain(|planned| match planned.fault {
         Fault::Agent(_, fault) => matches!(fault, AgentFault::Kill | AgentFault::Cut | AgentFault::Stall),
         Fault::Sleep(_)
@@ -106,6 +109,7 @@ pub fn plan_for_script(scenario: &Scenario, seed: Seed) -> Vec<PlannedFault> {
         | Fault::Operator(_) => false,
         _ => true,
     });
+
     sort_and_number(plan)
 }
 
@@ -125,6 +129,7 @@ pub(super) fn plan_server_faults(scenario: &Scenario, random: &mut Stream) -> Ve
         if random.random_ratio(1, 2) {
             continue;
         }
+
         let rate = per_minute * random.random_range(0.3..3.0) / 60.0;
         let mut at = gap(random, rate);
         while at < scenario.chaos {
@@ -133,6 +138,7 @@ pub(super) fn plan_server_faults(scenario: &Scenario, random: &mut Stream) -> Ve
             at += gap(random, rate);
         }
     }
+
     plan.sort_by_key(|planned| planned.at);
     drop_outages_past_root_expiry(&mut plan, scenario);
     fail_signing_after_outages(&mut plan, scenario, random);
@@ -148,8 +154,8 @@ pub(super) fn gap(random: &mut Stream, per_second: f64) -> Duration {
     Duration::from_secs_f64((-uniform.ln() / per_second).min(1e6))
 }
 
-pub(super) fn seconds(random: &mut Stream, least: f64, most: f64) -> Duration {
-    Duration::from_secs_f64(random.random_range(least..most))
+pub(super) fn seconds(random: &mut Stream, min: f64, max: f64) -> Duration {
+    Duration::from_secs_f64(random.random_range(min..max))
 }
 
 /// Picks a random datacenter.
@@ -160,7 +166,7 @@ fn datacenter(random: &mut Stream, scenario: &Scenario) -> usize {
     }
 }
 
-fn way(random: &mut Stream) -> BlockedDirection {
+fn blocked_direction(random: &mut Stream) -> BlockedDirection {
     match random.random_range(0..4) {
         0 => BlockedDirection::In,
         1 => BlockedDirection::Out,
@@ -207,6 +213,7 @@ fn sleep(random: &mut Stream, scenario: &Scenario) -> (Fault, Duration) {
 fn fail_signing_after_outages(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let wakes = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
+
     for wakes_at in wakes {
         if random.random_ratio(1, 2) {
             let at = wakes_at + scenario.raft.election_timeout_max.mul_f64(random.random_range(0.5..2.0));
@@ -222,12 +229,15 @@ fn cut_wan_after_outages(plan: &mut Vec<PlannedFault>, scenario: &Scenario, rand
     if scenario.datacenters() == 1 {
         return;
     }
+
     let sleeps = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let sleeps: Vec<(Duration, Duration)> = sleeps.map(|planned| (planned.at, planned.lasts)).collect();
+
     for (at, asleep) in sleeps {
         if random.random_ratio(1, 2) {
             let lasts = asleep + seconds(random, 3.0, 25.0);
-            let (datacenter, fault) = (datacenter(random, scenario), Fault::Wan(BlockedDirection::Both));
+            let datacenter = datacenter(random, scenario);
+            let fault = Fault::Wan(BlockedDirection::Both);
             plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         }
     }
@@ -237,6 +247,7 @@ fn cut_wan_after_outages(plan: &mut Vec<PlannedFault>, scenario: &Scenario, rand
 fn drop_outages_past_root_expiry(plan: &mut Vec<PlannedFault>, scenario: &Scenario) {
     let left = scenario.ca.root_ttl - scenario.ca.intermediate_ttl * 2;
     let mut left = left - scenario.federation.left_alone.unwrap_or_default();
+
     plan.retain(|planned| match planned.fault {
         Fault::Sleep(by) if by > left => false,
         Fault::Sleep(by) => {
@@ -253,11 +264,14 @@ fn kill_leader_after_remote_issuer(plan: &mut Vec<PlannedFault>, scenario: &Scen
     if scenario.datacenters() == 1 {
         return;
     }
+
     let wakes = plan.iter().filter(|planned| matches!(planned.fault, Fault::Sleep(_)));
     let wakes: Vec<Duration> = wakes.map(|planned| planned.at + planned.lasts).collect();
+
     for at in wakes {
         if random.random_ratio(1, 2) {
-            let (lasts, fault) = (Duration::ZERO, Fault::Trap(LeaderStep::RemoteIssuerRecorded));
+            let lasts = Duration::ZERO;
+            let fault = Fault::Trap(LeaderStep::RemoteIssuerRecorded);
             plan.push(PlannedFault { number: 0, at, lasts, datacenter: PRIMARY, fault });
         }
     }
@@ -268,13 +282,17 @@ fn kill_leader_after_remote_issuer(plan: &mut Vec<PlannedFault>, scenario: &Scen
 fn kill_leader_while_a_clock_is_behind(plan: &mut Vec<PlannedFault>, scenario: &Scenario, random: &mut Stream) {
     let behind = plan.iter().filter(|planned| matches!(planned.fault, Fault::ClockStep(_, step) if step < 0));
     let behind: Vec<(Duration, usize)> = behind.map(|planned| (planned.at, planned.datacenter)).collect();
+
     for (since, datacenter) in behind {
         let at = since + seconds(random, 0.1, 1.5);
-        let (lasts, fault) = (seconds(random, 1.0, 6.0), Fault::Kill(FaultTarget::Leader));
+        let lasts = seconds(random, 1.0, 6.0);
+        let fault = Fault::Kill(FaultTarget::Leader);
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
+
         // Slow disks delay the log entries but not the clock reports, so the new leader learns the time of the last
         // entry late.
-        let (at, lasts) = (since, Duration::from_secs(6));
+        let at = since;
+        let lasts = Duration::from_secs(6);
         let slow = (0..scenario.servers_of(datacenter)).map(|number| Fault::SlowDisk(FaultTarget::Any(number)));
         plan.extend(slow.map(|fault| PlannedFault { number: 0, at, lasts, datacenter, fault }));
     }

@@ -37,7 +37,7 @@ pub(super) type Sim = turmoil::Sim<'static>;
 /// The executor of a simulation run's fault plan.
 pub struct FaultInjector {
     pub(super) shared: Arc<RunContext>,
-    began: Duration,
+    started_at: Duration,
     next: usize,
     active: Vec<ActiveFault>,
     pub(super) links: LinkFaults,
@@ -125,7 +125,7 @@ impl FaultInjector {
         let links = LinkFaults::new(shared.clone());
         Self {
             shared,
-            began: Duration::ZERO,
+            started_at: Duration::ZERO,
             next: 0,
             active: Vec::new(),
             links,
@@ -141,7 +141,7 @@ impl FaultInjector {
 
     /// Starts the plan. The start times of its faults are relative to `now`.
     pub fn begin(&mut self, now: Duration) {
-        self.began = now;
+        self.started_at = now;
         for server in self.shared.servers.values() {
             server.disk.set_faults(healthy());
         }
@@ -152,16 +152,19 @@ impl FaultInjector {
     pub fn step(&mut self, sim: &mut Sim) {
         let now = sim.elapsed();
         self.end_due(sim, now);
+
         while let Some(planned) = self.shared.scenario.plan.get(self.next).cloned() {
-            if self.began + planned.at > now {
+            if self.started_at + planned.at > now {
                 break;
             }
             self.next += 1;
             self.start(sim, now, &planned);
         }
+
         self.flap(sim, now);
         self.kill_crash_loops(sim, now);
         self.supervise(sim, now);
+
         let disrupts_elections = |active: &ActiveFault| active.recovery.affects_servers(&self.shared);
         if !self.flaps.is_empty() || !self.looping.is_empty() || self.active.iter().any(disrupts_elections) {
             self.shared.record_election_disruption();
@@ -173,6 +176,7 @@ impl FaultInjector {
         for flap in flaps.iter_mut().filter(|flap| flap.next <= now) {
             flap.left -= 1;
             flap.next = now + Duration::from_millis(self.random.random_range(20..=700));
+
             if flap.cut.is_empty() {
                 let datacenter = self.shared.servers[&flap.host].datacenter;
                 let others = self.members(datacenter).into_iter().filter(|host| *host != flap.host);
@@ -182,19 +186,21 @@ impl FaultInjector {
                 self.links.restore(sim, &std::mem::take(&mut flap.cut));
             }
         }
-        let (ended, going): (Vec<_>, Vec<_>) = flaps.into_iter().partition(|flap| flap.left == 0);
+
+        let (ended, remaining): (Vec<_>, Vec<_>) = flaps.into_iter().partition(|flap| flap.left == 0);
         ended.into_iter().for_each(|flap| self.links.restore(sim, &flap.cut));
-        self.flaps = going;
+        self.flaps = remaining;
     }
 
     fn kill_crash_loops(&mut self, sim: &mut Sim, now: Duration) {
         let up = |host: &String| self.shared.servers[host].phase() == Phase::Running;
         let looping: Vec<String> = self.looping.iter().filter(|host| up(host)).cloned().collect();
+
         for host in looping.into_iter().chain(self.shared.take_triggered_host()) {
             self.kill(sim, &host);
-            let back = now + Duration::from_millis(self.random.random_range(50..=1500));
+            let restart_at = now + Duration::from_millis(self.random.random_range(50..=1500));
             self.active.push(ActiveFault {
-                ends_at: back,
+                ends_at: restart_at,
                 number: None,
                 recovery: FaultRecovery::StartServers(vec![host]),
             });
@@ -205,6 +211,7 @@ impl FaultInjector {
         let (due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.active).into_iter().partition(|active| active.ends_at <= now);
         self.active = later;
+
         for ActiveFault { number, recovery, .. } in due {
             if let Some(number) = number {
                 self.shared.note_detail("world", Kind::Heal, EventDetail::Ended(number), format!("{number}: ends"));
@@ -215,6 +222,7 @@ impl FaultInjector {
 
     fn start(&mut self, sim: &mut Sim, now: Duration, planned: &PlannedFault) {
         let Some((text, recovery)) = self.inject(sim, planned.datacenter, &planned.fault) else { return };
+
         let number = planned.number;
         let (hosts, links) = recovery.as_ref().map(FaultRecovery::affected).unwrap_or_default();
         let detail =
@@ -222,6 +230,7 @@ impl FaultInjector {
         let text = format!("{number}: {text}, for {:.1} s", planned.lasts.as_secs_f64());
         self.shared.note_detail("world", Kind::Fault, detail, text);
         *self.shared.counts().faults.entry(planned.fault.class().to_owned()).or_default() += 1;
+
         if let Some(recovery) = recovery {
             self.active.push(ActiveFault { ends_at: now + planned.lasts, number: Some(number), recovery });
         }
@@ -234,16 +243,15 @@ impl FaultInjector {
         match fault {
             Fault::Partition(group) => {
                 let group: Vec<String> = group.iter().filter_map(|target| self.host(datacenter, *target)).collect();
-                let others = self.members(datacenter).into_iter().filter(|host| !group.contains(host));
-                let pairs: Vec<(String, String)> =
-                    others.flat_map(|other| group.iter().map(move |host| (host.clone(), other.clone()))).collect();
-                self.cut(sim, class, both_ways(&pairs))
+                self.isolate(sim, class, datacenter, &group)
             }
             Fault::Wan(way) => {
-                let (inside, outside) = (self.members(datacenter), self.outside(datacenter));
+                let inside = self.members(datacenter);
+                let outside = self.outside(datacenter);
                 let pairs = |from: &[String], to: &[String]| -> Vec<Direction> {
                     from.iter().flat_map(|from| to.iter().map(move |to| (from.clone(), to.clone()))).collect()
                 };
+
                 let directions = match way {
                     BlockedDirection::In => pairs(&outside, &inside),
                     BlockedDirection::Out => pairs(&inside, &outside),
@@ -262,26 +270,23 @@ impl FaultInjector {
                 Some((format!("{class} of {host}, {times} times"), None))
             }
             Fault::OneWay(from, to) => {
-                let (from, to) = (self.host(datacenter, *from)?, self.host(datacenter, *to)?);
+                let from = self.host(datacenter, *from)?;
+                let to = self.host(datacenter, *to)?;
                 let directions = if from == to { Vec::new() } else { vec![(from, to)] };
                 self.cut(sim, class, directions)
             }
             Fault::Links(pairs) => {
-                let ends = |(from, to): &(FaultTarget, FaultTarget)| {
+                let resolve_hosts = |(from, to): &(FaultTarget, FaultTarget)| {
                     Some((self.host(datacenter, *from)?, self.host(datacenter, *to)?))
                 };
                 let directions: BTreeSet<Direction> =
-                    pairs.iter().filter_map(ends).filter(|(from, to)| from != to).collect();
+                    pairs.iter().filter_map(resolve_hosts).filter(|(from, to)| from != to).collect();
                 self.cut(sim, class, directions.into_iter().collect())
             }
             Fault::LeaderInMinority(follower) => {
-                let (leader, follower) =
-                    (self.host(datacenter, FaultTarget::Leader)?, self.host(datacenter, *follower)?);
-                let group = [leader, follower];
-                let others = self.members(datacenter).into_iter().filter(|host| !group.contains(host));
-                let pairs: Vec<(String, String)> =
-                    others.flat_map(|other| group.iter().map(move |host| (host.clone(), other.clone()))).collect();
-                self.cut(sim, class, both_ways(&pairs))
+                let leader = self.host(datacenter, FaultTarget::Leader)?;
+                let follower = self.host(datacenter, *follower)?;
+                self.isolate(sim, class, datacenter, &[leader, follower])
             }
             Fault::Ring => self.cut(sim, class, ring(&self.members(datacenter))),
             Fault::Loss(rate) => {
@@ -339,9 +344,10 @@ impl FaultInjector {
             Fault::OldCopy(target) => {
                 let host = self.host(datacenter, *target)?;
                 let image = self.copy_disk(sim, &host)?;
-                let back = sim.elapsed() + Duration::from_millis(self.random.random_range(50..=900));
+
+                let restart_at = sim.elapsed() + Duration::from_millis(self.random.random_range(50..=900));
                 self.active.push(ActiveFault {
-                    ends_at: back,
+                    ends_at: restart_at,
                     number: None,
                     recovery: FaultRecovery::StartServers(vec![host.clone()]),
                 });
@@ -390,6 +396,20 @@ impl FaultInjector {
         }
     }
 
+    /// Partitions `group` from the other servers of its datacenter.
+    fn isolate(
+        &mut self,
+        sim: &Sim,
+        class: &str,
+        datacenter: usize,
+        group: &[String],
+    ) -> Option<(String, Option<FaultRecovery>)> {
+        let others = self.members(datacenter).into_iter().filter(|host| !group.contains(host));
+        let pairs: Vec<(String, String)> =
+            others.flat_map(|other| group.iter().map(move |host| (host.clone(), other.clone()))).collect();
+        self.cut(sim, class, both_ways(&pairs))
+    }
+
     pub(super) fn cut(
         &mut self,
         sim: &Sim,
@@ -400,6 +420,7 @@ impl FaultInjector {
         if directions.is_empty() {
             return None;
         }
+
         let text: Vec<String> = directions.iter().map(|(from, to)| format!("{from}>{to}")).collect();
         Some((format!("{class}: {}", text.join(" ")), Some(FaultRecovery::RestoreLinks(directions))))
     }
@@ -408,9 +429,9 @@ impl FaultInjector {
     /// clock of a majority, so two wrong clocks out of three would determine cluster time.
     fn are_other_clocks_correct(&self, host: &str) -> bool {
         let members = self.members(self.shared.servers[host].datacenter);
-        let is_right =
+        let is_correct =
             |other: &&String| *other != host && self.shared.servers[*other].clock.ahead().abs() <= CLOCK_TOLERANCE_MS;
-        members.len() > 2 && members.iter().filter(is_right).count() + 1 == members.len()
+        members.len() > 2 && members.iter().filter(is_correct).count() + 1 == members.len()
     }
 
     pub(super) fn kill(&mut self, sim: &mut Sim, host: &str) {
@@ -481,6 +502,7 @@ impl FaultInjector {
     fn host(&self, datacenter: usize, target: FaultTarget) -> Option<String> {
         let members = self.members(datacenter);
         let leader = self.shared.oldest_leader(datacenter);
+
         match target {
             FaultTarget::Leader => leader.or_else(|| members.first().cloned()),
             FaultTarget::Follower(number) => {
@@ -501,13 +523,13 @@ fn ring(members: &[String]) -> Vec<Direction> {
     let count = members.len();
     let mut pairs = Vec::new();
     for (position, one) in members.iter().enumerate() {
-        for (distance, other) in
-            members.iter().enumerate().skip(position + 1).map(|(other, host)| (other - position, host))
-        {
+        for (other_position, other) in members.iter().enumerate().skip(position + 1) {
+            let distance = other_position - position;
             if distance != 1 && distance != count - 1 {
                 pairs.push((one.clone(), other.clone()));
             }
         }
     }
+
     both_ways(&pairs)
 }

@@ -27,10 +27,11 @@ impl LinkFaults {
     /// Records that an agent on this link was affected by a fault, because it loses its connection and in-flight
     /// messages.
     fn disturb(&self, direction: &Direction) {
-        let ends = [&direction.0, &direction.1];
-        ends.into_iter()
-            .filter(|host| self.shared.agents.contains_key(*host))
-            .for_each(|host| self.shared.disturb(host));
+        for host in [&direction.0, &direction.1] {
+            if self.shared.agents.contains_key(host) {
+                self.shared.disturb(host);
+            }
+        }
     }
 
     /// Cuts the given directions and returns those that it cut. Skips the links of a stalled host, because turmoil
@@ -39,6 +40,7 @@ impl LinkFaults {
         let free = |host: &String| !self.stalled.contains(host);
         let directions: Vec<Direction> =
             directions.iter().filter(|(from, to)| free(from) && free(to)).cloned().collect();
+
         for direction in &directions {
             self.disturb(direction);
             let count = self.cut.entry(direction.clone()).or_default();
@@ -48,6 +50,7 @@ impl LinkFaults {
                 self.shared.set_open(&direction.0, &direction.1, false);
             }
         }
+
         directions
     }
 
@@ -71,6 +74,7 @@ impl LinkFaults {
         if is_cut || !self.stalled.is_empty() {
             return false;
         }
+
         self.stalled.insert(host.to_owned());
         self.shared.disturb(host);
         others.iter().for_each(|other| sim.hold(host, other.as_str()));

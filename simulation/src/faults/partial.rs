@@ -25,14 +25,17 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     if random.random_ratio(1, 2) {
         return plan;
     }
+
     let rate = RATE_PER_MINUTE * random.random_range(0.3..3.0) / 60.0;
     let mut at = gap(random, rate);
     while at < scenario.chaos {
         let datacenter = random.random_range(0..scenario.datacenters());
-        let (fault, lasts) = (random_link_cuts(random, scenario.servers_of(datacenter)), seconds(random, 0.5, 12.0));
+        let fault = random_link_cuts(random, scenario.servers_of(datacenter));
+        let lasts = seconds(random, 0.5, 12.0);
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
         at += gap(random, rate);
     }
+
     plan
 }
 
@@ -51,18 +54,22 @@ pub(super) fn add_withheld_vote(plan: &mut Vec<PlannedFault>, scenario: &Scenari
     if scenario.servers != SERVERS_OF_HELD_VOTE || random.random_ratio(1, 2) {
         return;
     }
+
     let lasts = scenario.raft.election_timeout_max.mul_f64(random.random_range(HELD_ELECTIONS));
-    let Some(room) = scenario.chaos.checked_sub(lasts) else { return };
-    let at = room.mul_f64(random.random_range(0.0..1.0));
+    let Some(latest_start) = scenario.chaos.checked_sub(lasts) else { return };
+    let at = latest_start.mul_f64(random.random_range(0.0..1.0));
+
     plan.retain(|planned| !(affects_servers(planned) && overlaps(planned, at, lasts)));
-    let (datacenter, fault) = (PRIMARY, withheld_vote_partition());
+    let datacenter = PRIMARY;
+    let fault = withheld_vote_partition();
     plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
 }
 
 /// Returns a partition of five servers. The leader reaches only follower 0. Followers 0, 1 and 2 reach each other.
 /// Follower 3 is isolated.
 fn withheld_vote_partition() -> Fault {
-    let (leader, follower) = (FaultTarget::Leader, FaultTarget::Follower);
+    let leader = FaultTarget::Leader;
+    let follower = FaultTarget::Follower;
     let cut = [
         (leader, follower(1)),
         (leader, follower(2)),
@@ -102,7 +109,8 @@ mod tests {
 
     #[test]
     fn directions_are_cut_independently_and_never_from_a_server_to_itself() {
-        let (mut one_way, mut both_ways) = (0, 0);
+        let mut one_way = 0;
+        let mut both_ways = 0;
         for seed in 0..100 {
             let Fault::Links(cut) = random_link_cuts(&mut Seed(seed).stream("links"), 3) else {
                 panic!("the generated fault is not Fault::Links")
@@ -112,12 +120,13 @@ mod tests {
                 *if cut.contains(&(*to, *from)) { &mut both_ways } else { &mut one_way } += 1;
             }
         }
+
         assert!(one_way > 50 && both_ways > 50, "expected over 50 each: {one_way} one-way, {both_ways} two-way cuts");
     }
 
     #[test]
     fn withheld_votes_need_five_servers_and_overlap_no_other_server_fault() {
-        let mut held = 0;
+        let mut runs = 0;
         for seed in 0..400 {
             let scenario = Scenario::derive(seed);
             let Some(vote) = scenario.plan.iter().find(|planned| planned.fault == withheld_vote_partition()) else {
@@ -125,11 +134,13 @@ mod tests {
             };
             assert_eq!(scenario.servers, SERVERS_OF_HELD_VOTE);
             assert!(vote.at + vote.lasts <= scenario.chaos);
+
             let others = scenario.plan.iter().filter(|planned| planned.number != vote.number);
-            let mut beside = others.filter(|planned| overlaps(planned, vote.at, vote.lasts));
-            assert!(beside.all(|planned| !affects_servers(planned)));
-            held += 1;
+            let mut overlapping = others.filter(|planned| overlaps(planned, vote.at, vote.lasts));
+            assert!(overlapping.all(|planned| !affects_servers(planned)));
+            runs += 1;
         }
-        assert!(held > 10, "expected more than 10 runs with a withheld vote, found {held}");
+
+        assert!(runs > 10, "expected more than 10 runs with a withheld vote, found {runs}");
     }
 }

@@ -24,12 +24,14 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
     if random.random_ratio(1, 2) {
         return plan;
     }
+
     let rate = RATE_PER_MINUTE * random.random_range(0.5..3.0) / 60.0;
     let mut at = gap(random, rate);
     while at < scenario.chaos {
         add(&mut plan, at, scenario, random);
         at += gap(random, rate);
     }
+
     plan
 }
 
@@ -37,8 +39,8 @@ pub(super) fn plan(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault
 pub(super) fn plan_server_ca_rotations(scenario: &Scenario, random: &mut Stream) -> Vec<PlannedFault> {
     let times = if random.random_ratio(1, 2) { random.random_range(1..=2) } else { 0 };
     let rotation = |_| {
-        let (at, datacenter) =
-            (scenario.chaos.mul_f64(random.random_range(0.0..0.7)), random.random_range(0..scenario.datacenters()));
+        let at = scenario.chaos.mul_f64(random.random_range(0.0..0.7));
+        let datacenter = random.random_range(0..scenario.datacenters());
         let fault = Fault::Operator(OperatorAction::RotateServerCa);
         PlannedFault { number: 0, at, lasts: Duration::ZERO, datacenter, fault }
     };
@@ -47,8 +49,9 @@ pub(super) fn plan_server_ca_rotations(scenario: &Scenario, random: &mut Stream)
 
 /// Plans the operator's revocation of a removed server. Applies to one in eight simulation runs.
 pub(super) fn plan_server_revocation(scenario: &Scenario, random: &mut Stream) -> Option<PlannedFault> {
-    let (at, fault) =
-        (scenario.chaos.mul_f64(random.random_range(0.1..0.8)), Fault::Operator(OperatorAction::RevokeServer));
+    let at = scenario.chaos.mul_f64(random.random_range(0.1..0.8));
+    let fault = Fault::Operator(OperatorAction::RevokeServer);
+
     random.random_ratio(1, 8).then_some(PlannedFault {
         number: 0,
         at,
@@ -64,6 +67,7 @@ pub(super) fn plan_compromise(scenario: &Scenario, random: &mut Stream) -> Optio
     let possible = if scenario.datacenters() > 1 { &all[..] } else { &all[..3] };
     let fault = Fault::Operator(OperatorAction::RespondTo(*possible.choose(random)?));
     let at = scenario.chaos.mul_f64(random.random_range(0.05..0.6));
+
     random.random_ratio(1, 4).then_some(PlannedFault {
         number: 0,
         at,
@@ -88,13 +92,14 @@ pub(super) fn plan_issuer_withdrawal(scenario: &Scenario, random: &mut Stream) -
 /// stream, so it does not change a seed's other faults.
 pub(super) fn repeat_rollbacks(plan: &mut Vec<PlannedFault>, random: &mut Stream) {
     let is_rollback = |planned: &&PlannedFault| planned.fault == Fault::Operator(OperatorAction::RollBack);
-    let mut again = Vec::new();
+    let mut repeats = Vec::new();
     for planned in plan.iter().filter(is_rollback) {
         if random.random_ratio(1, 2) {
-            again.push(PlannedFault { at: planned.at + seconds(random, 0.01, 1.0), ..planned.clone() });
+            repeats.push(PlannedFault { at: planned.at + seconds(random, 0.01, 1.0), ..planned.clone() });
         }
     }
-    plan.extend(again);
+
+    plan.extend(repeats);
 }
 
 /// In 1/16 of the long federated runs, the primary rolls back a rotation that a secondary has replicated but not yet
@@ -106,6 +111,7 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
     if scenario.datacenters() == 1 || scenario.chaos < ROLLBACK_RACE || !random.random_ratio(1, 16) {
         return;
     }
+
     let secondary = random.random_range(1..scenario.datacenters());
     let key = *RotationKeyType::WEIGHTED.choose(random).expect("the list of key types is empty");
     let steps = [
@@ -116,6 +122,7 @@ pub(super) fn add_rollback_race(plan: &mut Vec<PlannedFault>, scenario: &Scenari
         (7, 33, PRIMARY, Fault::SignerFails(FaultTarget::Any(scenario.servers))),
         (8, 0, PRIMARY, Fault::Operator(OperatorAction::RollBack)),
     ];
+
     plan.retain(|planned| planned.at >= ROLLBACK_RACE);
     plan.extend(steps.map(|(at, lasts, datacenter, fault)| PlannedFault {
         number: 0,
@@ -132,20 +139,24 @@ pub(super) fn add(plan: &mut Vec<PlannedFault>, at: Duration, scenario: &Scenari
     let mut put = |at: Duration, lasts: Duration, datacenter: usize, fault: Fault| {
         plan.push(PlannedFault { number: 0, at, lasts, datacenter, fault });
     };
+
     if random.random_ratio(1, 2) {
         let step = *LeaderStep::OF_ROTATIONS.choose(random).expect("the list of leader steps is empty");
-        let (datacenter, lasts) = (random.random_range(0..scenario.datacenters()), seconds(random, 0.0, 4.0));
+        let datacenter = random.random_range(0..scenario.datacenters());
+        let lasts = seconds(random, 0.0, 4.0);
         let datacenter = if step == LeaderStep::ActivationFollowed { datacenter } else { PRIMARY };
         put(at, lasts, datacenter, Fault::Trap(step));
     }
+
     let rotate = match random.random_range(0..6) {
         0 => OperatorAction::RotateWithoutCrossCert,
         1 | 2 => OperatorAction::RotateToOtherProvider,
         _ => OperatorAction::Rotate,
     };
     put(at, Duration::ZERO, PRIMARY, Fault::Operator(rotate(key)));
+
     if random.random_ratio(1, 3) {
-        let back = at + seconds(random, 0.1, 8.0);
-        put(back, Duration::ZERO, PRIMARY, Fault::Operator(OperatorAction::RollBack));
+        let rollback_at = at + seconds(random, 0.1, 8.0);
+        put(rollback_at, Duration::ZERO, PRIMARY, Fault::Operator(OperatorAction::RollBack));
     }
 }

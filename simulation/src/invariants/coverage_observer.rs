@@ -52,10 +52,11 @@ impl Invariant for CoverageObserver {
     }
 
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let of_roots = WatchKey::Roots(Ca::Mesh);
-        if applied.before.modified(&of_roots) != applied.after.modified(&of_roots) {
+        let roots_key = WatchKey::Roots(Ca::Mesh);
+        if applied.before.modified(&roots_key) != applied.after.modified(&roots_key) {
             context.shared.book().generations.note(context.datacenter, &applied.before, &applied.after);
         }
+
         if context.datacenter != PRIMARY {
             let new = applied
                 .after
@@ -64,6 +65,7 @@ impl Invariant for CoverageObserver {
                 .filter(|issuer| applied.before.issuance().issuer(&issuer.id).is_none());
             context.shared.book().issuers_came_at.extend(new.map(|issuer| (issuer.id, context.shared.clock.now())));
         }
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             self.observe_command(context, &proposal.command, outcome, applied);
         }
@@ -88,9 +90,11 @@ impl Invariant for CoverageObserver {
             }
             self.membership = view.membership;
         }
+
         if !view.is_leader() {
             return;
         }
+
         if view.state.roots().rotation().is_some() {
             if *self.rotation_leader.get_or_insert(view.node) != view.node {
                 context.shared.mark(CoveragePoint::LeaderChangedInRotation);
@@ -98,6 +102,7 @@ impl Invariant for CoverageObserver {
         } else {
             self.rotation_leader = None;
         }
+
         if *self.first_leader.get_or_insert(view.node) != view.node {
             context.shared.mark(CoveragePoint::LeaderChanged);
         }
@@ -154,6 +159,7 @@ impl CoverageObserver {
             (Command::FinishRotation { .. }, Outcome::Done) => {
                 self.rotation_leader = None;
                 context.shared.mark(CoveragePoint::RootRotated);
+
                 if before.roots().mesh().active().is_some_and(|root| root.material.key_kind.is_post_quantum()) {
                     context.shared.mark(CoveragePoint::RotatedToMlDsa);
                 }
@@ -165,7 +171,7 @@ impl CoverageObserver {
                 if before
                     .roots()
                     .rotation()
-                    .is_some_and(|it| !it.is_cross_signed && it.cause == RotationCause::Operator)
+                    .is_some_and(|rotation| !rotation.is_cross_signed && rotation.cause == RotationCause::Operator)
                 {
                     context.shared.mark(CoveragePoint::RotatedWithoutCrossCert);
                 }
@@ -204,9 +210,12 @@ mod tests {
 
     #[test]
     fn a_leader_change_and_two_concurrent_leaders_are_coverage_points() {
-        let (mut fixture, mut observer) = (InvariantFixture::new(), CoverageObserver::default());
+        let mut fixture = InvariantFixture::new();
+        let mut observer = CoverageObserver::default();
+
         fixture.send_view(&mut observer, "a", leader(1, 1, 1));
         assert!(fixture.shared.marks.all().is_empty());
+
         fixture.send_view(&mut observer, "b", leader(2, 2, 1));
         assert_eq!(
             fixture.shared.marks.all(),

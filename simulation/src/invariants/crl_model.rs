@@ -105,11 +105,15 @@ pub(super) fn observe(shared: &RunContext, datacenter: usize, applied: &AppliedE
     if !shared.scenario.has_crl_subscribers {
         return;
     }
+
     let book = &mut *shared.book();
-    let (model, is_detached) = (&mut book.crls, book.takeover.detached.contains(&datacenter));
+    let model = &mut book.crls;
+    let is_detached = book.takeover.detached.contains(&datacenter);
+
     model.withdrawn.extend(&book.takeover.forgotten_roots);
     model.track_signers(datacenter, applied);
     shared.agents_of(datacenter).for_each(|agent| model.track_subscription(agent, applied, is_detached));
+
     crl_precedes_leaf::record_urgency(shared, model, datacenter, applied);
     crl_precedes_leaf::record_exemptions(shared, model, applied, is_detached);
     crl_precedes_leaf::check(shared, model);
@@ -118,7 +122,7 @@ pub(super) fn observe(shared: &RunContext, datacenter: usize, applied: &AppliedE
 /// Returns the running member of a datacenter that has this node ID.
 pub(super) fn running_server(shared: &RunContext, datacenter: usize, node: NodeId) -> Option<&Server> {
     let mut members = shared.servers_of(datacenter).filter(|server| server.belongs());
-    members.find(|server| server.context().is_some_and(|it| it.identity.node == node)).map(|server| &**server)
+    members.find(|server| server.context().is_some_and(|context| context.identity.node == node)).map(|server| &**server)
 }
 
 impl CrlModel {
@@ -132,9 +136,11 @@ impl CrlModel {
             crls.into_iter().map(|(key, serials)| (self.issuer_ids.get(&key).copied().unwrap_or(key), serials)),
         );
         crls_converge::check_reload(shared, self, &agent.host, agent.datacenter, &crls);
+
         let verifier = self.verifiers.entry(agent.host.clone()).or_default();
         verifier.seen.extend(crls.keys().map(|signer| (*signer, agent.starts())));
         (verifier.crls, verifier.revision, verifier.incarnation) = (crls, revision, agent.starts());
+
         crl_precedes_leaf::check(shared, self);
     }
 
@@ -157,13 +163,18 @@ impl CrlModel {
     }
 
     fn track_signers(&mut self, datacenter: usize, applied: &AppliedEntry) {
-        let (before, after, now) = (&applied.before, &applied.after, applied.after.now());
+        let before = &applied.before;
+        let after = &applied.after;
+        let now = applied.after.now();
+
         self.states.insert(datacenter, after.clone());
         self.latest_time = self.latest_time.max(now);
+
         let roots = before.roots().mesh().bundle().into_iter().map(|root| root.material.id);
         self.withdrawn.extend(roots.filter(|root| after.roots().mesh().find(root).is_none()));
         self.withdrawn.extend(after.revocation().revoked_issuers().all().map(|revoked| revoked.issuer));
         self.withdrawn.extend(after.revocation().withdrawn_issuers().map(|(issuer, _)| issuer.id));
+
         for issuer in after.issuance().issuers() {
             let history = self.issuers.entry(issuer.id).or_insert_with(|| {
                 let facts = CertificateFacts::read(issuer.certificate.as_bytes()).expect("an issuer is unreadable");
@@ -172,6 +183,7 @@ impl CrlModel {
             });
             history.recorded_at = history.recorded_at.min(now);
         }
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let Some(issuance) = proposal.command.issuance()
                 && matches!(outcome, Outcome::Recorded { .. })
@@ -185,8 +197,10 @@ impl CrlModel {
 
     fn track_subscription(&mut self, agent: &AgentHost, applied: &AppliedEntry, is_detached: bool) {
         let node = Name::parse("node name", &agent.name).expect("the agent's name is invalid");
-        let (id, after) = (SubscriberId::for_agent(&node, SUBSCRIBER), &applied.after);
+        let id = SubscriberId::for_agent(&node, SUBSCRIBER);
+        let after = &applied.after;
         let [old, new] = [&applied.before, after].map(|state| state.revocation().crls().subscribers().find(&id));
+
         let verifier = self.verifiers.entry(agent.host.clone()).or_default();
         if is_detached || (new.is_none() && old.is_some_and(|old| old.expires_at <= after.now())) {
             verifier.has_lapsed = true;

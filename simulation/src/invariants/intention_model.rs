@@ -50,11 +50,14 @@ mod tests {
     #[test]
     fn the_most_specific_intention_wins_and_the_default_applies_otherwise() {
         let rows = [(("db", "web"), true), (("db", ANY), false), ((ANY, "web"), false), ((ANY, ANY), true)];
-        let mut decisions = IntentionModel(rows.map(|((to, from), is)| ((to.to_owned(), from.to_owned()), is)).into());
+        let mut decisions =
+            IntentionModel(rows.map(|((to, from), is_allowed)| ((to.to_owned(), from.to_owned()), is_allowed)).into());
+
         assert!(decisions.allows("web", "db", false));
         assert!(!decisions.allows("api", "db", true));
         assert!(!decisions.allows("web", "api", true));
         assert!(decisions.allows("api", "api", false));
+
         decisions.0.clear();
         assert!(decisions.allows("api", "api", true) && !decisions.allows("api", "api", false));
     }

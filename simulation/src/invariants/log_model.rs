@@ -140,6 +140,7 @@ impl LogModel {
         if let Some((last, _)) = self.purged {
             self.entries = self.entries.split_off(&(last + 1));
         }
+
         self.pending.clear();
         self.syncs_all = true;
     }
@@ -181,7 +182,8 @@ impl LogModels {
             DiskEvent::TruncatedAfter { last } => store.change(UnsyncedChange::After(*last)),
             DiskEvent::Purged { last } => store.change(UnsyncedChange::Purge(*last)),
             DiskEvent::Put { slot: Slot::Identity, bytes } => {
-                store.node = stored::decode(Kind::StoreIdentity, bytes).ok().map(|it: StoreIdentity| it.node);
+                store.node =
+                    stored::decode(Kind::StoreIdentity, bytes).ok().map(|identity: StoreIdentity| identity.node);
             }
             DiskEvent::Put { slot: Slot::Purged, bytes } => store.purged = read_purged(bytes),
             DiskEvent::Synced => self.sync(host),
@@ -205,10 +207,12 @@ impl LogModels {
         let pending = std::mem::take(&mut store.pending);
         let Some(node) = store.node else { return };
         let acknowledged = self.acknowledged.entry(node).or_default();
+
         if std::mem::take(&mut store.syncs_all) && !store.is_damaged {
             acknowledged.entries = store.entries.iter().map(|(index, entry)| (*index, entry.leader_term)).collect();
             acknowledged.through = acknowledged.through.max(store.purged.map(|(index, _)| index));
         }
+
         for change in pending {
             match change {
                 UnsyncedChange::Entry(index, leader_term) => drop(acknowledged.entries.insert(index, leader_term)),
@@ -224,6 +228,7 @@ impl LogModels {
     fn replace(&mut self, host: &str, name: &str, bytes: &[u8]) {
         let Some(store) = self.by_host.get_mut(host) else { return };
         let acknowledged = store.node.map(|node| self.acknowledged.entry(node).or_default());
+
         if name == "high-water" {
             let file: Option<HighWater> = stored::decode(Kind::HighWater, bytes).ok();
             if let (Some(acknowledged), Some(file)) = (acknowledged, file) {
@@ -285,11 +290,14 @@ mod tests {
             stores.follow("a", &event, None);
         }
         assert!(stores.acknowledged(1).is_none());
+
         stores.follow("a", &DiskEvent::Synced, None);
         assert!(stores.acknowledged(1).unwrap().holds(1, leader_term));
         assert!(!stores.acknowledged(1).unwrap().holds(1, LeaderTerm { term: 3, leader: 1 }));
+
         stores.follow("a", &DiskEvent::TruncatedAfter { last: Some(0) }, None);
         assert!(stores.acknowledged(1).unwrap().holds(1, leader_term));
+
         stores.follow("a", &DiskEvent::Synced, None);
         assert!(!stores.acknowledged(1).unwrap().holds(1, leader_term));
         assert_eq!(stores.for_host("a").unwrap().last(), Some(0));
@@ -302,6 +310,7 @@ mod tests {
         for event in [identity(1), append(0, leader_term, 0), DiskEvent::Synced, DiskEvent::Wiped { part: None }] {
             stores.follow("a", &event, None);
         }
+
         assert!(stores.acknowledged(1).unwrap().holds(0, leader_term));
         assert_eq!(stores.for_host("a").unwrap().node, None);
     }

@@ -350,10 +350,12 @@ impl ApplyObserver for Observer {
     fn applied(&self, index: u64, commands: &Entry, outcomes: &[Outcome], after: &State) {
         self.shared.counts().applied += 1;
         self.shared.check_kill_trigger(&self.host, commands);
+
         let digest = digest_of(commands, outcomes);
         let short: String = digest[..4].iter().map(|byte| format!("{byte:02x}")).collect();
         let text = format!("{index}: {} outcomes, {short}", outcomes.len());
         self.shared.note_detail(&self.host, Event::Applied, EventDetail::Index(index), text);
+
         self.shared.saw(Observation::Applied(Box::new(AppliedEntry {
             host: self.host.clone(),
             index,
@@ -369,8 +371,10 @@ impl ApplyObserver for Observer {
         let is_start = !self.has_started.swap(true, Ordering::Relaxed);
         let how = if is_start { "starts" } else { "installs a snapshot" };
         self.shared.note(&self.host, Event::Applied, format!("{how} at {index}"));
+
         self.replace_state(state);
-        let (host, state) = (self.host.clone(), state.clone());
+        let host = self.host.clone();
+        let state = state.clone();
         self.shared.saw(Observation::Installed(Box::new(InstalledSnapshot { host, index, state, is_start })));
     }
 }

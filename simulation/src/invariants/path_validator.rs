@@ -15,6 +15,7 @@ pub(super) fn validate(chain: &[&[u8]], anchors: &[&[u8]], now: i64) -> Result<(
     let chain = chain.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
     let anchors = anchors.iter().map(|der| parse(der)).collect::<Result<Vec<_>, _>>()?;
     let Some(top) = chain.last() else { return Err("the chain is empty".into()) };
+
     let mut last_error = format!("no trust anchor has the subject {}", top.issuer());
     // A valid path may reach a trust anchor before the end of the chain. The remaining certificates, such as a
     // cross-signed one, are for verifiers that lack this anchor.
@@ -27,6 +28,7 @@ pub(super) fn validate(chain: &[&[u8]], anchors: &[&[u8]], now: i64) -> Result<(
             }
         }
     }
+
     Err(last_error)
 }
 
@@ -42,20 +44,27 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, PathError> {
 fn validate_path(path: &[&X509Certificate<'_>], now: i64) -> Result<(), PathError> {
     for (depth, certificate) in path.iter().enumerate() {
         let name = certificate.subject();
-        let (begin, end) =
-            (certificate.validity().not_before.timestamp(), certificate.validity().not_after.timestamp());
-        if now < begin || now > end {
-            return Err(format!("{name} is valid from {begin} to {end}, but the time is {now}"));
+        let not_before = certificate.validity().not_before.timestamp();
+        let not_after = certificate.validity().not_after.timestamp();
+        if now < not_before || now > not_after {
+            return Err(format!("{name} is valid from {not_before} to {not_after}, but the time is {now}"));
         }
+
         let known = ["2.5.29.15", "2.5.29.17", "2.5.29.19", "2.5.29.37"];
         let is_unknown = |id: String| !known.contains(&id.as_str());
-        if certificate.extensions().iter().any(|it| it.critical && is_unknown(it.oid.to_id_string())) {
+        if certificate
+            .extensions()
+            .iter()
+            .any(|extension| extension.critical && is_unknown(extension.oid.to_id_string()))
+        {
             return Err(format!("{name} has an unknown critical extension"));
         }
+
         let Some((inner, below)) = depth.checked_sub(1).map(|inner| (path[inner], &path[1..depth])) else {
             check_leaf(certificate)?;
             continue;
         };
+
         check_ca(certificate, below)?;
         if inner.issuer().as_raw() != certificate.subject().as_raw() {
             return Err(format!("{} does not name {name} as its issuer", inner.subject()));
@@ -67,13 +76,14 @@ fn validate_path(path: &[&X509Certificate<'_>], now: i64) -> Result<(), PathErro
 
 /// X509-SVID section 4.4: a leaf must be usable for both client and server authentication.
 fn check_leaf(leaf: &X509Certificate<'_>) -> Result<(), PathError> {
-    let is_ca = leaf.basic_constraints().ok().flatten().is_some_and(|it| it.value.ca);
-    let signs = leaf.key_usage().ok().flatten().is_some_and(|it| it.value.key_cert_sign());
+    let is_ca = leaf.basic_constraints().ok().flatten().is_some_and(|extension| extension.value.ca);
+    let signs = leaf.key_usage().ok().flatten().is_some_and(|extension| extension.value.key_cert_sign());
     if is_ca || signs {
         return Err("the leaf is a CA".into());
     }
-    let purposes = leaf.extended_key_usage().ok().flatten().map(|it| it.value);
-    if purposes.is_some_and(|it| it.client_auth && it.server_auth) {
+
+    let purposes = leaf.extended_key_usage().ok().flatten().map(|extension| extension.value);
+    if purposes.is_some_and(|purposes| purposes.client_auth && purposes.server_auth) {
         return Ok(());
     }
     Err("the leaf lacks the clientAuth or serverAuth extended key usage".into())
@@ -83,12 +93,15 @@ fn check_leaf(leaf: &X509Certificate<'_>) -> Result<(), PathError> {
 /// towards the path length (RFC 5280 section 6.1.4, step l).
 fn check_ca(certificate: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), PathError> {
     let name = certificate.subject();
-    let constraints = certificate.basic_constraints().ok().flatten().map(|it| it.value);
-    let Some(constraints) = constraints.filter(|it| it.ca) else { return Err(format!("{name} is not a CA")) };
-    if !certificate.key_usage().ok().flatten().is_some_and(|it| it.value.key_cert_sign()) {
+    let constraints = certificate.basic_constraints().ok().flatten().map(|extension| extension.value);
+    let Some(constraints) = constraints.filter(|constraints| constraints.ca) else {
+        return Err(format!("{name} is not a CA"));
+    };
+    if !certificate.key_usage().ok().flatten().is_some_and(|extension| extension.value.key_cert_sign()) {
         return Err(format!("{name} lacks the keyCertSign key usage"));
     }
-    let count = below.iter().filter(|it| it.subject().as_raw() != it.issuer().as_raw()).count();
+
+    let count = below.iter().filter(|ca| ca.subject().as_raw() != ca.issuer().as_raw()).count();
     if constraints.path_len_constraint.is_some_and(|limit| count > limit as usize) {
         return Err(format!(
             "{name} has path length {:?}, but {count} CAs are below it",
@@ -110,8 +123,10 @@ fn check_signature(certificate: &X509Certificate<'_>, signer: &X509Certificate<'
             ("1.2.840.113549.1.1.11", _) => &signature::RSA_PKCS1_2048_8192_SHA256,
             (other, _) => return Err(format!("the signature algorithm {other} does not match the signer's key")),
         };
+
     let oid = certificate.signature_algorithm.algorithm.as_bytes();
-    let (message, signed) = (certificate.tbs_certificate.as_ref(), &*certificate.signature_value.data);
+    let message = certificate.tbs_certificate.as_ref();
+    let signed = &*certificate.signature_value.data;
     let key = &*key.subject_public_key.data;
     once(&[oid, key, message, signed], || signature::UnparsedPublicKey::new(algorithm, key).verify(message, signed))
         .map_err(|_| format!("{} was not signed by {}", certificate.subject(), signer.subject()))
@@ -178,6 +193,7 @@ mod tests {
         let short = root(BasicConstraints::Constrained(0));
         let issuer = below(&short, "issuer", BasicConstraints::Constrained(0));
         validate(&[&leaf(&issuer), issuer.der()], &[short.der()], NOW).unwrap_err();
+
         let long = root(BasicConstraints::Unconstrained);
         let issuer = below(&long, "issuer", BasicConstraints::Constrained(0));
         let second = below(&issuer, "second", BasicConstraints::Constrained(0));
@@ -186,8 +202,10 @@ mod tests {
 
     #[test]
     fn rejects_another_root_of_the_same_name_and_a_time_outside_validity() {
-        let (one, other) = (root(BasicConstraints::Unconstrained), root(BasicConstraints::Unconstrained));
+        let one = root(BasicConstraints::Unconstrained);
+        let other = root(BasicConstraints::Unconstrained);
         let leaf = leaf(&one);
+
         validate(&[&leaf], &[one.der()], NOW).unwrap();
         validate(&[&leaf], &[other.der()], NOW).unwrap_err();
         validate(&[&leaf], &[one.der()], 0).unwrap_err();

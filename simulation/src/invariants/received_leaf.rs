@@ -34,34 +34,42 @@ pub fn validate_received_leaf(
     if let Some(text) = find_mismatch(&facts, identity, key) {
         shared.violate("exactly_one_identity", text);
     }
+
     let json = response.json();
     for field in ["CertPEM", "ChainPEM", "RootsPEM"] {
         if !json[field].as_str().is_some_and(|text| text.ends_with("-----\n")) {
             shared.violate("served_chain_minimal", format!("{field} of {identity} does not end in a newline"));
         }
     }
+
     let roots = pem::decode_certificates(json["RootsPEM"].as_str().unwrap_or_default()).unwrap_or_default();
     if leaf.chain.iter().any(|der| roots.contains(der)) {
         shared.violate("served_chain_minimal", format!("the chain served for {identity} includes a root"));
     }
+
     let anchors: Vec<&[u8]> = roots.iter().map(|root| root.as_bytes()).collect();
     let intermediates: Vec<&[u8]> = leaf.chain.iter().map(|der| der.as_bytes()).collect();
+
     // If the simulation was suspended while the response was in flight, the leaf may have expired since.
     let now = shared.clock.now();
     let now = if now.since(requested_at) > RESPONSE_TIMEOUT * 2 { requested_at } else { now };
+
     // A leader that can compare only two servers' clocks uses the earlier one. It may then issue a leaf that has
     // already expired, so validate the leaf at its expiry time.
     let now = if was_any_clock_behind(shared) { now.min(leaf.not_after) } else { now };
+
     // If the servers' clocks share the same error, a new root is valid only from that wrong time, which `carrack
     // status` reports. In that case, validate the leaf at a time within its own validity period.
-    let begins = |der: &&[u8]| CertificateFacts::read(der).map_or(now, |facts| facts.not_before);
-    let latest_root = anchors.iter().map(begins).max().unwrap_or(now);
+    let valid_from = |der: &&[u8]| CertificateFacts::read(der).map_or(now, |facts| facts.not_before);
+    let latest_root = anchors.iter().map(valid_from).max().unwrap_or(now);
     let is_skewed = shared.were_clocks_wrong() || latest_root > now;
     let now = if is_skewed { now.max(facts.not_before).min(leaf.not_after) } else { now };
+
     if let Err(error) = verify_twice(leaf.certificate.as_bytes(), &intermediates, &anchors, now) {
         let text = format!("the leaf for {identity} does not verify against the roots served with it: {error}");
         shared.violate(every_live_leaf_verifies::NAME, text);
     }
+
     check_chain_nesting(shared, &facts, leaf);
 }
 
@@ -72,10 +80,12 @@ fn was_any_clock_behind(shared: &RunContext) -> bool {
 
 /// Describes how a leaf differs from the request or from the leaf profile, if it does.
 pub fn find_mismatch(facts: &CertificateFacts, identity: &Identity, key: &PublicKey) -> Option<String> {
-    let has_both_purposes = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
+    let has_both_purposes =
+        [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|purpose| facts.purposes.contains(purpose));
     // DNS names and the common name are checked by `dns_names_exclusive`.
     let has_only_common_name =
         common_name(&facts.subject).is_some_and(|name| name_text(&facts.subject) == format!("CN={name}"));
+
     let what = if facts.uris != [identity.to_string()] || !facts.ip_addresses.is_empty() {
         format!("the URIs {:?}, DNS names {:?} and IP addresses {:?}", facts.uris, facts.dns_names, facts.ip_addresses)
     } else if facts.public_key != *key {
@@ -87,6 +97,7 @@ pub fn find_mismatch(facts: &CertificateFacts, identity: &Identity, key: &Public
     } else {
         return None;
     };
+
     Some(format!("expected a standard leaf for only {identity}, but the leaf has {what}"))
 }
 
@@ -101,6 +112,7 @@ pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: 
             );
             return shared.violate("served_chain_minimal", text);
         }
+
         let begins_early = inner.not_before < outer.not_before && !is_earliest_cross_cert(shared, &outer);
         if inner.not_after > outer.not_after || begins_early {
             let text = format!(
@@ -109,6 +121,7 @@ pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: 
             );
             shared.violate("validity_nests", text);
         }
+
         inner = outer;
     }
 }
@@ -117,8 +130,8 @@ pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: 
 /// cannot start earlier. The new root and its issuers can start earlier if a clock was behind. That is harmless,
 /// because no path to the old root is valid at that time anyway.
 fn is_earliest_cross_cert(shared: &RunContext, facts: &CertificateFacts) -> bool {
-    let begin_of = |root: Option<KeyId>| shared.book().generations.not_before_of(&root?);
-    begin_of(facts.key_id).is_some() && begin_of(facts.authority_key_id) == Some(facts.not_before)
+    let not_before_of = |root: Option<KeyId>| shared.book().generations.not_before_of(&root?);
+    not_before_of(facts.key_id).is_some() && not_before_of(facts.authority_key_id) == Some(facts.not_before)
 }
 
 #[cfg(test)]
@@ -139,10 +152,13 @@ mod tests {
             ..facts.clone()
         };
         let identity = Identity::Spiffe(identity.parse().unwrap());
+
         assert_eq!(find_mismatch(&good, &identity, &facts.public_key), None);
         assert!(find_mismatch(&facts, &identity, &facts.public_key).is_some());
+
         let two = CertificateFacts { uris: [good.uris.clone(), good.uris.clone()].concat(), ..good.clone() };
         assert!(find_mismatch(&two, &identity, &facts.public_key).is_some());
+
         let ca = CertificateFacts { is_ca: true, ..good };
         assert!(find_mismatch(&ca, &identity, &facts.public_key).is_some());
     }

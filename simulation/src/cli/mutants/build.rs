@@ -26,17 +26,21 @@ pub(in crate::cli) struct MutatedBuild {
 impl MutatedBuild {
     /// Builds the mutated simulator. No mutant is active in the returned build.
     pub(super) fn new(root: &Path, mutants: &[Mutant]) -> anyhow::Result<Self> {
-        let (source, target) = (root.join(SCRATCH).join("source"), root.join(SCRATCH).join("target"));
+        let source = root.join(SCRATCH).join("source");
+        let target = root.join(SCRATCH).join("target");
         copy(root, &source, "", &catalog::mutated_files(root, mutants)?)?;
+
         let mut cargo = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo.args(["build", "--locked", "--profile", "simulation", "--package", "carrack-simulation"]);
         cargo.arg("--manifest-path").arg(source.join("Cargo.toml")).arg("--target-dir").arg(&target);
+
         let status = cargo.current_dir(root).status().context("cannot start cargo")?;
         ensure!(
             status.success(),
             "the mutated copy in {} does not compile; fix the mutant's [[edit]]",
             source.display()
         );
+
         Ok(Self { program: target.join("simulation/carrack-simulation"), active: String::new() })
     }
 
@@ -55,17 +59,20 @@ impl MutatedBuild {
 /// does not rebuild them.
 fn copy(root: &Path, scratch: &Path, prefix: &str, mutated: &BTreeMap<String, String>) -> anyhow::Result<()> {
     fs::create_dir_all(scratch.join(prefix)).with_context(|| format!("cannot create {}", scratch.display()))?;
+
     for entry in fs::read_dir(root.join(prefix))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with('.') || name == "target" {
             continue;
         }
+
         let path = format!("{prefix}{name}");
         if entry.file_type()?.is_dir() {
             copy(root, scratch, &format!("{path}/"), mutated)?;
             continue;
         }
+
         let content = match mutated.get(&path) {
             Some(text) => text.clone().into_bytes(),
             None => fs::read(entry.path()).with_context(|| format!("cannot read {path}"))?,
@@ -75,5 +82,6 @@ fn copy(root: &Path, scratch: &Path, prefix: &str, mutated: &BTreeMap<String, St
             fs::write(&destination, content).with_context(|| format!("cannot write {}", destination.display()))?;
         }
     }
+
     Ok(())
 }

@@ -50,6 +50,7 @@ pub(crate) fn load(root: &Path) -> anyhow::Result<Vec<Mutant>> {
         let mutant = parse(name, &read(&path)?).with_context(|| format!("{} is not a valid mutant", path.display()))?;
         mutants.push(mutant);
     }
+
     mutants.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(mutants)
 }
@@ -77,6 +78,7 @@ pub(crate) fn mutated_files(root: &Path, mutants: &[Mutant]) -> anyhow::Result<B
             by_file.entry(&edit.file).or_default().push((&mutant.name, edit));
         }
     }
+
     let mut files = BTreeMap::new();
     for (file, edits) in by_file {
         let mut text = apply(&read(&root.join(file))?, &edits)?;
@@ -85,6 +87,7 @@ pub(crate) fn mutated_files(root: &Path, mutants: &[Mutant]) -> anyhow::Result<B
         }
         files.insert(file.to_owned(), text);
     }
+
     Ok(files)
 }
 
@@ -106,19 +109,24 @@ fn apply(source: &str, edits: &[(&str, &Edit)]) -> anyhow::Result<String> {
     for &(name, edit) in edits {
         let starts: Vec<usize> = source.match_indices(&edit.find).map(|(start, _)| start).collect();
         let [start] = starts[..] else {
-            let (count, Edit { file, find, .. }) = (starts.len(), edit);
+            let count = starts.len();
+            let Edit { file, find, .. } = edit;
             bail!("`{find}` must occur once in {file}, but occurs {count} times; update {DIRECTORY}/{name}.toml");
         };
         located.push((start, name, edit));
     }
     located.sort_by_key(|(start, ..)| *start);
-    let (mut text, mut end, mut previous) = (String::new(), 0, "");
+
+    let mut text = String::new();
+    let mut end = 0;
+    let mut previous = "";
     for (start, name, edit) in located {
         ensure!(start >= end, "edits of {previous} and {name} overlap in {}; shorten one `find`", edit.file);
         text.push_str(&source[end..start]);
         text.push_str(&edit.replace.replace(PLACEHOLDER, &format!("carrack_authority::is_mutant_active({name:?})")));
         (end, previous) = (start + edit.find.len(), name);
     }
+
     Ok(text + &source[end..])
 }
 
@@ -127,6 +135,7 @@ pub(crate) fn table(mutants: &[Mutant]) -> String {
     let rows = mutants.iter().map(|Mutant { name, description, invariant, seed, .. }| {
         format!("| [{name}]({name}.toml) | {description} | `{invariant}` | {seed} |\n")
     });
+
     format!(
         "# Mutants
 
@@ -171,6 +180,7 @@ mod tests {
                 "description = 'd'\ninvariant = 'i'\nseed = 1\n[[edit]]\nfile = 'a.rs'\nfind = 'x'\nreplace = '{replace}'"
             )
         };
+
         assert!(parse("a", &file("x || $ACTIVE")).is_ok());
         assert!(parse("a", &file("true")).is_err());
     }

@@ -53,6 +53,7 @@ fn aws_lc_verifies_the_signatures_of_every_kind() {
         let key = factory.generate(kind).unwrap();
         let signer = factory.signer(&key).unwrap();
         assert_eq!((key.kind(), signer.public_key().kind), (kind, kind));
+
         let spki = signer.public_key().spki.as_bytes();
         let signature = signer.sign(b"message").unwrap();
         let verify = |message: &[u8]| aws_lc_verify(kind, spki, message, &signature);
@@ -80,11 +81,13 @@ fn keys_are_compatible_with_the_production_key_factory() {
     for kind in simulated_kinds() {
         let real = AwsLcKeyFactory.import(&factory.generate(kind).unwrap().to_pem()).unwrap();
         assert_eq!(real.kind(), kind);
+
         let imported = factory.import(&AwsLcKeyFactory.generate(kind).unwrap().to_pem()).unwrap();
         let signer = factory.signer(&imported).unwrap();
         assert_eq!(signer.public_key(), AwsLcKeyFactory.signer(&imported).unwrap().public_key());
         assert_eq!(signer.sign(b"message").unwrap(), signer.sign(b"message").unwrap());
     }
+
     assert_eq!(factory.import("no key").unwrap_err(), KeyError::NoPem);
 }
 
@@ -105,15 +108,18 @@ fn the_search_finds_private_keys_in_each_encoding_but_not_public_data() {
         let pem = key.to_pem();
         let json = serde_json::json!({ "key": pem.as_str() }).to_string();
         let debug = format!("{:?}", key.expose_pkcs8());
+
         let owner = if matches!(kind.consul_type(), "rsa") { "the pool of RSA keys" } else { "dc1/a" };
         for text in [key.expose_pkcs8(), pem.as_bytes(), json.as_bytes(), debug.as_bytes()] {
             let found = registry.search(text);
             assert!(!found.is_empty() && owners(&found).iter().all(|found| found == owner), "{kind}: {found:?}");
         }
+
         let signer = factory.signer(&key).unwrap();
         assert_eq!(registry.search(signer.public_key().spki.as_bytes()), [], "{kind}");
         assert_eq!(registry.search(&signer.sign(b"message").unwrap()), [], "{kind}");
     }
+
     assert_eq!(registry.count(), 4 + 3 * 3, "expected one secret per generated key and three per RSA key");
     assert_eq!(format!("{:?}", registry.secrets()[0]), "RegisteredSecret(scalar of ec-p256 of dc1/a, ...)");
 }
@@ -124,10 +130,12 @@ fn a_host_may_store_its_own_keys_and_pool_keys() {
     let factory = |host: &str| SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new(host, 1), registry.clone());
     let own = factory("a").generate(KeyKind::EcP256).unwrap();
     let shared = factory("a").generate(KeyKind::Rsa2048).unwrap();
+
     for key in [&own, &shared] {
         assert_eq!(registry.search_foreign(key.to_pem().as_bytes(), "a"), []);
     }
     assert_eq!(registry.search_foreign(shared.expose_pkcs8(), "b"), []);
+
     let found = registry.search_foreign(own.expose_pkcs8(), "b");
     assert_eq!(owners(&found), ["a"]);
     assert_eq!((found[0].form, &*found[0].what), (SecretEncoding::Raw, "scalar of ec-p256"));

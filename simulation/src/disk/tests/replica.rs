@@ -62,9 +62,12 @@ fn runtime() -> Runtime {
 
 async fn open(disk: &Disk, may_create: bool) -> Result<Replica, OpenError> {
     let tuning = Tuning::default();
-    let (node, store, cluster) = (NodeId(1), StoreId([1; 16]), Uuid::from_u128(1));
+    let node = NodeId(1);
+    let store = StoreId([1; 16]);
+    let cluster = Uuid::from_u128(1);
     let supports = FeatureLevel::SUPPORTED;
     let options = ReplicaOptions { node, store, cluster, may_create, is_restored: false, supports, tuning };
+
     let ports = ReplicaPorts {
         audit: None,
         engine: disk.engine(),
@@ -78,6 +81,7 @@ async fn open(disk: &Disk, may_create: bool) -> Result<Replica, OpenError> {
         observer: None,
         survivor: None,
     };
+
     Replica::open(options, ports).await
 }
 
@@ -95,8 +99,10 @@ async fn lead(replica: &Replica) {
 /// Returns the disk of a replica that has become leader four times and crashed each time.
 fn disk_after_crashes(seed: u64) -> Disk {
     let disk = disk(seed);
-    let (sync_time_min, sync_time_max) = (Duration::from_millis(1), Duration::from_millis(30));
+    let sync_time_min = Duration::from_millis(1);
+    let sync_time_max = Duration::from_millis(30);
     disk.set_faults(DiskFaults { sync_time_min, sync_time_max, ..DiskFaults::default() });
+
     for round in 0..4 {
         let process = runtime();
         process.block_on(async {
@@ -106,9 +112,11 @@ fn disk_after_crashes(seed: u64) -> Disk {
             }
             lead(&replica).await;
         });
+
         disk.crash();
         drop(process);
     }
+
     disk
 }
 
@@ -132,24 +140,31 @@ fn a_replica_recovers_from_every_crash() {
 fn a_replica_refuses_a_disk_with_damaged_or_lost_data() {
     let disk = disk_after_crashes(1);
     let image = disk.copy();
+
     disk.once(DiskFault::FlipBit);
     let Some(OpenError::DataLost { lost, .. }) = runtime().block_on(open(&disk, false)).err() else {
         panic!("expected opening a corrupt log to fail with OpenError::DataLost")
     };
     assert!(matches!(lost.downcast_ref::<LogError>(), Some(LogError::Engine(EngineError::Damaged { .. }))));
+
     disk.restore(&image);
     disk.once(DiskFault::CutTail(image.log.entries.len() as u64 - 1));
     assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::LogTruncated { .. })));
+
     disk.restore(&image);
     disk.once(DiskFault::RemoveHighWater);
     assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::FileLost { .. })));
+
     disk.restore(&image);
     disk.once(DiskFault::FlipBitInHighWater);
     assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::Damaged { .. })));
+
     disk.wipe_part("log");
     assert!(matches!(open_error(&disk), LogError::HighWater(_)));
+
     disk.wipe();
     assert!(matches!(open_error(&disk), LogError::HighWater(HighWaterError::LogLost { .. })));
+
     disk.restore(&image);
     assert!(runtime().block_on(open(&disk, false)).is_ok());
 }
@@ -158,7 +173,8 @@ fn a_replica_refuses_a_disk_with_damaged_or_lost_data() {
 fn opening_a_replica_syncs_the_entries_of_a_killed_process() {
     for seed in 0..40 {
         let disk = disk_after_crashes(seed);
-        let (process, time) = (runtime(), Duration::from_secs(3600));
+        let process = runtime();
+        let time = Duration::from_secs(3600);
         process.block_on(async {
             let replica = open(&disk, false).await.unwrap();
             // From now on, no sync completes before the process is killed.
@@ -168,6 +184,7 @@ fn opening_a_replica_syncs_the_entries_of_a_killed_process() {
         });
         disk.kill();
         drop(process);
+
         disk.set_faults(DiskFaults::default());
         let process = runtime();
         process.block_on(async {
@@ -184,15 +201,18 @@ fn opening_a_replica_syncs_an_unsynced_vote() {
     let mut differed = 0;
     for seed in 0..10 {
         let disk = disk_after_crashes(seed);
+
         // Simulate a failed directory sync: processes see the file's new contents, but those are not durable.
         disk.set_faults(DiskFaults { lies_about_files: true, ..DiskFaults::default() });
         let process = runtime();
         process.block_on(async { lead(&open(&disk, false).await.unwrap()).await });
         disk.kill();
         drop(process);
+
         disk.set_faults(DiskFaults::default());
         let left = disk.view();
         differed += usize::from(high_water(&left.written.files) != high_water(&left.durable.files));
+
         let process = runtime();
         process.block_on(async {
             let _replica = open(&disk, false).await.unwrap();
@@ -200,5 +220,6 @@ fn opening_a_replica_syncs_an_unsynced_vote() {
             assert_eq!(high_water(&view.written.files), high_water(&view.durable.files), "seed {seed}");
         });
     }
+
     assert!(differed > 0, "no seed left an unsynced high-water file");
 }

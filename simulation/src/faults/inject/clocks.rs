@@ -14,6 +14,7 @@ impl FaultInjector {
     ) -> Option<(String, Option<FaultRecovery>)> {
         let host = self.host(datacenter, target).filter(|host| self.are_other_clocks_correct(host))?;
         self.restart_with_clock_offset(sim, &host, milliseconds);
+
         let text = format!("{host} starts with a clock that is wrong by {milliseconds} ms");
         Some((text, Some(FaultRecovery::StepClockBack(host, milliseconds))))
     }
@@ -28,6 +29,7 @@ impl FaultInjector {
         let hosts = self.members(datacenter);
         self.shared.set_clocks_wrong(true);
         hosts.iter().for_each(|host| self.restart_with_clock_offset(sim, host, milliseconds));
+
         let text = format!("{} start with clocks that are wrong by {milliseconds} ms", hosts.join(" "));
         Some((text, Some(FaultRecovery::CorrectClocks(datacenter, hosts, milliseconds))))
     }

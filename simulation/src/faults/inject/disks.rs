@@ -28,6 +28,7 @@ impl FaultInjector {
             DiskErrorKind::File => drop(disk.once(DiskFault::FileWriteError)),
             DiskErrorKind::Full => disk.set_faults(DiskFaults { capacity_bytes: Some(0), ..healthy() }),
         }
+
         Some((format!("disk of {host}: {kind:?} fails"), Some(FaultRecovery::HealDisk(host))))
     }
 
@@ -44,14 +45,16 @@ impl FaultInjector {
         if !self.may_lose_one(datacenter) {
             return None;
         }
+
         let server = self.shared.servers[&host].clone();
         self.kill(sim, &host);
-        let is_done = apply_damage(&server, damage);
-        if is_done {
+        let is_damaged = apply_damage(&server, damage);
+        if is_damaged {
             server.set_damaged(true);
         }
+
         Some((
-            format!("disk of {host}: {damage:?}{}", if is_done { "" } else { " (nothing to damage)" }),
+            format!("disk of {host}: {damage:?}{}", if is_damaged { "" } else { " (nothing to damage)" }),
             Some(FaultRecovery::StartServers(vec![host])),
         ))
     }
@@ -64,8 +67,10 @@ impl FaultInjector {
             let server = &self.shared.servers[host];
             server.has_identity() && !server.is_damaged() && !matches!(server.phase(), Phase::Refused(_))
         };
+
         let nodes: Option<BTreeSet<_>> = members.iter().map(|member| self.shared.servers[member].node()).collect();
         let is_settled = nodes.is_some() && self.shared.settled_voters(datacenter) == nodes;
+
         members.len() >= 3 && members.iter().all(is_undamaged) && self.shared.open_jobs() == 0 && is_settled
     }
 
@@ -75,6 +80,7 @@ impl FaultInjector {
         if !server.has_identity() || server.is_damaged() {
             return None;
         }
+
         self.kill(sim, host);
         Some(server.disk.copy())
     }
@@ -84,6 +90,7 @@ impl FaultInjector {
     pub(super) fn restore_stale_copy(&mut self, sim: &mut Sim, host: &str, image: &DiskImage) {
         let server = self.shared.servers[host].clone();
         let (Some(node), Some(own)) = (server.node(), starts(&server)) else { return };
+
         let others = self.members(server.datacenter).into_iter().filter(|other| other != host);
         let is_known = |other: String| {
             let known = starts(&self.shared.servers[&other]).and_then(|starts| starts.others.get(&node.0).copied());
@@ -93,10 +100,12 @@ impl FaultInjector {
         if !is_older || !self.may_lose_one(server.datacenter) || !others.into_iter().all(is_known) {
             return;
         }
+
         self.kill(sim, host);
         server.disk.restore(image);
         server.set_damaged(true);
         server.set_copy(image.last_entry());
+
         self.shared.note(host, Kind::Fault, "has its disk replaced by a stale copy");
         self.release_and_restart(sim, host);
     }
@@ -146,9 +155,9 @@ fn apply_damage(server: &Server, damage: DiskDamageKind) -> bool {
 
 /// Damages or deletes the high-water file, and records that the server has lost durable state.
 fn damage_high_water(server: &Server, fault: DiskFault) -> bool {
-    let is_done = server.disk.once(fault);
-    if is_done {
+    let is_damaged = server.disk.once(fault);
+    if is_damaged {
         server.set_lost_durable_state();
     }
-    is_done
+    is_damaged
 }

@@ -31,9 +31,11 @@ impl FaultInjector {
             return;
         }
         self.held_down.remove(host);
+
         if self.shared.agents.contains_key(host) {
             return world::start(sim, &self.shared, host);
         }
+
         let server = &self.shared.servers[host];
         if server.belongs() && !matches!(server.phase(), Phase::Refused(_)) {
             world::start(sim, &self.shared, host);
@@ -52,19 +54,23 @@ impl FaultInjector {
         for server in self.shared.servers.values().cloned().collect::<Vec<_>>() {
             let host = server.host.clone();
             let stays_down = self.stays_down(&server);
+
             let is_copy = server.is_refused_copy() || self.is_outdated_copy(&server);
             if is_copy && !server.is_rejoining() && !stays_down {
                 self.shared.mark(CoveragePoint::OldCopyRefused);
                 self.ask_to_rejoin(&server);
             }
+
             if server.is_up() || !server.belongs() || self.held_down.contains_key(&host) || stays_down {
                 self.down_since.remove(&host);
                 continue;
             }
+
             let since = *self.down_since.entry(host.clone()).or_insert(now);
             if now < since + RESTART_AFTER || server.is_rejoining() {
                 continue;
             }
+
             self.down_since.remove(&host);
             match server.phase() {
                 Phase::Refused(reason) if self.has_expired_join_token(&server, &reason) => self.ask_to_rejoin(&server),
@@ -99,10 +105,12 @@ impl FaultInjector {
                 self.down_since.remove(&agent.host);
                 continue;
             }
+
             if let Phase::Refused(reason) = agent.phase() {
                 let text = format!("{} refuses to start: {reason}", agent.host);
                 return self.shared.violate("intact_data_is_accepted", text);
             }
+
             let since = *self.down_since.entry(agent.host.clone()).or_insert(now);
             if now >= since + RESTART_AFTER {
                 world::start(sim, &self.shared, &agent.host);
@@ -120,6 +128,7 @@ impl FaultInjector {
             let text = format!("{} refuses to start though its disk was not damaged: {reason}", server.host);
             return self.shared.violate("intact_data_is_accepted", text);
         }
+
         self.shared.mark(CoveragePoint::DamageDetected);
         if !server.has_identity() {
             self.shared.mark(CoveragePoint::OldIdRefused);
@@ -137,6 +146,7 @@ impl FaultInjector {
     pub fn lose_primary(&mut self, sim: &mut Sim, asleep: Duration) {
         self.end_all(sim);
         self.is_primary_lost = true;
+
         let members = self.all_members();
         members.iter().for_each(|host| world::kill(sim, &self.shared, host, HostPower::Goes));
         if asleep > SUSPENSION_THRESHOLD {
@@ -144,10 +154,12 @@ impl FaultInjector {
             drop(self.kill_or_suspend_agents(sim));
             self.held_down.clear();
         }
+
         self.shared.clock.skip(asleep);
         for host in members.iter().filter(|host| self.shared.servers[*host].datacenter != PRIMARY) {
-            self.start_again(sim, host);
+            self.restart_unless_refused(sim, host);
         }
+
         let text = format!("the secondaries restart after a {} s outage, and the primary stays down", asleep.as_secs());
         self.shared.note("world", Kind::Fault, text);
     }
@@ -166,12 +178,15 @@ impl FaultInjector {
                 self.end_fault(sim, recovery);
             }
         }
+
         self.flaps.clear();
         self.looping.clear();
         self.shared.arm_kill_trigger(None);
+
         self.links.restore_all(sim);
         self.stop_message_loss(sim);
         sim.set_max_message_latency(self.shared.scenario.latency_max);
+
         for server in self.shared.servers.values() {
             server.disk.set_faults(healthy());
             server.clock.heal();
@@ -181,6 +196,7 @@ impl FaultInjector {
             agent.disk.set_faults(healthy());
             agent.clock.heal();
         }
+
         self.held_down.clear();
         self.shared.note_detail("world", Kind::Heal, EventDetail::AllEnded, "every fault has ended");
     }
@@ -192,20 +208,22 @@ impl FaultInjector {
         if core.is_some() {
             self.core_only.insert(datacenter);
         }
+
         let core = core.unwrap_or_else(|| self.members(datacenter));
         let text = format!("healed servers: {}", core.join(" "));
         self.shared.note("world", Kind::Heal, text);
+
         for host in self.members(datacenter) {
             if core.contains(&host) {
                 self.shared.servers[&host].set_core(true);
-                self.start_again(sim, &host);
+                self.restart_unless_refused(sim, &host);
             } else {
                 world::kill(sim, &self.shared, &host, HostPower::Goes);
             }
         }
     }
 
-    fn start_again(&self, sim: &mut Sim, host: &str) {
+    fn restart_unless_refused(&self, sim: &mut Sim, host: &str) {
         if !matches!(self.shared.servers[host].phase(), Phase::Refused(_)) {
             world::start(sim, &self.shared, host);
         }
@@ -227,6 +245,7 @@ impl FaultInjector {
             let server = &self.shared.servers[host];
             server.belongs() && !server.is_damaged() && !matches!(server.phase(), Phase::Refused(_))
         });
+
         while voters.len() > needed {
             voters.remove(self.random.random_range(0..voters.len()));
         }

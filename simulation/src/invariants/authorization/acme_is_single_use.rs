@@ -25,12 +25,15 @@ pub(crate) struct AcmeIsSingleUse {
 impl Invariant for AcmeIsSingleUse {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
-            if let (Command::Acme(AcmeCommand::Finalize(it)), Outcome::Recorded { .. }) = (&proposal.command, outcome)
-                && *self.certificates.entry(it.order).or_insert(it.issuance.serial) != it.issuance.serial
+            if let (Command::Acme(AcmeCommand::Finalize(finalize)), Outcome::Recorded { .. }) =
+                (&proposal.command, outcome)
+                && *self.certificates.entry(finalize.order).or_insert(finalize.issuance.serial)
+                    != finalize.issuance.serial
             {
-                context
-                    .shared
-                    .violate(NAME, format!("entry {}: order {} has a second certificate", applied.index, it.order));
+                context.shared.violate(
+                    NAME,
+                    format!("entry {}: order {} has a second certificate", applied.index, finalize.order),
+                );
             }
         }
     }
@@ -52,7 +55,8 @@ mod tests {
     use crate::invariants::testing::InvariantFixture;
 
     fn respond(outcomes: &[bool]) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), AcmeIsSingleUse::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = AcmeIsSingleUse::default();
         for &is_accepted in outcomes {
             let event = ClientEvent::AcmeResponse { datacenter: 0, nonce: "a".into(), is_accepted };
             invariant.on_client_event(&fixture.context(), &event);

@@ -62,23 +62,24 @@ impl Invariant for DenyTakesEffect {
 
     fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
         match event {
-            ClientEvent::Authorized { host, question, is_allowed, reason, requested_at: asked_at, .. } => {
-                self.check_decision(context, host, question, (*is_allowed, reason), *asked_at);
+            ClientEvent::Authorized { host, question, is_allowed, reason, requested_at, .. } => {
+                self.check_decision(context, host, question, (*is_allowed, reason), *requested_at);
             }
             ClientEvent::UpstreamReached { host, serial, sent_at, .. } => {
                 self.check_upstream(context, host, serial, *sent_at)
             }
-            ClientEvent::AgentResponded { agent, what, token, requested_at: asked_at, .. } => {
+            ClientEvent::AgentResponded { agent, what, token, requested_at, .. } => {
                 let agent = &context.shared.agents[agent];
-                if *asked_at >= agent.woke_at() && !agent.has_connected_since_wake() {
+                if *requested_at >= agent.woke_at() && !agent.has_connected_since_wake() {
                     let text = format!(
                         "{} served {what} without resyncing with a server after a restart or suspend",
                         agent.host
                     );
                     context.shared.violate(NAME, text);
                 }
+
                 if let Some(token) = token {
-                    self.check_token(context, agent, what, token, *asked_at);
+                    self.check_token(context, agent, what, token, *requested_at);
                 }
             }
             _ => {}
@@ -89,11 +90,12 @@ impl Invariant for DenyTakesEffect {
 impl DenyTakesEffect {
     fn remember(&mut self, context: &InvariantContext<'_>, host: &str, state: &State) {
         let now = context.shared.clock.micros();
-        let known = self.servers.entry(host.to_owned()).or_default();
-        known.push_back((now, AuthorizationState::from_state(state)));
+        let history = self.servers.entry(host.to_owned()).or_default();
+        history.push_back((now, AuthorizationState::from_state(state)));
+
         // Keep the newest state from before the history window, because it was still current when the window began.
-        while known.get(1).is_some_and(|(at, _)| at + HISTORY_MICROS < now) {
-            known.pop_front();
+        while history.get(1).is_some_and(|(at, _)| at + HISTORY_MICROS < now) {
+            history.pop_front();
         }
     }
 
@@ -103,19 +105,22 @@ impl DenyTakesEffect {
         host: &str,
         question: &ConnectionQuery,
         (is_allowed, reason): (bool, &str),
-        asked_at: u64,
+        requested_at: u64,
     ) {
-        let Some((server, from)) = reference_window(context, host, asked_at) else { return };
-        let (by_default, now) = (context.shared.scenario.mesh.allows_by_default, context.shared.clock.now());
-        let may_be =
-            |known: &AuthorizationState| known.allowed_decisions(question, by_default, now).contains(&is_allowed);
-        if self.held_since(&server, from, may_be) {
+        let Some((server, from)) = reference_window(context, host, requested_at) else { return };
+        let by_default = context.shared.scenario.mesh.allows_by_default;
+        let now = context.shared.clock.now();
+
+        let permits_decision =
+            |state: &AuthorizationState| state.allowed_decisions(question, by_default, now).contains(&is_allowed);
+        if self.held_since(&server, from, permits_decision) {
             return;
         }
+
         let name = if is_allowed { NAME } else { ALLOW_NAME };
         let text = format!(
-            "{host} returned allowed={is_allowed} ({reason}) for {question:?}, requested at {asked_at} µs; expected \
-             the opposite, according to every state of {server} since {from} µs"
+            "{host} returned allowed={is_allowed} ({reason}) for {question:?}, requested at {requested_at} µs; \
+             expected the opposite, according to every state of {server} since {from} µs"
         );
         context.shared.violate(name, text);
     }
@@ -126,9 +131,10 @@ impl DenyTakesEffect {
         if context.shared.agents[host].connection().is_none_or(|connection| sent_at < connection.since) {
             return;
         }
+
         let Some((server, from)) = reference_window(context, host, sent_at) else { return };
         let soon = context.shared.clock.now().plus(EXPIRY_MARGIN);
-        if !self.held_since(&server, from, |known| known.revoked.get(serial).is_none_or(|until| *until <= soon)) {
+        if !self.held_since(&server, from, |state| state.revoked.get(serial).is_none_or(|until| *until <= soon)) {
             let text = format!(
                 "the proxy on {host} relayed data at {sent_at} µs to an upstream with certificate {serial}; expected \
                  a rejection, because {server} applied its revocation before {from} µs"
@@ -143,12 +149,12 @@ impl DenyTakesEffect {
         agent: &AgentHost,
         what: &str,
         token: &AccessorId,
-        asked_at: u64,
+        requested_at: u64,
     ) {
-        let Some((server, from)) = reference_window(context, &agent.host, asked_at) else { return };
-        if !self.held_since(&server, from, |known| known.tokens.contains(token)) {
+        let Some((server, from)) = reference_window(context, &agent.host, requested_at) else { return };
+        if !self.held_since(&server, from, |state| state.tokens.contains(token)) {
             let text = format!(
-                "{} served {what} for token {token}, requested at {asked_at} µs; expected a denial, \
+                "{} served {what} for token {token}, requested at {requested_at} µs; expected a denial, \
                  because the token has not existed on {server} since {from} µs",
                 agent.host
             );
@@ -159,32 +165,36 @@ impl DenyTakesEffect {
     /// Returns whether the predicate `holds` was true of any state of `server` since the time `from`. Also returns true
     /// if the server's state at `from` is unknown.
     fn held_since(&self, server: &str, from: u64, holds: impl Fn(&AuthorizationState) -> bool) -> bool {
-        let Some(known) = self.servers.get(server) else { return true };
-        let before = known.iter().rev().find(|(at, _)| *at <= from);
-        before.is_none_or(|(_, known)| holds(known))
-            || known.iter().filter(|(at, _)| *at > from).any(|(_, known)| holds(known))
+        let Some(history) = self.servers.get(server) else { return true };
+
+        let initial = history.iter().rev().find(|(at, _)| *at <= from);
+        let mut later = history.iter().filter(|(at, _)| *at > from);
+        initial.is_none_or(|(_, state)| holds(state)) || later.any(|(_, state)| holds(state))
     }
 }
 
 /// Returns the server that a response from `host` is checked against, and the earliest time of a state that the
 /// response may reflect. Returns `None` if the staleness of the response has no bound.
-fn reference_window(context: &InvariantContext<'_>, host: &str, asked_at: u64) -> Option<(String, u64)> {
+fn reference_window(context: &InvariantContext<'_>, host: &str, requested_at: u64) -> Option<(String, u64)> {
     let shared = context.shared;
     let Some(agent) = shared.agents.get(host) else {
         let step = STEP_MICROS * u64::from(shared.scenario.slowness());
-        return Some((host.to_owned(), asked_at.saturating_sub(step)));
+        return Some((host.to_owned(), requested_at.saturating_sub(step)));
     };
+
     let connection = agent.connection()?;
     let disturbed_at = agent.disturbed_at().max(shared.disturbed_at(&connection.server));
     let is_reliable = connection.since > disturbed_at && !shared.is_lossy();
     let bound = if is_reliable { PROMPT_MICROS } else { SILENT_MICROS };
-    let from = asked_at.saturating_sub(bound);
+
+    let from = requested_at.saturating_sub(bound);
     if connection.since <= from {
         return Some((connection.server, from));
     }
+
     // On its first connection after a restart or suspend, the agent has no usable cache, so all of its data came from
     // this server.
-    let is_first = agent.is_first_connection_since_wake() && asked_at >= agent.woke_at();
+    let is_first = agent.is_first_connection_since_wake() && requested_at >= agent.woke_at();
     is_first.then(|| (connection.server, from.max(connection.since.saturating_sub(PROMPT_MICROS))))
 }
 
@@ -248,12 +258,13 @@ mod tests {
         DenyTakesEffect { servers: BTreeMap::from([("a".to_owned(), known)]) }
     }
 
-    fn check(is_allowed: bool, asked_at: u64) -> InvariantFixture {
+    fn check(is_allowed: bool, requested_at: u64) -> InvariantFixture {
         let fixture = InvariantFixture::new();
         let question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: None };
-        let (host, reason) = ("a".into(), String::new());
-        let event =
-            ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, requested_at: asked_at };
+        let host = "a".into();
+        let reason = String::new();
+        let event = ClientEvent::Authorized { datacenter: 0, host, question, is_allowed, reason, requested_at };
+
         invariant().on_client_event(&fixture.context(), &event);
         fixture
     }
@@ -275,8 +286,10 @@ mod tests {
             has_revoked_issuers: false,
             tokens: BTreeSet::new(),
         };
+
         let mut question = ConnectionQuery { source: "web".into(), destination: "db".into(), serial: Some(serial) };
         assert_eq!(known.allowed_decisions(&question, false, Timestamp(0)), BTreeSet::from([false]));
+
         question.serial = Some(Serial([2; 20]));
         assert_eq!(known.allowed_decisions(&question, false, Timestamp(0)), BTreeSet::from([true]));
     }

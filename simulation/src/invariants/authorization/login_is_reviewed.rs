@@ -18,9 +18,9 @@ pub(crate) struct LoginIsReviewed;
 impl Invariant for LoginIsReviewed {
     fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
         if let ClientEvent::LoggedIn { login, .. } = event
-            && let Err(why) = check(login)
+            && let Err(reason) = check(login)
         {
-            context.shared.violate(NAME, format!("service account {} logged in, but {why}", login.service));
+            context.shared.violate(NAME, format!("service account {} logged in, but {reason}", login.service));
         }
     }
 }
@@ -30,17 +30,21 @@ fn check(login: &Login) -> Result<(), String> {
     if truth.audience != AUDIENCE {
         return Err(format!("its token has the audience {}, expected {AUDIENCE}", truth.audience));
     }
+
     // A deletion at the same time as the login request counts as earlier, because a client may delete a service account
     // and then log in within one simulation step.
     if truth.deleted_at.is_some_and(|at| at <= login.requested_at) {
         return Err("the account was deleted before the login request".into());
     }
+
     if truth.reviewed_at.is_none_or(|at| at < login.requested_at) {
         return Err("the server did not send a TokenReview to Kubernetes for this login".into());
     }
+
     if login.granted != [login.service.clone()] {
         return Err(format!("it was granted the services {:?}, expected only {}", login.granted, login.service));
     }
+
     Ok(())
 }
 
@@ -59,6 +63,7 @@ mod tests {
         let mut login = Login { service: "web".into(), granted: vec!["web".into()], truth: None, requested_at: 10 };
         change(&mut login, &mut truth);
         login.truth = Some(truth);
+
         let fixture = InvariantFixture::new();
         LoginIsReviewed
             .on_client_event(&fixture.context(), &ClientEvent::LoggedIn { datacenter: 0, login: Box::new(login) });

@@ -20,6 +20,7 @@ impl Invariant for NamespaceIsContained {
                 continue;
             };
             let Some(author) = token.description.strip_prefix(WRITTEN_BY) else { continue };
+
             let namespace = applied.after.access().namespace_of(token);
             if namespace.as_str() != author {
                 let text = format!(
@@ -42,6 +43,7 @@ mod tests {
     fn write_anonymous_token(author: &str) -> InvariantFixture {
         let token = Token { description: format!("{WRITTEN_BY}{author}"), ..Token::anonymous() };
         let command = Command::PutToken { expected: Revision::default(), token };
+
         let fixture = InvariantFixture::new();
         NamespaceIsContained.on_first_apply(&fixture.context(), &applied("a", 1, &[command], &[Outcome::Done]));
         fixture

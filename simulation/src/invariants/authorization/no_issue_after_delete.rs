@@ -54,6 +54,7 @@ impl DatacenterTokens {
         if let Some(own) = self.own.get(accessor) {
             return Ok(own);
         }
+
         let missing = || format!("token {accessor}, which does not exist");
         let found = self.replicated.get(accessor).ok_or_else(missing)?;
         match self.own.values().find(|own| own.secret == found.secret) {
@@ -107,16 +108,19 @@ impl Invariant for NoIssueAfterDelete {
                         }
                         _ => {}
                     }
+
                     if let Change::Tokens { page, put, deleted } = &replicated.change {
                         replicate_tokens(&mut tokens.replicated, page.as_ref(), put, deleted);
                         if put.iter().any(|token| tokens.is_shadowed(token)) {
                             context.shared.mark(CoveragePoint::TokenHidden);
                         }
+
                         let now = context.shared.clock.micros();
                         let is_late = |accessor| self.deleted.get(accessor).is_some_and(|at| at + LATE_MICROS < now);
                         if deleted.iter().any(is_late) {
                             context.shared.mark(CoveragePoint::DeletionReceivedLate);
                         }
+
                         if replicated.from.revision > Revision(0) && page.is_some_and(|page| page.after.is_none()) {
                             context.shared.mark(CoveragePoint::TableReread);
                         }
@@ -133,6 +137,7 @@ impl Invariant for NoIssueAfterDelete {
                             check(tokens, issuance, now).and_then(|token| check_staleness(context, applied, token, now))
                         }
                     };
+
                     if let Err(text) = result {
                         let name = datacenter_name(context.datacenter);
                         context.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
@@ -171,27 +176,31 @@ fn check_agent(tokens: &DatacenterTokens, issuance: &Issuance, node: &Name) -> R
         &*issuance.identity,
         Identity::Spiffe(id) if matches!(&id.path, SpiffePath::Agent { node: named, .. } if named == node)
     );
-    match is_own && tokens.agents.contains(node) {
-        true => Ok(()),
-        false => Err(format!(
-            "leaf {} for {} was issued to agent {node}; expected an admitted agent and its own identity",
-            issuance.serial, issuance.identity
-        )),
+    if is_own && tokens.agents.contains(node) {
+        return Ok(());
     }
+
+    Err(format!(
+        "leaf {} for {} was issued to agent {node}; expected an admitted agent and its own identity",
+        issuance.serial, issuance.identity
+    ))
 }
 
 fn check<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) -> Result<&'a Token, String> {
     let Grant::Token(accessor) = &*issuance.grant else {
         return Err(format!("leaf {} was authorized by {}, expected a token", issuance.serial, issuance.grant));
     };
+
     let recorded_for = |what: String| format!("leaf {} was authorized by {what}", issuance.serial);
     let token = tokens.resolve(accessor).map_err(recorded_for)?;
-    if token.expires_at.is_some_and(|end| end <= now) {
+    if token.expires_at.is_some_and(|expiry| expiry <= now) {
         return Err(recorded_for(format!("token {accessor}, which had expired by {now}")));
     }
+
     let Identity::Spiffe(id) = &*issuance.identity else {
         return Err(format!("token {accessor} got a leaf for {}, expected a SPIFFE ID", issuance.identity));
     };
+
     let roles = token.roles.iter().filter_map(|role| tokens.roles.get(role));
     let (namespaces, roles): (Vec<&Role>, Vec<&Role>) = roles.partition(|role| role.of_namespace.is_some());
     let own = namespaces.first().map(|role| role.namespace());
@@ -200,19 +209,21 @@ fn check<'a>(tokens: &'a DatacenterTokens, issuance: &Issuance, now: Timestamp) 
     {
         return Err(format!("token {accessor} got a leaf for {}, outside its namespace {own}", issuance.identity));
     }
+
     // This check skips policies, which carrack's `acl` module evaluates. A token without policies authorizes only its
     // own service identities and those of its roles.
     let mut services = token.service_identities.iter().chain(roles.iter().flat_map(|role| &role.service_identities));
     let mut nodes = token.node_identities.iter().chain(roles.iter().flat_map(|role| &role.node_identities));
     let is_entitled = match &id.path {
-        SpiffePath::Service { service, .. } => services.any(|of| of.service == *service),
-        SpiffePath::Agent { node, .. } => nodes.any(|of| of.node == *node),
+        SpiffePath::Service { service, .. } => services.any(|identity| identity.service == *service),
+        SpiffePath::Agent { node, .. } => nodes.any(|identity| identity.node == *node),
         SpiffePath::Server { .. } | SpiffePath::Account { .. } => false,
     };
     let has_policies = !token.policies.is_empty() || roles.iter().any(|role| !role.policies.is_empty());
     if !has_policies && !is_entitled {
         return Err(format!("token {accessor} got a leaf for {}, which it does not authorize", issuance.identity));
     }
+
     Ok(token)
 }
 
@@ -227,13 +238,15 @@ fn check_staleness(
     if context.datacenter == PRIMARY || token.is_local {
         return Ok(());
     }
-    let heard_at = applied.before.federation().replication_progress(Table::Tokens).last_contact;
-    if now <= heard_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
+
+    let last_contact = applied.before.federation().replication_progress(Table::Tokens).last_contact;
+    if now <= last_contact.plus(staleness_max).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }
+
     Err(format!(
         "a leaf was recorded at {now} for the replicated token {}, but the last contact with the primary was at \
-         {heard_at}; expected a staleness of at most {staleness_max:?} plus the issuance timeout",
+         {last_contact}; expected a staleness of at most {staleness_max:?} plus the issuance timeout",
         token.accessor
     ))
 }
@@ -246,7 +259,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, issuance, issuance_of, token_for};
 
     fn apply(commands: &[Command]) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), NoIssueAfterDelete::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = NoIssueAfterDelete::default();
         for (index, command) in commands.iter().enumerate() {
             let outcome = match command {
                 Command::RecordIssuance(_) => Outcome::Recorded { sequence: 1 },
@@ -287,7 +301,8 @@ mod tests {
 
     #[test]
     fn an_agent_gets_only_its_own_identity_and_only_while_admitted() {
-        let (node, digest) = (Name::parse("node", "n1").unwrap(), carrack_authority::id::Digest([1; 32]));
+        let node = Name::parse("node", "n1").unwrap();
+        let digest = carrack_authority::id::Digest([1; 32]);
         let admit = || Command::AdmitAgent { secret: digest, node: node.clone(), public_key: digest };
         let of = |identity: &str, serial| {
             let grant = Grant::Agent(node.clone()).into();
@@ -295,6 +310,7 @@ mod tests {
         };
         let own = "spiffe://x.example/agent/client/dc/dc1/id/n1";
         let remove = Command::RemoveAgent { node: node.clone(), expected: Revision(0) };
+
         apply(&[admit(), of(own, 1)]).assert_holds();
         apply(&[of(own, 1)]).assert_violated(NAME);
         apply(&[admit(), remove, of(own, 1)]).assert_violated(NAME);
@@ -303,8 +319,11 @@ mod tests {
     }
 
     fn replicate(page: Option<Page>, put: &[&str], deleted: &[AccessorId]) -> Command {
-        let change =
-            Change::Tokens { page, put: put.iter().map(|it| token_for(it)).collect(), deleted: deleted.to_vec() };
+        let change = Change::Tokens {
+            page,
+            put: put.iter().map(|service| token_for(service)).collect(),
+            deleted: deleted.to_vec(),
+        };
         let (from, to) = Default::default();
         let primary = uuid::Uuid::nil();
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {

@@ -31,8 +31,10 @@ mod tests {
 
     fn decide(node: &str, identities: &[&str]) -> InvariantFixture {
         let pod = Box::new(ScheduledPod { uid: "u".into(), account: "web".into(), node: node.into() });
-        let (fixture, identities) = (InvariantFixture::new(), identities.iter().map(ToString::to_string).collect());
+        let fixture = InvariantFixture::new();
+        let identities = identities.iter().map(ToString::to_string).collect();
         let event = ClientEvent::PodDecided { datacenter: 0, agent_node: "n1".into(), pod, identities };
+
         PodIsOnProvenNode.on_client_event(&fixture.context(), &event);
         fixture
     }

@@ -29,8 +29,10 @@ mod tests {
     use crate::invariants::testing::InvariantFixture;
 
     fn reach_first_datacenter(named: &[usize]) -> InvariantFixture {
-        let (fixture, named) = (InvariantFixture::new(), named.iter().copied().map(datacenter_name).collect());
+        let fixture = InvariantFixture::new();
+        let named = named.iter().copied().map(datacenter_name).collect();
         let event = ClientEvent::DatacenterReached { datacenter: 0, host: "a".into(), named };
+
         UpstreamDatacenterMatches.on_client_event(&fixture.context(), &event);
         fixture
     }

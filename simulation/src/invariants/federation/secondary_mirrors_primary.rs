@@ -48,6 +48,7 @@ impl Invariant for SecondaryMirrorsPrimary {
                 self.states.pop_first();
             }
         }
+
         for (position, (proposal, outcome)) in applied.commands.proposals.iter().zip(&*applied.outcomes).enumerate() {
             let result = match context.datacenter {
                 PRIMARY => {
@@ -104,16 +105,18 @@ impl SecondaryMirrorsPrimary {
                 {
                     return Err(format!("the primary's local token {} was replicated to a secondary", local.accessor));
                 }
+
                 // The invariant sees the state only after a whole log entry, so it checks only the entry's last update
                 // of each table.
-                match has_later_update(applied, position, update.table) {
-                    true => Ok(()),
-                    false => self.check_matches_primary(update, &applied.after, context.shared.scenario.is_upgraded()),
+                if has_later_update(applied, position, update.table) {
+                    return Ok(());
                 }
+                self.check_matches_primary(update, &applied.after, context.shared.scenario.is_upgraded())
             }
             (Command::RecordIssuer(signed), Outcome::Done) => {
                 let name = datacenter_name(context.datacenter);
                 self.check_issuer_recorded(&name, signed.node.0, &signed.certificate)?;
+
                 let facts = CertificateFacts::read(signed.certificate.as_bytes()).map_err(|error| error.to_string())?;
                 // The replicated state identifies an issuer by its public key, not by the key identifier in its
                 // certificate.
@@ -141,6 +144,7 @@ impl SecondaryMirrorsPrimary {
         if !update.is_all || to.reading.is_some() || to.after.is_some() {
             return Ok(());
         }
+
         let Some((_, primary)) = self.states.range(..=to.revision.0).next_back() else { return Ok(()) };
         let differs = |reads| first_difference(primary, secondary, update.table, reads);
         match differs(FeatureLevel::SUPPORTED) {
@@ -168,10 +172,10 @@ impl SecondaryMirrorsPrimary {
 
     fn check_issuer_recorded(&self, datacenter: &str, node: u64, certificate: &Der) -> Result<(), String> {
         match self.signed.get(&certificate.digest()) {
-            Some((of, server)) if of == datacenter && *server == node => Ok(()),
-            Some((of, server)) => {
-                Err(format!("server {node} recorded an issuer that the primary signed for server {server} in {of}"))
-            }
+            Some((signed_for, server)) if signed_for == datacenter && *server == node => Ok(()),
+            Some((signed_for, server)) => Err(format!(
+                "server {node} recorded an issuer that the primary signed for server {server} in {signed_for}"
+            )),
             None => Err(format!("server {node} recorded an issuer that the primary has no record of")),
         }
     }
@@ -179,8 +183,9 @@ impl SecondaryMirrorsPrimary {
     fn check_issuer_unexpired(&self, datacenter: usize, issuance: &Issuance, now: Timestamp) -> Result<(), String> {
         match self.issuer_expiries.get(&(datacenter, issuance.issuer)) {
             None => Err(format!("leaf {} was signed by the unrecorded issuer {}", issuance.serial, issuance.issuer)),
-            Some(end) if *end < now || *end < issuance.not_after => Err(format!(
-                "leaf {} was recorded at {now} and expires at {}; expected neither after its issuer's expiry at {end}",
+            Some(expiry) if *expiry < now || *expiry < issuance.not_after => Err(format!(
+                "leaf {} was recorded at {now} and expires at {}; expected neither after its issuer's expiry at \
+                 {expiry}",
                 issuance.serial, issuance.not_after
             )),
             Some(_) => Ok(()),
@@ -192,12 +197,12 @@ impl SecondaryMirrorsPrimary {
 /// retires the previous root even if the primary has prepared that root again, and the roots are then replicated again.
 fn has_later_update(applied: &AppliedEntry, position: usize, table: Table) -> bool {
     let later = applied.commands.proposals.iter().zip(&*applied.outcomes).skip(position + 1);
-    let mut again = later.filter_map(|(proposal, outcome)| match (&proposal.command, outcome) {
+    let mut updated_tables = later.filter_map(|(proposal, outcome)| match (&proposal.command, outcome) {
         (Command::ReplicateFromPrimary(update), Outcome::Done) => Some(update.table),
         (Command::FollowActivation { .. }, Outcome::Done) => Some(Table::Ca),
         _ => None,
     });
-    again.any(|again| again == table)
+    updated_tables.any(|updated| updated == table)
 }
 
 #[cfg(test)]
@@ -223,6 +228,7 @@ mod tests {
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
         let key = rcgen::KeyPair::generate().unwrap();
         let certificate = Der::from(params.self_signed(&key).unwrap().der().as_ref());
+
         let facts = CertificateFacts::read(certificate.as_bytes()).unwrap();
         (certificate, facts.public_key.id, facts.not_after)
     }
@@ -259,13 +265,15 @@ mod tests {
                 not_after,
                 created: Revision(0),
             };
+
             self.apply(PRIMARY, Command::RecordRemoteIssuer(Box::new(issuer)));
             self.record(recorded_for, certificate, not_after);
             (id, not_after)
         }
 
         fn record(&mut self, node: NodeId, certificate: Der, not_after: Timestamp) {
-            let (expected, not_before) = (Revision(1), Timestamp(0));
+            let expected = Revision(1);
+            let not_before = Timestamp(0);
             let signed = SignedIssuer { node, expected, certificate, not_before, not_after };
             self.apply(SECONDARY, Command::RecordIssuer(signed));
         }
@@ -278,26 +286,29 @@ mod tests {
 
     fn new_root() -> NewRoot {
         let (certificate, id, not_after) = certificate();
-        let (provider, chain, not_before) = (String::new(), Vec::new(), Timestamp(0));
+        let provider = String::new();
+        let chain = Vec::new();
+        let not_before = Timestamp(0);
         NewRoot { id, provider, certificate, chain, key_kind: KeyKind::EcP256, not_before, not_after, sealed_key: None }
     }
 
     fn replicate(root: NewRoot) -> Command {
-        let (activation, bridge, phase_since) = (1, None, Timestamp(0));
-        let (created, modified) = (Revision(1), Revision(1));
-        let root = Root {
-            material: root,
-            phase: RootPhase::Active,
-            activation,
-            cross_cert: bridge,
-            phase_since,
-            created,
-            modified,
-        };
-        let (trust_domain, roots) = ("x.example".parse().unwrap(), vec![root]);
+        let activation = 1;
+        let cross_cert = None;
+        let phase_since = Timestamp(0);
+        let created = Revision(1);
+        let modified = Revision(1);
+        let root =
+            Root { material: root, phase: RootPhase::Active, activation, cross_cert, phase_since, created, modified };
+
+        let trust_domain = "x.example".parse().unwrap();
+        let roots = vec![root];
         let config = crate::scenario::Scenario::derive(1).ca;
         let change = Change::Ca(Box::new(CaTable { trust_domain, config, roots, activation }));
-        let (primary, from, to) = (uuid::Uuid::nil(), Cursor::default(), Cursor::default());
+
+        let primary = uuid::Uuid::nil();
+        let from = Cursor::default();
+        let to = Cursor::default();
         Command::ReplicateFromPrimary(Box::new(ReplicationUpdate {
             primary,
             table: Table::Ca,
@@ -311,17 +322,18 @@ mod tests {
     #[test]
     fn allows_a_recorded_issuer_and_a_leaf_within_its_validity() {
         let mut federation = Federation::new();
-        let (issuer, end) = federation.sign(NODE, NODE);
-        federation.issue(issuer, end);
+        let (issuer, expiry) = federation.sign(NODE, NODE);
+        federation.issue(issuer, expiry);
         federation.fixture.assert_holds();
     }
 
     #[test]
     fn detects_an_unrecorded_issuer_or_one_of_another_server() {
         let mut federation = Federation::new();
-        let (certificate, _, end) = certificate();
-        federation.record(NODE, certificate, end);
+        let (certificate, _, expiry) = certificate();
+        federation.record(NODE, certificate, expiry);
         federation.fixture.assert_violated(NAME);
+
         let mut federation = Federation::new();
         federation.sign(NodeId(2), NODE);
         federation.fixture.assert_violated(NAME);
@@ -332,9 +344,10 @@ mod tests {
         let mut federation = Federation::new();
         federation.issue(KeyId([1; 20]), Timestamp(1));
         federation.fixture.assert_violated(NAME);
+
         let mut federation = Federation::new();
-        let (issuer, end) = federation.sign(NODE, NODE);
-        federation.issue(issuer, end.plus(std::time::Duration::from_secs(1)));
+        let (issuer, expiry) = federation.sign(NODE, NODE);
+        federation.issue(issuer, expiry.plus(std::time::Duration::from_secs(1)));
         federation.fixture.assert_violated(NAME);
     }
 
@@ -345,8 +358,10 @@ mod tests {
         federation.apply(PRIMARY, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() });
         federation.apply(SECONDARY, replicate(root));
         federation.fixture.assert_holds();
+
         federation.apply(SECONDARY, replicate(new_root()));
         federation.fixture.assert_violated(NAME);
+
         let mut federation = Federation::new();
         federation.apply(SECONDARY, Command::PublishRoot { ca: Ca::Mesh, root: new_root() });
         federation.fixture.assert_violated(NAME);

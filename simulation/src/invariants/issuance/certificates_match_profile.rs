@@ -57,20 +57,20 @@ impl CertificatesMatchProfile {
             }
             Command::PublishRoot { root, .. } => self.root(&root.certificate),
             Command::PublishRotationRoot { root, .. } => self.root(&root.certificate),
-            Command::CrossSignRoot { root, cross_cert: bridge, .. } => {
+            Command::CrossSignRoot { root, cross_cert, .. } => {
                 let roots = before.roots().mesh();
-                let (Some(root), Some(former)) = (roots.find(root), roots.find(&bridge.signed_by)) else {
+                let (Some(root), Some(former)) = (roots.find(root), roots.find(&cross_cert.signed_by)) else {
                     return violation(format!(
                         "root {root} was cross-signed, but it or the signing root is not in the trust bundle"
                     ));
                 };
-                check_cross_cert(&bridge.certificate, root, former)
+                check_cross_cert(&cross_cert.certificate, root, former)
             }
             Command::RecordIssuer(signed) => {
                 // The same entry may have added or removed the issuer's root.
                 let root = read(&signed.certificate)?.authority_key_id;
-                let of = |state: &State| root.and_then(|root| state.roots().mesh().find(&root).cloned());
-                let Some(root) = &of(before).or_else(|| of(after)) else {
+                let find_root = |state: &State| root.and_then(|root| state.roots().mesh().find(&root).cloned());
+                let Some(root) = &find_root(before).or_else(|| find_root(after)) else {
                     return violation(format!(
                         "the root of server {}'s issuer is not in the trust bundle",
                         signed.node
@@ -85,8 +85,10 @@ impl CertificatesMatchProfile {
                         issuer.id, issuer.datacenter
                     ));
                 };
+
                 self.forget_expired(&issuer.id, after.now());
                 self.issuer(&issuer.certificate, root)?;
+
                 let subject = read(&issuer.certificate)?.subject;
                 self.remote.insert(issuer.id, (subject, issuer.not_after));
                 Ok(())
@@ -108,6 +110,7 @@ impl CertificatesMatchProfile {
         if !facts.is_self_issued() || !is_self_signed || facts.path_length.is_some() {
             return violation(format!("expected a self-signed root without a path length constraint, got {facts:?}"));
         }
+
         self.ca(certificate, &facts)
     }
 
@@ -119,6 +122,7 @@ impl CertificatesMatchProfile {
                 facts.path_length
             ));
         }
+
         signed_by(certificate, &facts, root)?;
         self.ca(certificate, &facts)
     }
@@ -126,7 +130,7 @@ impl CertificatesMatchProfile {
     /// Forgets an expired issuer of a secondary datacenter, so that its key may appear in a new certificate. If all
     /// hosts were suspended while the signing request was in flight, the primary may sign the request a second time.
     fn forget_expired(&mut self, id: &KeyId, now: Timestamp) {
-        if let Some((subject, _)) = self.remote.get(id).filter(|(_, end)| *end < now) {
+        if let Some((subject, _)) = self.remote.get(id).filter(|(_, expiry)| *expiry < now) {
             self.subjects.remove(subject);
             self.key_ids.remove(id);
         }
@@ -137,6 +141,7 @@ impl CertificatesMatchProfile {
         if !self.checked.insert(digest) {
             return Ok(());
         }
+
         let usages = facts.key_usages.unwrap_or_default();
         if !facts.is_ca
             || !usages.contains(KeyUsages::CERTIFICATE_SIGN)
@@ -148,6 +153,7 @@ impl CertificatesMatchProfile {
                 facts.is_ca
             ));
         }
+
         let Some(key_id) = facts.key_id else { return violation("a CA certificate has no key identifier".into()) };
         let has_one_uri = facts.uris.len() == 1 && facts.dns_names.is_empty() && facts.ip_addresses.is_empty();
         if facts.has_empty_subject() || !has_one_uri {
@@ -156,6 +162,7 @@ impl CertificatesMatchProfile {
                 facts.uris, facts.dns_names
             ));
         }
+
         let other_subject = self.subjects.insert(facts.subject.clone(), digest).is_some();
         let other_key = self.key_ids.insert(key_id, digest).is_some();
         if other_subject || other_key {
@@ -163,6 +170,7 @@ impl CertificatesMatchProfile {
                 "the CA certificate with key {key_id} reuses another one's subject or key identifier"
             ));
         }
+
         Ok(())
     }
 }
@@ -170,7 +178,8 @@ impl CertificatesMatchProfile {
 /// Checks that a cross-signed certificate has the new root's subject and key, is signed by the previous root, and has a
 /// path length that allows an issuer below it.
 fn check_cross_cert(certificate: &Der, root: &Root, former: &Root) -> CheckResult {
-    let (facts, new) = (read(certificate)?, read(&root.material.certificate)?);
+    let facts = read(certificate)?;
+    let new = read(&root.material.certificate)?;
     let is_the_root = facts.subject == new.subject && facts.public_key == new.public_key && facts.key_id == new.key_id;
     if !is_the_root || !facts.is_ca || facts.path_length != Some(CROSS_CERT_PATH_LENGTH) {
         return violation(format!(
@@ -179,14 +188,17 @@ fn check_cross_cert(certificate: &Der, root: &Root, former: &Root) -> CheckResul
             root.material.id
         ));
     }
+
     signed_by(certificate, &facts, former)
 }
 
 fn check_server_certificate(certificate: &Der, root: &Root) -> CheckResult {
     let facts = read(certificate)?;
     signed_by(certificate, &facts, root)?;
+
     let usages = facts.key_usages.unwrap_or_default();
-    let has_both_purposes = [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|it| facts.purposes.contains(it));
+    let has_both_purposes =
+        [Purpose::ClientAuth, Purpose::ServerAuth].iter().all(|purpose| facts.purposes.contains(purpose));
     let has_both_purposes = has_both_purposes && facts.purposes.len() == 2;
     if facts.is_ca || usages != KeyUsages::DIGITAL_SIGNATURE || !has_both_purposes || facts.uris.len() != 1 {
         return violation(format!(
@@ -205,19 +217,21 @@ fn signed_by(certificate: &Der, facts: &CertificateFacts, root: &Root) -> CheckR
             facts.public_key.id, root.material.id
         ));
     }
+
     if let Err(error) = CertificateFacts::read_signed_by(certificate.as_bytes(), &parent.public_key) {
         return violation(format!("certificate {} fails signature verification: {error}", facts.public_key.id));
     }
+
     if facts.not_before < parent.not_before || facts.not_after > parent.not_after {
-        let (inner, outer) = ((facts.not_before, facts.not_after), (parent.not_before, parent.not_after));
         return Err((
             VALIDITY_NESTS,
             format!(
                 "a certificate is valid from {} to {}, expected within its root's validity from {} to {}",
-                inner.0, inner.1, outer.0, outer.1
+                facts.not_before, facts.not_after, parent.not_before, parent.not_after
             ),
         ));
     }
+
     Ok(())
 }
 
@@ -300,6 +314,7 @@ mod tests {
             params.not_after = rcgen::date_time_ymd(years.end, 1, 1);
             params
         });
+
         let key = KeyPair::generate().unwrap();
         Der::from(own.signed_by(&key, &rcgen::Issuer::from_params(&parent, &key)).unwrap().der().as_ref())
     }
@@ -315,20 +330,27 @@ mod tests {
             }
             record
         });
-        let (fixture, state) = (InvariantFixture::new(), roots::state(both, Vec::new()));
+
+        let fixture = InvariantFixture::new();
+        let state = roots::state(both, Vec::new());
         fixture.shared.book().generations.note(PRIMARY, &state, &state);
-        let maker = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
-        let key = LeafKey(maker.signer(&maker.generate(KeyKind::EcP256).unwrap()).unwrap());
+
+        let factory = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
+        let key = LeafKey(factory.signer(&factory.generate(KeyKind::EcP256).unwrap()).unwrap());
         let certificate = dated(LEAF, ISSUER, years);
         let facts = read(&certificate).unwrap();
-        let (identity, holder, not_after) = (String::new(), String::new(), facts.not_after);
+        let identity = String::new();
+        let holder = String::new();
+        let not_after = facts.not_after;
+
         check_chain_nesting(&fixture.shared, &facts, &Leaf { identity, holder, key, certificate, chain, not_after });
         fixture.violated_invariants()
     }
 
     #[test]
     fn an_issuer_may_predate_a_cross_cert_only_if_that_starts_with_the_old_root() {
-        let under = |bridge: Der| violations_of(2027..2028, vec![dated(ISSUER, NEW, 2021..2030), bridge]);
+        let under = |cross_cert: Der| violations_of(2027..2028, vec![dated(ISSUER, NEW, 2021..2030), cross_cert]);
+
         assert_eq!(under(dated(NEW, FORMER, 2025..2040)), Vec::<String>::new());
         assert_eq!(
             under(dated(NEW, FORMER, 2026..2040)),

@@ -40,11 +40,13 @@ impl Invariant for DnsNamesExclusive {
         let mut taken_over = BTreeSet::new();
         // Within one log entry, a service may gain a DNS name, get a leaf with it, and lose the name again.
         let mut assigned: BTreeSet<(Name, LeafName)> = BTreeSet::new();
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let assignment = proposal.command.name_assignment();
             if let (Some(NameAssignment { service, names, .. }), Outcome::Done) = (&assignment, outcome) {
                 assigned.extend(names.iter().map(|name| (service.clone(), name.clone())));
             }
+
             let result = match (&proposal.command, outcome) {
                 (command, Outcome::Recorded { .. })
                     if let Some((issuance, names)) = command.leaf()
@@ -75,10 +77,12 @@ impl Invariant for DnsNamesExclusive {
                 }
                 _ => Ok(()),
             };
+
             if let Err(text) = result {
                 context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
+
         if is_changed
             && context.datacenter == 0
             && let Some(name) = find_shared_name(&applied.after)
@@ -94,12 +98,14 @@ impl Invariant for DnsNamesExclusive {
             return;
         };
         let Ok(facts) = CertificateFacts::read(certificate.as_bytes()) else { return };
+
         let recorded = self.recorded.get(&certificate.digest()).into_iter().flatten().map(LeafName::as_str);
         let subject = common_name(&facts.subject).map(|name| format!("CN={name}"));
         let found = Vec::from_iter(subject.iter().chain(&facts.dns_names).map(String::as_str));
         if facts.uris.is_empty() || recorded.clone().eq(found.iter().copied()) {
             return;
         }
+
         let recorded: Vec<&str> = recorded.collect();
         let text = format!(
             "leaf {} has the DNS names {found:?}, expected {recorded:?} as in its issuance record",
@@ -126,12 +132,13 @@ fn check_names_owned(
     let service = service_of(issuance).ok_or("a leaf has DNS names although its identity is not a service")?;
     let records: Vec<_> =
         states.iter().filter_map(|state| state.issuance().named_services().for_service(service)).collect();
-    let has = |name: &LeafName| {
+    let is_owned = |name: &LeafName| {
         let in_entry = assigned.iter().filter(|(owner, _)| owner == service).map(|(_, own)| own);
         let mut owned = records.iter().flat_map(|record| &record.names).chain(in_entry);
         owned.any(|own| is_valid_for(own.as_str(), name.as_str()))
     };
-    match names.iter().find(|name| !has(name)) {
+
+    match names.iter().find(|name| !is_owned(name)) {
         Some(name) => Err(format!("a leaf for {service} has DNS name {name}, which is not assigned to that service")),
         None => Ok(()),
     }
@@ -144,14 +151,16 @@ fn check_names_unused(
     names: &BTreeSet<LeafName>,
     now: Timestamp,
 ) -> Result<(), String> {
-    let had =
+    let previous_names =
         before.issuance().named_services().for_service(service).map(|record| record.names.clone()).unwrap_or_default();
-    let names = Vec::from_iter(names.iter().filter(|name| had.iter().all(|own| own.host() != name.host())));
+    let names = Vec::from_iter(names.iter().filter(|name| previous_names.iter().all(|own| own.host() != name.host())));
+
     for (sequence, others) in before.issuance().log().named() {
         let Some(name) = names.iter().find(|name| others.iter().any(|other| share_a_host(other, name))) else {
             continue;
         };
         let Some(record) = before.issuance().log().after(sequence - 1).next() else { continue };
+
         let issuance = &record.issuance;
         let is_used =
             issuance.not_after > now && before.revocation().revoked_leaves().find_by_serial(&issuance.serial).is_none();
@@ -163,6 +172,7 @@ fn check_names_unused(
             ));
         }
     }
+
     Ok(())
 }
 

@@ -52,6 +52,7 @@ impl Invariant for IssuanceLogComplete {
         let mut now =
             applied.before.cluster().clock().to_cluster_time(applied.commands.stamp).max(applied.before.now());
         self.latest = self.latest.max(now);
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Command::SetTimeBack { .. }, Outcome::Done) = (&proposal.command, outcome) {
                 now = applied.after.now();
@@ -62,6 +63,7 @@ impl Invariant for IssuanceLogComplete {
                 context.shared.violate(NAME, format!("entry {}: {text}", applied.index));
             }
         }
+
         self.heads.insert(applied.index, (self.head, self.length));
     }
 
@@ -82,6 +84,7 @@ impl Invariant for IssuanceLogComplete {
             return;
         };
         let Ok(facts) = CertificateFacts::read(certificate.as_bytes()) else { return };
+
         if self.received.insert(facts.serial, certificate.digest()).is_some() {
             context.shared.violate(NAME, format!("clients received two leaves with serial {}", facts.serial));
         }
@@ -95,6 +98,7 @@ impl Invariant for IssuanceLogComplete {
             if !is_core || is_behind {
                 continue;
             }
+
             for serial in self.received.keys() {
                 let Some(record) = self.records.get(serial) else { continue };
                 let is_live = record.not_after >= view.state.now().max(self.latest);
@@ -130,12 +134,15 @@ impl IssuanceLogComplete {
                 ))
             };
         }
+
         if sequence != self.length + 1 {
             return Err(format!("a record has sequence number {sequence}, expected {}", self.length + 1));
         }
+
         self.length = sequence;
         self.head = link(&self.head, sequence, index, now, issuance, names);
-        let (certificate, not_after) = (issuance.certificate, issuance.not_after);
+        let certificate = issuance.certificate;
+        let not_after = issuance.not_after;
         self.records.insert(serial, Record { sequence, certificate, not_after });
         Ok(())
     }
@@ -174,7 +181,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, issuance, received};
 
     fn record(records: &[(u8, u64)]) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = IssuanceLogComplete::default();
         for (index, (serial, sequence)) in records.iter().enumerate() {
             let command = Command::RecordIssuance(issuance(*serial));
             let outcome = Outcome::Recorded { sequence: *sequence };
@@ -196,11 +204,14 @@ mod tests {
 
     #[test]
     fn detects_a_hash_chain_that_does_not_match_the_commands() {
-        let (fixture, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = IssuanceLogComplete::default();
         let command = Command::RecordIssuance(issuance(1));
         let entry = applied("a", 1, &[command], &[Outcome::Recorded { sequence: 1 }]);
+
         invariant.on_apply(&fixture.context(), &entry);
         fixture.assert_holds();
+
         invariant.on_first_apply(&fixture.context(), &entry);
         invariant.on_apply(&fixture.context(), &entry);
         fixture.assert_violated(NAME);
@@ -208,7 +219,9 @@ mod tests {
 
     #[test]
     fn detects_a_leaf_without_a_record() {
-        let (fixture, mut invariant) = (InvariantFixture::new(), IssuanceLogComplete::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = IssuanceLogComplete::default();
+
         invariant.on_client_event(&fixture.context(), &received(0));
         fixture.assert_violated(NAME);
     }

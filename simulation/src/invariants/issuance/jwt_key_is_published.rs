@@ -57,12 +57,14 @@ impl Invariant for JwtKeyIsPublished {
         if after.modified(&WatchKey::JwtKeys).0 != applied.index {
             return;
         }
+
         for key in after.issuance().jwt_keys() {
             self.published.entry(key.public_key.id).or_default().insert(own.clone());
             if key.datacenter == *own {
                 self.records.insert(key.public_key.id, JwtKey::clone(key));
             }
         }
+
         for proposal in &applied.commands.proposals {
             let Command::PublishJwtKey(key) = &proposal.command else { continue };
             let id = key.public_key.id;
@@ -83,8 +85,10 @@ impl Invariant for JwtKeyIsPublished {
             return;
         }
 
-        let (required, published) = (self.required.get(key), self.published.get(key).cloned().unwrap_or_default());
+        let required = self.required.get(key);
+        let published = self.published.get(key).cloned().unwrap_or_default();
         let missing = required.map(|required| required.difference(&published).map(Name::to_string).collect::<Vec<_>>());
+
         let text = match missing {
             Some(missing) if missing.is_empty() => return,
             Some(missing) => format!("key {key} signed a JWT-SVID before it was published in {}", missing.join(", ")),
@@ -118,6 +122,7 @@ mod tests {
     fn a_key_may_sign_once_every_existing_datacenter_has_published_it() {
         let name = |text: &str| Name::parse("datacenter", text).unwrap();
         let published = |all: &[&str]| BTreeMap::from([(KEY, all.iter().map(|text| name(text)).collect())]);
+
         for (in_second, is_good) in [(true, true), (false, false)] {
             let all: &[&str] = if in_second { &["dc1", "dc2"] } else { &["dc1"] };
             let mut invariant = JwtKeyIsPublished {
@@ -129,6 +134,7 @@ mod tests {
             invariant.on_client_event(&fixture.context(), &ClientEvent::JwtSigned { key: KEY });
             if is_good { fixture.assert_holds() } else { fixture.assert_violated(NAME) }
         }
+
         // The invariant ignores the log entries of a datacenter that is not bootstrapped.
         let public_key = PublicKey { kind: KeyKind::EcP256, spki: Der::from(&b"key"[..]), id: KEY };
         let command = Command::PublishJwtKey(Box::new(JwtKey::new(name("dc1"), NodeId(1), public_key)));

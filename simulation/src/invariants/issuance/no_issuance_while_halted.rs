@@ -68,6 +68,7 @@ impl Invariant for NoIssuanceWhileHalted {
                 context.shared.violate(NAME, format!("{name}, entry {}: {text}", applied.index));
             }
         }
+
         let Some(cluster) = applied.after.cluster().identity() else { return };
         let expected = self.datacenters.entry(context.datacenter).or_default();
         let is_mismatch = cluster.is_halted != expected.is_halted
@@ -91,8 +92,8 @@ impl Invariant for NoIssuanceWhileHalted {
                 datacenter.acknowledged_at = is_halted.then(|| context.shared.clock.micros());
             }
             ClientEvent::ResumeRequested { .. } => datacenter.acknowledged_at = None,
-            ClientEvent::LeafReceived { identity, requested_at: asked_at, .. }
-                if datacenter.acknowledged_at.is_some_and(|at| at < *asked_at) =>
+            ClientEvent::LeafReceived { identity, requested_at, .. }
+                if datacenter.acknowledged_at.is_some_and(|at| at < *requested_at) =>
             {
                 let text =
                     format!("a client got a leaf for {identity} that it requested after a halt was acknowledged");
@@ -113,6 +114,7 @@ impl NoIssuanceWhileHalted {
     ) -> Result<(), String> {
         let expected = self.datacenters.entry(context.datacenter).or_default();
         let is_halted = expected.is_halted || expected.is_primary_halted;
+
         match (command, outcome) {
             (Command::SetHalt { halted }, Outcome::Done) => {
                 if context.datacenter == PRIMARY && *halted && !expected.is_halted {
@@ -163,8 +165,10 @@ impl NoIssuanceWhileHalted {
         applied: &AppliedEntry,
         update: &ReplicationUpdate,
     ) -> Result<(), String> {
-        let (micros, heard_at) = (context.shared.clock.micros(), applied.after.now());
+        let micros = context.shared.clock.micros();
+        let contact_at = applied.after.now();
         let expected = self.datacenters.entry(context.datacenter).or_default();
+
         if let Change::CaAndSwitches(_, switches) | Change::CaAndSettings(_, switches, _) = &update.change {
             expected.is_primary_halted = switches.is_halted;
             let mut newly_replicated =
@@ -173,20 +177,22 @@ impl NoIssuanceWhileHalted {
                 context.shared.mark(CoveragePoint::HaltReceivedLate);
             }
         }
+
         expected.replicated_revision = update.to.revision;
         if !update.is_all {
             return Ok(());
         }
-        expected.last_contact_at = heard_at;
+        expected.last_contact_at = contact_at;
+
         let late = |halt: &HaltTime| {
             let by = std::time::Duration::from_micros(LATE_MICROS);
-            halt.micros + LATE_MICROS < micros && halt.time.plus(by) < heard_at
+            halt.micros + LATE_MICROS < micros && halt.time.plus(by) < contact_at
         };
         let missed = self.halts.iter().find(|(at, halt)| **at > update.to.revision && late(halt));
         match missed {
             None => Ok(()),
             Some((at, halt)) => Err(format!(
-                "the update applied at {heard_at} ends at the primary's revision {}; expected it to include the halt \
+                "the update applied at {contact_at} ends at the primary's revision {}; expected it to include the halt \
                  at revision {at}, which began at {}",
                 update.to.revision, halt.time
             )),
@@ -202,13 +208,15 @@ fn check_staleness(
     issuance: &Issuance,
 ) -> Result<(), String> {
     let Some(staleness_max) = context.shared.scenario.federation.halt_staleness_max else { return Ok(()) };
-    let (now, heard_at) = (applied.after.now(), expected.last_contact_at);
-    if context.datacenter == PRIMARY || now <= heard_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
+    let now = applied.after.now();
+    let contact_at = expected.last_contact_at;
+    if context.datacenter == PRIMARY || now <= contact_at.plus(staleness_max).plus(ISSUE_TIMEOUT) {
         return Ok(());
     }
+
     Err(format!(
-        "leaf {} was recorded at {now}, but the halt state was last replicated at {heard_at}; expected a staleness of \
-         at most {staleness_max:?} plus the issuance timeout",
+        "leaf {} was recorded at {now}, but the halt state was last replicated at {contact_at}; expected a staleness \
+         of at most {staleness_max:?} plus the issuance timeout",
         issuance.serial
     ))
 }

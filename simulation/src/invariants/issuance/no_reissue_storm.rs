@@ -56,6 +56,7 @@ impl Invariant for NoReissueStorm {
         for record in latest.take_while(|record| record.modified.0 == applied.index) {
             *self.renamed.entry(record.service.clone()).or_default() += 1;
         }
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             let result = match (&proposal.command, outcome) {
                 (command, Outcome::Recorded { .. }) if let Some(issuance) = command.issuance() => {
@@ -89,16 +90,19 @@ impl NoReissueStorm {
         if !self.serials.insert(issuance.serial) {
             return Ok(());
         }
+
         let identity = issuance.identity.to_string();
         if let HolderId::Agent(node) = &issuance.holder.id {
             return self.count_agent_leaf(context, node, issuance, after);
         }
+
         let requested = self.requested.get(&identity).copied().unwrap_or(0);
         let recorded = self.recorded.entry(identity.clone()).or_default();
         *recorded += 1;
         if *recorded <= requested {
             return Ok(());
         }
+
         Err(format!("{recorded} leaves were recorded for {identity}, but clients requested only {requested}"))
     }
 
@@ -115,11 +119,13 @@ impl NoReissueStorm {
         if agent.clock.ahead() < -BEHIND_MS || agent.clock.now() >= issuance.not_after {
             self.skewed_agents.insert(node.clone());
         }
+
         let lifetime = issuance.not_after.since(issuance.not_before);
         let key = (issuance.identity.to_string(), Holder::clone(&issuance.holder));
         let recorded = self.agent_leaves.entry(key).or_default();
         recorded.retain(|at| at.plus(lifetime) > now);
         recorded.push(now);
+
         let bundle = agent.knows().and_then(|knows| knows.followed.bundle());
         // Do not count an issuer under a retired root as phased out: the allowance for root rotations already covers
         // it.
@@ -129,13 +135,17 @@ impl NoReissueStorm {
         };
         let phased_out =
             bundle.map_or(0, |bundle| bundle.update.leaving.keys().filter(|id| is_under_active(id)).count());
+
         let lost = usize::try_from(agent.starts() + agent.all_connections()).unwrap_or(usize::MAX);
         let rotations = usize::try_from(after.roots().mesh().activation()).unwrap_or(usize::MAX).saturating_sub(1);
         let renamed = service_of(issuance).and_then(|service| self.renamed.get(service)).copied().unwrap_or_default();
-        let (count, excused) = (recorded.len(), lost.saturating_add(phased_out + renamed).saturating_add(rotations));
+
+        let count = recorded.len();
+        let excused = lost.saturating_add(phased_out + renamed).saturating_add(rotations);
         if self.skewed_agents.contains(node) || count <= AGENT_LEAVES_MAX.saturating_add(excused) {
             return Ok(());
         }
+
         Err(format!(
             "{} got {count} leaves for {} within one leaf lifetime; expected at most {AGENT_LEAVES_MAX}, plus \
              {excused} for restarts, reconnections, phased-out issuers, rotations and DNS name changes",
@@ -147,12 +157,14 @@ impl NoReissueStorm {
         let unexpired = self.servers.entry(owner).or_default();
         unexpired.retain(|(_, end)| *end > now);
         unexpired.push((now, not_after));
+
         // Only certificates in the first third of their lifetime count, because none of them is due for renewal.
         let first_third = |(begin, end): (Timestamp, Timestamp)| begin.plus(end.since(begin) / 3);
         let fresh = unexpired.iter().filter(|lifetime| first_third(**lifetime) > now).count();
         if fresh <= FRESH_MAX {
             return Ok(());
         }
+
         let what = owner.1.map_or_else(|| "server certificates".into(), |root| format!("issuers under root {root}"));
         Err(format!(
             "server {} has {fresh} {what} in the first third of their lifetime, expected at most {FRESH_MAX}",
@@ -168,15 +180,19 @@ mod tests {
 
     #[test]
     fn allows_a_requested_leaf_and_its_retry_but_no_unrequested_leaf() {
-        let (fixture, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = NoReissueStorm::default();
         let mut record = |serial: u8| {
             let entry =
                 applied("a", 1, &[Command::RecordIssuance(issuance(serial))], &[Outcome::Recorded { sequence: 1 }]);
             invariant.on_first_apply(&fixture.context(), &entry);
         };
+
         record(1);
         fixture.assert_violated(NAME);
-        let (fixture, mut invariant) = (InvariantFixture::new(), NoReissueStorm::default());
+
+        let fixture = InvariantFixture::new();
+        let mut invariant = NoReissueStorm::default();
         let identity = issuance(1).identity.to_string();
         invariant.on_client_event(&fixture.context(), &ClientEvent::LeafRequested { identity });
         for serial in [1, 1] {
@@ -194,6 +210,7 @@ mod tests {
             let owner = (NodeId(1), Some(KeyId([1; 20])));
             (0..20).try_for_each(|turn| invariant.add(owner, Timestamp(turn * pause), Timestamp(turn * pause + 1000)))
         };
+
         renew(500).unwrap();
         renew(10).unwrap_err();
     }

@@ -45,13 +45,21 @@ impl Invariant for RenewalsJittered {
         if suspended_for.is_zero() {
             return;
         }
-        let cached = context.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|it| it.leaves.list());
+
+        let cached =
+            context.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|caches| caches.leaves.list());
         // A leaf that reached the agent in this simulation step is already cached, but the agent schedules its renewal
         // from its remaining lifetime.
-        let came_before = |it: &CachedLeafInfo| {
-            WINDOW.contains(&fraction(it.leaf.not_before..it.leaf.not_after, it.renew_at, None, Duration::ZERO))
+        let arrived_before_suspend = |listed: &CachedLeafInfo| {
+            WINDOW.contains(&fraction(
+                listed.leaf.not_before..listed.leaf.not_after,
+                listed.renew_at,
+                None,
+                Duration::ZERO,
+            ))
         };
-        let cached: BTreeSet<Serial> = cached.filter(came_before).map(|listed| listed.leaf.serial).collect();
+        let cached: BTreeSet<Serial> = cached.filter(arrived_before_suspend).map(|listed| listed.leaf.serial).collect();
+
         let suspended_at = clock.now().minus(suspended_for);
         for (serial, at) in &mut context.shared.book().recorded_at {
             if (suspended_at.minus(DELIVERY_MAX)..=suspended_at).contains(at) && !cached.contains(serial) {
@@ -73,10 +81,12 @@ impl Invariant for RenewalsJittered {
 fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
     let Some(caches) = agent.knows() else { return Vec::new() };
     let bundle = caches.followed.bundle();
-    let is_leaving =
-        |leaf: &CachedLeafInfo| bundle.as_ref().is_some_and(|it| it.update.leaving.contains_key(&leaf.leaf.issuer));
+    let is_leaving = |leaf: &CachedLeafInfo| {
+        bundle.as_ref().is_some_and(|bundle| bundle.update.leaving.contains_key(&leaf.leaf.issuer))
+    };
     let leaves = caches.leaves.list();
     let planned = leaves.iter().filter(|leaf| leaf.failures == 0 && !leaf.is_renewal_requested && !is_leaving(leaf));
+
     let fraction = |listed: &CachedLeafInfo| {
         let lifetime = listed.leaf.not_before..listed.leaf.not_after;
         let recorded_at = context.shared.book().recorded_at.get(&listed.leaf.serial).copied();
@@ -87,14 +97,22 @@ fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
 
 /// Returns the fraction of its lifetime at which a leaf is renewed. A leaf that was backdated by hours because of clock
 /// skew may reach the agent with half of its lifetime gone. The fraction then refers to the remaining lifetime by the
-/// agent's clock. `wrong` is the maximum error of that clock.
-fn fraction(lifetime: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option<Timestamp>, wrong: Duration) -> u128 {
+/// agent's clock. `clock_error` is the maximum error of that clock.
+fn fraction(
+    lifetime: Range<Timestamp>,
+    renew_at: Timestamp,
+    recorded_at: Option<Timestamp>,
+    clock_error: Duration,
+) -> u128 {
     let since = |begin: Timestamp| fraction_of(lifetime.end.since(begin), renew_at.since(begin));
     let whole = since(lifetime.start);
     let Some(recorded_at) = recorded_at.filter(|_| !WINDOW.contains(&whole)) else { return whole };
+
     let is_backdated = recorded_at.since(lifetime.start) > lifetime.end.since(lifetime.start) / 3;
     // The agent counts the remaining lifetime as if the leaf were backdated by the usual amount.
-    let (ahead, behind) = if is_backdated { (wrong, wrong + BACKDATING) } else { (Duration::ZERO, Duration::ZERO) };
+    let (ahead, behind) =
+        if is_backdated { (clock_error, clock_error + BACKDATING) } else { (Duration::ZERO, Duration::ZERO) };
+
     let nearest = since(recorded_at).clamp(*WINDOW.start(), *WINDOW.end());
     let possible = since(recorded_at.plus(ahead))..=since(recorded_at.minus(behind));
     if possible.contains(&nearest) { nearest } else { whole }
@@ -104,7 +122,8 @@ fn fraction(lifetime: Range<Timestamp>, renew_at: Timestamp, recorded_at: Option
 /// arrives, so up to `DELIVERY_MAX` is subtracted from a delay that would otherwise be too long.
 fn fraction_of(lifetime: Duration, after: Duration) -> u128 {
     let fraction = |after: Duration| after.as_millis() * PER_MILLE / lifetime.as_millis().max(1);
-    let (last, least) = (*WINDOW.end(), fraction(after.saturating_sub(DELIVERY_MAX)));
+    let last = *WINDOW.end();
+    let least = fraction(after.saturating_sub(DELIVERY_MAX));
     if fraction(after) > last { least.max(last) } else { fraction(after) }
 }
 
@@ -112,6 +131,7 @@ fn check(fractions: &[u128]) -> Option<String> {
     if let Some(wrong) = fractions.iter().find(|fraction| !WINDOW.contains(fraction)) {
         return Some(format!("a renewal is scheduled at {wrong}/1000 of a leaf's lifetime, expected {WINDOW:?}"));
     }
+
     let different: BTreeSet<&u128> = fractions.iter().collect();
     (fractions.len() >= LOCKSTEP_MIN && different.len() == 1).then(|| {
         format!("all {} renewals are at {}/1000 of the lifetime, expected jitter", fractions.len(), fractions[0])
@@ -127,7 +147,9 @@ mod tests {
         assert_eq!(check(&[450, 500, 550, 500, 500]), None);
         assert_eq!(check(&[500; LOCKSTEP_MIN - 1]), None);
         assert!(check(&[500; LOCKSTEP_MIN]).is_some());
-        let (hour, minute) = (Duration::from_secs(3600), Duration::from_secs(60));
+
+        let hour = Duration::from_secs(3600);
+        let minute = Duration::from_secs(60);
         assert_eq!(check(&[fraction_of(hour, hour * 551 / 1000 + minute / 2)]), None);
         assert!(check(&[fraction_of(hour, hour * 552 / 1000 + minute / 2)]).is_some());
         assert!(check(&[400]).is_some());
@@ -137,10 +159,12 @@ mod tests {
     #[test]
     fn agent_clock_skew_excuses_only_a_backdated_leaf() {
         let at = |minutes: u64| Timestamp(minutes * 60_000);
-        let holds = |begin, renew_at, wrong: u64| {
-            let fraction = fraction(at(begin)..at(1300), at(renew_at), Some(at(1000)), Duration::from_secs(wrong * 60));
+        let holds = |begin, renew_at, clock_error: u64| {
+            let fraction =
+                fraction(at(begin)..at(1300), at(renew_at), Some(at(1000)), Duration::from_secs(clock_error * 60));
             check(&[fraction]).is_none()
         };
+
         assert!(holds(500, 1150, 0) && holds(500, 1125, 20));
         assert!(!holds(500, 1125, 0) && !holds(500, 1100, 20));
         assert!(holds(999, 1150, 20) && !holds(999, 1125, 20));

@@ -37,13 +37,14 @@ impl Invariant for SerialsUnique {
                 (Command::RecordServerCertificate { certificate, .. }, Outcome::Done) => read(&certificate.certificate),
                 (Command::PublishRoot { root, .. }, Outcome::Done) => read(&root.certificate),
                 (Command::PublishRotationRoot { root, .. }, Outcome::Done) => read(&root.certificate),
-                (Command::CrossSignRoot { cross_cert: bridge, .. }, Outcome::Done) => read(&bridge.certificate),
+                (Command::CrossSignRoot { cross_cert, .. }, Outcome::Done) => read(&cross_cert.certificate),
                 (Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. }, Outcome::Done) => {
                     read(&bootstrap.server_root.certificate)
                 }
                 (Command::RecordRemoteIssuer(issuer), Outcome::Done) => read(&issuer.certificate),
                 _ => None,
             };
+
             if let Some((serial, certificate)) = certificate
                 && let Err(text) = self.add(serial, certificate)
             {
@@ -63,18 +64,22 @@ impl SerialsUnique {
         if serial.0[0] >= 0x80 || serial.0 == [0; 20] {
             return Err(format!("the serial {serial} is not positive"));
         }
+
         match self.certificates.insert(serial, certificate) {
             Some(former) if former == certificate => return Ok(()),
             Some(_) => return Err(format!("two certificates have the serial {serial}")),
             None => {}
         }
+
         let near = self.certificates.range(..serial).next_back().map(|(near, _)| near.0);
         let next = self.certificates.range(serial..).nth(1).map(|(near, _)| near.0);
+
         let mut reversed = serial.0;
         reversed.reverse();
         self.reversed.insert(reversed);
         let before = self.reversed.range(..reversed).next_back().copied();
         let after = self.reversed.range(reversed..).nth(1).copied();
+
         let alike = |one: [u8; 20], others: [Option<[u8; 20]>; 2]| {
             others.into_iter().flatten().any(|other| common_bits(&one, &other) >= SIMILAR_BITS)
         };
@@ -84,6 +89,7 @@ impl SerialsUnique {
                  expected random serials"
             ));
         }
+
         Ok(())
     }
 }
@@ -139,6 +145,7 @@ mod tests {
             serial[at] ^= 1;
             serial
         };
+
         add_all([first, changed(19)]).unwrap_err();
         add_all([first, changed(0)]).unwrap_err();
         add_all([first, first]).unwrap_err();

@@ -23,6 +23,7 @@ impl Invariant for TrustDomainConstant {
         if let Some(cluster) = applied.after.cluster().identity() {
             self.compare(context, &cluster.trust_domain, &format!("entry {}", applied.index));
         }
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             if let (Some(issuance), Outcome::Recorded { .. }) = (proposal.command.issuance(), outcome)
                 && let Identity::Spiffe(id) = &*issuance.identity
@@ -46,6 +47,7 @@ impl Invariant for TrustDomainConstant {
         else {
             return;
         };
+
         if !identity.starts_with(&format!("spiffe://{trust_domain}/")) {
             context
                 .shared
@@ -71,7 +73,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, issuance_of};
 
     fn record(trust_domains: &[&str]) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), TrustDomainConstant::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = TrustDomainConstant::default();
         for (index, trust_domain) in trust_domains.iter().enumerate() {
             let identity = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/web");
             let command = Command::RecordIssuance(issuance_of(1, &identity));

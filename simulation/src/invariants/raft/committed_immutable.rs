@@ -22,23 +22,25 @@ pub(crate) struct CommittedImmutable {
     /// The next committed log index to compare with the other servers, by host and process incarnation.
     compared: BTreeMap<(String, u32), u64>,
     /// The highest committed index that is known to be in each host's log.
-    held: BTreeMap<String, u64>,
+    highest_committed: BTreeMap<String, u64>,
 }
 
 impl Invariant for CommittedImmutable {
     fn on_disk_event(&mut self, context: &InvariantContext<'_>, host: &str, event: &DiskEvent) {
         match event {
             DiskEvent::TruncatedAfter { last } => {
-                let held = self.held.get(host).copied();
-                if held > *last && context.stores.for_host(host).is_some_and(|store| !store.is_damaged) {
+                let highest_committed = self.highest_committed.get(host).copied();
+                if highest_committed > *last && context.stores.for_host(host).is_some_and(|store| !store.is_damaged) {
                     let text = format!(
                         "{host} truncated its log after index {last:?}, expected it to keep the committed entries up \
-                         to {held:?}"
+                         to {highest_committed:?}"
                     );
                     context.shared.violate(NAME, text);
                 }
             }
-            DiskEvent::Crashed { .. } | DiskEvent::Wiped { .. } | DiskEvent::Restored => drop(self.held.remove(host)),
+            DiskEvent::Crashed { .. } | DiskEvent::Wiped { .. } | DiskEvent::Restored => {
+                drop(self.highest_committed.remove(host))
+            }
             _ => {}
         }
     }
@@ -51,6 +53,7 @@ impl Invariant for CommittedImmutable {
         if end < begin {
             return;
         }
+
         for (index, entry) in store.entries.range(begin..=end) {
             let first = self.committed.entry(*index).or_insert_with(|| (entry.leader_term, host.to_owned()));
             if first.0 != entry.leader_term {
@@ -61,8 +64,9 @@ impl Invariant for CommittedImmutable {
                 context.shared.violate(NAME, text);
             }
         }
+
         *compared = end + 1;
-        self.held.insert(host.to_owned(), end);
+        self.highest_committed.insert(host.to_owned(), end);
     }
 }
 
@@ -76,7 +80,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, append, follower, leader_term};
 
     fn committed() -> (InvariantFixture, CommittedImmutable) {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), CommittedImmutable::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = CommittedImmutable::default();
         for index in 0..3 {
             fixture.send_disk_event(&mut invariant, "a", &append(index, leader_term(1, 1), index));
         }

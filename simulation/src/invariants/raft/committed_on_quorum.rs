@@ -23,6 +23,7 @@ impl Invariant for CommittedOnQuorum {
         if !view.is_leader() {
             return;
         }
+
         let Some(store) = context.stores.for_host(host) else { return };
         let leader_term = LeaderTerm { term: view.term, leader: view.node };
         let Some(committed) = view.committed.min(store.entries.keys().next_back().copied()) else { return };
@@ -30,6 +31,7 @@ impl Invariant for CommittedOnQuorum {
         if self.checked.insert(leader_term, committed) >= Some(committed) {
             return;
         }
+
         let memberships = view.memberships(host, context.stores);
         if !memberships.iter().any(|voters| is_durable(context.stores, voters, committed, entry_term)) {
             let text = format!(
@@ -56,7 +58,8 @@ mod tests {
     };
 
     fn logs(voters: &[&[u64]], synced: &[(u64, &str)]) -> (InvariantFixture, CommittedOnQuorum) {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), CommittedOnQuorum::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = CommittedOnQuorum::default();
         for (node, host) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
             fixture.send_disk_event(&mut invariant, host, &identity(node));
             fixture.send_disk_event(&mut invariant, host, &set_voters(0, leader_term(1, 1), voters));

@@ -48,6 +48,7 @@ impl ConnectedMajorityElects {
             (self.running, self.unchanged_since) = (running, now);
         }
         let stable_since = self.unchanged_since.max(context.shared.elections_disrupted_at());
+
         let voters = VoterConnectivity::from_context(context);
         if voters.has_reachable_leader() {
             let has_waited = self.waits_since.take().is_some_and(|since| since >= stable_since);
@@ -56,14 +57,17 @@ impl ConnectedMajorityElects {
             }
             return;
         }
+
         let majorities = voters.connected_majorities();
         if majorities.is_empty() {
             (self.waits_since, self.needs_held_vote) = (None, false);
             return;
         }
+
         let since = self.waits_since.map_or(now, |since| if since < stable_since { now } else { since });
         self.waits_since = Some(since);
         self.needs_held_vote = majorities.iter().all(|majority| voters.receives_from_a_leader(*majority));
+
         let within = context.shared.scenario.raft.election_timeout_max * ELECTION_TIMEOUTS_MAX;
         if Duration::from_micros(now - since) > within {
             let names = voters.names(majorities[0]);
@@ -94,6 +98,7 @@ impl<'a> VoterConnectivity<'a> {
         let voters = newest.filter(|newest| !newest.is_joint).map(|newest| &newest.voters);
         let is_voter = |view: &ServerView| voters.is_some_and(|voters| voters.contains(&view.node));
         let all: Vec<_> = context.views.iter().filter(|(_, view)| is_voter(view)).collect();
+
         let group = |reaches: &dyn Fn(&String, &String) -> bool, one: &String| -> Group {
             let reached = all.iter().enumerate().filter(|(_, (other, _))| reaches(one, other));
             reached.map(|(position, _)| 1 << position).sum()
@@ -102,6 +107,7 @@ impl<'a> VoterConnectivity<'a> {
         let reaches = |one: &String, other: &String| can_send(one, other) && can_send(other, one);
         let reached = all.iter().map(|(host, _)| group(&reaches, host)).collect();
         let receivers = all.iter().map(|(host, _)| group(&can_send, host)).collect();
+
         let majority = voters.map_or(0, |voters| voters.len() / 2 + 1);
         Self { reached, receivers, majority: u32::try_from(majority).unwrap_or(u32::MAX), all }
     }
@@ -117,13 +123,14 @@ impl<'a> VoterConnectivity<'a> {
 
     /// Returns every majority whose members can all reach each other.
     fn connected_majorities(&self) -> Vec<Group> {
-        let places = 0..self.all.len();
+        let positions = 0..self.all.len();
         let is_connected = |group: &Group| {
-            places
+            positions
                 .clone()
                 .filter(|position| group >> position & 1 == 1)
                 .all(|position| group & !self.reached[position] == 0)
         };
+
         let groups = 0..1u32 << self.all.len();
         groups.filter(|group| group.count_ones() >= self.majority).filter(is_connected).collect()
     }
@@ -156,6 +163,7 @@ mod tests {
             let view = if node == 1 { leader(node, 4, 9) } else { follower(node, 4, 9) };
             fixture.views.insert(host.into(), ServerView { voters: BTreeSet::from([1, 2, 3, 4, 5]), ..view });
         }
+
         for (one, other) in [("a", "c"), ("a", "d"), ("a", "e"), ("b", "e"), ("c", "e"), ("d", "e")] {
             fixture.shared.set_open(one, other, false);
             fixture.shared.set_open(other, one, false);
@@ -173,31 +181,40 @@ mod tests {
 
     #[test]
     fn detects_a_connected_majority_without_a_leader() {
-        let (fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
+        let fixture = partial_partition();
+        let mut invariant = ConnectedMajorityElects::default();
+
         advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX);
         fixture.assert_holds();
+
         advance(&fixture, &mut invariant, 2);
         fixture.assert_violated(NAME);
     }
 
     #[test]
     fn an_election_that_needs_the_old_leaders_follower_is_a_coverage_point() {
-        let (mut fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
+        let mut fixture = partial_partition();
+        let mut invariant = ConnectedMajorityElects::default();
         advance(&fixture, &mut invariant, 3);
+
         fixture.views.get_mut("c").unwrap().role = carrack_raft::Role::Leader;
         advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX * 2);
+
         fixture.assert_holds();
         assert!(fixture.shared.marks.all().contains(&CoveragePoint::HeldVoteWon));
     }
 
     #[test]
     fn no_leader_is_required_during_other_faults_or_without_a_majority() {
-        let (fixture, mut invariant) = (partial_partition(), ConnectedMajorityElects::default());
+        let fixture = partial_partition();
+        let mut invariant = ConnectedMajorityElects::default();
+
         for _ in 0..3 {
             advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX - 1);
             fixture.shared.record_election_disruption();
         }
         fixture.assert_holds();
+
         fixture.shared.set_open("c", "d", false);
         advance(&fixture, &mut invariant, ELECTION_TIMEOUTS_MAX * 2);
         fixture.assert_holds();

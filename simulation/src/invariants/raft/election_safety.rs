@@ -24,6 +24,7 @@ impl Invariant for ElectionSafety {
         if !view.is_leader() {
             return;
         }
+
         let leader_term = LeaderTerm { term: view.term, leader: view.node };
         match self.leaders.get(&leader_term) {
             Some(other) if other != host => {
@@ -64,7 +65,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, identity, leader, leader_term, set_voters, vote};
 
     fn votes(votes: &[(u64, &str)]) -> (InvariantFixture, ElectionSafety) {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), ElectionSafety::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = ElectionSafety::default();
         for (node, host) in votes {
             fixture.send_disk_event(&mut invariant, host, &identity(*node));
             fixture.send_disk_event(&mut invariant, host, &vote(4, 1, false));

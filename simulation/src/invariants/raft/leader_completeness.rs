@@ -18,12 +18,13 @@ impl Invariant for LeaderCompleteness {
     fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
         let Some(store) = context.stores.for_host(host) else { return };
         let leader_term = LeaderTerm { term: view.term, leader: view.node };
+
         if view.is_leader() && self.seen.insert((leader_term, view.start)) && !store.is_damaged {
             for (entry_term, index) in self.committed.range(..leader_term) {
-                let has = store.leader_term(*index) == Some(*entry_term)
+                let has_entry = store.leader_term(*index) == Some(*entry_term)
                     || store.purged.is_some_and(|(purged, _)| purged >= *index)
                     || store.snapshot.as_ref().is_some_and(|(last, _)| last >= index);
-                if !has {
+                if !has_entry {
                     let text = format!(
                         "{host} became leader as {leader_term:?}, but lacks the committed entry {index} from \
                          {entry_term:?}"
@@ -32,6 +33,7 @@ impl Invariant for LeaderCompleteness {
                 }
             }
         }
+
         if let Some(committed) = view.committed
             && let Some(entry_term) = store.leader_term(committed)
         {
@@ -47,13 +49,15 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, append, follower, leader, leader_term};
 
     fn after_a_commit(own: &[u64]) -> (InvariantFixture, LeaderCompleteness) {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), LeaderCompleteness::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = LeaderCompleteness::default();
         for index in 0..3 {
             fixture.send_disk_event(&mut invariant, "a", &append(index, leader_term(1, 1), index));
         }
         for index in own {
             fixture.send_disk_event(&mut invariant, "b", &append(*index, leader_term(1, 1), *index));
         }
+
         fixture.send_view(&mut invariant, "a", follower(1, 1, 1));
         (fixture, invariant)
     }

@@ -28,12 +28,14 @@ impl Invariant for LogMatching {
         let DiskEvent::Appended { index, .. } = event else { return };
         let Some(store) = context.stores.for_host(host) else { return };
         let Some(entry) = store.entries.get(index) else { return };
+
         let previous = index.checked_sub(1).and_then(|previous| store.leader_term(previous));
         let Some(first) = self.entries.get_mut(&(*index, entry.leader_term)) else {
             let first = FirstSeenEntry { host: host.to_owned(), checksum: entry.checksum, previous };
             self.entries.insert((*index, entry.leader_term), first);
             return;
         };
+
         if first.checksum != entry.checksum {
             let text = format!(
                 "entry {index} from {:?} has checksum {:08x} on {host}, expected {:08x} as on {}",
@@ -41,6 +43,7 @@ impl Invariant for LogMatching {
             );
             context.shared.violate(NAME, text);
         }
+
         match (first.previous, previous) {
             (Some(one), Some(other)) if one != other => {
                 let text = format!(
@@ -64,7 +67,8 @@ mod tests {
     type Content = (u64, LeaderTerm, u64);
 
     fn logs(logs: &[(&str, &[Content])]) -> InvariantFixture {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), LogMatching::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = LogMatching::default();
         for (host, entries) in logs {
             for (index, leader_term, content) in *entries {
                 fixture.send_disk_event(&mut invariant, host, &append(*index, *leader_term, *content));

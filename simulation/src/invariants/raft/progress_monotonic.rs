@@ -36,12 +36,14 @@ impl Invariant for ProgressMonotonic {
         if former.node != view.node {
             return;
         }
+
         let durable = [("term", Some(former.term), Some(view.term)), ("snapshot", former.snapshot, view.snapshot)];
         let volatile = [
             ("purged", former.purged, view.purged),
             ("committed", former.committed, view.committed),
             ("applied", Some(former.applied), Some(view.applied)),
         ];
+
         let is_same_incarnation = former.start == view.start;
         for (what, before, now) in durable.iter().chain(volatile.iter().filter(|_| is_same_incarnation)) {
             if now < before {
@@ -57,7 +59,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, follower};
 
     fn observe_twice(first: ServerView, second: ServerView) -> InvariantFixture {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), ProgressMonotonic::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = ProgressMonotonic::default();
         fixture.send_view(&mut invariant, "a", first);
         fixture.send_view(&mut invariant, "a", second);
         fixture
@@ -73,6 +76,7 @@ mod tests {
     fn detects_a_decrease() {
         observe_twice(follower(1, 1, 5), follower(1, 1, 4)).assert_violated(NAME);
         observe_twice(follower(1, 2, 5), ServerView { start: 2, ..follower(1, 1, 5) }).assert_violated(NAME);
+
         let purged = ServerView { purged: Some(3), snapshot: Some(3), ..follower(1, 1, 5) };
         observe_twice(purged.clone(), ServerView { purged: None, ..purged.clone() }).assert_violated(NAME);
         observe_twice(purged.clone(), ServerView { start: 2, purged: None, ..purged.clone() }).assert_holds();

@@ -11,6 +11,7 @@ impl Invariant for StaleCopyIsFenced {
     fn on_server_view(&mut self, context: &InvariantContext<'_>, host: &str, view: &ServerView) {
         let Some(server) = context.shared.servers.get(host) else { return };
         let Some(end) = server.copy_ends_at() else { return };
+
         if let Some(text) = find_participation(view, end) {
             context.shared.violate(
                 NAME,

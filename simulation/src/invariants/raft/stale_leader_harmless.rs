@@ -19,10 +19,12 @@ impl Invariant for StaleLeaderHarmless {
             if matches!(outcome, Outcome::Rejected(_)) {
                 continue;
             }
+
             if let Some(leader_term) = leader_term.filter(|leader_term| leader_term.leader != proposal.proposer.0)
                 && !command.is_forwardable()
             {
-                let (by, leader) = (proposal.proposer, leader_term.leader);
+                let by = proposal.proposer;
+                let leader = leader_term.leader;
                 let text = format!(
                     "entry {}: a leader-only command from server {by} was accepted, but the entry's leader is server \
                      {leader}",
@@ -30,8 +32,10 @@ impl Invariant for StaleLeaderHarmless {
                 );
                 context.shared.violate(NAME, text);
             }
+
             if is_untouched && let Some((expected, read)) = derived_from(command) {
-                let (before, after) = (read(command, &applied.before), read(command, &applied.after));
+                let before = read(command, &applied.before);
+                let after = read(command, &applied.after);
                 if before != Some(expected) && before != after {
                     let text = format!(
                         "entry {}: a command that expects revision {expected} changed a record at revision {before:?}",
@@ -40,6 +44,7 @@ impl Invariant for StaleLeaderHarmless {
                     context.shared.violate(NAME, text);
                 }
             }
+
             // The invariant cannot see the state between the commands of one log entry, so it stops comparing revisions
             // after a command that may change one.
             is_untouched &= command.issuance().is_some();
@@ -66,6 +71,7 @@ fn derived_from(command: &Command) -> Option<(Revision, RevisionReader)> {
         Command::RemoveServer { node, .. } => state.cluster().member(*node).map(|member| member.modified),
         _ => None,
     };
+
     Some(match command {
         Command::ActivateRoot { expected, .. }
         | Command::ResealRoot { expected, .. }
@@ -97,17 +103,21 @@ mod tests {
 
     /// Applies entry 7, appended by leader 1, in which `proposer` prunes a root that it read at revision `expected`.
     fn pruned(expected: u64, proposer: u64, outcome: Outcome) -> InvariantFixture {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), StaleLeaderHarmless);
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = StaleLeaderHarmless;
         fixture.send_disk_event(&mut invariant, "a", &identity(1));
         fixture.send_disk_event(&mut invariant, "a", &append(7, leader_term(3, 1), 7));
+
         let command = Command::PruneRoot { root: ONE, expected: Revision(expected) };
         let mut entry = applied("a", 7, &[command], &[outcome]);
         let mut commands = (*entry.commands).clone();
         commands.proposals.iter_mut().for_each(|proposal| proposal.proposer = NodeId(proposer));
         entry.commands = commands.into();
+
         let active = || root(TWO, RootPhase::Active, 2, 4);
         entry.before = state([root(ONE, RootPhase::Retired, 1, 3), active()], Vec::new());
         entry.after = state([root(KeyId([3; 20]), RootPhase::Retired, 1, 3), active()], Vec::new());
+
         invariant.on_first_apply(&fixture.context(), &entry);
         fixture
     }

@@ -24,7 +24,8 @@ impl AppliedDigests {
         match self.entries.get(&applied.index) {
             Some(digest) => {
                 if *digest != applied.digest {
-                    let (expected, observed) = (u128::from_be_bytes(*digest), u128::from_be_bytes(applied.digest));
+                    let expected = u128::from_be_bytes(*digest);
+                    let observed = u128::from_be_bytes(applied.digest);
                     let text = format!(
                         "{} applied entry {} with different commands or outcomes than the first server to apply it: \
                          expected digest {expected:032x}, got {observed:032x} with the outcomes {:?}",
@@ -42,6 +43,7 @@ impl AppliedDigests {
                     );
                     shared.violate(NAME, text);
                 }
+
                 self.entries.insert(applied.index, applied.digest);
                 true
             }
@@ -56,7 +58,9 @@ mod tests {
 
     #[test]
     fn only_the_first_application_of_an_entry_is_new() {
-        let (fixture, mut digests) = (InvariantFixture::new(), AppliedDigests::default());
+        let fixture = InvariantFixture::new();
+        let mut digests = AppliedDigests::default();
+
         assert!(digests.check(&fixture.shared, &applied("a", 1, &[], &[])));
         assert!(!digests.check(&fixture.shared, &applied("b", 1, &[], &[])));
         assert!(digests.check(&fixture.shared, &applied("b", 3, &[], &[])));
@@ -65,7 +69,9 @@ mod tests {
 
     #[test]
     fn detects_different_outcomes_at_one_index() {
-        let (fixture, mut digests) = (InvariantFixture::new(), AppliedDigests::default());
+        let fixture = InvariantFixture::new();
+        let mut digests = AppliedDigests::default();
+
         digests.check(&fixture.shared, &applied("a", 1, &[], &[]));
         digests.check(&fixture.shared, &applied("b", 1, &[], &[carrack_authority::Outcome::Done]));
         fixture.assert_violated(NAME);
@@ -73,7 +79,9 @@ mod tests {
 
     #[test]
     fn detects_an_entry_that_other_servers_skipped() {
-        let (fixture, mut digests) = (InvariantFixture::new(), AppliedDigests::default());
+        let fixture = InvariantFixture::new();
+        let mut digests = AppliedDigests::default();
+
         digests.check(&fixture.shared, &applied("a", 5, &[], &[]));
         digests.check(&fixture.shared, &applied("a", 4, &[], &[]));
         fixture.assert_violated(NAME);

@@ -25,6 +25,7 @@ impl Invariant for VoteMonotonic {
         if !matches!(event, DiskEvent::FileReplaced { name, reported_success: true, .. } if name == "high-water") {
             return;
         }
+
         let Some(node) = context.stores.for_host(host).and_then(|store| store.node) else { return };
         let vote = context.stores.acknowledged(node).and_then(|acknowledged| acknowledged.vote);
         let former = self.votes.get(&node).copied();
@@ -34,6 +35,7 @@ impl Invariant for VoteMonotonic {
             );
             context.shared.violate(NAME, text);
         }
+
         if let Some(vote) = vote {
             self.votes.insert(node, vote);
         }
@@ -45,6 +47,7 @@ impl Invariant for VoteMonotonic {
         if context.shared.servers.get(host).is_some_and(|server| server.copy_ends_at().is_some()) {
             return;
         }
+
         // A running server reports a new term only after the writes that follow its vote, which a slow disk delays.
         let (term_min, source) = match self.reported.insert(view.node, (view.start, view.term)) {
             Some((incarnation, term)) if incarnation == view.start => (term, "which it reported before"),
@@ -67,7 +70,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, follower, identity, vote};
 
     fn votes(votes: &[(u64, u64, bool)]) -> (InvariantFixture, VoteMonotonic) {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), VoteMonotonic::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = VoteMonotonic::default();
         fixture.send_disk_event(&mut invariant, "a", &identity(1));
         for (term, candidate, is_committed) in votes {
             fixture.send_disk_event(&mut invariant, "a", &vote(*term, *candidate, *is_committed));
@@ -103,6 +107,7 @@ mod tests {
             fixture.send_disk_event(&mut invariant, "a", &vote(5, 2, true));
             fixture.send_view(&mut invariant, "a", follower(1, 4, 1));
             fixture.assert_holds();
+
             fixture.send_view(&mut invariant, "a", wrong);
             fixture.assert_violated(NAME);
         }

@@ -42,6 +42,7 @@ impl Invariant for CompromisedKeysRetired {
                 {
                     let Some(keys) = self.exposed_keys.get(node) else { continue };
                     context.shared.mark(CoveragePoint::ServerRevoked);
+
                     if let Some(key) = keys_in_use(&applied.after).intersection(keys).next() {
                         let text = format!(
                             "entry {} closed the compromise of server {node}, but the root key {key} from before its \
@@ -62,13 +63,15 @@ fn keys_in_use(state: &State) -> BTreeSet<KeyId> {
     let mut mesh = state.roots().mesh().bundle();
     mesh.retain(|root| {
         root.phase != RootPhase::Retired
-            || !state.roots().tainted(&root.material.id).is_some_and(|it| it.is_compromised)
+            || !state.roots().tainted(&root.material.id).is_some_and(|taint| taint.is_compromised)
     });
     // The servers of a secondary datacenter hold no private keys of mesh roots.
     mesh.retain(|_| state.cluster().primary().is_none());
-    let roots =
-        mesh.iter().map(|root| root.material.id).chain(state.roots().server().active().map(|root| root.material.id));
-    roots.chain(state.roots().requested_root().filter(|it| it.sealed_key.is_some()).map(|it| it.key)).collect()
+
+    let mesh_keys = mesh.iter().map(|root| root.material.id);
+    let server_key = state.roots().server().active().map(|root| root.material.id);
+    let requested = state.roots().requested_root().filter(|request| request.sealed_key.is_some());
+    mesh_keys.chain(server_key).chain(requested.map(|request| request.key)).collect()
 }
 
 #[cfg(test)]
@@ -87,10 +90,13 @@ mod tests {
         let roots = |retired: u8, active: u8| {
             [root(KeyId([retired; 20]), RootPhase::Retired, 1, 1), root(KeyId([active; 20]), RootPhase::Active, 2, 3)]
         };
-        let (fixture, mut invariant) = (InvariantFixture::new(), CompromisedKeysRetired::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = CompromisedKeysRetired::default();
+
         let remove = applied("a", 1, &[Command::RemoveServer { node: NODE, expected: Revision(1) }], &[Outcome::Done]);
         invariant
             .on_first_apply(&fixture.context(), &AppliedEntry { before: state(roots(1, 2), Vec::new()), ..remove });
+
         let tainted =
             TaintedRoot { root: KeyId([2; 20]), reason: String::new(), tainted_at: Timestamp(0), is_compromised };
         let after = state(roots(2, 3), vec![StateRecord::TaintedRoot(tainted)]);

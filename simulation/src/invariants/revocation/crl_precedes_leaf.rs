@@ -49,12 +49,15 @@ pub(in crate::invariants) fn check(shared: &RunContext, model: &CrlModel) {
                 None => issuer.is_exempt || issuer.is_lost || issuer.skipped_hosts.contains(host),
                 Some(incarnation) => issuer.is_lost && *incarnation != verifier.incarnation,
             };
-            if let Some(signer) = signers.iter().find(|it| !verifier.crls.contains_key(*it) && !is_excused(*it)) {
+            if let Some(signer) =
+                signers.iter().find(|signer| !verifier.crls.contains_key(*signer) && !is_excused(*signer))
+            {
                 let datacenter = datacenter_name(issuer.datacenter);
                 let how = if verifier.seen.contains_key(signer) { "has lost" } else { "has not loaded" };
                 let leaves = format!("the leaves of issuer {id} of {datacenter} under root {root}");
                 shared.violate(NAME, format!("{host} {how} the CRL of {signer}, so it rejects {leaves}"));
             }
+
             if shared.agents.get(host).is_some_and(|agent| agent.datacenter != issuer.datacenter) {
                 shared.mark(CoveragePoint::RemoteCrlChecked);
             }
@@ -113,9 +116,11 @@ pub(in crate::invariants) fn record_exemptions(
     applied: &AppliedEntry,
     is_detached: bool,
 ) {
-    let (before, after) = (&applied.before, &applied.after);
+    let before = &applied.before;
+    let after = &applied.after;
     let [was_active, active] = [before, after].map(|state| state.roots().mesh().active().map(|root| root.material.id));
     let is_enforced = model.verifiers.values().any(Verifier::is_protected);
+
     let activated = active.filter(|_| active != was_active && after.cluster().primary().is_none());
     if let Some(root) = activated.and_then(|id| before.roots().mesh().find(&id)) {
         let must_wait = must_rotation_wait(before, root, after.now());
@@ -124,11 +129,13 @@ pub(in crate::invariants) fn record_exemptions(
         } else {
             model.exempt_roots.insert(root.material.id);
         }
+
         // An issuer that was released early signs only from this activation on, so it shares the root's exemption.
         for issuer in model.issuers.values_mut().filter(|issuer| issuer.root == root.material.id) {
             issuer.is_exempt |= issuer.missed_subscribers && !must_wait;
         }
     }
+
     let has_subscribers = before.revocation().has_crl_subscribers(before.cluster())
         || model.states.values().any(|state| state.revocation().has_crl_subscribers(state.cluster()));
     let could_sign = |issuer: &Issuer| before.issuance().issuer(&issuer.id).is_some_and(|old| may_sign(before, old));
@@ -146,6 +153,7 @@ pub(in crate::invariants) fn record_exemptions(
         };
         // A verifier that subscribes later must start with a complete set.
         history.is_exempt = is_detached || (is_exempt && has_subscribers);
+
         let is_known = |other| {
             before
                 .revocation()
@@ -155,6 +163,7 @@ pub(in crate::invariants) fn record_exemptions(
         let mut others = model.states.iter().filter(|(other, _)| **other != history.datacenter);
         history.missed_subscribers =
             others.any(|(other, state)| state.revocation().crls().is_started() && !is_known(*other));
+
         let text = format!("issuer {} under {} may sign; exempt: {}", issuer.id, issuer.root, history.is_exempt);
         shared.note(&applied.host, Kind::State, text);
         if is_enforced && is_under_active_root && !history.is_exempt {
@@ -193,11 +202,13 @@ fn servers_that_sign(
     new: &Issuer,
     history: &IssuerHistory,
 ) -> Vec<NodeId> {
-    let (state, now) = (&applied.before, applied.after.now());
+    let state = &applied.before;
+    let now = applied.after.now();
     let siblings = || state.issuance().issuers().filter(|issuer| issuer.root == new.root);
+
     let is_usable = |old: &Issuer| {
         // A server replaces an issuer before its renewal time only if it is drained or unusable.
-        let is_replaced = siblings().any(|it| it.node == old.node && it.created > old.created);
+        let is_replaced = siblings().any(|sibling| sibling.node == old.node && sibling.created > old.created);
         may_sign(state, old)
             && old.not_after >= now.plus(state.roots().ca_config().config.leaf_ttl)
             && !(is_replaced && now < issuer_renewal_time(old) && !state.revocation().is_issuer_drained(&old.id))
@@ -227,12 +238,15 @@ mod tests {
     const ROOT: KeyId = KeyId([2; 20]);
 
     fn checked(loaded: &[KeyId], loaded_earlier: &[KeyId], is_exempt: bool) -> InvariantFixture {
-        let (fixture, mut model) = (InvariantFixture::new(), CrlModel::default());
+        let fixture = InvariantFixture::new();
+        let mut model = CrlModel::default();
         let issuer = IssuerHistory::new(0, ROOT, Timestamp(0));
         model.issuers.insert(ISSUER, IssuerHistory { leaves_expire_at: Timestamp(1), is_exempt, ..issuer });
+
         let verifier = model.verifiers.entry("agent".into()).or_default();
         verifier.crls.extend(loaded.iter().map(|signer| (*signer, [].into())));
         verifier.seen.extend(loaded_earlier.iter().map(|signer| (*signer, 0)));
+
         check(fixture.context().shared, &model);
         fixture
     }

@@ -62,18 +62,20 @@ fn check_verifier(shared: &RunContext, model: &CrlModel, verifier: &Verifier, st
         if !server.is_some_and(|server| server.is_core() || shared.scenario.has_takeover) {
             continue;
         }
+
         verifier.crls.get(&root).ok_or_else(|| format!("has no CRL of root {root}"))?;
         let listed = verifier.crls.get(&id).ok_or_else(|| format!("has no CRL of issuer {id}"))?;
+
         let is_due = |(issuer, not_after): &(KeyId, _)| *issuer == id && model.latest_time < *not_after;
-        for revoked in
-            state.revocation().revoked_leaves().all().filter(|it| model.leaves.get(&it.serial).is_some_and(is_due))
-        {
+        let revocations = state.revocation().revoked_leaves().all();
+        for revoked in revocations.filter(|revoked| model.leaves.get(&revoked.serial).is_some_and(is_due)) {
             if !listed.contains(&revoked.serial) {
                 return Err(format!("has a CRL of issuer {id} that omits the revoked leaf {}", revoked.serial));
             }
             shared.mark(CoveragePoint::CrlListedLeaf);
         }
     }
+
     Ok(())
 }
 
@@ -91,10 +93,15 @@ mod tests {
 
     #[test]
     fn detects_a_removed_roots_crl_that_stays_or_returns() {
-        let (fixture, mut model, root) = (InvariantFixture::new(), CrlModel::default(), KeyId([1; 20]));
-        let (shared, crls) = (fixture.context().shared, LoadedCrls::from([(root, [].into())]));
+        let fixture = InvariantFixture::new();
+        let mut model = CrlModel::default();
+        let root = KeyId([1; 20]);
+        let shared = fixture.context().shared;
+        let crls = LoadedCrls::from([(root, [].into())]);
+
         let outdated = Verifier { crls: crls.clone(), ..Verifier::default() };
         assert!(check_verifier(shared, &model, &outdated, &State::default()).is_ok());
+
         model.withdrawn.insert(root);
         assert!(check_verifier(shared, &model, &outdated, &State::default()).is_err());
 
@@ -102,6 +109,7 @@ mod tests {
         model.verifiers.entry("agent".into()).or_default().seen.insert(root, 0);
         check_reload(shared, &model, "agent", 0, &LoadedCrls::new());
         fixture.assert_holds();
+
         check_reload(shared, &model, "agent", 0, &crls);
         fixture.assert_violated(NAME);
     }

@@ -21,6 +21,7 @@ impl Invariant for RevokedRootStaysRevoked {
         if context.datacenter != PRIMARY {
             return;
         }
+
         if applied.before.cluster().supports(BANNED_ROOT_KEYS) {
             self.0.extend(applied.after.roots().tainted_roots().map(|tainted| tainted.root));
             for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
@@ -28,15 +29,19 @@ impl Invariant for RevokedRootStaysRevoked {
                     self.0.insert(*root);
                 }
             }
+
             let has = |state: &State, root| state.roots().mesh().find(root).is_some();
             let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
             context.shared.book().revoked_roots.extend(removed);
         }
+
         let bundle = applied.after.roots().mesh().bundle();
         if let Some(root) =
             bundle.iter().find(|root| root.phase != RootPhase::Retired && self.0.contains(&root.material.id))
         {
-            let (index, id, phase) = (applied.index, root.material.id, root.phase.as_str());
+            let index = applied.index;
+            let id = root.material.id;
+            let phase = root.phase.as_str();
             context.shared.violate(NAME, format!("after entry {index}, the revoked or tainted root {id} is {phase}"));
         }
     }
@@ -52,7 +57,8 @@ mod tests {
 
     #[test]
     fn a_banned_root_may_only_be_retired() {
-        let (banned, active) = (KeyId([1; 20]), KeyId([2; 20]));
+        let banned = KeyId([1; 20]);
+        let active = KeyId([2; 20]);
         let check = |phase| {
             let after = state([root(banned, phase, 1, 1), root(active, RootPhase::Active, 2, 3)], Vec::new());
             let fixture = InvariantFixture::new();
@@ -60,6 +66,7 @@ mod tests {
                 .on_first_apply(&fixture.context(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
             fixture
         };
+
         check(RootPhase::Retired).assert_holds();
         check(RootPhase::Prepared).assert_violated(NAME);
     }

@@ -35,11 +35,13 @@ impl Invariant for RevokedStaysRejected {
     }
 
     fn on_step_end(&mut self, context: &InvariantContext<'_>) {
-        let (shared, now) = (context.shared, context.shared.clock.now());
+        let shared = context.shared;
+        let now = context.shared.clock.now();
         if shared.clock.micros() < self.next_check_at {
             return;
         }
         self.next_check_at = shared.clock.micros() + INTERVAL_MICROS;
+
         let keys = shared.book().stolen.keys_revoked_at(u64::MAX);
         for credential in keys {
             let Some(presentation) = shared.book().presentation(credential, now) else { continue };
@@ -85,7 +87,8 @@ mod tests {
     use crate::invariants::testing::InvariantFixture;
 
     fn check(verdicts: &[(&str, Verdict)]) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), RevokedStaysRejected::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = RevokedStaysRejected::default();
         for (verifier, verdict) in verdicts {
             invariant.record(&fixture.context(), verifier, Credential::Issuer(KeyId([1; 20])), *verdict);
         }

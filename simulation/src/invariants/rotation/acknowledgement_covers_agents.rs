@@ -21,29 +21,39 @@ pub(crate) struct AcknowledgementCoversAgents {
 
 impl Invariant for AcknowledgementCoversAgents {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let (shared, bundle) = (context.shared, applied.after.revisions().bundle_revision());
+        let shared = context.shared;
+        let bundle = applied.after.revisions().bundle_revision();
         let agents = || shared.agents.values().filter(|agent| agent.datacenter == context.datacenter);
+
         if applied.before.revisions().bundle_revision() != bundle {
             self.connections = agents().filter_map(|agent| Some((agent.host.clone(), agent.connection()?))).collect();
             return;
         }
+
         for member in applied.after.cluster().members() {
             let has_acknowledged =
-                |state: &State| state.roots().acknowledgement(member.node).is_some_and(|it| it.bundle == bundle);
+                |state: &State| state.roots().acknowledgement(member.node).is_some_and(|ack| ack.bundle == bundle);
             if has_acknowledged(&applied.before) || !has_acknowledged(&applied.after) {
                 continue;
             }
+
             let server = host_name(context.datacenter, member.name.as_str());
             for agent in agents() {
-                let Some(before) = self.connections.get(&agent.host).filter(|it| it.server == server) else { continue };
+                let Some(before) = self.connections.get(&agent.host).filter(|connection| connection.server == server)
+                else {
+                    continue;
+                };
                 let silence = Duration::from_micros(shared.clock.micros() - before.last_contact);
                 let is_live = agent.connection().is_some_and(|current| current.since == before.since)
                     && silence < Parameters::current().disconnected_agent_grace
                     && applied.after.cluster().agents().any(|known| known.node.as_str() == agent.name);
+
                 let cached = agent.knows().and_then(|caches| caches.followed.bundle());
                 let revision = cached.map_or(Revision(0), |cached| cached.revision);
                 if is_live && revision < bundle {
-                    let (bundle, host, revision) = (bundle.0, &agent.host, revision.0);
+                    let bundle = bundle.0;
+                    let host = &agent.host;
+                    let revision = revision.0;
                     shared.violate(NAME, format!("{server} acknowledged bundle {bundle}, but {host} has {revision}"));
                 }
             }

@@ -39,6 +39,7 @@ impl Invariant for EveryLiveLeafVerifies {
             return;
         }
         self.next_at = now + INTERVAL_MICROS;
+
         let leaf = {
             let book = context.shared.book();
             let after = self.last.map(|last| book.leaves.range(last..).nth(1));
@@ -46,6 +47,7 @@ impl Invariant for EveryLiveLeafVerifies {
             next.map(|(serial, leaf)| (*serial, leaf.clone()))
         };
         let Some((serial, leaf)) = leaf else { return };
+
         self.last = Some(serial);
         check(context, &leaf);
     }
@@ -62,6 +64,7 @@ impl Invariant for EveryLiveLeafVerifies {
 fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     let now = context.shared.clock.now();
     let facts = CertificateFacts::read(leaf.certificate.as_bytes());
+
     // Skip revoked leaves, because carrack may prune their root from the trust bundle before they expire.
     let is_revoked = |serial| {
         context.views.values().any(|view| view.state.revocation().revoked_leaves().find_by_serial(serial).is_some())
@@ -69,19 +72,23 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     if facts.as_ref().is_ok_and(|facts| is_revoked(&facts.serial)) {
         return;
     }
+
     let not_before = facts.map(|facts| facts.not_before);
     // A leaf from a server whose clock is ahead may not be valid yet.
     if leaf.not_after < now || not_before.is_ok_and(|not_before| not_before > now) {
         return;
     }
+
     // Skip a server that is partitioned or rejected by its peers, because agents disconnect from it. Its trust bundle
     // may lack a root that was not cross-signed, or that is two rotations newer.
     let is_current = |host: &str, view: &ServerView| {
-        let (at, revision) = (context.shared.servers[host].datacenter, Revision(view.applied));
-        !context.shared.book().generations.is_too_old_for(at, revision, &leaf.chain)
+        let datacenter = context.shared.servers[host].datacenter;
+        let revision = Revision(view.applied);
+        !context.shared.book().generations.is_too_old_for(datacenter, revision, &leaf.chain)
     };
     let views = context.views.iter().filter(|(host, view)| is_current(host, view));
     let bundles: Vec<_> = views.map(|(host, view)| (host, view.state.roots().mesh().bundle())).collect();
+
     let chain: Vec<&[u8]> = leaf.chain.iter().map(|der| der.as_bytes()).collect();
     let mut verified: BTreeSet<Vec<&[u8]>> = BTreeSet::new();
     for (host, bundle) in &bundles {
@@ -90,6 +97,7 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
         if anchors.is_empty() || !verified.insert(anchors.clone()) {
             continue;
         }
+
         if let Err(error) = verify_twice(leaf.certificate.as_bytes(), &chain, &anchors, now) {
             context.shared.violate(
                 NAME,
@@ -111,6 +119,7 @@ pub(crate) fn verify_twice(
     now: Timestamp,
 ) -> Result<(), String> {
     verify_path(leaf, intermediates, anchors, now, Usage::Client).map_err(|error| error.to_string())?;
+
     let chain: Vec<&[u8]> = std::iter::once(leaf).chain(intermediates.iter().copied()).collect();
     let seconds = i64::try_from(now.seconds()).map_err(|_| "the time is out of range for X.509")?;
     path_validator::validate(&chain, anchors, seconds)

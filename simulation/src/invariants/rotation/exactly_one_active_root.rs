@@ -21,6 +21,7 @@ impl Invariant for ExactlyOneActiveRoot {
             if applied.after.modified(&WatchKey::Roots(ca)).0 != applied.index {
                 continue;
             }
+
             let bundle = applied.after.roots().for_ca(ca).bundle();
             let after = active(bundle.iter().map(|root| &**root));
             let before = applied.before.roots().for_ca(ca).active().map(|root| root.material.id);
@@ -49,8 +50,9 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
     let after = applied.after.roots().for_ca(ca).active().map(|root| root.material.id);
     let accepted = applied.commands.proposals.iter().zip(&*applied.outcomes);
     let accepted = accepted.filter(|(_, outcome)| **outcome == Outcome::Done);
-    let made = accepted.filter_map(|(proposal, _)| match &proposal.command {
-        Command::ActivateRoot { ca: of, root, expected_active, .. } if *of == ca => {
+
+    let activated = accepted.filter_map(|(proposal, _)| match &proposal.command {
+        Command::ActivateRoot { ca: target, root, expected_active, .. } if *target == ca => {
             Some((*root, ExpectedActiveRoot::Named(*expected_active)))
         }
         Command::Bootstrap(bootstrap) | Command::BootstrapSecondary { bootstrap, .. } if ca == Ca::Server => {
@@ -59,7 +61,7 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
         Command::ReplaceServerRoot { expected_active, root } if ca == Ca::Server => {
             Some((root.id, ExpectedActiveRoot::Named(Some(*expected_active))))
         }
-        Command::ReplicateFromPrimary(followed) if ca == Ca::Mesh => match &followed.change {
+        Command::ReplicateFromPrimary(update) if ca == Ca::Mesh => match &update.change {
             Change::Ca(table) | Change::CaAndSwitches(table, _) | Change::CaAndSettings(table, ..) => {
                 // A secondary datacenter may replicate a root activation now and apply it later, with
                 // `FollowActivation`.
@@ -73,16 +75,17 @@ fn activations(applied: &AppliedEntry, ca: Ca) -> Vec<(KeyId, ExpectedActiveRoot
         Command::FollowActivation { .. } if ca == Ca::Mesh => after.map(|root| (root, ExpectedActiveRoot::Any)),
         _ => None,
     });
-    made.collect()
+    activated.collect()
 }
 
-fn check(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveRoot)]) -> Result<(), String> {
+fn check(before: Option<KeyId>, after: &[KeyId], activated: &[(KeyId, ExpectedActiveRoot)]) -> Result<(), String> {
     if after.len() > 1 {
         return Err(format!("expected at most one active root, got {after:?}"));
     }
+
     let now = after.first().copied();
     let mut expected = before;
-    for (root, former) in made {
+    for (root, former) in activated {
         if let ExpectedActiveRoot::Named(former) = former
             && expected != *former
             && expected != Some(*root)
@@ -94,6 +97,7 @@ fn check(before: Option<KeyId>, after: &[KeyId], made: &[(KeyId, ExpectedActiveR
         }
         expected = Some(*root);
     }
+
     if now == expected {
         Ok(())
     } else {

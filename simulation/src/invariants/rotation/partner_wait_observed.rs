@@ -34,14 +34,25 @@ impl Invariant for PartnerWaitObserved {
         let scenario = &context.shared.scenario;
         let hint = scenario.polled_refresh_hint(scenario.datacenters() - 1);
         let Some(hint) = hint.filter(|_| context.datacenter == PRIMARY) else { return };
-        let (wait, state, now) = (hint * 3, &applied.after, applied.after.now());
+
+        let wait = hint * 3;
+        let state = &applied.after;
+        let now = applied.after.now();
         let roots = state.roots().mesh();
+
         let Some(prepared) = roots.bundle().into_iter().find(|root| root.phase == RootPhase::Prepared) else {
-            let is_active = |it: &Publication| roots.active().is_some_and(|root| root.material.id == it.root);
-            let Some(activated) = self.0.take().filter(|it| is_active(it) && !it.is_exempt) else { return };
+            let is_active =
+                |publication: &Publication| roots.active().is_some_and(|root| root.material.id == publication.root);
+            let Some(activated) = self.0.take().filter(|publication| is_active(publication) && !publication.is_exempt)
+            else {
+                return;
+            };
+
             let published_for = now.since(activated.at);
             if published_for + ESTIMATE_ERROR_MAX < wait {
-                let (index, root, elapsed) = (applied.index, activated.root, published_for.as_millis());
+                let index = applied.index;
+                let root = activated.root;
+                let elapsed = published_for.as_millis();
                 context.shared.violate(
                     NAME,
                     format!(
@@ -54,9 +65,14 @@ impl Invariant for PartnerWaitObserved {
             }
             return;
         };
+
         let root = prepared.material.id;
-        let mut publication =
-            self.0.take().filter(|it| it.root == root).unwrap_or(Publication { root, at: now, is_exempt: false });
+        let mut publication = self.0.take().filter(|publication| publication.root == root).unwrap_or(Publication {
+            root,
+            at: now,
+            is_exempt: false,
+        });
+
         // The primary knows that a federated trust domain polls a secondary's trust bundle only after that secondary
         // has announced its refresh interval.
         let is_polled = scenario.datacenters() == 1 || state.roots().longest_refresh_hint().is_some();
@@ -107,14 +123,17 @@ mod tests {
             activated_at: None,
             modified: Revision(2),
         }));
+
         let published =
             state([root(FORMER, RootPhase::Active, 1, 1), root(NEW, RootPhase::Prepared, 0, 3)], vec![rotation]);
         let mut activated =
             state([root(FORMER, RootPhase::Retired, 1, 1), root(NEW, RootPhase::Active, 2, 3)], Vec::new());
         activated.apply(6, &Entry { stamp: published.now().plus(delay), proposals: Vec::new() });
+
         let scenario = (0..).map(Scenario::derive).find(|scenario| scenario.polled_refresh_hint(PRIMARY).is_some());
-        let (fixture, mut invariant) =
-            (InvariantFixture::from_scenario(scenario.unwrap()), PartnerWaitObserved::default());
+        let fixture = InvariantFixture::from_scenario(scenario.unwrap());
+        let mut invariant = PartnerWaitObserved::default();
+
         for after in [published, activated] {
             invariant.on_first_apply(&fixture.context(), &AppliedEntry { after, ..applied("a", 6, &[], &[]) });
         }

@@ -57,10 +57,13 @@ impl ProxyRecord {
 pub(crate) async fn check_continuously(shared: Arc<RunContext>) {
     loop {
         sleep(INTERVAL).await;
+
         let rejection = {
             let proxies = &shared.book().proxies;
             if proxies.is_emergency { None } else { proxies.find_rejection(shared.clock.now()) }
         };
-        rejection.into_iter().for_each(|text| shared.violate(NAME, text));
+        if let Some(text) = rejection {
+            shared.violate(NAME, text);
+        }
     }
 }

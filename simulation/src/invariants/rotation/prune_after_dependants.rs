@@ -29,26 +29,32 @@ pub(crate) struct PruneAfterDependants {
 impl Invariant for PruneAfterDependants {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         self.newest.insert(context.datacenter, applied.after.clone());
+
         // carrack ignores removed datacenters when it prunes a root. A simulation run removes a datacenter only at its
         // end.
         if self.newest.get(&PRIMARY).is_some_and(|primary| !primary.removed_datacenters().is_empty()) {
             return;
         }
+
         let now = context.shared.clock.now();
         for root in pruned(applied) {
-            let mut others = self.newest.iter().filter(|(at, _)| **at != context.datacenter);
-            if let Some((at, _)) = others.find(|(_, state)| may_issue_under(state, &root, now)) {
-                let text =
-                    format!("entry {} pruned root {root}, but datacenter {at} can still issue under it", applied.index);
+            let mut others = self.newest.iter().filter(|(datacenter, _)| **datacenter != context.datacenter);
+            if let Some((datacenter, _)) = others.find(|(_, state)| may_issue_under(state, &root, now)) {
+                let text = format!(
+                    "entry {} pruned root {root}, but datacenter {datacenter} can still issue under it",
+                    applied.index
+                );
                 context.shared.violate(NAME, text);
             }
         }
+
         let mut removed = applied.before.roots().mesh().bundle();
         removed.retain(|root| applied.after.roots().mesh().find(&root.material.id).is_none());
         // A secondary also removes a root when it replicates the primary's revocation of it.
         removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.material.id));
+
         let is_revoked_leaf = |serial: &Serial| {
-            self.newest.values().any(|it| it.revocation().revoked_leaves().find_by_serial(serial).is_some())
+            self.newest.values().any(|state| state.revocation().revoked_leaves().find_by_serial(serial).is_some())
         };
         for root in removed.iter().filter(|root| !is_revoked(applied, &root.material.id)) {
             if let Some(text) = find_unexpired_leaf(context, &root.material.id, &is_revoked_leaf) {
@@ -75,7 +81,7 @@ fn pruned(applied: &AppliedEntry) -> Vec<KeyId> {
 fn may_issue_under(state: &State, root: &KeyId, now: Timestamp) -> bool {
     let is_active = state.roots().mesh().active().is_some_and(|active| active.material.id == *root);
     let signs = |phase: IssuerPhase, not_after: Timestamp| phase == IssuerPhase::Live && not_after > now;
-    is_active && state.issuance().issuers().any(|it| it.root == *root && signs(it.phase, it.not_after))
+    is_active && state.issuance().issuers().any(|issuer| issuer.root == *root && signs(issuer.phase, issuer.not_after))
 }
 
 fn is_revoked(applied: &AppliedEntry, id: &KeyId) -> bool {
@@ -94,12 +100,14 @@ fn find_unexpired_leaf(
     let book = context.shared.book();
     let is_under =
         |issuer: &[u8]| CertificateFacts::read(issuer).is_ok_and(|facts| facts.authority_key_id.as_ref() == Some(root));
-    let held =
-        book.leaves.iter().filter(|(serial, leaf)| leaf.not_after >= now && !is_revoked(serial)).map(|(_, leaf)| leaf);
-    let held = held.into_iter().find(|leaf| leaf.chain.first().is_some_and(|issuer| is_under(issuer.as_bytes())));
-    if let Some(leaf) = held {
+
+    let live = book.leaves.iter().filter(|(serial, leaf)| leaf.not_after >= now && !is_revoked(serial));
+    let dependant =
+        live.map(|(_, leaf)| leaf).find(|leaf| leaf.chain.first().is_some_and(|issuer| is_under(issuer.as_bytes())));
+    if let Some(leaf) = dependant {
         return Some(format!("a client's leaf for {} under it is valid until {}", leaf.identity, leaf.not_after));
     }
+
     context.views.iter().find_map(|(host, view)| {
         let state = &view.state;
         let issuers = state.issuance().issuers().filter(|issuer| issuer.root == *root);
@@ -130,6 +138,7 @@ mod tests {
     fn only_an_accepted_revocation_exempts_a_root() {
         let revoke = Command::RevokeRoot { root: ROOT, reason: String::new(), is_forced: true };
         assert!(is_revoked(&applied("a", 1, std::slice::from_ref(&revoke), &[Outcome::Done]), &ROOT));
+
         let refused = carrack_authority::Rejection::Halted;
         assert!(!is_revoked(&applied("a", 1, &[revoke], &[Outcome::Rejected(refused)]), &ROOT));
         assert!(!is_revoked(&applied("a", 1, &[prune()], &[Outcome::Done]), &ROOT));
@@ -144,9 +153,11 @@ mod tests {
     fn pruned_while(active: KeyId, issuer_expiry: Timestamp) -> InvariantFixture {
         let phase = |id| if id == active { Active } else { Retired };
         let roots = [root(ROOT, phase(ROOT), 1, 1), root(OTHER, phase(OTHER), 2, 3)];
-        let there = state(roots, vec![issuer(ROOT, issuer_expiry)]);
-        let (fixture, mut invariant) = (InvariantFixture::new(), PruneAfterDependants::default());
-        let entry = AppliedEntry { after: there, ..applied("b", 1, &[], &[]) };
+        let secondary = state(roots, vec![issuer(ROOT, issuer_expiry)]);
+        let fixture = InvariantFixture::new();
+        let mut invariant = PruneAfterDependants::default();
+
+        let entry = AppliedEntry { after: secondary, ..applied("b", 1, &[], &[]) };
         invariant.on_first_apply(&fixture.context_for(1), &entry);
         invariant.on_first_apply(&fixture.context(), &applied("a", 1, &[prune()], &[Outcome::Done]));
         fixture
@@ -154,9 +165,9 @@ mod tests {
 
     #[test]
     fn a_root_under_which_another_datacenter_may_issue_is_not_pruned() {
-        let ends = Timestamp(u64::MAX);
-        pruned_while(ROOT, ends).assert_violated(NAME);
-        pruned_while(OTHER, ends).assert_holds();
+        let never = Timestamp(u64::MAX);
+        pruned_while(ROOT, never).assert_violated(NAME);
+        pruned_while(OTHER, never).assert_holds();
         pruned_while(ROOT, Timestamp(1)).assert_holds();
     }
 }

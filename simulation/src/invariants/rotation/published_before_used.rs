@@ -23,6 +23,7 @@ impl Invariant for PublishedBeforeUsed {
         let active = |state: &carrack_authority::State| state.roots().mesh().active().map(|root| root.material.id);
         let (Some(former), Some(new)) = (active(&applied.before), active(&applied.after)) else { return };
         let Some(root) = applied.before.roots().mesh().find(&new).filter(|_| former != new) else { return };
+
         // A secondary activates the new root without waiting if it was disconnected until all certificates under the
         // previous root had expired.
         if applied.after.roots().mesh().find(&former).is_none() {
@@ -97,19 +98,24 @@ mod tests {
     fn activated_after(others: Vec<StateRecord>, applied_by_server: u64) -> InvariantFixture {
         let before = [root(FORMER, RootPhase::Active, 1, 1), root(NEW, RootPhase::Prepared, 0, 3)];
         let after = [root(FORMER, RootPhase::Retired, 1, 1), root(NEW, RootPhase::Active, 2, 3)];
-        let (before, after) = (state(before, others), state(after, Vec::new()));
+        let before = state(before, others);
+        let after = state(after, Vec::new());
         let command = Command::FollowActivation { activation: 2 };
+
         let mut fixture = InvariantFixture::new();
         fixture.send_view(&mut PublishedBeforeUsed, "a", follower(NODE.0, 1, applied_by_server));
+
         let entry = AppliedEntry { before, after, ..applied("a", 6, &[command], &[Outcome::Done]) };
         PublishedBeforeUsed.on_first_apply(&fixture.context(), &entry);
         fixture
     }
 
     fn acknowledgement() -> StateRecord {
-        let (bundle, lagging) = (Revision(3), LaggingAgents::default());
-        let (told_at, modified) = (Timestamp(0), Revision(4));
-        StateRecord::Acknowledgement(Acknowledgement { node: NODE, bundle, lagging, reported_at: told_at, modified })
+        let bundle = Revision(3);
+        let lagging = LaggingAgents::default();
+        let reported_at = Timestamp(0);
+        let modified = Revision(4);
+        StateRecord::Acknowledgement(Acknowledgement { node: NODE, bundle, lagging, reported_at, modified })
     }
 
     #[test]

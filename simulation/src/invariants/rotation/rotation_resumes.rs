@@ -20,15 +20,19 @@ pub(crate) struct RotationResumes;
 
 impl Invariant for RotationResumes {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let (before, after) = (&applied.before, &applied.after);
+        let before = &applied.before;
+        let after = &applied.after;
+
         // The invariant cannot see the intermediate states if one log entry has several rotation commands.
         if accepted(applied) > 1 {
             return;
         }
+
         let text = match context.datacenter {
             PRIMARY
                 if is_repeated_rollback(applied)
-                    && before.roots().rotation().map(|it| it.id) != after.roots().rotation().map(|it| it.id) =>
+                    && before.roots().rotation().map(|rotation| rotation.id)
+                        != after.roots().rotation().map(|rotation| rotation.id) =>
             {
                 Some("a repeated rollback of an earlier rotation changed the current rotation".to_owned())
             }
@@ -45,13 +49,17 @@ impl Invariant for RotationResumes {
 /// or latest rotation.
 fn is_repeated_rollback(applied: &AppliedEntry) -> bool {
     let before = &applied.before;
-    let current =
-        before.roots().rotation().map(|it| it.id).or(before.roots().last_rotation().map(|last| last.rotation.id));
+    let current = before
+        .roots()
+        .rotation()
+        .map(|rotation| rotation.id)
+        .or(before.roots().last_rotation().map(|last| last.rotation.id));
     let rolled_back = before
         .roots()
         .last_rolled_back()
         .map(|rolled_back| rolled_back.rotation.id)
         .filter(|rolled_back| current != Some(*rolled_back));
+
     let is_rollback =
         |command: &Command| matches!(command, Command::RollBack { rotation } if Some(*rotation) == rolled_back);
     applied.commands.proposals.iter().any(|proposal| is_rollback(&proposal.command))
@@ -143,11 +151,13 @@ fn check_progress(before: &Rotation, after: &Rotation, snapshot: &RotationSnapsh
     let was_activated = before.activated_at.is_none_or(|at| after.activated_at == Some(at));
     let is_active = after.activated_at.is_none() || after.root == snapshot.active;
     let is_published = after.root.is_none_or(|root| snapshot.bundle.contains(&root));
+
     let is_new = before.activated_at.is_none() && after.activated_at.is_some();
     let has_cross_cert = || after.root.is_some_and(|root| snapshot.cross_signed.contains(&root));
     if is_new && after.is_cross_signed && !has_cross_cert() {
         return Err(format!("rotation {id} activated root {:?} without its cross-signed certificate", after.root));
     }
+
     match (is_same && has_its_root, was_activated && is_active, is_published) {
         (true, true, true) => Ok(()),
         (false, _, _) => Err(format!("rotation {id} changed its cause or roots from {before:?} to {after:?}")),
@@ -173,8 +183,10 @@ fn check_rollback(one: &Rotation, other: &Rotation) -> Result<(), String> {
 }
 
 fn check_end(rotation: &Rotation, before: &RotationSnapshot, after: &RotationSnapshot) -> Result<(), String> {
-    let (id, active) = (rotation.id, after.active);
+    let id = rotation.id;
+    let active = after.active;
     let last = after.last.as_ref().filter(|last| last.rotation.id == id);
+
     match last.map(|last| last.end) {
         Some(RotationEnd::Finished | RotationEnd::RolledBack)
             if rotation.activated_at.is_some() && active == rotation.root =>
@@ -253,10 +265,12 @@ mod tests {
         let published = snapshot(Some(rotation(5, Some(TWO), None)), ONE, &[ONE, TWO]);
         let active = snapshot(Some(rotation(5, Some(TWO), Some(7))), TWO, &[ONE, TWO]);
         let finished = ended(snapshot(None, TWO, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), RotationEnd::Finished);
+
         let steps = [&none, &begun, &published, &active, &finished];
         for pair in steps.windows(2) {
             check(pair[0], pair[1]).unwrap();
         }
+
         check(&published, &none).unwrap();
         let back = Rotation { former: TWO, cause: RotationCause::RollBack, ..rotation(8, Some(ONE), None) };
         check(&active, &snapshot(Some(back), TWO, &[ONE, TWO])).unwrap();
@@ -266,6 +280,7 @@ mod tests {
     fn detects_a_concurrent_rotation_a_reverted_step_and_a_wrong_result() {
         let published = snapshot(Some(rotation(5, Some(TWO), None)), ONE, &[ONE, TWO]);
         let active = snapshot(Some(rotation(5, Some(TWO), Some(7))), TWO, &[ONE, TWO]);
+
         check(&snapshot(None, TWO, &[ONE, TWO]), &published).unwrap_err();
         check(&published, &snapshot(Some(rotation(6, None, None)), ONE, &[ONE, TWO])).unwrap_err();
         check(&active, &published).unwrap_err();
@@ -273,9 +288,10 @@ mod tests {
         check(&published, &snapshot(Some(rotation(5, Some(TWO), None)), ONE, &[ONE])).unwrap_err();
         check(&published, &snapshot(Some(rotation(5, Some(TWO), Some(7))), ONE, &[ONE, TWO])).unwrap_err();
         check(&published, &snapshot(None, ONE, &[ONE, TWO])).unwrap_err();
-        let of = |end| ended(snapshot(None, ONE, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), end);
-        check(&active, &of(RotationEnd::Finished)).unwrap_err();
-        check(&active, &of(RotationEnd::Abandoned)).unwrap_err();
+
+        let ended_as = |end| ended(snapshot(None, ONE, &[ONE, TWO]), rotation(5, Some(TWO), Some(7)), end);
+        check(&active, &ended_as(RotationEnd::Finished)).unwrap_err();
+        check(&active, &ended_as(RotationEnd::Abandoned)).unwrap_err();
         check(&active, &snapshot(None, TWO, &[ONE, TWO])).unwrap_err();
     }
 }

@@ -29,18 +29,20 @@ impl Invariant for EveryVoterCanUnseal {
         if !view.is_leader() || is_behind {
             return;
         }
+
         let watched = [WatchKey::Roots(Ca::Mesh), WatchKey::Roots(Ca::Server), WatchKey::CaConfig, WatchKey::Rotation];
-        let now = (view.voters.clone(), watched.map(|key| view.state.modified(&key).0));
-        if self.checked.get(host) == Some(&now) {
+        let current = (view.voters.clone(), watched.map(|key| view.state.modified(&key).0));
+        if self.checked.get(host) == Some(&current) {
             return;
         }
+
         for sealed in sealed_records(&view.state) {
             let lacking = sealed.key().map(|key| lacking(&view.voters, key)).unwrap_or_default();
             if !lacking.is_empty() {
                 context.shared.violate(NAME, format!("{sealed} on leader {host} is not sealed to voters {lacking:?}"));
             }
         }
-        self.checked.insert(host.to_owned(), now);
+        self.checked.insert(host.to_owned(), current);
     }
 }
 
@@ -58,6 +60,7 @@ mod tests {
     fn detects_a_voter_without_a_key_slot_and_allows_extra_slots() {
         let slots = [1, 2, 3].map(|node| (NodeId(node), String::new()));
         let key = SealedKey { ciphertext: Der::from(&b"key"[..]), slots: slots.to_vec(), recovery: None };
+
         assert!(lacking(&BTreeSet::from([1, 2]), &key).is_empty());
         assert_eq!(lacking(&BTreeSet::from([1, 2, 4]), &key), [4]);
     }

@@ -35,6 +35,7 @@ impl PrivateKeysConfined {
         if !self.searched.insert((crc32c::crc32c(bytes), bytes.len())) {
             return;
         }
+
         for finding in self.keys.search(bytes).into_iter().filter(is_key) {
             shared.violate(NAME, format!("{what} contains a private key: {finding}"));
         }
@@ -70,6 +71,7 @@ impl Invariant for PrivateKeysConfined {
         // Search all disks for private keys again, because a key may have been registered after the write that contains
         // it.
         self.searched.clear();
+
         let servers = context.shared.servers.values().map(|server| (&server.host, &server.disk));
         let agents = context.shared.agents.values().map(|agent| (&agent.host, &agent.disk));
         for (host, disk) in servers.chain(agents) {
@@ -110,25 +112,32 @@ mod tests {
 
     #[test]
     fn allows_a_file_without_keys() {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), invariant());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = invariant();
         fixture.send_disk_event(&mut invariant, "a", &file(b"no key is in here, as far as anybody can see"));
         fixture.assert_holds();
     }
 
     #[test]
     fn detects_a_key_in_a_file_a_response_or_peer_traffic() {
-        let (mut fixture, mut one) = (InvariantFixture::new(), invariant());
+        let mut fixture = InvariantFixture::new();
+        let mut one = invariant();
         fixture.send_disk_event(&mut one, "a", &file(&[b"before ", KEY, b" behind"].concat()));
         fixture.assert_violated(NAME);
-        let (fixture, mut other) = (InvariantFixture::new(), invariant());
+
+        let fixture = InvariantFixture::new();
+        let mut other = invariant();
         let event = ClientEvent::ResponseReceived { what: "an answer".into(), body: Bytes::from(KEY) };
         other.on_client_event(&fixture.context(), &event);
         fixture.assert_violated(NAME);
-        let (fixture, mut third) = (InvariantFixture::new(), invariant());
+
+        let fixture = InvariantFixture::new();
+        let mut third = invariant();
         let traffic =
             |bytes: &[u8]| PeerTraffic { host: "a".into(), port: Port::Wan, bytes: Bytes::copy_from_slice(bytes) };
         third.on_peer_traffic(&fixture.context(), &traffic(b"what is no key"));
         fixture.assert_holds();
+
         third.on_peer_traffic(&fixture.context(), &traffic(KEY));
         fixture.assert_violated(NAME);
     }

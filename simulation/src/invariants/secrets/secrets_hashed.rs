@@ -73,10 +73,13 @@ mod tests {
     const TEXT: &str = "8f246b77-f3e1-ff88-5b48-8ec93abf3e05";
 
     fn log(text: &str) -> InvariantFixture {
-        let (mut fixture, mut invariant) = (InvariantFixture::new(), SecretsHashed::default());
+        let mut fixture = InvariantFixture::new();
+        let mut invariant = SecretsHashed::default();
+
         let event = DiskEvent::Appended { index: 1, bytes: format!("an entry with {text}").into_bytes().into() };
         fixture.send_disk_event(&mut invariant, "a", &event);
         fixture.send_disk_event(&mut invariant, "a", &append(2, leader_term(1, 1), 5));
+
         let bytes = uuid::Uuid::parse_str(TEXT).unwrap().as_bytes().to_vec();
         invariant.on_client_event(
             &fixture.context(),
@@ -84,6 +87,7 @@ mod tests {
         );
         invariant.on_step_end(&fixture.context());
         fixture.assert_holds();
+
         invariant.on_run_end(&fixture.context());
         fixture
     }

@@ -27,15 +27,20 @@ impl Invariant for SecretsStayInPrimary {
 
     fn on_peer_traffic(&mut self, context: &InvariantContext<'_>, traffic: &PeerTraffic) {
         let PeerTraffic { host, port, bytes } = traffic;
+
         // A server that is replaying its Raft log may still see the secondaries at an older feature level.
         let has_older_secondary = context.views.get(&**host).is_none_or(|view| {
-            let mut readers =
-                view.state.federation().datacenters().map(|it| Reader::Datacenter(it.name.clone(), it.cluster));
+            let mut readers = view
+                .state
+                .federation()
+                .datacenters()
+                .map(|secondary| Reader::Datacenter(secondary.name.clone(), secondary.cluster));
             readers.any(|reader| view.state.cluster().level_of(&reader) < TOKEN_DIGESTS)
         });
         if has_older_secondary || context.shared.datacenter_of(host) != Some(PRIMARY) {
             return;
         }
+
         for finding in self.0.search(bytes).into_iter().filter(|finding| finding.owner == SecretOwner::Client) {
             context
                 .shared

@@ -45,13 +45,17 @@ mod tests {
 
     #[test]
     fn detects_a_plaintext_key_next_to_the_encrypted_file() {
-        let (key, keys, fixture) =
-            (b"the private key of server number 1", KeyRegistry::default(), InvariantFixture::new());
+        let key = b"the private key of server number 1";
+        let keys = KeyRegistry::default();
+        let fixture = InvariantFixture::new();
         keys.note(&SecretOwner::Host("a".into()), "a key", [Secret::new("scalar", key)]);
-        let (invariant, disk) = (StolenDiskHasNoKey(keys), Disk::new("a", Seed(1)));
+        let invariant = StolenDiskHasNoKey(keys);
+        let disk = Disk::new("a", Seed(1));
+
         disk.keys().write(KeySlot::Encrypted, b"a ciphertext that is longer than the key itself").unwrap();
         invariant.search(fixture.context().shared, "a", &disk);
         fixture.assert_holds();
+
         disk.keys().write(KeySlot::Sealing, key).unwrap();
         invariant.search(fixture.context().shared, "a", &disk);
         fixture.assert_violated(NAME);

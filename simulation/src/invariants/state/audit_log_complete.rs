@@ -55,6 +55,7 @@ impl Invariant for AuditLogComplete {
                 }
                 _ => false,
             };
+
             if is_change && *outcome == Outcome::Done {
                 let changes = self.applied.entry(applied.host.to_string()).or_default();
                 changes.insert((applied.index, position), context.shared.clock.micros());
@@ -67,6 +68,7 @@ impl Invariant for AuditLogComplete {
         for (host, changes) in self.applied.iter().filter(|(host, _)| context.views.contains_key(*host)) {
             let files = context.shared.servers[host].disk.view().written.files.remove(AUDIT).unwrap_or_default();
             let text: String = files.values().map(|bytes| String::from_utf8_lossy(bytes)).collect();
+
             let is_faulty = self.faulty.contains(host);
             let expected = changes.iter().filter(|(_, at)| **at < settled && !is_faulty).map(|(id, _)| *id);
             for problem in problems(&text, expected, is_faulty) {
@@ -77,13 +79,17 @@ impl Invariant for AuditLogComplete {
 }
 
 fn problems(text: &str, expected: impl Iterator<Item = ChangeId>, is_faulty: bool) -> Vec<String> {
-    let (mut verifier, mut recorded, mut problems) = (Verifier::default(), BTreeSet::new(), Vec::new());
+    let mut verifier = Verifier::default();
+    let mut recorded = BTreeSet::new();
+    let mut problems = Vec::new();
+
     for line in text.lines() {
         verifier.check(line, &"simulated disk");
         if let Some(id) = Record::parse(line).and_then(|record| record.change_id()).filter(|id| !recorded.insert(*id)) {
             problems.push(format!("command {} of entry {} is recorded twice", id.2, id.1));
         }
     }
+
     let recorded: BTreeSet<_> = recorded
         .into_iter()
         .filter(|id| id.3 != LogName::Denials)
@@ -93,6 +99,7 @@ fn problems(text: &str, expected: impl Iterator<Item = ChangeId>, is_faulty: boo
     problems.extend(
         missing.map(|(index, position)| format!("command {position} of entry {index} was applied but not recorded")),
     );
+
     problems.extend(verifier.finish().problems.into_iter().filter(|_| !is_faulty));
     problems
 }

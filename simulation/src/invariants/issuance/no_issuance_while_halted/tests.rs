@@ -45,6 +45,7 @@ impl Federation {
         let stamp = self.fixture.shared.clock.now();
         let mut entry = applied("a", second, std::slice::from_ref(&command), std::slice::from_ref(&outcome));
         entry.after = stamped(second, stamp.0);
+
         self.invariant.on_first_apply(&self.fixture.context_for(datacenter), &entry);
         self
     }
@@ -87,10 +88,12 @@ fn replicate(revision: u64, halted: Option<bool>) -> (Command, Outcome) {
         let ca = CaTable { trust_domain, config: CaConfig::default(), roots: Vec::new(), activation: 0 };
         Change::CaAndSwitches(Box::new(ca), EmergencyControls { is_halted, tainted: Vec::new() })
     });
+
     let to = Cursor { revision: Revision(revision), ..Cursor::default() };
-    let (primary, from) = (uuid::Uuid::nil(), Cursor::default());
-    let followed = ReplicationUpdate { primary, table: Table::Ca, from, to, change, is_all: true };
-    (Command::ReplicateFromPrimary(Box::new(followed)), Outcome::Done)
+    let primary = uuid::Uuid::nil();
+    let from = Cursor::default();
+    let update = ReplicationUpdate { primary, table: Table::Ca, from, to, change, is_all: true };
+    (Command::ReplicateFromPrimary(Box::new(update)), Outcome::Done)
 }
 
 #[test]
@@ -115,6 +118,7 @@ fn detects_a_leaf_requested_during_a_halt() {
     invariant.on_client_event(&fixture.context(), &ClientEvent::HaltAcknowledged { datacenter: 0, is_halted: true });
     invariant.on_client_event(&fixture.context(), &received(0));
     fixture.assert_holds();
+
     invariant.on_client_event(&fixture.context(), &received(1));
     fixture.assert_violated(NAME);
 }
@@ -134,6 +138,7 @@ fn a_secondary_records_nothing_between_a_replicated_halt_and_resume() {
         federation.apply(SECONDARY, 6, record(last));
         federation
     };
+
     record_after_halt(1).fixture.assert_holds();
     record_after_halt(2).fixture.assert_holds();
     record_after_halt(3).fixture.assert_violated(NAME);
@@ -148,11 +153,14 @@ fn a_secondary_records_only_within_the_staleness_bound() {
         federation.apply(SECONDARY, recorded_at, record(1));
         federation
     };
+
     partitioned(Some(STALENESS_MAX), 1 + bound).fixture.assert_holds();
     partitioned(Some(STALENESS_MAX), 2 + bound).fixture.assert_violated(NAME);
     partitioned(None, 2 + bound).fixture.assert_holds();
+
     // `ca.halt_staleness_max` does not apply to the primary datacenter.
     Federation::new(Some(STALENESS_MAX)).apply(PRIMARY, 2 + bound, record(1)).fixture.assert_holds();
+
     let mut reconnected = partitioned(Some(STALENESS_MAX), 1 + bound);
     reconnected.apply(PRIMARY, 80, halt(false)).apply(SECONDARY, 90, replicate(80, Some(false)));
     reconnected.apply(SECONDARY, 91, record(2)).fixture.assert_holds();
@@ -166,6 +174,7 @@ fn an_update_long_after_a_halt_must_include_it() {
         federation.apply(SECONDARY, second, replicate(revision, None));
         federation
     };
+
     replicate_at(30, 0).fixture.assert_holds();
     replicate_at(40, 2).fixture.assert_holds();
     replicate_at(40, 0).fixture.assert_violated(NAME);
@@ -178,6 +187,7 @@ fn detects_a_halt_flag_that_does_not_match_the_commands() {
     entry.after = State::default();
     invariant.on_first_apply(&fixture.context(), &entry);
     fixture.assert_holds();
+
     let roots = [root(KeyId([1; 20]), RootPhase::Active, 1, 1), root(KeyId([2; 20]), RootPhase::Retired, 0, 2)];
     entry.after = state(roots, Vec::new());
     invariant.on_first_apply(&fixture.context(), &entry);
