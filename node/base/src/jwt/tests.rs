@@ -1,4 +1,4 @@
-//! JWT-SVIDs and bundles, read by another implementation of JOSE than the one that writes them.
+//! Tests of JWT-SVIDs and bundles, including verification by an independent JOSE implementation.
 
 use std::time::Duration;
 
@@ -27,7 +27,8 @@ fn signer(kind: KeyKind) -> std::sync::Arc<dyn Signer> {
 fn token(signer: &dyn Signer, audiences: &[&str]) -> String {
     let subject: SpiffeId = "spiffe://example.org/ns/default/dc/dc1/svc/web".parse().unwrap();
     let audiences: Vec<String> = audiences.iter().map(|&text| text.to_owned()).collect();
-    let (issued_at, expires_at) = (NOW, NOW.plus(Duration::from_secs(300)));
+    let issued_at = NOW;
+    let expires_at = NOW.plus(Duration::from_secs(300));
     let issuer = Some("https://id.example.org");
     sign(signer, &Claims { subject: &subject, audiences: &audiences, issuer, issued_at, expires_at }).unwrap()
 }
@@ -39,41 +40,48 @@ fn a_token_of_each_kind_of_key_is_verified_by_its_key_in_the_bundle() {
         let token = token(&*signer, &["a", "b"]);
         let bundle = document::write([], [signer.public_key()], 7, Duration::from_secs(300)).to_string();
         let keys = document::read(&bundle).unwrap().keys;
+
         let (id, claims) = verify(&token, &keys, "b", NOW).unwrap();
         assert_eq!(id, "spiffe://example.org/ns/default/dc/dc1/svc/web", "{kind}");
         assert_eq!((&claims["iss"], &claims["aud"]), (&json!("https://id.example.org"), &json!(["a", "b"])));
         assert_eq!(trust_domain(&token).unwrap().as_str(), "example.org");
-        let of_open_id = jwk::for_oidc(signer.public_key());
-        assert!(verify(&token, std::slice::from_ref(&of_open_id), "a", NOW).is_ok(), "{kind}");
 
-        let key = jsonwebtoken::DecodingKey::from_jwk(&serde_json::from_value(of_open_id).unwrap()).unwrap();
+        let oidc_jwk = jwk::for_oidc(signer.public_key());
+        assert!(verify(&token, std::slice::from_ref(&oidc_jwk), "a", NOW).is_ok(), "{kind}");
+
+        let key = jsonwebtoken::DecodingKey::from_jwk(&serde_json::from_value(oidc_jwk).unwrap()).unwrap();
         let (input, signature) = token.rsplit_once('.').unwrap();
         let algorithm = jsonwebtoken::decode_header(&token).unwrap().alg;
         assert!(jsonwebtoken::crypto::verify(signature, input.as_bytes(), &key, algorithm).unwrap(), "{kind}");
     }
 }
 
-/// CVE-2015-9235: a token says of itself that it needs no signature, or one by a key that everybody has.
+/// CVE-2015-9235: a token declares `alg: none`, or an HMAC whose secret is the public key.
 #[test]
-fn a_token_that_is_old_foreign_or_changed_is_refused() {
-    let (own, other) = (signer(KeyKind::EcP256), signer(KeyKind::EcP256));
+fn expired_foreign_or_tampered_token_is_rejected() {
+    let own = signer(KeyKind::EcP256);
+    let other = signer(KeyKind::EcP256);
     let token = token(&*own, &["a"]);
     let key = [jwk::for_spiffe_bundle(own.public_key())];
     let refused =
         |token: &str, key: &[Value], audience: &str, now: Timestamp| verify(token, key, audience, now).unwrap_err();
+
     assert!(refused(&token, &key, "b", NOW).contains("another audience"));
     assert!(refused(&token, &key, "a", NOW.plus(Duration::from_secs(331))).contains("expired"));
     assert!(
         refused(&token, &[jwk::for_spiffe_bundle(other.public_key())], "a", NOW).contains("no key of its trust domain")
     );
+
     let mut parts: Vec<String> = token.split('.').map(str::to_owned).collect();
     let body = json!({ "sub": "spiffe://example.org/admin", "aud": ["a"], "exp": 4_000_000_000_u64 });
     parts[1] = URL_SAFE_NO_PAD.encode(body.to_string());
     assert!(refused(&parts.join("."), &key, "a", NOW).contains("no key of its trust domain"));
+
     for algorithm in ["none", "HS256"] {
         parts[0] = URL_SAFE_NO_PAD.encode(json!({ "alg": algorithm, "typ": "JWT" }).to_string());
         assert!(verify(&parts.join("."), &key, "a", NOW).is_err(), "{algorithm}");
     }
+
     for text in ["", "a.b", "a.b.c", &"x".repeat(20_000)] {
         assert!(trust_domain(text).is_err());
         assert!(verify(text, &key, "a", NOW).is_err());
@@ -89,6 +97,7 @@ fn an_issued_token_has_only_the_allowed_headers_and_the_required_claims() {
         names.sort();
         names
     };
+
     let parts: Vec<&str> = token.split('.').collect();
     assert_eq!(parts.len(), 3);
     assert_eq!(names(parts[0]), ["alg", "kid", "typ"]);

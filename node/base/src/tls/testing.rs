@@ -1,4 +1,4 @@
-//! A server CA and servers of it for tests, and certificates that no server CA would sign.
+//! TLS test fixtures: a server CA, server credentials and deliberately invalid certificates.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -47,16 +47,16 @@ use crate::keys::{
     server_keys::ServerCredential,
 };
 
-/// What an acceptor has accepted.
+/// The connections from an acceptor.
 pub(super) type Accepted = mpsc::Receiver<io::Result<Connection<BoxedStream>>>;
 
-/// When the tests begin.
+/// The initial time of the test clock.
 pub(super) const START: Timestamp = Timestamp::from_seconds(1_800_000_000);
 /// How long a server certificate lives in tests.
 pub(super) const SERVER_TTL: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// How long a connection may take to end on a busy machine.
-const READ_PATIENCE: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A clock that tests move.
 #[derive(Clone)]
@@ -88,9 +88,11 @@ pub(super) struct ServerCa {
 
 impl ServerCa {
     pub(super) fn new(cluster: u128, datacenter: &str) -> Self {
-        let (cluster, datacenter) = (Uuid::from_u128(cluster), Name::parse("datacenter", datacenter).unwrap());
+        let cluster = Uuid::from_u128(cluster);
+        let datacenter = Name::parse("datacenter", datacenter).unwrap();
         let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
         let signer = AwsLcKeyFactory.signer(&key).unwrap();
+
         let ttl = Duration::from_secs(10 * 365 * 24 * 3600);
         let profile =
             ServerRootProfile { cluster: &cluster, datacenter: &datacenter, serial: serial(), now: START, ttl };
@@ -112,16 +114,20 @@ impl ServerCa {
     pub(super) fn named(&self, id: &ServerId) -> ServerCredential {
         let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
         let csr = VerifiedServerCsr::for_local_key(AwsLcKeyFactory.signer(&key).unwrap().as_ref());
-        let (now, ttl, serial) = (START, SERVER_TTL, serial());
+
+        let now = START;
+        let ttl = SERVER_TTL;
+        let serial = serial();
         let profile = ServerProfile { csr: &csr, id, dns_names: &[], ip_addresses: &[], serial, now, ttl };
         let certificate = sign_server_cert(&self.authority, &profile).unwrap().der;
         ServerCredential { key, chain_pem: pem::encode_certificates([&certificate, &self.root]) }
     }
 
-    /// A certificate that the CA's key signs although no code of ours would.
+    /// A certificate with arbitrary parameters, signed directly with the CA's key.
     pub(super) fn forged(&self, alter: impl FnOnce(&mut CertificateParams)) -> ServerCredential {
         let key = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
         let pair = KeyPair::try_from(key.expose_pkcs8()).unwrap();
+
         let mut params = CertificateParams::default();
         params.not_before = START.minus(Duration::from_secs(60)).to_date_time().unwrap();
         params.not_after = START.plus(SERVER_TTL).to_date_time().unwrap();
@@ -130,12 +136,13 @@ impl ServerCa {
         params.is_ca = IsCa::ExplicitNoCa;
         params.subject_alt_names = vec![uri(&self.id(1).to_string())];
         alter(&mut params);
+
         let certificate = Der::from(params.signed_by(&pair, &self.issuer()).unwrap().der().to_vec());
         ServerCredential { key, chain_pem: pem::encode_certificates([&certificate, &self.root]) }
     }
 
-    /// This CA's root as `old` signs it: the bridge of a rotation.
-    pub(super) fn bridge(&self, old: &Self) -> Der {
+    /// This CA's root, cross-signed by `old`.
+    pub(super) fn cross_signed_by(&self, old: &Self) -> Der {
         let new_root = CertificateFacts::read(self.root.as_bytes()).unwrap();
         let trust_domain = cluster_trust_domain(&self.cluster);
         let profile =
@@ -149,7 +156,7 @@ impl ServerCa {
         Issuer::from_ca_cert_der(&root, key).unwrap()
     }
 
-    /// What a server of this datacenter trusts, with these members recorded.
+    /// The trust configuration of a server in this datacenter, with `members` recorded.
     pub(super) fn trusted(&self, members: &[(u64, &ServerCredential)]) -> TrustedServers {
         let keys: BTreeMap<_, _> = members
             .iter()
@@ -168,19 +175,20 @@ impl ServerCa {
         }
     }
 
-    /// What servers of other datacenters trust of this one.
+    /// This datacenter's entry in the trust configuration of other datacenters.
     pub(super) fn as_trusted(&self) -> TrustedDatacenter {
-        let (name, roots) = (self.datacenter.clone(), vec![self.root.clone()]);
+        let name = self.datacenter.clone();
+        let roots = vec![self.root.clone()];
         TrustedDatacenter { name, cluster: self.cluster, roots, servers: None, revoked: [].into() }
     }
 
-    /// The same, where it has told which servers it has.
+    /// Like `as_trusted`, after the datacenter has reported its servers.
     pub(super) fn as_trusted_with(&self, present: &[u64], next: u64) -> TrustedDatacenter {
         let present = present.iter().copied().map(NodeId).collect();
         TrustedDatacenter { servers: Some(KnownServers { present, next: NodeId(next) }), ..self.as_trusted() }
     }
 
-    /// The handle of what a server of this datacenter trusts, with nothing recorded.
+    /// A `ServerTrust` for this datacenter, with no recorded members.
     pub(super) fn trust(&self) -> Arc<ServerTrust> {
         let trust = ServerTrust::default();
         trust.replace(self.trusted(&[])).unwrap();
@@ -188,21 +196,21 @@ impl ServerCa {
     }
 }
 
-/// The handle of which other datacenters a server of `own`'s datacenter trusts.
+/// A `WanTrust` for `own`'s datacenter that trusts `others`.
 pub(super) fn wan_trust(own: &ServerCa, others: &[&ServerCa]) -> Arc<WanTrust> {
     let trust = WanTrust::new(own.datacenter.clone(), own.cluster);
     assert_eq!(trust.replace(others.iter().map(|other| other.as_trusted()).collect()), []);
     Arc::new(trust)
 }
 
-/// A handle that shows this credential.
+/// An identity that presents `credential`.
 pub(super) fn showing(credential: &ServerCredential) -> Arc<ServerIdentity> {
     let identity = ServerIdentity::default();
     identity.set_credential(credential).unwrap();
     Arc::new(identity)
 }
 
-/// Runs the acceptor on loopback: its address, and what it has accepted.
+/// Runs the acceptor on loopback. Returns its address and its accepted connections.
 pub(super) async fn serve(acceptor: Acceptor) -> (String, Accepted) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -211,11 +219,11 @@ pub(super) async fn serve(acceptor: Acceptor) -> (String, Accepted) {
     (address, accepted)
 }
 
-/// What a read answers on a connection that the other end has refused or closed. One that stays open fails the test.
+/// Reads from a connection that the peer has rejected or closed, and returns any error. Panics if it stays open.
 pub(super) async fn read_error(stream: &mut (impl AsyncRead + Unpin)) -> Option<io::Error> {
-    match timeout(READ_PATIENCE, stream.read(&mut [0; 1])).await.expect("the connection ends") {
+    match timeout(READ_TIMEOUT, stream.read(&mut [0; 1])).await.expect("the connection should close") {
         Ok(0) => None,
-        Ok(_) => panic!("nothing was written"),
+        Ok(_) => panic!("received unexpected data"),
         Err(error) => Some(error),
     }
 }

@@ -86,6 +86,7 @@ fn all_nine_algorithms_are_accepted() {
         let result = Issuer::on_curve(curve, algorithm).validate(&json!({ "alg": name, "kid": "k" }), &claims());
         assert_eq!(result.as_deref(), Ok(SUBJECT), "{name}");
     }
+
     let key = RsaKeyPair::generate(KeySize::Rsa2048).unwrap();
     let modulus = encode(key.public_key().modulus().big_endian_without_leading_zero());
     let keys = [json!({ "kty": "RSA", "n": modulus, "e": "AQAB", "use": "jwt-svid", "kid": "k" })];
@@ -134,12 +135,15 @@ fn other_header_parameters_are_rejected() {
 
 #[test]
 fn a_token_without_kid_is_tried_with_every_key() {
-    let (issuer, other) = (Issuer::new(), Issuer::new());
+    let issuer = Issuer::new();
+    let other = Issuer::new();
     let token = issuer.sign(&json!({ "alg": "ES256" }), &claims());
     let keys = [other.jwk, issuer.jwk.clone()];
+
     assert!(has_key(&token, &keys) && !has_key(&token, &[]));
     assert_eq!(validate(&token, &keys).as_deref(), Ok(SUBJECT));
     assert!(validate(&token, &keys[..1]).unwrap_err().contains("no key of its trust domain"));
+
     let misnamed = issuer.sign(&json!({ "alg": "ES256", "kid": "unknown" }), &claims());
     assert!(!has_key(&misnamed, &keys) && validate(&misnamed, &keys).is_err());
 }

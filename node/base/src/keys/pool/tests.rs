@@ -17,18 +17,18 @@ fn threads(count: usize, jobs_max: usize) -> SigningPool {
 }
 
 #[tokio::test]
-async fn work_is_done_on_named_threads_and_its_value_comes_back() {
+async fn jobs_run_on_named_threads_and_return_their_results() {
     let pool = threads(2, 64);
     let jobs = (0..64).map(|number| pool.run(move || (number * 2, std::thread::current().name().map(String::from))));
-    for (number, answer) in join_all(jobs).await.into_iter().enumerate() {
-        let (value, thread) = answer.unwrap();
+    for (number, result) in join_all(jobs).await.into_iter().enumerate() {
+        let (value, thread) = result.unwrap();
         assert_eq!(value, number * 2);
         assert!(thread.unwrap().starts_with("signing-"));
     }
 }
 
 #[tokio::test]
-async fn what_does_not_fit_is_refused_at_once_and_what_was_taken_is_done() {
+async fn full_queue_rejects_new_jobs_and_completes_queued_ones() {
     let pool = threads(1, 2);
     let gate = Arc::new(Barrier::new(2));
     let busy = {
@@ -41,18 +41,20 @@ async fn what_does_not_fit_is_refused_at_once_and_what_was_taken_is_done() {
     tokio::pin!(busy);
     assert!(futures::poll!(&mut busy).is_pending());
     gate.wait(); // the only thread is in the first job now
-    let taken = [1, 2].map(|number| Box::pin(pool.run(move || number)));
-    let mut taken = join_all(taken);
-    assert!(futures::poll!(&mut taken).is_pending());
+
+    let queued = [1, 2].map(|number| Box::pin(pool.run(move || number)));
+    let mut queued = join_all(queued);
+    assert!(futures::poll!(&mut queued).is_pending());
     assert_eq!(pool.run(|| 3).await, Err(PoolError::Overloaded { jobs: 2 }));
     assert_eq!(pool.waiting(), 2);
+
     gate.wait();
     busy.await.unwrap();
-    assert_eq!(taken.await, [Ok(1), Ok(2)]);
+    assert_eq!(queued.await, [Ok(1), Ok(2)]);
 }
 
 #[tokio::test]
-async fn work_of_a_caller_that_went_away_is_not_done() {
+async fn cancelled_job_is_skipped() {
     let pool = threads(1, 8);
     let gate = Arc::new(Barrier::new(2));
     let done = Arc::new(AtomicUsize::new(0));
@@ -61,12 +63,14 @@ async fn work_of_a_caller_that_went_away_is_not_done() {
         pool.run(move || gate.wait())
     });
     assert!(futures::poll!(&mut busy).is_pending());
-    let mut gone = Box::pin({
+
+    let mut cancelled = Box::pin({
         let done = done.clone();
         pool.run(move || done.fetch_add(1, Ordering::SeqCst))
     });
-    assert!(futures::poll!(&mut gone).is_pending());
-    drop(gone);
+    assert!(futures::poll!(&mut cancelled).is_pending());
+    drop(cancelled);
+
     gate.wait();
     busy.await.unwrap();
     pool.run(|| ()).await.unwrap();
@@ -83,7 +87,7 @@ async fn a_panic_reaches_its_caller_and_spares_the_thread() {
 }
 
 #[tokio::test]
-async fn stopping_the_pool_tells_those_who_wait() {
+async fn stopping_the_pool_drops_queued_jobs() {
     let executor = SigningThreads::start(NonZero::new(1).unwrap(), 8).unwrap();
     let gate = Arc::new(Barrier::new(2));
     let (sender, receiver) = oneshot::channel::<()>();
@@ -94,6 +98,7 @@ async fn stopping_the_pool_tells_those_who_wait() {
     };
     executor.execute(Box::new(job)).unwrap();
     gate.wait(); // the only thread is in the first job now
+
     executor.execute(Box::new(move || drop(sender))).unwrap();
     drop(executor);
     assert!(receiver.await.is_err(), "the waiting job was dropped, and with it its sender");
@@ -103,6 +108,6 @@ async fn stopping_the_pool_tells_those_who_wait() {
 #[tokio::test]
 async fn the_inline_executor_does_the_work_in_the_callers_thread() {
     let pool = SigningPool::new(Arc::new(InlineExecutor));
-    let here = std::thread::current().id();
-    assert_eq!(pool.run(move || std::thread::current().id() == here).await, Ok(true));
+    let caller_thread = std::thread::current().id();
+    assert_eq!(pool.run(move || std::thread::current().id() == caller_thread).await, Ok(true));
 }

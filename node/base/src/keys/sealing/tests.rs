@@ -19,29 +19,31 @@ fn each_recipient_alone_opens_a_standard_age_file() {
     let sealed = AgeSealer.seal(b"root key", &recipients).unwrap();
 
     assert!(sealed.starts_with(b"age-encryption.org/v1\n-> X25519 "));
-    let of_recipients = stanzas(&sealed).iter().filter(|stanza| stanza.starts_with("-> X25519 ")).count();
-    assert_eq!(of_recipients, 2, "one stanza a recipient: {:?}", stanzas(&sealed));
+    let stanza_count = stanzas(&sealed).iter().filter(|stanza| stanza.starts_with("-> X25519 ")).count();
+    assert_eq!(stanza_count, 2, "expected one stanza per recipient: {:?}", stanzas(&sealed));
     for identity in [&server, &recovery] {
         assert_eq!(AgeSealer.unseal(&sealed, identity).unwrap().as_slice(), b"root key");
-        let again = AgeSealer.read_identity(identity.expose_text()).unwrap();
-        assert_eq!(AgeSealer.unseal(&sealed, &again).unwrap().as_slice(), b"root key");
+        let reloaded = AgeSealer.read_identity(identity.expose_text()).unwrap();
+        assert_eq!(AgeSealer.unseal(&sealed, &reloaded).unwrap().as_slice(), b"root key");
     }
     assert!(!sealed.windows(8).any(|window| window == b"root key"));
 }
 
 #[test]
-fn whoever_is_no_recipient_opens_nothing() {
+fn non_recipient_cannot_unseal() {
     let server = AgeSealer.generate().unwrap();
     let removed = AgeSealer.generate().unwrap();
     let sealed = AgeSealer.seal(b"root key", &[server.recipient().clone()]).unwrap();
+
     let refused = AgeSealer.unseal(&sealed, &removed).unwrap_err();
     assert_eq!(refused, SealError::NotARecipient(removed.recipient().clone()));
 }
 
 #[test]
-fn a_damaged_or_cut_file_is_refused() {
+fn corrupt_or_truncated_file_is_rejected() {
     let identity = AgeSealer.generate().unwrap();
     let sealed = AgeSealer.seal(b"root key", &[identity.recipient().clone()]).unwrap();
+
     for length in 0..sealed.len() {
         assert!(AgeSealer.unseal(&sealed[..length], &identity).is_err(), "cut at {length}");
     }
@@ -63,6 +65,7 @@ fn an_operators_recipient_is_checked_before_anything_is_sealed_to_it() {
     for bad in ["", "age1", "ssh-ed25519 AAAA", &mistyped, &text[..61]] {
         assert!(matches!(bad.parse::<Recipient>(), Err(SealError::BadRecipient { .. })), "{bad}");
     }
+
     for secret in [identity.expose_text().to_owned(), identity.expose_text().to_lowercase()] {
         let error = secret.parse::<Recipient>().unwrap_err();
         assert_eq!(error, SealError::SecretAsRecipient);
@@ -71,7 +74,7 @@ fn an_operators_recipient_is_checked_before_anything_is_sealed_to_it() {
 }
 
 #[test]
-fn a_recipient_that_everybody_can_open_is_refused() {
+fn low_order_recipient_is_rejected() {
     for text in LOW_ORDER_RECIPIENTS {
         assert!(text.parse::<age::x25519::Recipient>().is_ok(), "age itself reads {text}");
         assert!(matches!(text.parse::<Recipient>(), Err(SealError::BadRecipient { .. })), "{text}");
@@ -96,6 +99,7 @@ fn recipients_are_counted_and_distinct() {
     assert_eq!(AgeSealer.seal(b"x", &[]).unwrap_err(), SealError::RecipientCount { count: 0 });
     let twice = AgeSealer.seal(b"x", &[one.clone(), one.clone()]).unwrap_err();
     assert_eq!(twice, SealError::DuplicateRecipient(one.clone()));
+
     let many = vec![one; RECIPIENTS_MAX + 1];
     assert_eq!(AgeSealer.seal(b"x", &many).unwrap_err(), SealError::RecipientCount { count: RECIPIENTS_MAX + 1 });
     let large = AgeSealer.seal(&vec![0; SEALED_BYTES_MAX + 1], &many).unwrap_err();

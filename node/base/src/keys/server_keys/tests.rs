@@ -24,13 +24,13 @@ fn a_pending_server_key_becomes_active_with_its_certificate() {
     let (store, keys) = keys();
     assert!(keys.server().unwrap().is_none());
     let pending = keys.pending_server_key(KeyKind::EcP256).unwrap();
-    assert_eq!(id(&keys.pending_server_key(KeyKind::EcP256).unwrap()), id(&pending), "asking again makes no new key");
+    assert_eq!(id(&keys.pending_server_key(KeyKind::EcP256).unwrap()), id(&pending), "the pending key must be reused");
 
     let chain = certificate(&pending);
     let active = keys.activate_server(&chain).unwrap();
     assert_eq!((id(&active.key), &active.chain_pem), (id(&pending), &chain));
     assert_eq!(store.list().unwrap(), [KeySlot::Server, KeySlot::ServerCertificate]);
-    keys.activate_server(&chain).expect("repeating the step is success");
+    keys.activate_server(&chain).expect("activation should be idempotent");
 }
 
 #[test]
@@ -49,15 +49,17 @@ fn a_certificate_for_another_key_is_refused_and_changes_nothing() {
     let (store, keys) = keys();
     keys.pending_server_key(KeyKind::EcP256).unwrap();
     let other = AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap();
+
     let refused = keys.activate_server(&certificate(&other));
     assert!(matches!(refused, Err(ServerKeysError::NoKeyForCertificate)));
     assert_eq!(store.list().unwrap(), [KeySlot::ServerPending]);
+
     store.write(KeySlot::ServerCertificate, b"no certificate").unwrap();
     assert!(matches!(keys.server(), Err(ServerKeysError::BadCertificate)));
 }
 
 #[test]
-fn an_issuer_key_is_active_once_its_certificate_is_there_and_goes_when_it_is_retired() {
+fn issuer_key_can_be_activated_and_deleted() {
     let (_, keys) = keys();
     let unknown = KeyId([1; 20]);
     let text = keys.activate_issuer(unknown).unwrap_err().to_string();
@@ -66,17 +68,19 @@ fn an_issuer_key_is_active_once_its_certificate_is_there_and_goes_when_it_is_ret
     let pending = id(&keys.new_issuer_key(KeyKind::Ed25519).unwrap());
     assert!(matches!(keys.activate_issuer(unknown), Err(ServerKeysError::IssuerKeyMismatch { .. })));
     keys.activate_issuer(pending).unwrap();
-    keys.activate_issuer(pending).expect("repeating the step is success");
+    keys.activate_issuer(pending).expect("activation should be idempotent");
     assert_eq!(keys.issuers().unwrap(), [pending]);
+
     keys.delete_issuer(pending).unwrap();
     assert!(keys.issuer(pending).unwrap().is_none());
 }
 
 #[test]
-fn a_pending_server_key_is_kept_until_it_is_of_another_kind() {
+fn pending_server_key_is_reused_unless_the_key_kind_changes() {
     let (_, keys) = keys();
     let first = keys.pending_server_key(KeyKind::EcP256).unwrap();
     assert_eq!(id(&keys.pending_server_key(KeyKind::EcP256).unwrap()), id(&first));
+
     let second = keys.pending_server_key(KeyKind::EcP384).unwrap();
     assert_eq!(second.kind(), KeyKind::EcP384);
     assert_ne!(id(&first), id(&second));
@@ -92,10 +96,10 @@ fn each_request_for_an_issuer_has_a_key_of_its_own() {
 }
 
 #[test]
-fn the_sealing_identity_is_made_once_and_kept_as_standard_text() {
+fn sealing_identity_is_generated_once_and_stored_in_age_format() {
     let (store, keys) = keys();
-    let made = keys.sealing().unwrap();
-    assert_eq!(keys.sealing().unwrap().recipient(), made.recipient());
+    let identity = keys.sealing().unwrap();
+    assert_eq!(keys.sealing().unwrap().recipient(), identity.recipient());
     let file = store.read(KeySlot::Sealing).unwrap().unwrap();
     assert!(file.starts_with(b"AGE-SECRET-KEY-1") && file.ends_with(b"\n"));
 }
@@ -107,6 +111,7 @@ fn a_damaged_key_file_is_named_and_not_printed() {
     let error = keys.held_issuers().unwrap_err();
     assert_eq!(error.to_string(), "the key in issuer.pending.key cannot be used");
     assert!(!format!("{error:?}").contains("canary-secret"));
+
     store.write(KeySlot::Sealing, b"canary-secret").unwrap();
     let error = keys.sealing().unwrap_err();
     assert_eq!(error.to_string(), "the key in sealing.key cannot be used");

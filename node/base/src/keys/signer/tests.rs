@@ -28,7 +28,7 @@ fn pem(label: &str, der: &[u8]) -> String {
 }
 
 #[test]
-fn each_kind_signs_what_its_public_key_verifies() {
+fn signatures_verify_for_every_key_kind() {
     for kind in KeyKind::ALL {
         let key = AwsLcKeyFactory.generate(kind).unwrap();
         let signer = AwsLcKeyFactory.signer(&key).unwrap();
@@ -47,15 +47,16 @@ fn each_kind_signs_what_its_public_key_verifies() {
 }
 
 #[test]
-fn a_key_survives_its_own_pem() {
+fn key_round_trips_through_pem() {
     for kind in KeyKind::ALL {
         let key = AwsLcKeyFactory.generate(kind).unwrap();
         let pem = key.to_pem();
         assert!(pem.ends_with("-----END PRIVATE KEY-----\n"));
         assert!(pem.lines().all(|line| line.len() <= 64));
-        let again = AwsLcKeyFactory.import(&pem).unwrap();
-        assert_eq!(again.kind(), kind);
-        assert_eq!(again.expose_pkcs8(), key.expose_pkcs8());
+
+        let imported = AwsLcKeyFactory.import(&pem).unwrap();
+        assert_eq!(imported.kind(), kind);
+        assert_eq!(imported.expose_pkcs8(), key.expose_pkcs8());
     }
 }
 
@@ -71,6 +72,7 @@ fn the_older_pem_forms_are_imported() {
         let sec1 = AsDer::<EcPrivateKeyRfc5915Der<'_>>::as_der(&pair.private_key()).unwrap();
         assert_eq!(id(&AwsLcKeyFactory.import(&pem("EC PRIVATE KEY", sec1.as_ref())).unwrap()), id(&key));
     }
+
     let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).unwrap();
     let pkcs1 = &key.expose_pkcs8()[RSA_2048_PKCS8_HEAD_BYTES..];
     assert_eq!(id(&AwsLcKeyFactory.import(&pem("RSA PRIVATE KEY", pkcs1)).unwrap()), id(&key));
@@ -80,7 +82,7 @@ fn the_older_pem_forms_are_imported() {
 const RSA_2048_PKCS8_HEAD_BYTES: usize = 26;
 
 #[test]
-fn what_is_no_accepted_key_is_refused_with_a_reason() {
+fn invalid_or_unsupported_key_is_rejected_with_a_reason() {
     assert_eq!(AwsLcKeyFactory.import("nothing").unwrap_err(), KeyError::NoPem);
     let p521 = EcdsaKeyPair::generate(&signature::ECDSA_P521_SHA512_ASN1_SIGNING).unwrap().to_pkcs8v1().unwrap();
     assert_eq!(AwsLcKeyFactory.import(&pem("PRIVATE KEY", p521.as_ref())).unwrap_err(), KeyError::Unsupported);

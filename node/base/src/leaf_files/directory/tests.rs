@@ -11,11 +11,11 @@ fn files(version: &str) -> Vec<NamedFile> {
     vec![named("web.pem"), named("web.key")]
 }
 
-struct Place(TempDir);
+struct Scratch(TempDir);
 
-impl Place {
+impl Scratch {
     fn new() -> Self {
-        Self(tempfile::tempdir().expect("a directory"))
+        Self(tempfile::tempdir().expect("failed to create a temporary directory"))
     }
 
     fn path(&self) -> PathBuf {
@@ -32,7 +32,7 @@ impl Place {
 
     fn entries(&self) -> Vec<String> {
         let mut names: Vec<String> = fs::read_dir(self.path())
-            .expect("it is listed")
+            .expect("failed to list the directory")
             .map(|entry| entry.expect("an entry").file_name().into_string().expect("text"))
             .collect();
         names.sort();
@@ -41,39 +41,44 @@ impl Place {
 }
 
 #[test]
-fn files_change_together_and_are_for_their_owner() {
-    let place = Place::new();
-    let kept = place.open().expect("it is free");
-    kept.replace_files(&files("1")).expect("they are written");
-    let former = fs::canonicalize(place.path().join("web.key")).expect("it is there");
-    kept.replace_files(&files("2")).expect("they are written");
-    assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 2web.pem 2");
-    assert_eq!(fs::read(&former).expect("who reads the former ones goes on"), b"web.key 1");
-    kept.remove_old_generations().expect("they are removed");
-    assert!(!former.exists());
-    assert_eq!(place.entries(), ["..2", "..data", "web.key", "web.pem"]);
-    let mode = |name: &str| fs::metadata(place.path().join(name)).expect("it is there").permissions().mode() & 0o777;
+fn files_are_replaced_atomically_with_owner_only_permissions() {
+    let scratch = Scratch::new();
+    let directory = scratch.open().expect("failed to open the directory");
+    directory.replace_files(&files("1")).expect("failed to write the files");
+    let old_key = fs::canonicalize(scratch.path().join("web.key")).expect("the key should exist");
+
+    directory.replace_files(&files("2")).expect("failed to write the files");
+    assert_eq!(scratch.read("web.key") + &scratch.read("web.pem"), "web.key 2web.pem 2");
+    assert_eq!(fs::read(&old_key).expect("the old generation should stay readable"), b"web.key 1");
+
+    directory.remove_old_generations().expect("failed to remove old generations");
+    assert!(!old_key.exists());
+    assert_eq!(scratch.entries(), ["..2", "..data", "web.key", "web.pem"]);
+
+    let mode = |name: &str| fs::metadata(scratch.path().join(name)).expect("stat failed").permissions().mode() & 0o777;
     assert_eq!([mode("web.key"), mode("web.pem"), mode("."), mode("..data")], [0o600, 0o600, 0o700, 0o700]);
 }
 
 #[test]
-fn a_process_that_was_ended_in_between_leaves_a_key_with_its_leaf() {
-    let place = Place::new();
-    place.open().and_then(|kept| kept.replace_files(&files("1"))).expect("they are written");
-    // What one leaves that ends after it wrote the key, and before the link.
-    fs::create_dir(place.path().join("..2")).expect("a directory can be made");
-    fs::write(place.path().join("..2/web.key"), "half").expect("it is written");
-    symlink("..2", place.path().join(TEMP_LINK)).expect("a link can be made");
-    assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 1web.pem 1");
-    let kept = place.open().expect("it is free again");
-    kept.replace_files(&files("3")).and_then(|()| kept.remove_old_generations()).expect("they are written");
-    assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 3web.pem 3");
-    assert_eq!(place.entries(), ["..2", "..data", "web.key", "web.pem"]);
+fn interrupted_update_leaves_a_matching_key_and_certificate() {
+    let scratch = Scratch::new();
+    scratch.open().and_then(|directory| directory.replace_files(&files("1"))).expect("failed to write the files");
+
+    // Simulate a crash after writing the key, but before switching the link.
+    fs::create_dir(scratch.path().join("..2")).expect("failed to create the directory");
+    fs::write(scratch.path().join("..2/web.key"), "half").expect("failed to write the key");
+    symlink("..2", scratch.path().join(TEMP_LINK)).expect("failed to create the symlink");
+    assert_eq!(scratch.read("web.key") + &scratch.read("web.pem"), "web.key 1web.pem 1");
+
+    let directory = scratch.open().expect("the lock should be released");
+    directory.replace_files(&files("3")).and_then(|()| directory.remove_old_generations()).expect("update failed");
+    assert_eq!(scratch.read("web.key") + &scratch.read("web.pem"), "web.key 3web.pem 3");
+    assert_eq!(scratch.entries(), ["..2", "..data", "web.key", "web.pem"]);
 }
 
 #[test]
 fn a_symlink_in_place_of_a_new_generation_is_not_followed() {
-    let scratch = Place::new();
+    let scratch = Scratch::new();
     let victim = tempfile::tempdir().unwrap();
     let directory = scratch.open().unwrap();
     let generation = directory.create_generation().unwrap();
@@ -89,50 +94,58 @@ fn a_symlink_in_place_of_a_new_generation_is_not_followed() {
 
 #[test]
 fn plain_files_are_taken_over() {
-    let place = Place::new();
-    fs::create_dir(place.path()).expect("a directory can be made");
+    let scratch = Scratch::new();
+    fs::create_dir(scratch.path()).expect("failed to create the directory");
     for (name, contents) in files("plain") {
-        fs::write(place.path().join(name), &*contents).expect("it is written");
+        fs::write(scratch.path().join(name), &*contents).expect("failed to write the file");
     }
-    let kept = place.open().expect("it is free");
-    kept.adopt_regular_files(&["web.pem", "web.key"]).expect("they are taken over");
-    kept.link("web.pem", Path::new("..data/web.pem")).expect("a link takes its place");
-    assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key plainweb.pem plain", "half of the way");
-    kept.replace_files(&files("1")).and_then(|()| kept.remove_old_generations()).expect("they are written");
-    assert_eq!(place.read("web.key") + &place.read("web.pem"), "web.key 1web.pem 1");
-    assert!(fs::symlink_metadata(place.path().join("web.key")).expect("it is there").is_symlink());
+
+    let directory = scratch.open().expect("failed to open the directory");
+    directory.adopt_regular_files(&["web.pem", "web.key"]).expect("failed to adopt the files");
+    directory.link("web.pem", Path::new("..data/web.pem")).expect("failed to create the symlink");
+    assert_eq!(scratch.read("web.key") + &scratch.read("web.pem"), "web.key plainweb.pem plain", "partially adopted");
+
+    directory.replace_files(&files("1")).and_then(|()| directory.remove_old_generations()).expect("update failed");
+    assert_eq!(scratch.read("web.key") + &scratch.read("web.pem"), "web.key 1web.pem 1");
+    assert!(fs::symlink_metadata(scratch.path().join("web.key")).expect("the key should exist").is_symlink());
 }
 
 #[test]
-fn a_directory_is_of_one_process_and_one_service() {
-    let place = Place::new();
-    let kept = place.open().expect("it is free");
-    assert!(matches!(place.open(), Err(FilesError::InUse(path)) if path == place.path()));
-    kept.replace_files(&files("1")).expect("they are written");
-    let other = kept.replace_files(&[("api.key".to_owned(), Zeroizing::default())]);
+fn directory_rejects_a_second_process_or_service() {
+    let scratch = Scratch::new();
+    let directory = scratch.open().expect("failed to open the directory");
+    assert!(matches!(scratch.open(), Err(FilesError::InUse(path)) if path == scratch.path()));
+
+    directory.replace_files(&files("1")).expect("failed to write the files");
+    let other = directory.replace_files(&[("api.key".to_owned(), Zeroizing::default())]);
     assert!(matches!(other, Err(FilesError::OtherService { key, .. }) if key == "web.key"));
-    assert_eq!(place.read("web.key"), "web.key 1");
+    assert_eq!(scratch.read("web.key"), "web.key 1");
 }
 
 #[test]
-fn a_file_that_is_wanted_no_more_goes() {
-    let place = Place::new();
-    let kept = place.open().expect("it is free");
+fn obsolete_file_is_removed() {
+    let scratch = Scratch::new();
+    let directory = scratch.open().expect("failed to open the directory");
     let with_more = [files("1"), vec![("web.p12".to_owned(), Zeroizing::default())]].concat();
-    kept.replace_files(&with_more).expect("they are written");
-    kept.replace_files(&files("2")).and_then(|()| kept.remove_old_generations()).expect("they are written");
-    assert_eq!(place.entries(), ["..2", "..data", "web.key", "web.pem"]);
+    directory.replace_files(&with_more).expect("failed to write the files");
+
+    directory.replace_files(&files("2")).and_then(|()| directory.remove_old_generations()).expect("update failed");
+    assert_eq!(scratch.entries(), ["..2", "..data", "web.key", "web.pem"]);
 }
 
 #[test]
-fn who_writes_once_is_refused_while_the_files_are_kept_and_keeps_nobody_out_before() {
-    let place = Place::new();
-    assert!(matches!(lock_if_unmanaged(&place.path()), Ok(None)), "there is none yet");
-    let kept = place.open().expect("it is taken");
-    assert!(matches!(lock_if_unmanaged(&place.path()), Err(FilesError::InUse(_))));
-    drop(kept);
-    let (one, other) = (lock_if_unmanaged(&place.path()), lock_if_unmanaged(&place.path()));
-    assert!(matches!((&one, &other), (Ok(Some(_)), Ok(Some(_)))), "two who write once");
+fn one_shot_writers_are_rejected_only_while_the_directory_is_managed() {
+    let scratch = Scratch::new();
+    assert!(matches!(lock_if_unmanaged(&scratch.path()), Ok(None)), "the directory does not exist yet");
+
+    let directory = scratch.open().expect("failed to open the directory");
+    assert!(matches!(lock_if_unmanaged(&scratch.path()), Err(FilesError::InUse(_))));
+
+    drop(directory);
+    let one = lock_if_unmanaged(&scratch.path());
+    let other = lock_if_unmanaged(&scratch.path());
+    assert!(matches!((&one, &other), (Ok(Some(_)), Ok(Some(_)))), "one-shot writers share the lock");
+
     drop((one, other));
-    assert!(place.open().is_ok());
+    assert!(scratch.open().is_ok());
 }

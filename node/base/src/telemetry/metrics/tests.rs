@@ -23,7 +23,7 @@ fn assert_line(text: &str, line: &str) {
 }
 
 #[test]
-fn what_is_counted_is_shown_in_the_open_metrics_format() {
+fn metrics_are_encoded_in_openmetrics_format() {
     let metrics = Metrics::new();
     metrics.count_issuance(IssuanceOutcome::Recorded);
     metrics.count_issuance(IssuanceOutcome::Rejected);
@@ -34,6 +34,7 @@ fn what_is_counted_is_shown_in_the_open_metrics_format() {
     metrics.set_queue_depth(Queue::Signing, 12);
     metrics.set_halted(true);
     metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::from_secs(95))].into_iter());
+
     let text = text(&metrics, 0);
     assert_line(&text, r#"carrack_issuances_total{outcome="recorded"} 1"#);
     assert_line(&text, r#"carrack_issuances_total{outcome="rejected"} 1"#);
@@ -49,7 +50,7 @@ fn what_is_counted_is_shown_in_the_open_metrics_format() {
 }
 
 #[test]
-fn the_place_in_the_log_replaces_the_former_one() {
+fn raft_status_replaces_the_previous_reading() {
     let metrics = Metrics::new();
     let mut reading = RaftReading {
         role: RaftRole::Leader,
@@ -62,17 +63,18 @@ fn the_place_in_the_log_replaces_the_former_one() {
     };
     metrics.set_raft_status(&reading);
     assert_line(&text(&metrics, 0), r#"carrack_raft_replication_lag_entries{node="2"} 4"#);
+
     reading = RaftReading { role: RaftRole::Follower, lags: Vec::new(), ..reading };
     metrics.set_raft_status(&reading);
     let text = text(&metrics, 0);
     assert_line(&text, r#"carrack_raft_role{role="leader"} 0"#);
     assert_line(&text, r#"carrack_raft_role{role="follower"} 1"#);
     assert_line(&text, "carrack_raft_applied_index 10");
-    assert!(!text.contains("carrack_raft_replication_lag_entries{"), "a follower knows no lags");
+    assert!(!text.contains("carrack_raft_replication_lag_entries{"), "a follower reports no lag");
 }
 
 #[test]
-fn the_end_of_each_watched_certificate_is_shown_as_of_the_reading() {
+fn certificate_expiry_is_computed_at_scrape_time() {
     let metrics = Metrics::new();
     let root = WatchedCertificate {
         kind: CertificateKind::ServerRoot,
@@ -82,23 +84,27 @@ fn the_end_of_each_watched_certificate_is_shown_as_of_the_reading() {
         not_after: Timestamp::from_seconds(5000),
     };
     metrics.watch_certificates(vec![root]);
+
     let early = text(&metrics, 4000);
     assert_line(&early, r#"carrack_certificate_expiry_timestamp_seconds{kind="server-root",id="ab:cd"} 5000"#);
     assert_line(&early, r#"carrack_certificate_expiry_remaining_seconds{kind="server-root",id="ab:cd"} 1000"#);
+
     let late = text(&metrics, 5001);
     assert_line(&late, r#"carrack_certificate_expiry_remaining_seconds{kind="server-root",id="ab:cd"} -1"#);
+
     metrics.watch_certificates(Vec::new());
-    assert!(!text(&metrics, 5001).contains("ab:cd"), "a pruned root is shown no more");
+    assert!(!text(&metrics, 5001).contains("ab:cd"), "a pruned root must not be reported");
 }
 
 #[test]
-fn two_servers_in_one_process_count_apart() {
-    let (one, other) = (Metrics::new(), Metrics::new());
+fn two_servers_in_one_process_have_separate_counters() {
+    let one = Metrics::new();
+    let other = Metrics::new();
     one.count_expired_peer();
     assert_eq!((one.expired_peers(), other.expired_peers()), (1, 0));
 }
 
-/// Gives a value to each metric that has none before something happens, because only then its labels are known.
+/// Sets every metric that has no initial value, because its labels appear only once it has one.
 fn fill(metrics: &Metrics) {
     metrics.count_rejection("halted");
     metrics.set_raft_status(&RaftReading {
@@ -110,15 +116,18 @@ fn fill(metrics: &Metrics) {
         snapshot_index: 0,
         lags: vec![(NodeId(2), 0)],
     });
+
     let stream = Some(StreamReading { is_open: true, lag: 0 });
     let table = TableReading { name: "tokens", revision: 0, silent_seconds: 0, stream };
     metrics.set_federation_status(&FederationReading { tables: vec![table], unsigned_issuers: 0 });
+
     metrics.count_refused_connection(Port::Raft, "too_many");
     metrics.count_refused_handshake(Port::Raft, "not_a_server");
     metrics.set_queue_depth(Queue::Signing, 0);
     metrics.set_problems("dc1", &[]);
     metrics.set_table_usage(&carrack_authority::State::default());
     metrics.count_audit_record("changes");
+
     let wait = Wait {
         kind: WaitKind::RevokedRoot,
         key: None,
@@ -129,6 +138,7 @@ fn fill(metrics: &Metrics) {
         detail: Detail::None,
     };
     metrics.set_waits(&[wait], Timestamp::from_seconds(40));
+
     metrics.set_overdue_acme_certificates([("web".to_owned(), 1)]);
     metrics.set_datacenter_report_ages([("dc2".to_owned(), Duration::ZERO)].into_iter());
     metrics.watch_certificates(vec![WatchedCertificate {
@@ -138,6 +148,7 @@ fn fill(metrics: &Metrics) {
         not_before: Timestamp::EPOCH,
         not_after: Timestamp::EPOCH,
     }]);
+
     metrics.count_decision(true, DecisionBasis::TrustDomain);
     let client = ClientId::Local("spiffe://td/ns/default/dc/dc1/svc/api".parse().unwrap());
     metrics.count_flow(&client, &Name::parse("service", "web").unwrap(), true);
@@ -160,26 +171,30 @@ fn labels(text: &str, name: &str) -> String {
 
 #[test]
 fn the_page_on_metrics_has_every_metric() {
-    let (server, agent) = (Metrics::new(), Metrics::for_agent());
+    let server = Metrics::new();
+    let agent = Metrics::for_agent();
     [&server, &agent].into_iter().for_each(fill);
-    let table = |metrics: &Metrics, other: &Metrics, is_of_other: bool| {
+
+    let table = |metrics: &Metrics, other: &Metrics, is_shared: bool| {
         let text = text(metrics, 0);
         let mut table = String::from("| metric | labels | description |\n|---|---|---|\n");
         for metric in metrics.registry.described() {
-            if other.registry.described().iter().any(|of_other| of_other.name == metric.name) != is_of_other {
+            if other.registry.described().iter().any(|candidate| candidate.name == metric.name) != is_shared {
                 continue;
             }
-            let (shown, first) = match metric.kind.as_str() {
+
+            let (series, suffix) = match metric.kind.as_str() {
                 "counter" => (format!("{}_total", metric.name), "_total"),
                 "info" => (format!("{}_info", metric.name), "_info"),
                 "histogram" => (format!("{}_bucket", metric.name), "_count"),
                 _ => (metric.name.clone(), ""),
             };
-            let labels = labels(&text, &format!("{}{first}", metric.name));
-            writeln!(table, "| `{shown}` | {labels} | {} |", prose(&metric.help)).unwrap();
+            let labels = labels(&text, &format!("{}{suffix}", metric.name));
+            writeln!(table, "| `{series}` | {labels} | {} |", prose(&metric.help)).unwrap();
         }
         table
     };
+
     let tables = [
         ("both", table(&server, &agent, true)),
         ("server", table(&server, &agent, false)),

@@ -28,7 +28,8 @@ impl Alert {
 
 fn problem_alerts() -> Vec<Alert> {
     let alert = |problem: &ProblemCode| {
-        let (code, definition) = (problem.as_str(), problem.definition());
+        let code = problem.as_str();
+        let definition = problem.definition();
         let series = format!("carrack_problems{{code=\"{code}\"}}");
         let expression = match definition.scope {
             Scope::Server => format!("{series} > 0"),
@@ -120,7 +121,9 @@ fn sections(alerts: &[Alert]) -> String {
     let section = |alert: &Alert| {
         let ProblemDefinition { alert_after, summary, remedy, .. } = alert.definition;
         let delay = if alert_after == "0s" { "immediately".into() } else { format!("after {alert_after}") };
-        let (code, name, severity) = (alert.code, alert.name(), alert.severity());
+        let code = alert.code;
+        let name = alert.name();
+        let severity = alert.severity();
         format!("### {code}\n\n{}\n\nAlert: `{name}`, {severity}, {delay}.\n", wrap(&format!("{summary} {remedy}")))
     };
     alerts.iter().map(section).collect::<Vec<_>>().join("\n")
@@ -147,6 +150,7 @@ fn the_alert_rules_cover_every_problem_and_link_to_its_section() {
         ];
         lines.iter().for_each(|line| writeln!(rules, "      {line}").unwrap());
     }
+
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/helm/carrack/files/alerts.yaml");
     expect_test::expect_file![path].assert_eq(&rules);
 }

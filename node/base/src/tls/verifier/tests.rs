@@ -1,4 +1,4 @@
-//! Tests of `tls::verifier`: who is let in on the Raft port, and which servers a client believes.
+//! Tests of `tls::verifier`: peer authentication on the Raft port, and server verification by clients.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,7 @@ fn verify(ca: &ServerCa, credential: &ServerCredential, now: Timestamp) -> Resul
     let verifier = MemberVerifier::new(ca.trust(), None);
     let verdicts = [PeerSide::Client, PeerSide::Server].map(|side| verifier.verify(&presented(credential), now, side));
     let code = |verdict: &Result<_, PeerRefusal>| verdict.as_ref().err().map(PeerRefusal::code);
-    assert_eq!(code(&verdicts[0]), code(&verdicts[1]), "both sides decide alike");
+    assert_eq!(code(&verdicts[0]), code(&verdicts[1]), "client and server verification must agree");
     let [verdict, _] = verdicts;
     verdict
 }
@@ -28,53 +28,64 @@ fn refusal(ca: &ServerCa, credential: &ServerCredential) -> &'static str {
 }
 
 #[test]
-fn a_server_of_this_datacenter_is_let_in_until_its_certificate_ends() {
+fn local_server_is_accepted_until_its_certificate_expires() {
     let ca = ServerCa::new(1, "dc1");
     let server = ca.server(2);
+
     let verified = verify(&ca, &server, START).unwrap();
     assert_eq!(verified.id, ca.id(2));
     let not_after = START.plus(SERVER_TTL);
     assert_eq!(verified.acceptance, Acceptance::Certificate { not_after });
-    verify(&ca, &server, not_after).expect("the last second belongs to it");
+
+    verify(&ca, &server, not_after).expect("notAfter is inclusive");
     let expired = verify(&ca, &server, not_after.plus(Duration::from_secs(1))).unwrap_err();
     assert_eq!(expired, PeerRefusal::Expired { node: NodeId(2), not_after });
-    verify(&ca, &server, START.minus(SERVER_TTL)).expect("the CA has signed it: a clock that says otherwise is wrong");
+    verify(&ca, &server, START.minus(SERVER_TTL)).expect("a slow local clock must not reject the certificate");
 }
 
-/// The server CA has another root: its former one vouches for nobody any more, and the members are known by their keys.
+/// After a server CA rotation, the old root is untrusted and members are recognized by their recorded keys.
 #[test]
-fn under_a_former_root_a_member_is_known_by_its_recorded_key_and_a_thief_of_that_root_is_not() {
-    let (former, next) = (ServerCa::new(1, "dc1"), ServerCa::new(1, "dc1"));
-    let (member, forged) = (former.server(2), former.server(2));
+fn certificate_under_an_old_root_is_accepted_only_with_a_recorded_key() {
+    let former = ServerCa::new(1, "dc1");
+    let next = ServerCa::new(1, "dc1");
+    let member = former.server(2);
+    let forged = former.server(2);
     let mut servers = next.trusted(&[(2, &member)]);
     let trust = next.trust();
     trust.replace(servers.clone()).unwrap();
     let verify = |credential: &ServerCredential| {
         MemberVerifier::new(trust.clone(), None).verify(&presented(credential), START, PeerSide::Client)
     };
+
     let not_after = START.plus(SERVER_TTL);
     assert_eq!(verify(&member).unwrap().acceptance, Acceptance::RecordedKey { not_after });
     assert_eq!(verify(&forged).unwrap_err().code(), "chain");
+
     servers.removed.insert(NodeId(2));
     trust.replace(servers).unwrap();
     assert_eq!(verify(&member).unwrap_err().code(), "removed");
 }
 
-/// What a server shows behind its certificate leads from a root of two replacements ago, for clients and other
-/// datacenters.
+/// A server's chain must lead back through two rotations, for clients and other datacenters with an old root.
 #[test]
-fn a_client_that_knows_a_former_root_alone_finds_the_way() {
+fn client_with_only_an_old_root_verifies_through_cross_certs() {
     let [first, second, third] = [(); 3].map(|()| ServerCa::new(1, "dc1"));
-    let (leaf, behind) = (
-        third.server(2),
-        [third.bridge(&second), second.root.clone(), second.bridge(&first), first.root.clone(), third.root.clone()],
-    );
-    let own = presented(&leaf).remove(0);
-    let shown: Vec<_> = std::iter::once(own).chain(behind.iter().map(crate::tls::identity::certificate)).collect();
+    let leaf = third.server(2);
+    let ca_certs = [
+        third.cross_signed_by(&second),
+        second.root.clone(),
+        second.cross_signed_by(&first),
+        first.root.clone(),
+        third.root.clone(),
+    ];
+    let leaf_cert = presented(&leaf).remove(0);
+    let chain: Vec<_> =
+        std::iter::once(leaf_cert).chain(ca_certs.iter().map(crate::tls::identity::certificate)).collect();
+
     for known in [&first, &second, &third] {
         let facts = CertificateFacts::read(known.root.as_bytes()).unwrap();
         let anchors = [(crate::tls::trust::anchor(&known.root).unwrap(), facts)];
-        let verified = verify_for_client(&shown, &anchors, START);
+        let verified = verify_for_client(&chain, &anchors, START);
         assert!(verified.is_ok(), "{verified:?}");
     }
 }
@@ -90,6 +101,7 @@ fn a_leaf_an_agent_and_a_server_of_another_datacenter_are_refused_on_the_raft_po
     ] {
         assert_eq!(refusal(&ca, &ca.forged(|params| params.subject_alt_names = vec![uri(name)])), "not_a_server");
     }
+
     let elsewhere = ServerId { datacenter: "dc2".parse_name(), ..ca.id(1) };
     assert_eq!(refusal(&ca, &ca.named(&elsewhere)), "other_datacenter");
     let other_cluster = ServerId { cluster: Uuid::from_u128(9), ..ca.id(1) };
@@ -126,13 +138,15 @@ fn a_valid_chain_without_exactly_one_server_uri_is_refused() {
         vec![uri(&own.replace("/server/1", "/server/01"))],
         vec![uri(&own.replace("/server/1", "/server/+1"))],
     ];
+
     for names in cases {
-        let shown = format!("{names:?}");
+        let description = format!("{names:?}");
         let credential = ca.forged(|params| params.subject_alt_names = names);
-        assert!(["not_a_server", "unreadable"].contains(&refusal(&ca, &credential)), "{shown}");
+        assert!(["not_a_server", "unreadable"].contains(&refusal(&ca, &credential)), "{description}");
     }
+
     let with_host_names = ca.forged(|params| params.subject_alt_names = vec![uri(&own), dns("server.example.org")]);
-    verify(&ca, &with_host_names, START).expect("host names for clients may stand beside the one URI");
+    verify(&ca, &with_host_names, START).expect("DNS names are allowed alongside the URI");
 }
 
 #[test]
@@ -142,6 +156,7 @@ fn a_certificate_for_another_use_or_of_a_ca_is_refused() {
     let verifier = MemberVerifier::new(ca.trust(), None);
     assert!(verifier.verify(&presented(&only_server), START, PeerSide::Server).is_ok());
     assert!(verifier.verify(&presented(&only_server), START, PeerSide::Client).is_err());
+
     let no_use = ca.forged(|params| params.extended_key_usages.clear());
     assert_eq!(refusal(&ca, &no_use), "chain");
     let is_ca = |params: &mut CertificateParams| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -149,22 +164,25 @@ fn a_certificate_for_another_use_or_of_a_ca_is_refused() {
 }
 
 #[test]
-fn a_certificate_of_the_next_root_verifies_by_its_bridge() {
-    let (old, new) = (ServerCa::new(1, "dc1"), ServerCa::new(1, "dc1"));
+fn certificate_under_the_next_root_verifies_with_a_cross_cert() {
+    let old = ServerCa::new(1, "dc1");
+    let new = ServerCa::new(1, "dc1");
     let mut chain = presented(&new.server(2));
     let verifier = MemberVerifier::new(old.trust(), None);
     assert_eq!(verifier.verify(&chain, START, PeerSide::Client).unwrap_err().code(), "chain");
-    chain.push(crate::tls::identity::certificate(&new.bridge(&old)));
+
+    chain.push(crate::tls::identity::certificate(&new.cross_signed_by(&old)));
     for side in [PeerSide::Client, PeerSide::Server] {
         assert_eq!(verifier.verify(&chain, START, side).unwrap().id, new.id(2));
     }
 }
 
 #[test]
-fn a_removed_server_is_refused_and_only_the_dialled_one_answers() {
+fn removed_or_unexpected_server_is_rejected() {
     let ca = ServerCa::new(1, "dc1");
     let trust = ca.trust();
-    let (two, three) = (ca.server(2), ca.server(3));
+    let two = ca.server(2);
+    let three = ca.server(3);
     let dialled = MemberVerifier::new(trust.clone(), Some(NodeId(2)));
     assert!(dialled.verify(&presented(&two), START, PeerSide::Server).is_ok());
     let other = dialled.verify(&presented(&three), START, PeerSide::Server).unwrap_err();
@@ -176,9 +194,10 @@ fn a_removed_server_is_refused_and_only_the_dialled_one_answers() {
 }
 
 #[test]
-fn an_expired_certificate_counts_only_with_the_recorded_key() {
+fn expired_certificate_is_accepted_only_with_the_recorded_key() {
     let ca = ServerCa::new(1, "dc1");
-    let (two, replaced) = (ca.server(2), ca.server(2));
+    let two = ca.server(2);
+    let replaced = ca.server(2);
     let now = START.plus(SERVER_TTL).plus(Duration::from_secs(90 * 24 * 3600));
     let trust = ca.trust();
     let verifier = MemberVerifier::new(trust.clone(), None);
@@ -199,10 +218,9 @@ fn an_expired_certificate_counts_only_with_the_recorded_key() {
     assert_eq!(verdict(&agent).unwrap_err().code(), "not_a_server");
 }
 
-/// Every certificate has ended, and this server missed the renewals before that: the others are not shut out by what it
-/// missed.
+/// All certificates have expired, and this server missed the last renewals. It must still accept its peers.
 #[test]
-fn an_expired_certificate_that_is_newer_than_the_recorded_one_counts() {
+fn expired_certificate_newer_than_the_recorded_one_is_accepted() {
     let ca = ServerCa::new(1, "dc1");
     let from = |node: u64, not_before: Timestamp| {
         ca.forged(|params| {
@@ -211,6 +229,7 @@ fn an_expired_certificate_that_is_newer_than_the_recorded_one_counts() {
             params.not_after = START.plus(SERVER_TTL).plus(SERVER_TTL).to_date_time().unwrap();
         })
     };
+
     let now = START.plus(SERVER_TTL * 3);
     let trust = ca.trust();
     trust
@@ -221,22 +240,25 @@ fn an_expired_certificate_that_is_newer_than_the_recorded_one_counts() {
         let verdict = verifier.verify(&presented(credential), now, PeerSide::Client);
         verdict.map_or_else(|refusal| refusal.code(), |_| "accepted")
     };
-    assert_eq!(code(&from(2, START)), "accepted", "renewed while this server was away");
+
+    assert_eq!(code(&from(2, START)), "accepted", "renewed while this server was down");
     assert_eq!(code(&from(2, START.minus(Duration::from_secs(120)))), "expired", "older than the recorded one");
-    assert_eq!(code(&from(5, START)), "accepted", "admitted while this server was away");
+    assert_eq!(code(&from(5, START)), "accepted", "admitted while this server was down");
     assert_eq!(code(&from(3, START)), "expired", "neither a member nor admitted later");
     assert_eq!(code(&from(4, START)), "removed");
+
     trust.replace(ca.trusted(&[])).unwrap();
-    assert_eq!(code(&from(5, START)), "expired", "this server knows nobody");
+    assert_eq!(code(&from(5, START)), "expired", "no members are recorded");
 }
 
-/// RUSTSEC-2023-0052 (webpki): the ways through many certificates were all tried.
+/// RUSTSEC-2023-0052 (webpki): path building tried every path through a long chain.
 #[test]
-fn nobody_is_let_in_before_there_is_a_bundle_and_long_chains_are_not_walked() {
+fn missing_bundle_and_overlong_chain_are_rejected() {
     let ca = ServerCa::new(1, "dc1");
     let server = presented(&ca.server(1));
     let empty = MemberVerifier::new(Arc::default(), None);
     assert_eq!(empty.verify(&server, START, PeerSide::Client).unwrap_err(), PeerRefusal::NoTrust);
+
     let verifier = MemberVerifier::new(ca.trust(), None);
     assert_eq!(verifier.verify(&[], START, PeerSide::Client).unwrap_err().code(), "chain");
     let long: Vec<_> = server.iter().cycle().take(1000).cloned().collect();
@@ -244,17 +266,20 @@ fn nobody_is_let_in_before_there_is_a_bundle_and_long_chains_are_not_walked() {
 }
 
 #[test]
-fn a_client_believes_a_root_only_about_its_own_cluster() {
-    let (one, two) = (ServerCa::new(1, "dc1"), ServerCa::new(2, "dc2"));
+fn client_trusts_a_root_only_for_its_own_cluster() {
+    let one = ServerCa::new(1, "dc1");
+    let two = ServerCa::new(2, "dc2");
     let anchors: Vec<_> = [&one, &two]
         .map(|ca| (crate::tls::trust::anchor(&ca.root).unwrap(), CertificateFacts::read(ca.root.as_bytes()).unwrap()))
         .into();
+
     assert_eq!(verify_for_client(&presented(&two.server(1)), &anchors, START).unwrap().id, two.id(1));
     let foreign = two.named(&one.id(1));
     assert_eq!(verify_for_client(&presented(&foreign), &anchors, START).unwrap_err().code(), "chain");
     let agent =
         one.forged(|params| params.subject_alt_names = vec![uri("spiffe://example.org/agent/client/dc/dc1/id/a")]);
     assert_eq!(verify_for_client(&presented(&agent), &anchors, START).unwrap_err().code(), "not_a_server");
+
     let late = START.plus(SERVER_TTL).plus(Duration::from_secs(1));
     assert_eq!(verify_for_client(&presented(&one.server(1)), &anchors, late).unwrap_err().code(), "expired");
 }

@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// One server's side: what it shows, believes and counts.
+/// One server's TLS identity, trust and metrics.
 struct Node {
     identity: Arc<ServerIdentity>,
     trust: Arc<WanTrust>,
@@ -27,17 +27,20 @@ struct Node {
 
 impl Node {
     fn new(ca: &ServerCa, credential: &ServerCredential, others: &[&ServerCa], clock: &TestClock) -> Self {
-        let (identity, trust) = (showing(credential), wan_trust(ca, others));
+        let identity = showing(credential);
+        let trust = wan_trust(ca, others);
         Self { identity, trust, metrics: Arc::new(Metrics::new()), clock: clock.clone() }
     }
 
     async fn listen(&self) -> (String, Accepted) {
-        let (identity, trust) = (self.identity.clone(), self.trust.clone());
+        let identity = self.identity.clone();
+        let trust = self.trust.clone();
         serve(Acceptor::wan(identity, trust, self.clock.tls(), ConnectionLimits::WAN, self.metrics.clone(), None)).await
     }
 
     fn dialer(&self) -> WanDialer {
-        let (identity, trust) = (self.identity.clone(), self.trust.clone());
+        let identity = self.identity.clone();
+        let trust = self.trust.clone();
         WanDialer::new(Arc::new(Tcp), identity, trust, self.clock.tls(), self.metrics.clone(), None)
     }
 
@@ -57,7 +60,9 @@ struct Pair {
 
 impl Pair {
     fn new() -> Self {
-        let (one_ca, two_ca, clock) = (ServerCa::new(1, "dc1"), ServerCa::new(2, "dc2"), TestClock::new());
+        let one_ca = ServerCa::new(1, "dc1");
+        let two_ca = ServerCa::new(2, "dc2");
+        let clock = TestClock::new();
         let one = Node::new(&one_ca, &one_ca.server(4), &[&two_ca], &clock);
         let two = Node::new(&two_ca, &two_ca.server(4), &[&one_ca], &clock);
         Self { one_ca, two_ca, one, two, clock }
@@ -74,27 +79,30 @@ fn code(error: Option<&io::Error>) -> Option<&'static str> {
 }
 
 #[tokio::test]
-async fn servers_of_two_datacenters_know_each_other_by_their_certificates() {
+async fn servers_of_two_datacenters_authenticate_each_other() {
     let pair = Pair::new();
     let (address, mut accepted) = pair.one.listen().await;
     let mut dialled = pair.dial(&address).await.unwrap();
     let mut connection = accepted.recv().await.unwrap().unwrap();
     assert_eq!(connection.peer().server.as_deref(), Some(&pair.two_ca.id(4)));
+
     dialled.write_all(b"ping").await.unwrap();
     let mut bytes = [0; 4];
     connection.read_exact(&mut bytes).await.unwrap();
     assert_eq!(&bytes, b"ping");
+
     assert_eq!(pair.one.metrics.connections(Port::Wan).get(), 1);
     drop(connection);
     assert_eq!(pair.one.metrics.connections(Port::Wan).get(), 0);
 }
 
 #[tokio::test]
-async fn who_is_no_server_of_a_trusted_datacenter_is_refused_and_counted_by_the_reason() {
+async fn untrusted_peer_is_rejected_and_counted_by_reason() {
     let pair = Pair::new();
     let three_ca = ServerCa::new(3, "dc3");
     pair.one.trust.replace(vec![pair.two_ca.as_trusted(), three_ca.as_trusted()]);
     let (address, mut accepted) = pair.one.listen().await;
+
     for (credential, reason) in [
         (pair.two_ca.named(&three_ca.id(1)), "chain"),
         (ServerCa::new(4, "dc4").server(1), "unknown_datacenter"),
@@ -107,16 +115,17 @@ async fn who_is_no_server_of_a_trusted_datacenter_is_refused_and_counted_by_the_
         assert!(read_error(&mut dialled).await.is_some(), "{reason}");
         assert_eq!(pair.one.refused(reason), 1, "{reason}");
     }
+
     let roots = ServerRoots::Pinned(pair.one_ca.root.digest());
     let client = ClientDialer::new(Arc::new(Tcp), roots, &pair.clock.tls(), Alpn::Http2);
     let mut without_certificate = client.dial(&address).await.unwrap();
     assert!(read_error(&mut without_certificate).await.is_some());
     assert_eq!(pair.one.refused("tls"), 1);
-    assert!(accepted.try_recv().is_err(), "none of them was handed on");
+    assert!(accepted.try_recv().is_err(), "no connection may be accepted");
 }
 
 #[tokio::test]
-async fn only_the_dialled_datacenter_may_answer() {
+async fn dialer_rejects_an_unexpected_datacenter() {
     let pair = Pair::new();
     let (address, _accepted) = pair.one.listen().await;
     let elsewhere = Name::parse("datacenter", "dc3").unwrap();
@@ -132,11 +141,12 @@ async fn only_the_dialled_datacenter_may_answer() {
 }
 
 #[tokio::test]
-async fn a_removed_datacenter_loses_the_connections_that_it_has_at_both_ends() {
+async fn removing_a_datacenter_closes_its_connections_on_both_sides() {
     let pair = Pair::new();
     let (address, mut accepted) = pair.one.listen().await;
     let mut dialled = pair.dial(&address).await.unwrap();
     let mut connection = accepted.recv().await.unwrap().unwrap();
+
     pair.one.trust.replace(vec![pair.two_ca.as_trusted(), ServerCa::new(3, "dc3").as_trusted()]);
     let mut byte = [0; 1];
     assert!(futures::poll!(Box::pin(connection.read(&mut byte))).is_pending(), "another datacenter joined");
@@ -145,23 +155,26 @@ async fn a_removed_datacenter_loses_the_connections_that_it_has_at_both_ends() {
     assert_eq!(code(read_error(&mut connection).await.as_ref()), Some("unknown_datacenter"));
     assert_eq!(connection.write(b"x").await.unwrap_err().kind(), io::ErrorKind::ConnectionAborted);
     assert!(futures::poll!(Box::pin(dialled.read(&mut byte))).is_pending());
+
     pair.two.trust.replace(Vec::new());
     assert_eq!(code(read_error(&mut dialled).await.as_ref()), Some("unknown_datacenter"));
 }
 
 #[tokio::test]
-async fn a_removed_server_loses_the_connections_that_it_has_at_both_ends() {
+async fn removing_a_server_closes_its_connections_on_both_sides() {
     let pair = Pair::new();
     let (address, mut accepted) = pair.one.listen().await;
     let mut dialled = pair.dial(&address).await.unwrap();
     let mut connection = accepted.recv().await.unwrap().unwrap();
     let mut byte = [0; 1];
+
     pair.one.trust.replace(vec![pair.two_ca.as_trusted_with(&[1, 4], 5)]);
     assert!(futures::poll!(Box::pin(connection.read(&mut byte))).is_pending(), "another server was removed");
 
     pair.one.trust.replace(vec![pair.two_ca.as_trusted_with(&[1], 5)]);
     assert_eq!(code(read_error(&mut connection).await.as_ref()), Some("removed"));
     assert!(futures::poll!(Box::pin(dialled.read(&mut byte))).is_pending());
+
     pair.two.trust.replace(vec![pair.one_ca.as_trusted_with(&[], 5)]);
     assert_eq!(code(read_error(&mut dialled).await.as_ref()), Some("removed"));
     let error = pair.dial(&address).await.map(drop).unwrap_err();
@@ -169,7 +182,7 @@ async fn a_removed_server_loses_the_connections_that_it_has_at_both_ends() {
 }
 
 #[tokio::test]
-async fn a_root_is_rotated_under_live_connections_and_a_pruned_one_ends_those_that_it_vouched_for() {
+async fn connection_survives_rotation_until_its_root_is_pruned() {
     let pair = Pair::new();
     let next_ca = ServerCa::new(2, "dc2");
     let (address, mut accepted) = pair.one.listen().await;
@@ -183,7 +196,7 @@ async fn a_root_is_rotated_under_live_connections_and_a_pruned_one_ends_those_th
     let _new_dialled = pair.dial(&address).await.unwrap();
     let mut new = accepted.recv().await.unwrap().unwrap();
     let mut byte = [0; 1];
-    assert!(futures::poll!(Box::pin(old.read(&mut byte))).is_pending(), "its root is still there");
+    assert!(futures::poll!(Box::pin(old.read(&mut byte))).is_pending(), "the old root is still trusted");
 
     pair.one.trust.replace(vec![next_ca.as_trusted()]);
     assert_eq!(code(read_error(&mut old).await.as_ref()), Some("chain"));
@@ -191,15 +204,17 @@ async fn a_root_is_rotated_under_live_connections_and_a_pruned_one_ends_those_th
 }
 
 #[tokio::test]
-async fn a_connection_ends_with_the_certificate_of_its_peer_and_an_expired_one_opens_none() {
+async fn certificate_expiry_closes_connections_and_prevents_new_ones() {
     let pair = Pair::new();
     let (address, mut accepted) = pair.one.listen().await;
+
     pair.clock.advance(SERVER_TTL);
     let mut dialled = pair.dial(&address).await.unwrap();
     let mut connection = accepted.recv().await.unwrap().unwrap();
     for error in [read_error(&mut dialled).await, read_error(&mut connection).await] {
         assert_eq!(code(error.as_ref()), Some("ended"));
     }
+
     pair.clock.advance(Duration::from_secs(1));
     let error = pair.dial(&address).await.map(drop).unwrap_err();
     assert_eq!(code(Some(&error)), Some("expired"));
