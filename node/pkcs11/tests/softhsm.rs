@@ -1,7 +1,7 @@
-//! Keys in SoftHSM's tokens. The module reads SOFTHSM2_CONF once a process, and PKCS#11's state is the process's: so
-//! each test runs in a process of its own, with a directory and tokens of its own.
+//! Tests against SoftHSM. The module reads SOFTHSM2_CONF once per process, and PKCS#11 state is process-wide, so
+//! each test runs in a child process with its own directory and tokens.
 
-#![expect(clippy::unwrap_used, reason = "what tests share is a test's too: a panic here is a test's failure")]
+#![expect(clippy::unwrap_used, reason = "a panic in a test helper fails the test")]
 
 use std::{
     any, env, fs,
@@ -37,56 +37,60 @@ const MODULE: &str = "/usr/lib/softhsm/libsofthsm2.so";
 const PIN: &str = "271828";
 const NOW: Timestamp = Timestamp(1_795_348_800_500);
 const DAY: Duration = Duration::from_secs(86_400);
-/// Set where a test runs in the process that was started for it.
+/// Set in the test's child process.
 const DIRECTORY: &str = "CARRACK_SOFTHSM_TEST_DIRECTORY";
 
-/// Runs `test` in a process of its own, with these tokens and lines of SoftHSM's configuration.
-fn alone<T: Fn(&Path)>(tokens: &[&str], configuration: &str, test: T) {
+/// Runs `test` in a child process, with these tokens and lines of SoftHSM's configuration.
+fn run_isolated<T: Fn(&Path)>(tokens: &[&str], configuration: &str, test: T) {
     if let Some(directory) = env::var_os(DIRECTORY) {
         return test(Path::new(&directory));
     }
+
     let directory = tempfile::tempdir().unwrap();
-    let (stored, file) = (directory.path().join("tokens"), directory.path().join("softhsm2.conf"));
-    fs::create_dir(&stored).unwrap();
-    let lines = format!("directories.tokendir = {}\nlog.level = ERROR\n{configuration}\n", stored.display());
+    let token_dir = directory.path().join("tokens");
+    let file = directory.path().join("softhsm2.conf");
+    fs::create_dir(&token_dir).unwrap();
+    let lines = format!("directories.tokendir = {}\nlog.level = ERROR\n{configuration}\n", token_dir.display());
     fs::write(&file, lines).unwrap();
+
     for label in tokens {
         let init = ["--init-token", "--free", "--label", label, "--so-pin", "31415926", "--pin", PIN];
         run(Command::new("softhsm2-util").args(init).env("SOFTHSM2_CONF", &file));
     }
+
     // A closure is named after the function around it: `softhsm::the_test::{{closure}}`.
-    let name = any::type_name::<T>().split("::").nth(1).expect("a test passes a closure of its own");
-    let shown = run(Command::new(env::current_exe().unwrap())
+    let name = any::type_name::<T>().split("::").nth(1).expect("the closure must be defined in the test");
+    let text = run(Command::new(env::current_exe().unwrap())
         .args(["--exact", name, "--nocapture"])
         .env("SOFTHSM2_CONF", &file)
         .env(DIRECTORY, directory.path()));
-    assert!(shown.contains("1 passed"), "{shown}");
+    assert!(text.contains("1 passed"), "{text}");
 }
 
 fn run(command: &mut Command) -> String {
     let output = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
-    let shown = [output.stdout, output.stderr].concat();
-    let shown = String::from_utf8_lossy(&shown).into_owned();
-    assert!(output.status.success(), "{command:?}: {}\n{shown}", output.status);
-    shown
+    let text = [output.stdout, output.stderr].concat();
+    let text = String::from_utf8_lossy(&text).into_owned();
+    assert!(output.status.success(), "{command:?}: {}\n{text}", output.status);
+    text
 }
 
-/// What the owner of an HSM does with another program.
+/// Runs `pkcs11-tool`, as an HSM administrator would.
 fn pkcs11_tool(token: &str, arguments: &[&str]) -> String {
     let login = ["--module", MODULE, "--token-label", token, "--login", "--pin", PIN];
     run(Command::new("pkcs11-tool").args(login).args(arguments))
 }
 
-fn place(token: &str) -> HsmTokenConfig {
+fn token_config(token: &str) -> HsmTokenConfig {
     HsmTokenConfig { module: MODULE.into(), token: token.into(), pin: PIN.to_owned().into() }
 }
 
 fn with_pin(token: &str, pin: &str) -> HsmTokenConfig {
-    HsmTokenConfig { pin: pin.to_owned().into(), ..place(token) }
+    HsmTokenConfig { pin: pin.to_owned().into(), ..token_config(token) }
 }
 
 fn open(token: &str) -> Hsm {
-    Hsm::open(&place(token)).unwrap()
+    Hsm::open(&token_config(token)).unwrap()
 }
 
 fn serial(number: u8) -> Serial {
@@ -106,8 +110,7 @@ fn root_of(key: &dyn Signer) -> SignedCertificate {
     create_root(key, &profile).unwrap()
 }
 
-/// A key of an HSM signs as its public key verifies: the request of a CA is verified with the algorithm of the key's
-/// kind.
+/// Checks that the key's signatures verify, by building and verifying a CSR.
 fn assert_signs(key: &HsmKey) {
     let csr = build_csr(key, &RequestedName::Issuer(&trust_domain())).unwrap();
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
@@ -115,23 +118,25 @@ fn assert_signs(key: &HsmKey) {
 }
 
 #[test]
-fn each_kind_of_key_is_made_found_again_and_signs() {
-    alone(&["roots"], "", |_| {
+fn every_key_kind_can_be_generated_found_and_used_to_sign() {
+    run_isolated(&["roots"], "", |_| {
         for kind in KeyKind::CLASSICAL {
             let label = format!("the {kind} key");
             assert!(open("roots").find(&label).unwrap().is_none());
-            let made = open("roots").generate(&label, kind).unwrap();
-            assert_eq!(made.public_key().kind, kind);
-            assert_signs(&made);
-            let public = made.public_key().clone();
-            drop(made);
+            let generated = open("roots").generate(&label, kind).unwrap();
+            assert_eq!(generated.public_key().kind, kind);
+            assert_signs(&generated);
+
+            let public = generated.public_key().clone();
+            drop(generated);
             for found in
                 [open("roots").find(&label).unwrap().unwrap(), open("roots").find_by_public_key(&public).unwrap()]
             {
                 assert_eq!(found.public_key(), &public);
                 assert_signs(&found);
             }
-            // Another program sees the pair, and that nobody gets the private half.
+
+            // `pkcs11-tool` lists the key pair, and the private key is not extractable.
             let id = public.id.to_string().replace(':', "");
             let listed = pkcs11_tool("roots", &["--list-objects", "--id", &id]);
             assert_eq!(listed.matches(&label).count(), 2, "{listed}");
@@ -141,32 +146,39 @@ fn each_kind_of_key_is_made_found_again_and_signs() {
     });
 }
 
-/// A leaf under an issuer under a root, all with keys in HSMs, for those who know only the former root.
+/// Every key in the chain is in an HSM, and the verifier trusts only the old root.
 #[test]
-fn roots_in_two_tokens_sign_an_issuer_and_a_bridge_that_others_verify() {
-    alone(&["old", "new"], "", |directory| {
-        let make = |token, label, kind| Arc::new(open(token).generate(label, kind).unwrap());
-        let (old_key, new_key) = (make("old", "root", KeyKind::EcP384), make("new", "root", KeyKind::Rsa3072));
+fn roots_in_two_tokens_sign_a_valid_issuer_and_cross_cert() {
+    run_isolated(&["old", "new"], "", |directory| {
+        let generate = |token, label, kind| Arc::new(open(token).generate(label, kind).unwrap());
+        let old_key = generate("old", "root", KeyKind::EcP384);
+        let new_key = generate("new", "root", KeyKind::Rsa3072);
         assert_ne!(old_key.public_key(), new_key.public_key());
-        let (old, new) = (root_of(&*old_key), root_of(&*new_key));
-        let (old_ca, new_ca) = (authority(&old, old_key), authority(&new, new_key));
+        let old = root_of(&*old_key);
+        let new = root_of(&*new_key);
+        let old_ca = authority(&old, old_key);
+        let new_ca = authority(&new, new_key);
+
         let domain = trust_domain();
-        let bridge = CrossCertProfile { new_root: &new.facts, trust_domain: &domain, serial: serial(3), now: NOW };
-        let bridge = sign_cross_cert(&old_ca, &bridge).unwrap();
-        let issuer_key = make("new", "issuer", KeyKind::EcP256);
+        let cross_cert = CrossCertProfile { new_root: &new.facts, trust_domain: &domain, serial: serial(3), now: NOW };
+        let cross_cert = sign_cross_cert(&old_ca, &cross_cert).unwrap();
+
+        let issuer_key = generate("new", "issuer", KeyKind::EcP256);
         let issuer = issuer_of(&new_ca, &*issuer_key);
         let leaf = leaf_of(&new, &issuer, issuer_key, &open("old").generate("leaf", KeyKind::EcP256).unwrap());
 
-        let between = [issuer.der.as_bytes(), bridge.der.as_bytes()];
-        let named = verify_chain(leaf.der.as_bytes(), &between, &[old.der.as_bytes()], NOW, Usage::Server).unwrap();
-        assert_eq!(named.to_string(), "spiffe://example.org/ns/default/dc/dc1/svc/web");
+        let intermediates = [issuer.der.as_bytes(), cross_cert.der.as_bytes()];
+        let identity =
+            verify_chain(leaf.der.as_bytes(), &intermediates, &[old.der.as_bytes()], NOW, Usage::Server).unwrap();
+        assert_eq!(identity.to_string(), "spiffe://example.org/ns/default/dc/dc1/svc/web");
 
         let file = |name: &str, certificates: &[&Der]| {
             let path = directory.join(name);
             fs::write(&path, pem::encode_certificates(certificates.iter().copied())).unwrap();
             path
         };
-        let (anchor, untrusted) = (file("old.pem", &[&old.der]), file("between.pem", &[&issuer.der, &bridge.der]));
+        let anchor = file("old.pem", &[&old.der]);
+        let untrusted = file("between.pem", &[&issuer.der, &cross_cert.der]);
         let verified = run(Command::new("openssl")
             .args(["verify", "-x509_strict", "-attime", &NOW.seconds().to_string(), "-CAfile"])
             .arg(anchor)
@@ -184,8 +196,11 @@ fn authority(certificate: &SignedCertificate, key: Arc<HsmKey>) -> CertificateAu
 fn issuer_of(root: &CertificateAuthority, key: &dyn Signer) -> SignedCertificate {
     let csr = build_csr(key, &RequestedName::Issuer(&trust_domain())).unwrap();
     let csr = &VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap();
-    let (trust_domain, datacenter, server) = (&trust_domain(), &name("dc1"), &name("a"));
-    let (serial, ttl) = (serial(2), DAY * 365);
+    let trust_domain = &trust_domain();
+    let datacenter = &name("dc1");
+    let server = &name("a");
+    let serial = serial(2);
+    let ttl = DAY * 365;
     sign_issuer(root, &IssuerProfile { csr, trust_domain, datacenter, server, serial, now: NOW, ttl }).unwrap()
 }
 
@@ -202,9 +217,10 @@ fn leaf_of(
     issuer.sign(&LeafProfile { csr, serial: serial(4), now: NOW, clocks: NOW, ttl: DAY * 3 }).unwrap()
 }
 
-/// Makes a key pair in files, as an HSM's owner has it before the import: PKCS#8, and the public key in DER.
+/// Generates a key pair for import: a PKCS#8 file and a DER public key file.
 fn key_files(directory: &Path, name: &str, options: &[&str]) -> (PathBuf, PathBuf, PublicKey) {
-    let (private, public) = (directory.join(format!("{name}.pem")), directory.join(format!("{name}.der")));
+    let private = directory.join(format!("{name}.pem"));
+    let public = directory.join(format!("{name}.der"));
     run(Command::new("openssl").arg("genpkey").args(options).arg("-out").arg(&private));
     run(Command::new("openssl")
         .args(["pkey", "-pubout", "-outform", "DER", "-in"])
@@ -225,13 +241,13 @@ const P384: [&str; 4] = ["-algorithm", "EC", "-pkeyopt", "ec_paramgen_curve:P-38
 const RSA: [&str; 4] = ["-algorithm", "RSA", "-pkeyopt", "rsa_keygen_bits:2048"];
 
 #[test]
-fn keys_that_other_programs_brought_are_found_by_their_public_keys_and_labels() {
-    alone(&["roots"], "", |directory| {
+fn external_keys_are_found_by_public_key_and_label() {
+    run_isolated(&["roots"], "", |directory| {
         let (elliptic, _, elliptic_key) = key_files(directory, "elliptic", &P384);
         import(&elliptic, "elliptic", "0a", &[]);
         let (rsa, _, rsa_key) = key_files(directory, "rsa", &RSA);
         import(&rsa, "rsa", "0b", &["--no-public-key"]);
-        // One without CKA_ID, whose halves share a label only.
+        // Without CKA_ID, only the label links the private and public key.
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "EC:prime256v1", "--label", "unnumbered"]);
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "EC:prime256v1", "--label", "another", "--id", "0c"]);
 
@@ -251,11 +267,12 @@ fn keys_that_other_programs_brought_are_found_by_their_public_keys_and_labels() 
 
 #[test]
 fn a_private_key_alone_is_found_by_its_id_and_never_paired_with_a_foreign_public_key() {
-    alone(&["roots"], "", |directory| {
+    run_isolated(&["roots"], "", |directory| {
         let (private, _, key) = key_files(directory, "own", &P256);
         import(&private, "alone", &key.id.to_string().replace(':', ""), &["--no-public-key"]);
         let (_, foreign, _) = key_files(directory, "foreign", &P256);
-        let (file, id) = (foreign.to_str().unwrap(), key.id.to_string().replace(':', ""));
+        let file = foreign.to_str().unwrap();
+        let id = key.id.to_string().replace(':', "");
         pkcs11_tool("roots", &["--write-object", file, "--type", "pubkey", "--label", "alone", "--id", &id]);
 
         let hsm = open("roots");
@@ -269,31 +286,33 @@ fn a_private_key_alone_is_found_by_its_id_and_never_paired_with_a_foreign_public
 }
 
 #[test]
-fn a_place_that_is_no_hsm_says_what_there_is() {
-    alone(&["roots", "spare", "twin", "twin"], "", |directory| {
-        let error = |place: &HsmTokenConfig| Hsm::open(place).unwrap_err().to_string();
-        let with_module = |module: PathBuf| error(&HsmTokenConfig { module, ..place("roots") });
+fn invalid_module_or_token_label_is_explained() {
+    run_isolated(&["roots", "spare", "twin", "twin"], "", |directory| {
+        let error = |config: &HsmTokenConfig| Hsm::open(config).unwrap_err().to_string();
+        let with_module = |module: PathBuf| error(&HsmTokenConfig { module, ..token_config("roots") });
+
         let missing = with_module(directory.join("missing.so"));
         assert!(missing.contains("missing.so cannot be read: No such file or directory"), "{missing}");
         let text = directory.join("text.so");
         fs::write(&text, "no library").unwrap();
         assert!(with_module(text).contains("text.so cannot be loaded as a PKCS#11 module on this server: "));
+
         let maps = fs::read_to_string("/proc/self/maps").unwrap();
         let library = maps.split_whitespace().find(|word| word.ends_with("/libc.so.6")).unwrap();
         let library = with_module(library.into());
         assert!(library.contains("libc.so.6 cannot be loaded as a PKCS#11 module on this server: "), "{library}");
 
-        let unknown = error(&place("root"));
+        let unknown = error(&token_config("root"));
         assert!(unknown.contains("has no token with the label `root` (available tokens: "), "{unknown}");
         assert!(unknown.contains("`roots`") && unknown.contains("`spare`"), "{unknown}");
-        let twins = error(&place("twin"));
+        let twins = error(&token_config("twin"));
         assert!(twins.starts_with("2 tokens of the PKCS#11 module "), "{twins}");
     });
 }
 
 #[test]
 fn a_wrong_pin_is_tried_once_and_the_right_one_still_opens() {
-    alone(&["roots"], "", |_| {
+    run_isolated(&["roots"], "", |_| {
         let wrong = with_pin("roots", "161803");
         let errors = [Hsm::open(&wrong).unwrap_err(), Hsm::open(&wrong).unwrap_err()];
         assert_eq!(errors[0], HsmError::WrongPin { token: "roots".into() });
@@ -301,7 +320,7 @@ fn a_wrong_pin_is_tried_once_and_the_right_one_still_opens() {
         assert!(errors.iter().all(|error| !format!("{error} {error:?}").contains("161803")));
 
         let key = open("roots").generate("root", KeyKind::EcP256).unwrap();
-        // A login that others have does not let a wrong PIN pass, and outlives it.
+        // An existing login does not validate a wrong PIN, and survives the attempt.
         assert!(matches!(Hsm::open(&with_pin("roots", "1618033")), Err(HsmError::WrongPin { .. })));
         assert!(matches!(Hsm::open(&wrong), Err(HsmError::PinRefusedBefore { .. })));
         assert_signs(&key);
@@ -310,7 +329,7 @@ fn a_wrong_pin_is_tried_once_and_the_right_one_still_opens() {
 
 #[test]
 fn a_malformed_pin_costs_no_login_attempt() {
-    alone(&["roots"], "", |_| {
+    run_isolated(&["roots"], "", |_| {
         for pin in ["", "271828\n271828", "\u{feff}271828", "271828\0", "271", &"2".repeat(256)] {
             let error = Hsm::open(&with_pin("roots", pin)).unwrap_err();
             assert!(matches!(error, HsmError::MalformedPin { .. }), "{pin:?}: {error}");
@@ -320,15 +339,16 @@ fn a_malformed_pin_costs_no_login_attempt() {
     });
 }
 
-/// PKCS#11 counts a login for the whole process, and does not look at the PIN of the next one.
+/// A PKCS#11 login is process-wide, and the PIN of a second login is not checked.
 #[test]
-fn a_login_that_the_process_made_before_lets_no_wrong_pin_pass() {
-    alone(&["roots", "spare"], "", |_| {
+fn wrong_pin_is_rejected_despite_an_existing_login() {
+    run_isolated(&["roots", "spare"], "", |_| {
         let _started = open("spare");
         let module = Pkcs11::new(MODULE).unwrap();
         let slots = module.get_slots_with_initialized_token().unwrap();
         let slot = slots.into_iter().find(|slot| module.get_token_info(*slot).unwrap().label() == "roots").unwrap();
         let session = module.open_ro_session(slot).unwrap();
+
         session.login(UserType::User, Some(&AuthPin::new(PIN.into()))).unwrap();
         assert!(matches!(Hsm::open(&with_pin("roots", "161803")), Err(HsmError::WrongPin { .. })));
         session.login(UserType::User, Some(&AuthPin::new(PIN.into()))).unwrap();
@@ -337,12 +357,13 @@ fn a_login_that_the_process_made_before_lets_no_wrong_pin_pass() {
 }
 
 #[test]
-fn keys_that_cannot_be_used_say_why() {
-    alone(&["roots"], "", |directory| {
+fn unusable_keys_are_rejected_with_a_reason() {
+    run_isolated(&["roots"], "", |directory| {
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "EC:prime256v1", "--label", "twin", "--id", "01"]);
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "EC:prime256v1", "--label", "twin", "--id", "02"]);
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "EC:secp521r1", "--label", "large", "--id", "03"]);
         pkcs11_tool("roots", &["--keypairgen", "--key-type", "RSA:1024", "--label", "small", "--id", "04"]);
+
         let hsm = open("roots");
         let found = |label| hsm.find(label).unwrap_err().to_string();
         assert!(found("twin").starts_with("2 private keys in the HSM token `roots` have the label `twin`"));
@@ -360,9 +381,9 @@ fn keys_that_cannot_be_used_say_why() {
 }
 
 #[test]
-fn a_token_that_only_signs_digests_is_given_digests_and_a_missing_mechanism_is_named() {
+fn signing_falls_back_to_digests_and_a_missing_mechanism_is_reported() {
     let without = "slots.mechanisms = -CKM_SHA256_RSA_PKCS,CKM_EC_EDWARDS_KEY_PAIR_GEN";
-    alone(&["roots"], without, |_| {
+    run_isolated(&["roots"], without, |_| {
         let hsm = open("roots");
         assert_signs(&hsm.generate("rsa", KeyKind::Rsa2048).unwrap());
         let error = hsm.generate("edwards", KeyKind::Ed25519).unwrap_err().to_string();
@@ -380,52 +401,59 @@ fn restart_module() {
 }
 
 #[test]
-fn a_key_signs_again_after_its_session_ended_and_its_token_came_back() {
-    alone(&["roots"], "", |directory| {
+fn signing_recovers_after_losing_the_session_or_token() {
+    run_isolated(&["roots"], "", |directory| {
         let key = open("roots").generate("root", KeyKind::EcP256).unwrap();
         restart_module();
         assert_signs(&key);
 
-        let (tokens, away) = (directory.join("tokens"), directory.join("away"));
-        fs::rename(&tokens, &away).unwrap();
+        let tokens = directory.join("tokens");
+        let moved = directory.join("away");
+        fs::rename(&tokens, &moved).unwrap();
         fs::create_dir(&tokens).unwrap();
         restart_module();
         let error = key.sign(b"message").unwrap_err();
         assert_eq!(error.id, key.public_key().id);
         assert!(error.reason.contains("has no token with the label `roots` (available tokens: none)"), "{error}");
+
         fs::remove_dir(&tokens).unwrap();
-        fs::rename(&away, &tokens).unwrap();
+        fs::rename(&moved, &tokens).unwrap();
         restart_module();
         assert_signs(&key);
     });
 }
 
 #[test]
-fn an_hsm_that_was_away_is_found_again_without_a_restart_of_the_process() {
-    alone(&["roots"], "", |directory| {
+fn hsm_recovers_from_an_outage_without_a_process_restart() {
+    run_isolated(&["roots"], "", |directory| {
         let public = open("roots").generate("root", KeyKind::EcP256).unwrap().public_key().clone();
-        let (here, away) = (directory.join("tokens"), directory.join("away"));
-        fs::rename(&here, &away).unwrap();
+
+        let tokens = directory.join("tokens");
+        let moved = directory.join("away");
+        fs::rename(&tokens, &moved).unwrap();
         for _ in 0..3 {
-            let sign = Hsm::open(&place("roots")).and_then(|hsm| hsm.find_by_public_key(&public));
+            let sign = Hsm::open(&token_config("roots")).and_then(|hsm| hsm.find_by_public_key(&public));
             assert!(sign.is_err(), "{sign:?}");
         }
-        fs::rename(&away, &here).unwrap();
+
+        fs::rename(&moved, &tokens).unwrap();
         // The first call may find out that the module no longer works.
-        drop(Hsm::open(&place("roots")).and_then(|hsm| hsm.find_by_public_key(&public)));
+        drop(Hsm::open(&token_config("roots")).and_then(|hsm| hsm.find_by_public_key(&public)));
         assert_signs(&open("roots").find_by_public_key(&public).unwrap());
     });
 }
 
 #[test]
-fn a_pin_that_was_changed_is_asked_for_and_not_guessed() {
-    alone(&["roots"], "", |_| {
+fn stale_pin_is_tried_once_until_the_new_pin_is_supplied() {
+    run_isolated(&["roots"], "", |_| {
         let key = open("roots").generate("root", KeyKind::EcP256).unwrap();
         pkcs11_tool("roots", &["--change-pin", "--new-pin", "577215"]);
         restart_module();
+
         let refused = [key.sign(b"message").unwrap_err().reason, key.sign(b"message").unwrap_err().reason];
         assert_eq!(refused[0], HsmError::WrongPin { token: "roots".into() }.to_string());
         assert_eq!(refused[1], HsmError::PinRefusedBefore { token: "roots".into() }.to_string());
+
         Hsm::open(&with_pin("roots", "577215")).unwrap();
         assert_signs(&key);
     });
@@ -433,14 +461,15 @@ fn a_pin_that_was_changed_is_asked_for_and_not_guessed() {
 
 #[test]
 fn several_threads_sign_with_several_keys_of_two_tokens() {
-    alone(&["one", "two"], "", |_| {
-        let make = |token, label, kind| open(token).generate(label, kind).unwrap();
+    run_isolated(&["one", "two"], "", |_| {
+        let generate = |token, label, kind| open(token).generate(label, kind).unwrap();
         let keys = [
-            make("one", "a", KeyKind::EcP256),
-            make("one", "b", KeyKind::Ed25519),
-            make("two", "a", KeyKind::EcP384),
-            make("two", "b", KeyKind::Rsa2048),
+            generate("one", "a", KeyKind::EcP256),
+            generate("one", "b", KeyKind::Ed25519),
+            generate("two", "a", KeyKind::EcP384),
+            generate("two", "b", KeyKind::Rsa2048),
         ];
+
         thread::scope(|scope| {
             for key in keys.iter().chain(&keys) {
                 scope.spawn(|| (0..20).for_each(|_| assert_signs(key)));
@@ -451,22 +480,25 @@ fn several_threads_sign_with_several_keys_of_two_tokens() {
 
 #[test]
 fn keys_are_generated_and_found_with_the_restrictions_of_cloudhsm_and_yubihsm() {
-    alone(&["roots"], "", |directory| {
-        let (source, module) = (directory.join("restricted_token.c"), directory.join("restricted_token.so"));
+    run_isolated(&["roots"], "", |directory| {
+        let source = directory.join("restricted_token.c");
+        let module = directory.join("restricted_token.so");
         fs::write(&source, include_str!("restricted_token.c")).unwrap();
         let wrapped = format!("-DMODULE=\"{MODULE}\"");
         run(Command::new("cc").args(["-shared", "-fPIC", &wrapped, "-o"]).args([&module, &source]).arg("-ldl"));
+
         let (elliptic, _, elliptic_key) = key_files(directory, "elliptic", &P384);
         import(&elliptic, "elliptic", "000a", &[]);
         let (rsa, _, rsa_key) = key_files(directory, "rsa", &RSA);
         import(&rsa, "rsa", "000b", &["--no-public-key"]);
 
-        let hsm = Hsm::open(&HsmTokenConfig { module, ..place("roots") }).unwrap();
+        let hsm = Hsm::open(&HsmTokenConfig { module, ..token_config("roots") }).unwrap();
         let generated = hsm.generate("generated", KeyKind::EcP256).unwrap().public_key().clone();
         for (label, key) in [("generated", generated), ("elliptic", elliptic_key), ("rsa", rsa_key)] {
             assert_eq!(hsm.find(label).unwrap().unwrap().public_key(), &key);
             assert_signs(&hsm.find_by_public_key(&key).unwrap());
         }
+
         let (_, _, absent) = key_files(directory, "absent", &P256);
         assert!(matches!(hsm.find_by_public_key(&absent), Err(HsmError::NoKey { .. })));
     });
