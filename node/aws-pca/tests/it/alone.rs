@@ -1,12 +1,12 @@
-//! A test in a process of its own. AWS' SDK reads the environment, and this one has dummy credentials, no machine to
-//! ask for others, and no endpoint but loopback: whatever a test forgets to set, nothing leaves this machine.
+//! Runs a test in a child process. The AWS SDK reads the environment, so the child gets dummy credentials, no instance
+//! metadata service and a loopback endpoint. Even a misconfigured test sends nothing outside this machine.
 
 use std::{env, process::Command};
 
-/// Set in the process of the test's own.
+/// Set in the child process.
 const INSIDE: &str = "CARRACK_TEST_ALONE";
 
-/// The credentials of all tests. AWS' documentation has such ones as examples.
+/// Dummy credentials, like the examples in the AWS documentation.
 pub(crate) const KEY_ID: &str = "AKIAIOSFODNN7EXAMPLE";
 pub(crate) const SECRET: &str = "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY";
 pub(crate) const SESSION_TOKEN: &str = "AQoDYXdzEJrEXAMPLETOKEN";
@@ -17,7 +17,7 @@ const ENVIRONMENT: [(&str, &str); 9] = [
     ("AWS_SECRET_ACCESS_KEY", SECRET),
     ("AWS_SESSION_TOKEN", SESSION_TOKEN),
     ("AWS_EC2_METADATA_DISABLED", "true"),
-    // Nobody listens on port 1.
+    // Port 1 is closed.
     ("AWS_EC2_METADATA_SERVICE_ENDPOINT", "http://127.0.0.1:1"),
     ("AWS_ENDPOINT_URL", "http://127.0.0.1:1"),
     ("AWS_CONFIG_FILE", "/dev/null"),
@@ -25,7 +25,7 @@ const ENVIRONMENT: [(&str, &str); 9] = [
     (INSIDE, "yes"),
 ];
 
-/// Whether this is the process of the test's own.
+/// Whether this is the child process.
 pub(crate) fn is_alone() -> bool {
     env::var_os(INSIDE).is_some()
 }
@@ -36,6 +36,7 @@ pub(crate) fn alone(name: &str, changes: &[(&str, &str)], body: impl AsyncFnOnce
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         return runtime.expect("a runtime starts").block_on(body());
     }
+
     let mut command = Command::new(env::current_exe().expect("the test binary has a path"));
     command.args([name, "--exact", "--nocapture"]).env_clear();
     for (variable, value) in ENVIRONMENT.iter().chain(changes) {
@@ -45,8 +46,10 @@ pub(crate) fn alone(name: &str, changes: &[(&str, &str)], body: impl AsyncFnOnce
             command.env(variable, value)
         };
     }
+
     let output = command.output().expect("the test binary starts");
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    // A name that is no test would run none, and end well.
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
+    // An unknown name would run no test and exit successfully.
     assert!(output.status.success() && out.contains(" 1 passed"), "{name} ended with {}\n{out}{err}", output.status);
 }

@@ -1,4 +1,4 @@
-//! Signing: what AWS takes from the request, and what it sets itself.
+//! Tests of signing: the fields of issued CA certificates, and idempotency.
 
 use std::{
     sync::OnceLock,
@@ -18,12 +18,13 @@ use crate::{alone::alone, service::Service};
 #[expect(clippy::disallowed_methods, reason = "the double compares dates with the real time")]
 pub(crate) fn in_days(days: u64) -> SystemTime {
     static TODAY: OnceLock<u64> = OnceLock::new();
-    let today = TODAY
-        .get_or_init(|| SystemTime::now().duration_since(UNIX_EPOCH).expect("it is later than 1970").as_secs() / 86400);
+    let today = TODAY.get_or_init(|| {
+        SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock is before 1970").as_secs() / 86400
+    });
     UNIX_EPOCH + Duration::from_secs((today + days) * 86400)
 }
 
-/// What tests look at in a certificate.
+/// The certificate fields that the tests check.
 pub(crate) struct Facts {
     pub(crate) subject: String,
     pub(crate) path_length: Option<u32>,
@@ -38,8 +39,8 @@ pub(crate) struct Facts {
 impl Facts {
     pub(crate) fn of(text: &str) -> Self {
         let pem = read(text);
-        let certificate = pem.parse_x509().expect("it is a certificate");
-        let at = |seconds: i64| UNIX_EPOCH + Duration::from_secs(seconds.try_into().expect("it is later than 1970"));
+        let certificate = pem.parse_x509().expect("invalid certificate");
+        let at = |seconds: i64| UNIX_EPOCH + Duration::from_secs(seconds.try_into().expect("the date is before 1970"));
         let mut facts = Self {
             subject: certificate.subject().to_string(),
             path_length: None,
@@ -50,6 +51,7 @@ impl Facts {
             issuer_key_id: None,
             pem: text.into(),
         };
+
         for extension in certificate.extensions() {
             match extension.parsed_extension() {
                 ParsedExtension::BasicConstraints(constraints) => {
@@ -74,68 +76,70 @@ impl Facts {
     }
 
     pub(crate) fn is_signed_by(&self, issuer: &str) -> bool {
-        let (own, above) = (read(&self.pem), read(issuer));
-        let own = own.parse_x509().expect("it is a certificate");
-        let above = above.parse_x509().expect("it is a certificate");
+        let child = read(&self.pem);
+        let parent = read(issuer);
+        let child = child.parse_x509().expect("invalid certificate");
+        let parent = parent.parse_x509().expect("invalid issuer certificate");
+
         let key = aws_lc_rs::signature::UnparsedPublicKey::new(
             &aws_lc_rs::signature::ECDSA_P256_SHA256_ASN1,
-            &above.public_key().subject_public_key.data,
+            &parent.public_key().subject_public_key.data,
         );
-        own.issuer() == above.subject() && key.verify(own.tbs_certificate.as_ref(), &own.signature_value.data).is_ok()
+        child.issuer() == parent.subject()
+            && key.verify(child.tbs_certificate.as_ref(), &child.signature_value.data).is_ok()
     }
 }
 
 fn read(pem: &str) -> Pem {
-    parse_x509_pem(pem.as_bytes()).expect("it is PEM").1
+    parse_x509_pem(pem.as_bytes()).expect("invalid PEM").1
 }
 
-/// The request of a CA, with a new key.
+/// Builds a CA's CSR with a new key.
 pub(crate) fn csr(common_name: &str, uri: &str) -> String {
     let mut params = CertificateParams::default();
     params.distinguished_name.remove(DnType::CommonName);
     params.distinguished_name.push(DnType::CommonName, common_name);
     params.subject_alt_names = vec![SanType::URI(uri.try_into().expect("a URI is ASCII"))];
-    let key = KeyPair::generate().expect("a key is made");
-    params.serialize_request(&key).and_then(|csr| csr.pem()).expect("a request is written")
+
+    let key = KeyPair::generate().expect("failed to generate a key");
+    params.serialize_request(&key).and_then(|csr| csr.pem()).expect("failed to encode the CSR")
 }
 
 #[test]
-fn a_signed_ca_has_the_names_of_its_request_and_the_path_length_that_was_asked_for() {
-    alone(
-        "certificates::a_signed_ca_has_the_names_of_its_request_and_the_path_length_that_was_asked_for",
-        &[],
-        async || {
-            let service = Service::start();
-            let client = service.client().await;
-            let arn = client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
-            let root = client.certificate(&arn).await.unwrap().pem;
-            let csr = csr("issuer of dc1", "spiffe://a.example");
-            for (path_length, expected) in [(PathLength::Zero, 0), (PathLength::One, 1)] {
-                let signed =
-                    client.sign(&arn, &csr, path_length, Some(in_days(1)), in_days(9), "issuer").await.unwrap();
-                let facts = Facts::of(&signed);
-                assert!(facts.is_signed_by(&root));
-                assert_eq!((facts.not_before, facts.not_after), (in_days(1), in_days(9)));
-                assert_eq!((facts.path_length, facts.subject.as_str()), (Some(expected), "CN=issuer of dc1"));
-                assert_eq!(facts.uris, ["spiffe://a.example"]);
-                assert_eq!(facts.issuer_key_id.unwrap(), Facts::of(&root).key_id);
-            }
-        },
-    );
+fn signed_ca_has_the_requested_names_and_path_length() {
+    alone("certificates::signed_ca_has_the_requested_names_and_path_length", &[], async || {
+        let service = Service::start();
+        let client = service.client().await;
+        let arn = client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
+        let root = client.certificate(&arn).await.unwrap().pem;
+        let csr = csr("issuer of dc1", "spiffe://a.example");
+
+        for (path_length, expected) in [(PathLength::Zero, 0), (PathLength::One, 1)] {
+            let signed = client.sign(&arn, &csr, path_length, Some(in_days(1)), in_days(9), "issuer").await.unwrap();
+            let facts = Facts::of(&signed);
+            assert!(facts.is_signed_by(&root));
+            assert_eq!((facts.not_before, facts.not_after), (in_days(1), in_days(9)));
+            assert_eq!((facts.path_length, facts.subject.as_str()), (Some(expected), "CN=issuer of dc1"));
+            assert_eq!(facts.uris, ["spiffe://a.example"]);
+            assert_eq!(facts.issuer_key_id.unwrap(), Facts::of(&root).key_id);
+        }
+    });
 }
 
 #[test]
-fn who_asks_again_gets_the_same_certificate_and_another_request_another_one() {
-    alone("certificates::who_asks_again_gets_the_same_certificate_and_another_request_another_one", &[], async || {
+fn signing_is_idempotent_per_csr() {
+    alone("certificates::signing_is_idempotent_per_csr", &[], async || {
         let service = Service::start();
         let client = service.client().await;
         let arn = client.create_root("r", KeyAlgorithm::EcP256, "a.example", in_days(100)).await.unwrap();
         let before = service.account().cas[&arn].signed();
-        let (one, other) = (csr("one", "spiffe://a.example"), csr("other", "spiffe://a.example"));
+        let one = csr("one", "spiffe://a.example");
+        let other = csr("other", "spiffe://a.example");
         let sign = async |csr: &str, days| {
             client.sign(&arn, csr, PathLength::Zero, None, in_days(days), "issuer").await.unwrap()
         };
-        // The second asks with a later end, as a server does that starts again.
+
+        // The retry requests a later expiry, as a restarted server would.
         let first = sign(&one, 9).await;
         assert_eq!(sign(&one, 10).await, first);
         assert_ne!(sign(&other, 9).await, first);

@@ -1,5 +1,4 @@
-//! The client against a double of AWS Private CA on loopback. Each test runs in a process whose environment leads
-//! nowhere else.
+//! Tests of the client against a fake AWS Private CA on loopback. Each test runs in an isolated child process.
 
 mod alone;
 mod certificates;

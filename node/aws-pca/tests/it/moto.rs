@@ -1,4 +1,4 @@
-//! The client against moto, a service that others wrote: it has all of the client's operations but no template of
+//! Tests against moto, a third-party AWS emulator. It supports all of the client's operations, but has no template for
 //! subordinate CAs.
 
 use std::{
@@ -20,13 +20,13 @@ use crate::{
 };
 
 const REQUIREMENT: &str = "moto[server]==5.2.7";
-/// How often, and with which pause, it is looked whether the server listens: for a minute.
-const ASKED_MAX: u32 = 600;
+/// With `PAUSE`, allows one minute for the server to start listening.
+const ATTEMPTS_MAX: u32 = 600;
 const PAUSE: Duration = Duration::from_millis(100);
-/// Below the ports that the kernel gives away: another test's double could get one of those while Python starts.
+/// Below the ephemeral range, where another test could take the port while Python starts.
 const PORTS: Range<u16> = 32_000..32_700;
 
-/// A running server, which ends with this.
+/// A running server, killed on drop.
 struct Moto {
     child: Child,
     url: String,
@@ -35,6 +35,7 @@ struct Moto {
 impl Moto {
     fn start() -> Self {
         let mut command = Command::new(installed().join("bin/moto_server"));
+
         // The probe does not listen: a child of another test may keep it for a moment, and would pass for moto.
         let is_free = |address: &SocketAddr| {
             TcpSocket::new_v4()
@@ -42,15 +43,17 @@ impl Moto {
                 .is_ok()
         };
         let address = PORTS.map(|port| SocketAddr::from(([127, 0, 0, 1], port))).find(is_free).expect("a port is free");
+
         command.args(["-H", "127.0.0.1", "-p", &address.port().to_string()]);
-        // What it would read of AWS' variables leads nowhere.
+        // Keep moto from querying the instance metadata service.
         command.env("AWS_EC2_METADATA_DISABLED", "true").stdout(Stdio::null()).stderr(Stdio::null());
         let mut child = command.spawn().expect("moto_server starts");
-        let mut asked = 0;
+
+        let mut attempts = 0;
         while TcpStream::connect(address).is_err() {
-            let ended = child.try_wait().expect("its state is known");
-            assert!(ended.is_none() && asked < ASKED_MAX, "moto does not listen: {ended:?}");
-            asked += 1;
+            let exit_status = child.try_wait().expect("failed to poll the child");
+            assert!(exit_status.is_none() && attempts < ATTEMPTS_MAX, "moto does not listen: {exit_status:?}");
+            attempts += 1;
             sleep(PAUSE);
         }
         Self { child, url: format!("http://{address}") }
@@ -59,7 +62,7 @@ impl Moto {
 
 impl Drop for Moto {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // The process may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -76,7 +79,7 @@ fn installed() -> PathBuf {
 }
 
 fn run(command: &mut Command) {
-    let output = command.output().expect("Python 3 is there, with venv");
+    let output = command.output().expect("Python 3 with venv is required");
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -88,15 +91,19 @@ fn moto_makes_a_root_signs_and_deletes() {
         let endpoint = Some(env::var("AWS_ENDPOINT_URL").unwrap());
         let settings = Settings { endpoint, region: Some("eu-central-1".into()), ..Settings::default() };
         let client = PrivateCa::open(&settings).await.unwrap();
-        let make = async || client.create_root("r", KeyAlgorithm::Rsa2048, "a.example", in_days(100)).await.unwrap();
-        let arn = make().await;
-        assert_eq!(make().await, arn);
+
+        let create_root =
+            async || client.create_root("r", KeyAlgorithm::Rsa2048, "a.example", in_days(100)).await.unwrap();
+        let arn = create_root().await;
+        assert_eq!(create_root().await, arn);
         let root = client.certificate(&arn).await.unwrap();
         assert_eq!(root.key, KeyAlgorithm::Rsa2048);
         assert!(Facts::of(&root.pem).subject.contains("O=a.example"));
+
         let csr = csr("issuer", "spiffe://a.example");
         let signed = client.sign(&arn, &csr, PathLength::Zero, None, in_days(9), "issuer").await.unwrap();
         assert_eq!(Facts::of(&signed).subject, "CN=issuer");
+
         client.delete(&arn).await.unwrap();
         let error = client.certificate(&arn).await.unwrap_err().to_string();
         assert!(error.contains("is DELETED"), "{error}");

@@ -1,4 +1,4 @@
-//! One CA of the double. It signs real certificates, after AWS' definitions of its templates.
+//! One CA in the fake service. It signs real certificates according to the AWS template definitions.
 
 use std::collections::BTreeMap;
 
@@ -19,14 +19,14 @@ pub(crate) struct Authority {
     pub(crate) usage_mode: &'static str,
     pub(crate) tags: Value,
     pub(crate) certificate: Option<String>,
-    /// The certificates above its own.
+    /// The chain of parent certificates.
     pub(crate) chain: Option<String>,
     /// The days for which it can be restored.
     pub(crate) restorable_days: Option<i64>,
     not_after: Option<OffsetDateTime>,
     configuration: Value,
     key: KeyPair,
-    /// Certificates, and how often they are asked for before they are there.
+    /// Each certificate, and the number of polls that remain until it is available.
     issued: BTreeMap<String, (String, u32)>,
 }
 
@@ -47,7 +47,7 @@ impl Authority {
             restorable_days: None,
             not_after: None,
             configuration: configuration.clone(),
-            key: KeyPair::generate_for(algorithm).expect("a key is made"),
+            key: KeyPair::generate_for(algorithm).expect("failed to generate a key"),
             issued: BTreeMap::new(),
         }
     }
@@ -62,8 +62,8 @@ impl Authority {
         })
     }
 
-    /// The key is made after a while.
-    pub(super) fn goes_on(&mut self) {
+    /// Completes the asynchronous key generation.
+    pub(super) fn finish_creation(&mut self) {
         if self.status == "CREATING" {
             self.status = "PENDING_CERTIFICATE".into();
         }
@@ -72,14 +72,14 @@ impl Authority {
     pub(super) fn csr(&self) -> String {
         let mut params = CertificateParams::default();
         params.distinguished_name = self.name();
-        params.serialize_request(&self.key).and_then(|csr| csr.pem()).expect("a request is written")
+        params.serialize_request(&self.key).and_then(|csr| csr.pem()).expect("failed to encode the CSR")
     }
 
     fn name(&self) -> DistinguishedName {
         let subject = &self.configuration["Subject"];
         let mut name = DistinguishedName::new();
         for (kind, field) in [(DnType::OrganizationName, "Organization"), (DnType::CommonName, "CommonName")] {
-            name.push(kind, subject[field].as_str().expect("the client names it"));
+            name.push(kind, subject[field].as_str().expect("missing subject field"));
         }
         name
     }
@@ -88,26 +88,29 @@ impl Authority {
         let bad = |message: &str| Err(("InvalidArgsException", message.to_owned()));
         let template = request["TemplateArn"].as_str().unwrap_or_default();
         let template = template.strip_prefix("arn:aws:acm-pca:::template/").unwrap_or_default();
-        let (constraints, needs) = match template {
+        let (constraints, required_status) = match template {
             "RootCACertificate/V1" => (BasicConstraints::Unconstrained, "PENDING_CERTIFICATE"),
             "SubordinateCACertificate_PathLen0/V1" => (BasicConstraints::Constrained(0), "ACTIVE"),
             "SubordinateCACertificate_PathLen1/V1" => (BasicConstraints::Constrained(1), "ACTIVE"),
             other => return bad(&format!("no template {other}")),
         };
-        if self.status != needs {
+
+        if self.status != required_status {
             return Err(("InvalidStateException", format!("the CA is {}", self.status)));
         }
         if request["SigningAlgorithm"] != self.configuration["SigningAlgorithm"] {
             return bad("the signing algorithm is not that of the key");
         }
+
         let not_after = date(&request["Validity"])?;
-        if self.not_after.is_some_and(|own| not_after > own) {
+        if self.not_after.is_some_and(|ca_expiry| not_after > ca_expiry) {
             return bad("the certificate would end after the CA");
         }
         let not_before = match &request["ValidityNotBefore"] {
             Value::Null => OffsetDateTime::now_utc() - Duration::hours(1),
             value => date(value)?,
         };
+
         let Ok(mut csr) = CertificateSigningRequestParams::from_pem(csr) else {
             return Err(("MalformedCSRException", "the request cannot be read".into()));
         };
@@ -116,10 +119,14 @@ impl Authority {
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         csr.params.key_identifier_method = key_id(&csr.public_key);
         csr.params.use_authority_key_identifier_extension = template != "RootCACertificate/V1";
-        (csr.params.not_before, csr.params.not_after) = (not_before, not_after);
-        let mut own = CertificateParams::default();
-        (own.distinguished_name, own.key_identifier_method) = (self.name(), key_id(&self.key));
-        let signed = csr.signed_by(&Issuer::from_params(&own, &self.key)).expect("the double signs");
+        csr.params.not_before = not_before;
+        csr.params.not_after = not_after;
+
+        let mut ca_params = CertificateParams::default();
+        ca_params.distinguished_name = self.name();
+        ca_params.key_identifier_method = key_id(&self.key);
+        let signed = csr.signed_by(&Issuer::from_params(&ca_params, &self.key)).expect("failed to sign");
+
         let arn = format!("{}/certificate/{}", self.arn, self.issued.len() + 1);
         self.issued.insert(arn.clone(), (signed.pem(), 1));
         Ok(arn)
@@ -140,11 +147,13 @@ impl Authority {
         if self.status != "PENDING_CERTIFICATE" {
             return Err(("InvalidStateException", format!("the CA is {}", self.status)));
         }
-        let pem = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).expect("it is PEM").1;
-        let parsed = pem.parse_x509().expect("it is a certificate");
+
+        let pem = x509_parser::pem::parse_x509_pem(certificate.as_bytes()).expect("invalid PEM").1;
+        let parsed = pem.parse_x509().expect("invalid certificate");
         if parsed.public_key().subject_public_key.data.as_ref() != self.key.public_key_raw() {
             return Err(("CertificateMismatchException", "the certificate is for another key".into()));
         }
+
         self.not_after = Some(parsed.validity().not_after.to_datetime());
         self.certificate = Some(certificate);
         self.status = "ACTIVE".into();

@@ -1,4 +1,4 @@
-//! What can go wrong with AWS: each fault for one operation or for all.
+//! Fault injection for the fake service, for one operation or for all.
 
 use std::{collections::BTreeMap, future::pending};
 
@@ -13,23 +13,23 @@ use super::{super::alone::SESSION_TOKEN, operations::refusal};
 /// A way to fail.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fault {
-    /// Too many requests, so many times.
+    /// Throttles this many requests.
     Throttled(u32),
     /// The IAM policy does not allow it.
     Denied,
     /// The signature is wrong. AWS then repeats what was signed.
     BadSignature,
-    /// No answer.
+    /// Never responds.
     Hangs,
-    /// An answer of something else.
+    /// Responds with HTML, like a captive portal.
     Garbage,
-    /// An answer of the right form without what was asked for.
+    /// Responds with an empty JSON object.
     Empty,
-    /// It is done, and the answer does not arrive.
-    AnswerIsLost,
+    /// Performs the operation, but truncates the response.
+    ResponseLost,
 }
 
-/// The faults that are set, and what was asked so far.
+/// The injected faults, and the call count of each operation.
 #[derive(Default)]
 pub(super) struct Faults {
     set: BTreeMap<&'static str, Fault>,
@@ -49,8 +49,8 @@ impl Faults {
         self.calls.get(operation).copied().unwrap_or_default()
     }
 
-    /// Counts a call, and tells how it fails.
-    pub(super) fn of(&mut self, operation: &str) -> Option<Fault> {
+    /// Counts a call and returns the fault to inject, if any.
+    pub(super) fn record_call(&mut self, operation: &str) -> Option<Fault> {
         *self.calls.entry(operation.into()).or_default() += 1;
         let key = if self.set.contains_key(operation) { operation } else { "*" };
         match self.set.get_mut(key)? {
@@ -64,10 +64,10 @@ impl Faults {
     }
 }
 
-/// The answer of an operation that is not done.
-pub(super) async fn instead(fault: &Option<Fault>, operation: &str) -> Option<Response> {
-    let answer = match fault {
-        None | Some(Fault::AnswerIsLost) => return None,
+/// The response to send instead of performing the operation, if any.
+pub(super) async fn fault_response(fault: &Option<Fault>, operation: &str) -> Option<Response> {
+    let response = match fault {
+        None | Some(Fault::ResponseLost) => return None,
         Some(Fault::Throttled(_)) => refusal("ThrottlingException", "Rate exceeded"),
         Some(Fault::Denied) => {
             let message = format!(
@@ -85,11 +85,11 @@ pub(super) async fn instead(fault: &Option<Fault>, operation: &str) -> Option<Re
         Some(Fault::Garbage) => (StatusCode::OK, "<html>Sign in to the network</html>").into_response(),
         Some(Fault::Empty) => (StatusCode::OK, "{}").into_response(),
     };
-    Some(answer)
+    Some(response)
 }
 
-/// An answer that breaks off.
-pub(super) fn broken() -> Response {
+/// A response whose connection fails partway through the body.
+pub(super) fn truncated_response() -> Response {
     let parts = [Ok("{\"Certificate"), Err(std::io::Error::other("the connection breaks"))];
     Body::from_stream(futures::stream::iter(parts)).into_response()
 }

@@ -1,5 +1,4 @@
-//! A double of AWS Private CA: its JSON protocol over HTTP on loopback, after AWS' API reference. It can be told to
-//! fail.
+//! A fake AWS Private CA with fault injection. It serves the JSON protocol of the AWS API reference on loopback.
 
 mod authority;
 mod faults;
@@ -17,7 +16,7 @@ use carrack_aws_pca::{PrivateCa, Settings};
 pub(crate) use self::faults::Fault;
 use self::{faults::Faults, operations::Account};
 
-/// A running double. It ends with the process of the test.
+/// The fake service. It runs until the test process exits.
 pub(crate) struct Service {
     address: SocketAddr,
     shared: Arc<Shared>,
@@ -30,16 +29,17 @@ struct Shared {
 }
 
 impl Service {
-    /// Starts it in a thread of its own, so that a test can stop its own clock.
+    /// Starts the service on a separate thread, so that a test can pause its own clock.
     pub(crate) fn start() -> Self {
         let shared = Arc::new(Shared::default());
-        let (address_is, address) = mpsc::sync_channel(1);
-        let router = Router::new().route("/", post(answer)).with_state(shared.clone());
+        let (address_sender, address) = mpsc::sync_channel(1);
+        let router = Router::new().route("/", post(handle)).with_state(shared.clone());
+
         thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             runtime.expect("a runtime starts").block_on(async {
                 let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("loopback has a port");
-                address_is.send(listener.local_addr().expect("it is bound")).expect("the test waits");
+                address_sender.send(listener.local_addr().expect("it is bound")).expect("the test waits");
                 axum::serve(listener, router).await
             })
         });
@@ -58,12 +58,12 @@ impl Service {
 
     /// From now on the operation fails in this way; `*` is every operation.
     pub(crate) fn fail(&self, operation: &'static str, fault: Fault) {
-        self.shared.faults.lock().expect("no test panics there").set(operation, fault);
+        self.shared.faults.lock().expect("poisoned lock").set(operation, fault);
     }
 
-    /// Nothing fails any more.
+    /// Clears all faults.
     pub(crate) fn heal(&self) {
-        self.shared.faults.lock().expect("no test panics there").clear();
+        self.shared.faults.lock().expect("poisoned lock").clear();
     }
 
     /// Five minutes pass: idempotency tokens are forgotten.
@@ -71,30 +71,33 @@ impl Service {
         self.account().forget_tokens();
     }
 
-    /// How often an operation was asked for.
+    /// The number of calls to `operation`.
     pub(crate) fn calls(&self, operation: &str) -> usize {
-        self.shared.faults.lock().expect("no test panics there").calls(operation)
+        self.shared.faults.lock().expect("poisoned lock").calls(operation)
     }
 
     pub(crate) fn account(&self) -> std::sync::MutexGuard<'_, Account> {
-        self.shared.account.lock().expect("no test panics there")
+        self.shared.account.lock().expect("poisoned lock")
     }
 }
 
-async fn answer(State(shared): State<Arc<Shared>>, headers: HeaderMap, body: Bytes) -> Response {
+async fn handle(State(shared): State<Arc<Shared>>, headers: HeaderMap, body: Bytes) -> Response {
     let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let Some(operation) = header("x-amz-target").strip_prefix("ACMPrivateCA.") else {
         return operations::refusal("UnknownOperationException", "no such operation");
     };
+
     let is_signed = header("authorization").starts_with("AWS4-HMAC-SHA256 Credential=AKIAIOSFODNN7EXAMPLE/");
     if !is_signed || header("x-amz-security-token").is_empty() {
         return operations::refusal("MissingAuthenticationTokenException", "the request is not signed");
     }
-    let fault = shared.faults.lock().expect("no test panics there").of(operation);
-    if let Some(answer) = faults::instead(&fault, operation).await {
-        return answer;
+
+    let fault = shared.faults.lock().expect("poisoned lock").record_call(operation);
+    if let Some(response) = faults::fault_response(&fault, operation).await {
+        return response;
     }
+
     let request = serde_json::from_slice(&body).expect("the SDK sends JSON");
-    let answer = shared.account.lock().expect("no test panics there").answer(operation, &request);
-    if matches!(fault, Some(Fault::AnswerIsLost)) { faults::broken() } else { answer }
+    let response = shared.account.lock().expect("poisoned lock").handle(operation, &request);
+    if matches!(fault, Some(Fault::ResponseLost)) { faults::truncated_response() } else { response }
 }

@@ -18,7 +18,7 @@ type Refusal = (&'static str, String);
 #[derive(Default)]
 pub(crate) struct Account {
     pub(crate) cas: BTreeMap<String, Authority>,
-    /// What was made for a token: operation, CA and token lead to an ARN.
+    /// Maps a CA's ARN (or `root`) and an idempotency token to the ARN that was created.
     tokens: BTreeMap<(String, String), String>,
 }
 
@@ -30,14 +30,14 @@ impl Account {
         self.tokens.clear();
     }
 
-    pub(super) fn answer(&mut self, operation: &str, request: &Value) -> Response {
-        let answer = match operation {
+    pub(super) fn handle(&mut self, operation: &str, request: &Value) -> Response {
+        let result = match operation {
             "CreateCertificateAuthority" => self.create(request),
             "ListCertificateAuthorities" => self.list(request),
             "IssueCertificate" => self.issue(request),
-            _ => self.ca(request).and_then(|ca| on_one(ca, operation, request)),
+            _ => self.ca(request).and_then(|ca| handle_ca_operation(ca, operation, request)),
         };
-        match answer {
+        match result {
             Ok(value) => ([(CONTENT_TYPE, "application/x-amz-json-1.1")], value.to_string()).into_response(),
             Err((code, message)) => refusal(code, &message),
         }
@@ -53,15 +53,16 @@ impl Account {
         assert_eq!(text(request, "CertificateAuthorityType"), "ROOT");
         let key = ("root".to_owned(), text(request, "IdempotencyToken").to_owned());
         let id = self.cas.len() + 1;
-        let made = || format!("arn:aws:acm-pca:eu-central-1:123456789012:certificate-authority/{id}");
-        let arn = self.tokens.entry(key).or_insert_with(made).clone();
+        let new_arn = || format!("arn:aws:acm-pca:eu-central-1:123456789012:certificate-authority/{id}");
+        let arn = self.tokens.entry(key).or_insert_with(new_arn).clone();
+
         let configuration = &request["CertificateAuthorityConfiguration"];
         self.cas.entry(arn.clone()).or_insert_with(|| Authority::new(&arn, configuration, &request["Tags"]));
         Ok(json!({ "CertificateAuthorityArn": arn }))
     }
 
     fn list(&mut self, request: &Value) -> Result<Value, Refusal> {
-        let begin = request["NextToken"].as_str().map_or(0, |token| token.parse().expect("it is ours"));
+        let begin = request["NextToken"].as_str().map_or(0, |token| token.parse().expect("invalid page token"));
         let page: Vec<_> = self.cas.values().skip(begin).take(PAGE).map(Authority::description).collect();
         let next = (begin + PAGE < self.cas.len()).then(|| (begin + PAGE).to_string());
         Ok(json!({ "CertificateAuthorities": page, "NextToken": next }))
@@ -70,20 +71,21 @@ impl Account {
     fn issue(&mut self, request: &Value) -> Result<Value, Refusal> {
         let arn = text(request, "CertificateAuthorityArn").to_owned();
         let key = (arn.clone(), text(request, "IdempotencyToken").to_owned());
-        if let Some(made) = self.tokens.get(&key) {
-            return Ok(json!({ "CertificateArn": made }));
+        if let Some(existing) = self.tokens.get(&key) {
+            return Ok(json!({ "CertificateArn": existing }));
         }
+
         let certificate = self.ca(request)?.issue(request, &blob(request, "Csr"))?;
         self.tokens.insert(key, certificate.clone());
         Ok(json!({ "CertificateArn": certificate }))
     }
 }
 
-fn on_one(ca: &mut Authority, operation: &str, request: &Value) -> Result<Value, Refusal> {
+fn handle_ca_operation(ca: &mut Authority, operation: &str, request: &Value) -> Result<Value, Refusal> {
     match operation {
         "DescribeCertificateAuthority" => {
             let description = ca.description();
-            ca.goes_on();
+            ca.finish_creation();
             Ok(json!({ "CertificateAuthority": description }))
         }
         "GetCertificateAuthorityCsr" => Ok(json!({ "Csr": ca.csr() })),
