@@ -1,4 +1,4 @@
-//! A provider with keys of its own, and what is below its roots, for tests.
+//! Test fixtures: a built-in provider, and helpers that issue and verify chains under its roots.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +47,7 @@ pub(in crate::provider) fn serial() -> Serial {
     Serial::from_random(bytes)
 }
 
-/// The provider of one server, and to whom it seals.
+/// One server's provider and its sealing recipients.
 pub(in crate::provider) struct Fixture {
     pub(in crate::provider) provider: BuiltinProvider,
     pub(in crate::provider) seal_to: SealRecipients,
@@ -55,11 +55,12 @@ pub(in crate::provider) struct Fixture {
 
 impl Fixture {
     pub(in crate::provider) fn new() -> Self {
-        let (maker, sealer) = (Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer));
-        let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), maker.clone(), sealer.clone());
-        let own = keys.sealing().unwrap().recipient().to_string();
-        let provider = BuiltinProvider::new(maker, sealer, Arc::new(keys), Arc::new(SystemEntropy));
-        Self { provider, seal_to: SealRecipients { slots: vec![(NodeId(1), own)], recovery: None } }
+        let key_factory = Arc::new(AwsLcKeyFactory);
+        let sealer = Arc::new(AgeSealer);
+        let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), key_factory.clone(), sealer.clone());
+        let recipient = keys.sealing().unwrap().recipient().to_string();
+        let provider = BuiltinProvider::new(key_factory, sealer, Arc::new(keys), Arc::new(SystemEntropy));
+        Self { provider, seal_to: SealRecipients { slots: vec![(NodeId(1), recipient)], recovery: None } }
     }
 
     pub(in crate::provider) fn request(&self, key_kind: KeyKind, ttl: Duration) -> RootRequest {
@@ -85,36 +86,31 @@ impl Fixture {
     }
 }
 
-/// A root as the state has it.
-pub(in crate::provider) fn published(made: NewRoot) -> Root {
-    let (created, modified) = (Revision::default(), Revision::default());
-    Root {
-        material: made,
-        phase: RootPhase::Active,
-        activation: 1,
-        cross_cert: None,
-        phase_since: NOW,
-        created,
-        modified,
-    }
+/// Wraps the material in an active `Root`.
+pub(in crate::provider) fn published(material: NewRoot) -> Root {
+    let created = Revision::default();
+    let modified = Revision::default();
+    Root { material, phase: RootPhase::Active, activation: 1, cross_cert: None, phase_since: NOW, created, modified }
 }
 
 pub(in crate::provider) fn facts(der: &Der) -> CertificateFacts {
     CertificateFacts::read(der.as_bytes()).unwrap()
 }
 
-/// A leaf leads to an anchor, by the project's own rules and by rustls's, for either side of a handshake.
+/// Verifies the chain with carrack's verifier, for both usages, and with rustls.
 #[track_caller]
 pub(in crate::provider) fn expect_verified(leaf: &Der, above: &[&Der], anchor: &Der) {
     let intermediates: Vec<&[u8]> = above.iter().map(|der| der.as_bytes()).collect();
     for usage in [Usage::Client, Usage::Server] {
         verify_chain(leaf.as_bytes(), &intermediates, &[anchor.as_bytes()], NOW, usage).unwrap();
     }
+
     let certificate = |der: &Der| CertificateDer::from(der.as_bytes().to_vec());
     let mut roots = rustls::RootCertStore::empty();
     roots.add(certificate(anchor)).unwrap();
     let crypto = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), crypto).build().unwrap();
+
     let above: Vec<_> = above.iter().map(|der| certificate(der)).collect();
     let now = UnixTime::since_unix_epoch(Duration::from_secs(NOW.seconds()));
     verifier.verify_client_cert(&certificate(leaf), &above, now).unwrap();
@@ -129,7 +125,7 @@ pub(in crate::provider) struct Below {
 pub(in crate::provider) async fn below(fixture: &Fixture, root: &Root) -> Below {
     let key = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap();
     let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).unwrap();
-    let wanted = IssuerToSign {
+    let request = IssuerToSign {
         csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap(),
         datacenter: name("dc1"),
         server: name("a"),
@@ -137,9 +133,11 @@ pub(in crate::provider) async fn below(fixture: &Fixture, root: &Root) -> Below 
         ttl: DAY * 365,
         serial: serial(),
     };
-    let issuer = fixture.provider.sign_issuer(root, wanted).await.unwrap();
+    let issuer = fixture.provider.sign_issuer(root, request).await.unwrap();
+
     let root_facts = facts(&root.material.certificate);
     let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &root_facts, key, trust_domain(), name("dc1")).unwrap();
+
     let key = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256).unwrap()).unwrap();
     let web = Identity::Spiffe(SpiffeId::service(trust_domain(), name("dc1"), name("web")));
     let csr = build_csr(&*key, &RequestedName::Leaf(&web)).unwrap();

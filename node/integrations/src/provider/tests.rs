@@ -1,4 +1,4 @@
-//! Bridges between roots of every pair of kinds of keys, and between roots of different makers.
+//! Tests of cross-signing between all key kinds, and between roots from different providers.
 
 use std::time::Duration;
 
@@ -16,14 +16,15 @@ const ROOT_TTL: Duration = Duration::from_secs(3650 * 86_400);
 
 async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Result<CrossCert, ProviderError> {
     let next_root = new.material.certificate.clone();
-    let wanted = CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
-    fixture.provider.cross_sign(old, wanted).await
+    let to_sign =
+        CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
+    fixture.provider.cross_sign(old, to_sign).await
 }
 
 /// The signature algorithm, as another library reads it.
 fn algorithm(der: &Der) -> String {
-    let (_, read) = x509_parser::parse_x509_certificate(der.as_bytes()).unwrap();
-    read.signature_algorithm.algorithm.to_id_string()
+    let (_, parsed) = x509_parser::parse_x509_certificate(der.as_bytes()).unwrap();
+    parsed.signature_algorithm.algorithm.to_id_string()
 }
 
 fn algorithm_of(kind: KeyKind) -> &'static str {
@@ -38,65 +39,76 @@ fn algorithm_of(kind: KeyKind) -> &'static str {
     }
 }
 
-fn expect_bridge(bridge: &CrossCert, old: &Root, new: &Root) {
-    let (old_facts, new_facts, read) =
-        (facts(&old.material.certificate), facts(&new.material.certificate), facts(&bridge.certificate));
+fn expect_cross_cert(cross_cert: &CrossCert, old: &Root, new: &Root) {
+    let old_facts = facts(&old.material.certificate);
+    let new_facts = facts(&new.material.certificate);
+    let parsed = facts(&cross_cert.certificate);
+
     assert_eq!(
-        (&read.subject, &read.public_key, read.key_id),
+        (&parsed.subject, &parsed.public_key, parsed.key_id),
         (&new_facts.subject, &new_facts.public_key, new_facts.key_id)
     );
-    assert_eq!((&read.issuer, read.authority_key_id), (&old_facts.subject, old_facts.key_id));
-    assert!(read.is_ca && read.path_length == Some(1) && read.purposes.is_empty());
-    assert_eq!(read.uris, ["spiffe://example.org"]);
-    assert_eq!((read.not_before, read.not_after), (bridge.not_before, bridge.not_after));
-    assert_eq!(bridge.not_after, old_facts.not_after.min(new_facts.not_after), "as late as both roots allow");
-    assert!(bridge.not_before >= old_facts.not_before.max(new_facts.not_before) && bridge.not_before <= NOW);
-    assert_eq!(bridge.signed_by, old.material.id);
-    assert_eq!(algorithm(&bridge.certificate), algorithm_of(old.material.key_kind), "the signing key's own algorithm");
+    assert_eq!((&parsed.issuer, parsed.authority_key_id), (&old_facts.subject, old_facts.key_id));
+    assert!(parsed.is_ca && parsed.path_length == Some(1) && parsed.purposes.is_empty());
+    assert_eq!(parsed.uris, ["spiffe://example.org"]);
+    assert_eq!((parsed.not_before, parsed.not_after), (cross_cert.not_before, cross_cert.not_after));
+    assert_eq!(cross_cert.not_after, old_facts.not_after.min(new_facts.not_after), "as late as both roots allow");
+    assert!(cross_cert.not_before >= old_facts.not_before.max(new_facts.not_before) && cross_cert.not_before <= NOW);
+    assert_eq!(cross_cert.signed_by, old.material.id);
+    assert_eq!(
+        algorithm(&cross_cert.certificate),
+        algorithm_of(old.material.key_kind),
+        "the signing key's own algorithm"
+    );
 }
 
 #[tokio::test]
-async fn between_every_pair_of_kinds_of_keys_leaves_verify_by_both_roots() {
+async fn cross_signed_chains_verify_for_every_pair_of_key_kinds() {
     let fixture = Fixture::new();
     assert!(fixture.provider.can_cross_sign());
-    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let mut old = Vec::new();
+    let mut new = Vec::new();
     for kind in KeyKind::ALL {
         old.push(fixture.root(kind, ROOT_TTL).await);
         let root = fixture.root(kind, ROOT_TTL / 2).await;
         let below = below(&fixture, &root).await;
         new.push((root, below));
     }
+
     for old in &old {
         for (new, below) in &new {
-            let bridge = cross(&fixture, old, new).await.unwrap();
-            expect_bridge(&bridge, old, new);
-            let (leaf, issuer) = (&below.leaf.der, &below.issuer.der);
-            expect_verified(leaf, &[issuer, &bridge.certificate], &old.material.certificate);
-            expect_verified(leaf, &[issuer, &bridge.certificate], &new.material.certificate);
+            let cross_cert = cross(&fixture, old, new).await.unwrap();
+            expect_cross_cert(&cross_cert, old, new);
+            let leaf = &below.leaf.der;
+            let issuer = &below.issuer.der;
+            expect_verified(leaf, &[issuer, &cross_cert.certificate], &old.material.certificate);
+            expect_verified(leaf, &[issuer, &cross_cert.certificate], &new.material.certificate);
             expect_verified(leaf, &[issuer], &new.material.certificate);
         }
     }
 }
 
 #[tokio::test]
-async fn a_bridge_ends_with_the_root_that_ends_first_and_begins_with_the_younger_one() {
+async fn cross_cert_is_valid_only_while_both_roots_are() {
     let fixture = Fixture::new();
-    let (short, long) = (fixture.root(KeyKind::EcP256, DAY).await, fixture.root(KeyKind::EcP256, ROOT_TTL).await);
+    let short = fixture.root(KeyKind::EcP256, DAY).await;
+    let long = fixture.root(KeyKind::EcP256, ROOT_TTL).await;
     for (old, new) in [(&short, &long), (&long, &short)] {
-        let bridge = cross(&fixture, old, new).await.unwrap();
-        expect_bridge(&bridge, old, new);
-        assert_eq!(bridge.not_after, short.material.not_after);
+        let cross_cert = cross(&fixture, old, new).await.unwrap();
+        expect_cross_cert(&cross_cert, old, new);
+        assert_eq!(cross_cert.not_after, short.material.not_after);
     }
 }
 
 #[tokio::test]
-async fn a_root_is_not_crossed_with_itself_or_with_what_is_no_root() {
+async fn root_cannot_cross_sign_itself_or_a_non_ca() {
     let fixture = Fixture::new();
     let root = fixture.root(KeyKind::EcP256, ROOT_TTL).await;
-    let told = cross(&fixture, &root, &root).await.unwrap_err();
-    let told = std::error::Error::source(&told).unwrap().to_string();
+    let error = cross(&fixture, &root, &root).await.unwrap_err();
+    let error = std::error::Error::source(&error).unwrap().to_string();
     let expected = "cannot sign certificates: the next root has the same subject as the current root";
-    assert!(told.ends_with(expected), "{told}");
+    assert!(error.ends_with(expected), "{error}");
+
     let mut leaf = root.clone();
     leaf.material.certificate = below(&fixture, &root).await.leaf.der;
     assert!(cross(&fixture, &root, &leaf).await.is_err());
@@ -105,16 +117,19 @@ async fn a_root_is_not_crossed_with_itself_or_with_what_is_no_root() {
 }
 
 #[tokio::test]
-async fn a_root_that_this_provider_has_not_made_signs_nothing() {
+async fn cross_signing_requires_the_old_roots_key() {
     let fixture = Fixture::new();
-    let (mut root, next) =
-        (fixture.root(KeyKind::EcP256, ROOT_TTL).await, fixture.root(KeyKind::EcP256, ROOT_TTL).await);
+    let mut root = fixture.root(KeyKind::EcP256, ROOT_TTL).await;
+    let next = fixture.root(KeyKind::EcP256, ROOT_TTL).await;
+
     root.material.sealed_key = None;
     assert!(
         matches!(cross(&fixture, &root, &next).await, Err(ProviderError::NoSealedKey(id)) if id == root.material.id)
     );
-    let elsewhere = Fixture::new().root(KeyKind::EcP256, ROOT_TTL).await;
-    assert!(matches!(cross(&fixture, &elsewhere, &next).await, Err(ProviderError::Unseal { .. })));
+
+    let foreign = Fixture::new().root(KeyKind::EcP256, ROOT_TTL).await;
+    assert!(matches!(cross(&fixture, &foreign, &next).await, Err(ProviderError::Unseal { .. })));
+
     let own = fixture.provider.create_root(fixture.request(KeyKind::EcP256, ROOT_TTL)).await.unwrap();
-    assert!(cross(&fixture, &published(own), &elsewhere).await.is_ok(), "whoever keeps the next root's key");
+    assert!(cross(&fixture, &published(own), &foreign).await.is_ok(), "the next root's key is not needed");
 }

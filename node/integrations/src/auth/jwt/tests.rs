@@ -58,6 +58,7 @@ fn leeways_extend_the_validity_period() {
     let issuer = Issuer::new();
     let all = |value: Value| json!({ "ExpirationLeeway": value, "NotBeforeLeeway": value, "ClockSkewLeeway": value });
     let custom = json!({ "ExpirationLeeway": "100s", "NotBeforeLeeway": 5e10, "ClockSkewLeeway": 10_000_000_000_u64 });
+
     for (config, claims, from, to) in [
         (custom.clone(), json!({ "exp": 2000, "nbf": 1000 }), 990, 2010),
         (custom.clone(), json!({ "exp": 2000.5, "iat": 1500 }), 1490, 2010),
@@ -73,6 +74,7 @@ fn leeways_extend_the_validity_period() {
         let valid = [from - 1, from, to, to + 1].map(|now| issuer.verify(config.clone(), &token, now).is_ok());
         assert_eq!(valid, [false, true, true, false], "{config} {claims}");
     }
+
     assert_refused(issuer.verify(json!({}), &issuer.sign(json!({}), "{}"), 1), "none of the claims exp, nbf and iat");
     assert_refused(log_in(all(json!("soon")), json!({}), json!({})), "must be a duration");
 }
@@ -112,6 +114,7 @@ fn claims_map_to_strings_or_refuse_the_login() {
         "ListClaimMappings": { "groups": "groups" },
     });
     let map = |claims| log_in(config.clone(), json!({}), claims);
+
     assert_eq!(
         map(json!({ "a": u64::MAX, "deep": { "a/b": true }, "groups": ["x", 2.5] })).unwrap(),
         json!({ "value": { "a": "18446744073709551615", "deep": "true" }, "list": { "groups": ["x", "2.5"] } })
@@ -120,6 +123,7 @@ fn claims_map_to_strings_or_refuse_the_login() {
         map(json!({ "a": "", "absent": null, "groups": "x" })).unwrap(),
         json!({ "value": { "a": "" }, "list": { "groups": ["x"] } })
     );
+
     for (claims, reason) in [
         (json!({ "a": ["web"] }), "`a` is an array"),
         (json!({ "deep": { "a/b": {} } }), "`/deep/a~1b` is an object"),
@@ -138,6 +142,7 @@ fn unknown_header_parameters_are_ignored_unless_critical() {
     check(json!({ "gty": ["password"], "ver": 1, "nonce": "n", "x5t": "t", "jwk": { "kty": "new" }, "kid": "" }))
         .unwrap();
     check(json!({ "alg": "Ed25519", "typ": "at+jwt", "b64": true })).unwrap();
+
     for (header, reason) in [
         (json!({ "crit": ["policy"], "policy": "x" }), "`crit` ([policy])"),
         (json!({ "crit": [] }), "`crit`"),
@@ -153,7 +158,8 @@ fn unknown_header_parameters_are_ignored_unless_critical() {
 
 #[test]
 fn deeply_nested_tokens_are_refused() {
-    let (issuer, nested) = (Issuer::new(), format!("{{\"a\":{}", "[".repeat(100_000)));
+    let issuer = Issuer::new();
+    let nested = format!("{{\"a\":{}", "[".repeat(100_000));
     for token in [issuer.sign(json!({}), &nested), format!("{}.e30.", URL_SAFE_NO_PAD.encode(&nested))] {
         assert_refused(issuer.verify(json!({}), &token, 1), "recursion limit");
     }
@@ -166,6 +172,7 @@ fn new_keys_must_be_public_and_well_formed() {
     assert_eq!(parse_key_set(&both.repeat(50)), Ok(100));
     assert_refused(parse_key_set(&(both.clone() + &keys[0].serialize_pem())), "neither PUBLIC KEY");
     assert_refused(parse_key_set(&(both + MALFORMED_PEM)), "not a valid public key in PEM");
+
     let mut set = Issuer::new().jwks("k");
     set["keys"][0]["d"] = json!(null);
     assert_eq!(parse_key_set(&set.to_string()), Ok(1));

@@ -1,4 +1,4 @@
-//! What a pod gives, what files may hold, and what an operator is told to apply.
+//! Tests of in-cluster configuration, token and CA files, and the advice on missing permissions.
 
 use std::fs;
 
@@ -14,14 +14,16 @@ fn token_of(user: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_pod_has_all_that_it_needs_in_files_that_are_read_again() {
+async fn in_cluster_credentials_are_reread_from_files() {
     let directory = tempfile::tempdir().unwrap();
     let pod = Pod::at(Some(("10.96.0.1", "443")), directory.path());
     assert_eq!(pod.url(), Ok("https://10.96.0.1:443".into()));
     assert_eq!(Pod::at(Some(("fd00::1", "443")), directory.path()).url(), Ok("https://[fd00::1]:443".into()));
     assert!(matches!(Pod::at(None, directory.path()).url(), Err(KubernetesError::Unavailable(_))));
+
     assert_eq!(pod.ca().await, Ok(None));
     assert!(matches!(pod.token().await, Err(KubernetesError::ReviewerToken(_))));
+
     fs::write(directory.path().join("ca.crt"), "of the cluster").unwrap();
     assert_eq!(pod.ca().await, Ok(Some("of the cluster".into())));
     for user in ["system:serviceaccount:carrack:server", "system:serviceaccount:carrack:renewed"] {
@@ -31,7 +33,7 @@ async fn a_pod_has_all_that_it_needs_in_files_that_are_read_again() {
 }
 
 #[tokio::test]
-async fn what_is_no_token_leaves_no_file() {
+async fn token_file_without_a_jwt_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("server.key");
     for other in
@@ -45,17 +47,19 @@ async fn what_is_no_token_leaves_no_file() {
 
 #[test]
 fn the_reason_for_a_refusal_is_shown_without_tokens() {
-    let (shown, reviewer) = (token_of("pod"), token_of("reviewer"));
-    let redact = |reason: &str| redact_reason(reason, [&shown, &reviewer]);
+    let presented = token_of("pod");
+    let reviewer = token_of("reviewer");
+    let redact = |reason: &str| redact_reason(reason, [&presented, &reviewer]);
+
     let audiences = r#"[invalid bearer token, token audiences ["https://oidc.eks.eu-west-1.amazonaws.com/id/B7F3A9C1D5E2"] is invalid for the target audiences ["carrack"]]"#;
     assert_eq!(redact(audiences), audiences);
-    let signature = shown.rsplit('.').next().unwrap();
-    assert_eq!(redact(&format!("bad {shown}\n{reviewer}\u{202e}{signature}")), "bad <token> <token> <token>");
+    let signature = presented.rsplit('.').next().unwrap();
+    assert_eq!(redact(&format!("bad {presented}\n{reviewer}\u{202e}{signature}")), "bad <token> <token> <token>");
     assert_eq!(redact(&"x".repeat(10_000)).len(), REASON_CHARACTERS_MAX + "...".len());
 }
 
 #[test]
-fn a_ca_is_read_as_files_and_as_kubeconfig_have_it() {
+fn ca_is_accepted_as_pem_or_base64() {
     let pem = "-----BEGIN CERTIFICATE-----\nMHc=\n-----END CERTIFICATE-----";
     assert_eq!(decode_ca_pem(pem), pem);
     assert_eq!(decode_ca_pem(&base64::engine::general_purpose::STANDARD.encode(pem)), pem);
@@ -63,7 +67,7 @@ fn a_ca_is_read_as_files_and_as_kubeconfig_have_it() {
 }
 
 #[test]
-fn what_is_missing_is_said_with_what_to_apply() {
+fn missing_permissions_message_includes_a_manifest() {
     let text = missing_permissions_message(&REQUIRED_PERMISSIONS, &token_of("system:serviceaccount:carrack:server"));
     assert!(
         text.starts_with(
@@ -72,12 +76,13 @@ fn what_is_missing_is_said_with_what_to_apply() {
         "{text}"
     );
     assert!(text.ends_with("- kind: ServiceAccount\n  namespace: carrack\n  name: server\n"), "{text}");
+
     let text = missing_permissions_message(&REQUIRED_PERMISSIONS, &token_of("somebody\\nelse: true"));
     assert!(text.ends_with("  namespace: NAMESPACE\n  name: ACCOUNT\n"), "{text}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn who_gets_no_turn_is_told_to_come_again() {
+async fn request_fails_as_busy_when_no_permit_is_available() {
     let key = rcgen::KeyPair::generate().unwrap();
     let ca = rcgen::CertificateParams::default().self_signed(&key).unwrap().pem();
     let remote = RemoteEndpoint { url: "https://localhost".into(), ca: Some(ca) };
@@ -87,13 +92,15 @@ async fn who_gets_no_turn_is_told_to_come_again() {
         Arc::new(carrack_base::system::SystemEntropy),
     )
     .unwrap();
+
     let deadline = || Instant::now() + std::time::Duration::from_secs(10);
-    let mut turns = Vec::new();
+    let mut permits = Vec::new();
     for _ in 0..server::CONCURRENT_REQUESTS_MAX {
-        turns.push(server.acquire_permit(deadline()).await.unwrap());
+        permits.push(server.acquire_permit(deadline()).await.unwrap());
     }
     assert!(matches!(server.acquire_permit(deadline()).await, Err(KubernetesError::Busy)));
-    let waits = server.acquire_permit(deadline());
-    turns.pop();
-    assert!(waits.await.is_ok());
+
+    let waiter = server.acquire_permit(deadline());
+    permits.pop();
+    assert!(waiter.await.is_ok());
 }

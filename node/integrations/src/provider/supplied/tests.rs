@@ -1,4 +1,4 @@
-//! Keys and certificates as operators give them, the wrong ones with what they are told.
+//! Tests of operator-supplied keys and certificates, including the errors for invalid ones.
 
 use carrack_authority::{
     key::{Der, KeyKind},
@@ -17,7 +17,7 @@ use crate::provider::{
     testing::{DAY, Fixture, NOW, below, expect_verified, facts, published, serial, trust_domain},
 };
 
-/// A CA of a company, as its own tools make it.
+/// A corporate root CA, created outside carrack.
 struct Company {
     pair: KeyPair,
     params: CertificateParams,
@@ -41,7 +41,8 @@ fn params(common_name: &str) -> CertificateParams {
 
 impl Company {
     fn new() -> Self {
-        let (pair, params) = (KeyPair::generate().unwrap(), params("Example Root"));
+        let pair = KeyPair::generate().unwrap();
+        let params = params("Example Root");
         let pem = params.self_signed(&pair).unwrap().pem();
         Self { pair, params, pem }
     }
@@ -78,36 +79,42 @@ fn refusal(private_key: &str, root_cert: &str) -> String {
     import(&Fixture::new(), &supplied(private_key, root_cert)).unwrap_err().to_string()
 }
 
-fn make(kind: KeyKind) -> SecretKey {
+fn generate_key(kind: KeyKind) -> SecretKey {
     AwsLcKeyFactory.generate(kind).unwrap()
 }
 
 #[tokio::test]
-async fn a_companys_intermediate_of_each_kind_becomes_a_root_and_is_crossed_both_ways() {
-    let (fixture, company) = (Fixture::new(), Company::new());
+async fn corporate_intermediate_is_imported_and_cross_signs_in_both_directions() {
+    let fixture = Fixture::new();
+    let company = Company::new();
     let own = fixture.root(KeyKind::EcP256, DAY * 3650).await;
     let under_own = below(&fixture, &own).await;
+
     for kind in [KeyKind::EcP256, KeyKind::EcP384, KeyKind::Ed25519, KeyKind::Rsa2048] {
         let (key, certificate) = company.mesh_ca(kind);
         let chain = format!("{certificate}{}", company.pem);
-        let made = import(&fixture, &supplied(&key.to_pem(), &chain)).unwrap();
-        let read = facts(&made.certificate);
-        assert_eq!((Some(made.id), made.key_kind, &*made.provider), (read.key_id, kind, "builtin"));
-        assert_eq!((made.not_before, made.not_after), (read.not_before, read.not_after));
-        assert!(read.is_self_issued(), "a path can end in it");
-        assert_eq!(made.chain, decode_certificates(&certificate).unwrap(), "the company's own root is not served");
-        let sealed = made.sealed_key.as_ref().unwrap();
+        let imported = import(&fixture, &supplied(&key.to_pem(), &chain)).unwrap();
+
+        let parsed = facts(&imported.certificate);
+        assert_eq!((Some(imported.id), imported.key_kind, &*imported.provider), (parsed.key_id, kind, "builtin"));
+        assert_eq!((imported.not_before, imported.not_after), (parsed.not_before, parsed.not_after));
+        assert!(parsed.is_self_issued(), "the root must be usable as a trust anchor");
+        assert_eq!(imported.chain, decode_certificates(&certificate).unwrap(), "the company's own root is not served");
+        let sealed = imported.sealed_key.as_ref().unwrap();
         assert_eq!(sealed.slots, fixture.seal_to.slots);
 
-        let root = published(made);
-        let (mesh, top) = (&root.material.chain[0], &company.root());
+        let root = published(imported);
+        let mesh = &root.material.chain[0];
+        let top = &company.root();
         let under = below(&fixture, &root).await;
         expect_verified(&under.leaf.der, &[&under.issuer.der], &root.material.certificate);
         expect_verified(&under.leaf.der, &[&under.issuer.der, mesh], &root.material.certificate);
         expect_verified(&under.leaf.der, &[&under.issuer.der, mesh], top);
+
         let to_supplied = cross(&fixture, &own, &root).await;
         expect_verified(&under.leaf.der, &[&under.issuer.der, &to_supplied, mesh], &own.material.certificate);
         expect_verified(&under.leaf.der, &[&under.issuer.der, &to_supplied, mesh], top);
+
         let from_supplied = cross(&fixture, &root, &own).await;
         expect_verified(&under_own.leaf.der, &[&under_own.issuer.der, &from_supplied], mesh);
         expect_verified(&under_own.leaf.der, &[&under_own.issuer.der, &from_supplied, mesh], top);
@@ -116,35 +123,38 @@ async fn a_companys_intermediate_of_each_kind_becomes_a_root_and_is_crossed_both
 
 async fn cross(fixture: &Fixture, old: &Root, new: &Root) -> Der {
     let next_root = new.material.certificate.clone();
-    let wanted = CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
-    fixture.provider.cross_sign(old, wanted).await.unwrap().certificate
+    let to_sign =
+        CrossCertToSign { next_root, request: None, trust_domain: trust_domain(), now: NOW, serial: serial() };
+    fixture.provider.cross_sign(old, to_sign).await.unwrap().certificate
 }
 
 #[tokio::test]
 async fn a_key_alone_gets_a_self_signed_root() {
     let fixture = Fixture::new();
     for kind in KeyKind::ALL {
-        let key = make(kind);
-        let made = import(&fixture, &supplied(&key.to_pem(), " \n")).unwrap();
-        let read = facts(&made.certificate);
-        assert!(read.is_self_issued() && read.uris == ["spiffe://example.org"], "{kind}");
+        let key = generate_key(kind);
+        let imported = import(&fixture, &supplied(&key.to_pem(), " \n")).unwrap();
+        let parsed = facts(&imported.certificate);
+        assert!(parsed.is_self_issued() && parsed.uris == ["spiffe://example.org"], "{kind}");
         let public_key = AwsLcKeyFactory.signer(&key).unwrap().public_key().clone();
-        assert_eq!((&read.public_key, made.id, made.key_kind), (&public_key, public_key.id, kind));
-        let root = published(made);
+        assert_eq!((&parsed.public_key, imported.id, imported.key_kind), (&public_key, public_key.id, kind));
+
+        let root = published(imported);
         let under = below(&fixture, &root).await;
         expect_verified(&under.leaf.der, &[&under.issuer.der], &root.material.certificate);
     }
-    let mut short = supplied(&make(KeyKind::EcP256).to_pem(), "");
+
+    let mut short = supplied(&generate_key(KeyKind::EcP256).to_pem(), "");
     short.intermediate_ttl = DAY * 3650;
-    let told = import(&fixture, &short).unwrap_err().to_string();
+    let error = import(&fixture, &short).unwrap_err().to_string();
     let expected = "the root for PrivateKey would be valid for 87600h (RootCertTTL), which is less than the TTL of an \
                     issuer (IntermediateCertTTL, 87600h) plus that of a leaf (LeafCertTTL, 72h); set a longer \
                     RootCertTTL";
-    assert_eq!(told, expected);
+    assert_eq!(error, expected);
 }
 
 #[test]
-fn the_older_forms_of_keys_are_taken_with_the_curve_that_openssl_writes_before_them() {
+fn sec1_key_with_leading_ec_parameters_is_accepted() {
     let text = format!("-----BEGIN EC PARAMETERS-----\nBggqhkjOPQMBBw==\n-----END EC PARAMETERS-----\n{EC_KEY}\n\n");
     assert!(import(&Fixture::new(), &supplied(&text.replace('\n', "\r\n"), "")).is_ok());
 }
@@ -180,13 +190,16 @@ lAyY18Z/PwPH3diJjWGRnOBWZFazp8mvUQKeuzUG5zjnl8IyfEG162NHbuHFkV6p
 -----END EC PRIVATE KEY-----";
 
 #[test]
-fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
-    let (key, other) = (make(KeyKind::EcP256).to_pem(), make(KeyKind::EcP256).to_pem());
-    let (company, certificate) = (Company::new(), Company::new().pem);
+fn invalid_private_key_is_rejected_with_advice() {
+    let key = generate_key(KeyKind::EcP256).to_pem();
+    let other = generate_key(KeyKind::EcP256).to_pem();
+    let company = Company::new();
+    let certificate = Company::new().pem;
     let damaged = key.replacen("MI", "AA", 1);
     let p521 = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
     let p521 = params("Example Root").self_signed(&p521).unwrap().pem();
-    let told = [
+
+    let errors = [
         refusal("", &certificate),
         refusal(" \n", ""),
         refusal("/etc/pki/key.pem", ""),
@@ -204,6 +217,7 @@ fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
         refusal(&key, "nothing"),
         refusal(&key, &p521),
     ];
+
     expect![[r#"
         must provide a private key when providing a root cert
         neither PrivateKey nor RootCert has a value; omit both to generate a root, or provide a private key in PEM
@@ -221,7 +235,8 @@ fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
         PrivateKey is invalid: the private key PEM has 65537 bytes, and the limit is 65536; provide the complete PEM of one key of a supported type
         RootCert cannot be read: the input contains no certificate; supply X.509 certificates or PKCS#7 (.p7b), as PEM, base64 or DER
         certificate 1 of RootCert is refused: the certificate's public key is refused: the public key algorithm 1.2.840.10045.2.1 with parameter 1.3.132.0.35 is not accepted; accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA with 2048, 3072 or 4096 bits
-    "#]].assert_eq(&told.map(|message| message + "\n").concat());
+    "#]].assert_eq(&errors.map(|message| message + "\n").concat());
+
     let other_key = refusal(&key, &company.pem);
     assert!(
         other_key.starts_with("PrivateKey does not belong to certificate 1 of RootCert (CN=Example Root, O=Example)"),
@@ -230,7 +245,7 @@ fn what_is_not_one_private_key_is_refused_with_the_reason_and_a_way_out() {
 }
 
 #[test]
-fn nothing_of_a_key_is_ever_repeated() {
+fn key_material_never_appears_in_errors_or_debug_output() {
     let company = Company::new();
     let (key, certificate) = company.mesh_ca(KeyKind::EcP256);
     let pem = key.to_pem();
@@ -245,32 +260,36 @@ fn nothing_of_a_key_is_ever_repeated() {
         format!("{}\n{}", body[0], &*pem),
         format!("{}{}", &*pem, &*pem),
     ];
+
     for text in &texts {
         for root_cert in ["", "x", &company.pem, &certificate] {
             let supplied = supplied(text, root_cert);
-            let mut shown = format!("{supplied:?}");
+            let mut output = format!("{supplied:?}");
             if let Err(error) = import(&Fixture::new(), &supplied) {
-                shown.push_str(&format!("{error} {error:?}"));
+                output.push_str(&format!("{error} {error:?}"));
             }
-            assert!(body.iter().all(|line| !shown.contains(line)), "{shown}");
+            assert!(body.iter().all(|line| !output.contains(line)), "{output}");
         }
     }
-    let made = import(&Fixture::new(), &supplied(&pem, &certificate)).unwrap();
-    let shown = format!("{made:?}");
-    assert!(body.iter().all(|line| !shown.contains(line)));
+
+    let imported = import(&Fixture::new(), &supplied(&pem, &certificate)).unwrap();
+    let output = format!("{imported:?}");
+    assert!(body.iter().all(|line| !output.contains(line)));
 }
 
 #[test]
-fn a_root_beside_its_likes_is_refused_before_anything_is_sealed() {
-    let (fixture, company) = (Fixture::new(), Company::new());
+fn root_whose_key_is_already_in_the_bundle_is_rejected() {
+    let fixture = Fixture::new();
+    let company = Company::new();
     let (key, certificate) = company.mesh_ca(KeyKind::EcP256);
-    let made = import(&fixture, &supplied(&key.to_pem(), &certificate)).unwrap();
+    let imported = import(&fixture, &supplied(&key.to_pem(), &certificate)).unwrap();
+
     for root_cert in [&*certificate, ""] {
         let again = supplied(&key.to_pem(), root_cert);
-        let bundle = vec![made.certificate.clone()];
+        let bundle = vec![imported.certificate.clone()];
         let request = RootRequest { bundle, ..fixture.request(KeyKind::EcP256, DAY * 3650) };
-        let told = fixture.provider.import_root(&again, &request).unwrap_err().to_string();
-        let expected = format!("the new root has the same key as root {}, which is in the bundle", made.id);
-        assert!(told.starts_with(&expected), "{told}");
+        let error = fixture.provider.import_root(&again, &request).unwrap_err().to_string();
+        let expected = format!("the new root has the same key as root {}, which is in the bundle", imported.id);
+        assert!(error.starts_with(&expected), "{error}");
     }
 }

@@ -1,4 +1,4 @@
-//! What a Vault with one root answers to whom, and what is said of it. It answers from a list, as Vault 1.21 does.
+//! Tests of the Vault provider against a fake with one root, whose canned responses match Vault 1.21.
 
 use std::sync::{
     Arc,
@@ -20,30 +20,32 @@ use crate::{
     },
 };
 
-const RIGHTS: [&str; 4] =
+const PERMISSIONS: [&str; 4] =
     ["issuers", "issuer/default/json", "issuer/default/sign-intermediate", "issuer/default/sign-self-issued"];
 
-/// What differs from a good Vault.
+/// The configuration of the fake Vault.
 #[derive(Clone, Default)]
 struct Fake {
     /// The root's certificate; empty: nothing is mounted.
     certificate: String,
     has_no_key: bool,
-    /// The rights of the token `weak`; `good` has all, and no other token is known.
-    rights: Vec<&'static str>,
+    /// The permissions of the token `weak`. The token `good` has all, and other tokens are invalid.
+    permissions: Vec<&'static str>,
 }
 
 impl Fake {
-    fn answer(&self, path: &str, token: &str, body: &Value) -> (u16, Value) {
+    fn respond(&self, path: &str, token: &str, body: &Value) -> (u16, Value) {
         let error = |status, text: &str| (status, json!({ "errors": [text] }));
         if !path.starts_with("/v1/roots/issuer/") && !["good", "weak"].contains(&token) {
             return error(403, "2 errors occurred:\n\t* permission denied\n\t* invalid token\n\n");
         }
+
         match path {
             "/v1/auth/token/lookup-self" => (200, json!({ "data": { "ttl": 0 } })),
             "/v1/sys/capabilities-self" => {
-                let has =
-                    |path: &str| token == "good" || self.rights.iter().any(|right| path == format!("roots/{right}"));
+                let has = |path: &str| {
+                    token == "good" || self.permissions.iter().any(|permitted| path == format!("roots/{permitted}"))
+                };
                 let granted = |path: &Value| {
                     let path = path.as_str().unwrap();
                     (path.to_owned(), json!(if has(path) { ["list", "read", "update"].as_slice() } else { &["deny"] }))
@@ -54,8 +56,8 @@ impl Fake {
                 error(404, "no handler for route \"roots/issuer/default/json\". route entry not found.")
             }
             "/v1/roots/issuers?list=true" => {
-                let about = json!({ "one": { "key_id": if self.has_no_key { "" } else { "k" } } });
-                (200, json!({ "data": { "keys": ["one"], "key_info": about } }))
+                let key_info = json!({ "one": { "key_id": if self.has_no_key { "" } else { "k" } } });
+                (200, json!({ "data": { "keys": ["one"], "key_info": key_info } }))
             }
             "/v1/roots/issuer/default/json" | "/v1/roots/issuer/one/json" => {
                 (200, json!({ "data": { "certificate": self.certificate, "issuer_id": "one", "issuer_name": "" } }))
@@ -64,11 +66,12 @@ impl Fake {
         }
     }
 
-    /// Serves it for as long as the test's runtime lives; a provider with this token.
+    /// Starts the fake on the test's runtime, and returns a provider that uses `token`.
     async fn provider(self, token: &str) -> VaultProvider {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = format!("http://{}", listener.local_addr().unwrap());
-        let answer = move |request: Request| {
+
+        let handler = move |request: Request| {
             let fake = self.clone();
             async move {
                 assert!(["GET", "POST"].contains(&request.method().as_str()), "{}", request.method());
@@ -76,18 +79,20 @@ impl Fake {
                 let token = request.headers().get("x-vault-token").map(|token| token.to_str().unwrap().to_owned());
                 let body: Bytes = axum::body::to_bytes(request.into_body(), 1 << 20).await.unwrap();
                 let body = serde_json::from_slice(&body).unwrap_or_default();
-                let (status, answer) = fake.answer(&path, &token.unwrap_or_default(), &body);
-                (StatusCode::from_u16(status).unwrap(), answer.to_string()).into_response()
+                let (status, response) = fake.respond(&path, &token.unwrap_or_default(), &body);
+                (StatusCode::from_u16(status).unwrap(), response.to_string()).into_response()
             }
         };
-        tokio::spawn(async move { axum::serve(listener, Router::new().fallback(answer)).await });
+        tokio::spawn(async move { axum::serve(listener, Router::new().fallback(handler)).await });
+
         let login = Login::Token(token.to_owned().into());
         let settings = VaultSettings { address, root_path: "roots".into(), login, ..VaultSettings::default() };
-        let (maker, entropy) = (Arc::new(AwsLcKeyFactory), Arc::new(SystemEntropy));
+        let key_factory = Arc::new(AwsLcKeyFactory);
+        let entropy = Arc::new(SystemEntropy);
         VaultProvider::new(
             "vault",
             settings,
-            &ExternalProviderPorts { key_factory: maker, entropy, workers: Arc::new(NamedThreads) },
+            &ExternalProviderPorts { key_factory, entropy, workers: Arc::new(NamedThreads) },
         )
     }
 }
@@ -100,18 +105,20 @@ async fn root() -> (Fixture, Root, Fake) {
 }
 
 #[tokio::test]
-async fn a_token_that_is_unknown_or_may_only_read_is_no_way_to_the_root() {
+async fn unknown_or_read_only_token_fails_the_health_check() {
     let (_, root, fake) = root().await;
     let good = fake.clone().provider("good").await;
     assert_eq!(good.check_health(Some(&root)).await.unwrap(), ProviderCheck::default());
+
     for provider in
         [fake.clone().provider("wrong").await, Fake { has_no_key: true, ..fake.clone() }.provider("wrong").await]
     {
         let refused = provider.check_health(Some(&root)).await.unwrap_err().to_string();
         assert!(refused.contains("rejected the credentials") && !refused.contains("policy"), "{refused}");
     }
-    let reads = Fake { rights: RIGHTS[..2].to_vec(), ..fake }.provider("weak").await;
-    for refused in [reads.check_health(Some(&root)).await.map(drop), reads.check_cross_signing(&root).await] {
+
+    let read_only = Fake { permissions: PERMISSIONS[..2].to_vec(), ..fake }.provider("weak").await;
+    for refused in [read_only.check_health(Some(&root)).await.map(drop), read_only.check_cross_signing(&root).await] {
         let refused = refused.unwrap_err().to_string();
         assert!(refused.contains("may not update roots/issuer/+/sign-intermediate"), "{refused}");
         let (_, policy) = refused.split_once("nothing more:\n").unwrap();
@@ -120,26 +127,29 @@ async fn a_token_that_is_unknown_or_may_only_read_is_no_way_to_the_root() {
 }
 
 #[tokio::test]
-async fn a_certificate_without_its_key_is_no_root() {
+async fn issuer_without_a_key_is_rejected() {
     let (fixture, root, fake) = root().await;
     let request = fixture.request(KeyKind::EcP256, DAY * 3650);
+
     let keyless = Fake { has_no_key: true, ..fake.clone() }.provider("good").await;
     let refused = keyless.check_next_root(&request).await.unwrap_err().to_string();
     assert!(refused.contains("is a certificate without its key"), "{refused}");
     assert!(!keyless.holds_key(&root).await.unwrap());
-    let whole = fake.provider("good").await;
-    assert!(whole.holds_key(&root).await.unwrap());
-    assert!(whole.check_next_root(&request).await.unwrap().starts_with("the root `"));
+
+    let with_key = fake.provider("good").await;
+    assert!(with_key.holds_key(&root).await.unwrap());
+    assert!(with_key.check_next_root(&request).await.unwrap().starts_with("the root `"));
 }
 
 #[tokio::test]
-async fn where_nothing_is_mounted_the_token_must_be_allowed_to_mount() {
+async fn missing_mount_requires_permission_to_mount() {
     let request = Fixture::new().request(KeyKind::EcP256, DAY * 3650);
-    let rights = [&RIGHTS[..], &["root/generate/internal"]].concat();
-    let refused = Fake { rights, ..Fake::default() }.provider("weak").await.check_next_root(&request).await;
+    let permissions = [&PERMISSIONS[..], &["root/generate/internal"]].concat();
+    let refused = Fake { permissions, ..Fake::default() }.provider("weak").await.check_next_root(&request).await;
     let refused = refused.unwrap_err().to_string();
     assert!(refused.contains("may not update sys/mounts/roots (which mounts the engine); "), "{refused}");
     assert!(refused.contains("path \"sys/mounts/roots\" { capabilities = [\"update\"] }\n"), "{refused}");
+
     assert!(
         Fake::default()
             .provider("good")
@@ -162,6 +172,7 @@ async fn the_default_issuer_is_adopted_only_if_it_is_newer_than_the_active_root(
         let mut request = fixture.request(KeyKind::EcP256, DAY * 3650);
         let other = fixture.root(KeyKind::EcP256, DAY * 3650).await.material;
         request.history.active = Some(NewRoot { provider: "vault".into(), not_before: active_since, ..other });
+
         let next = provider.check_next_root(&request).await.unwrap();
         assert_eq!(next.starts_with("the root `"), is_adopted, "{next}");
         request.history.adoption = Adoption::Required;

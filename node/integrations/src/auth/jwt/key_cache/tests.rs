@@ -34,6 +34,7 @@ impl Fixture {
         let issuer = Issuer::new();
         let (reply, replies) = watch::channel(Reply::Keys(issuer.jwks("k")));
         let requests = Arc::new(AtomicUsize::new(0));
+
         let counter = requests.clone();
         let keys = move || {
             counter.fetch_add(1, Ordering::SeqCst);
@@ -43,6 +44,7 @@ impl Fixture {
                 if let Reply::Keys(keys) = reply { Ok(Json(keys)) } else { Err(StatusCode::BAD_GATEWAY) }
             }
         };
+
         let document = Json(json!({ "issuer": format!("{url}/"), "jwks_uri": format!("{url}/moved") }));
         let router = Router::new()
             .route("/keys", get(keys))
@@ -97,9 +99,11 @@ async fn concurrent_logins_share_a_fetch_that_survives_cancellation() {
 async fn cached_keys_are_used_while_a_refresh_runs_or_fails() {
     let fixture = Fixture::start().await;
     fixture.verify("k").await.unwrap();
+
     fixture.reply.send_replace(Reply::Hold);
     fixture.age(REFRESH_AFTER);
     assert_eq!(fixture.verify("k").now_or_never(), Some(Ok(())));
+
     fixture.reply.send_replace(Reply::Fail);
     fixture.wait_for_fetch().await;
     fixture.verify("k").await.unwrap();
@@ -112,6 +116,7 @@ async fn cached_keys_are_used_while_a_refresh_runs_or_fails() {
         assert!(matches!(fixture.verify("k").await, Err(VerifyError::Unavailable(reason)) if reason.contains("502")));
     }
     assert_eq!(fixture.requests(), 3, "the second login does not repeat the failed fetch");
+
     fixture.reply.send_replace(Reply::Keys(fixture.issuer.jwks("k")));
     fixture.age(FETCH_PAUSE_WITHOUT_KEYS);
     fixture.verify("k").await.unwrap();
@@ -121,12 +126,14 @@ async fn cached_keys_are_used_while_a_refresh_runs_or_fails() {
 async fn rotated_keys_replace_the_cached_ones() {
     let mut fixture = Fixture::start().await;
     fixture.verify("k").await.unwrap();
+
     for id in ["k", "new"] {
         fixture.issuer = Issuer::new();
         fixture.reply.send_replace(Reply::Keys(fixture.issuer.jwks(id)));
         fixture.age(FETCH_PAUSE);
         fixture.verify(id).await.unwrap();
     }
+
     fixture.reply.send_replace(Reply::Keys(Issuer::new().jwks("newer")));
     fixture.age(REFRESH_AFTER);
     fixture.verify("new").await.unwrap();
@@ -138,8 +145,10 @@ async fn rotated_keys_replace_the_cached_ones() {
 async fn discovery_has_its_own_entry_and_follows_a_bounded_number_of_redirects() {
     let fixture = Fixture::start().await;
     assert_eq!(fixture.verify_at(fixture.endpoint(""), "k").await, Ok(None));
+
     let discovery = KeyEndpoint::Discovery(fixture.endpoint("").remote().clone());
     assert_eq!(fixture.verify_at(discovery, "k").await, Ok(Some(format!("{}/", fixture.url))));
+
     let Err(VerifyError::Unavailable(reason)) = fixture.verify_at(fixture.endpoint("/loop?key=hunter2"), "k").await
     else {
         panic!("expected the fetch to fail")

@@ -1,4 +1,4 @@
-//! A root in AWS, by the double of the service that the client's own tests have.
+//! Tests of the AWS provider against the fake service from the `carrack-aws-pca` tests.
 
 use std::time::Duration;
 
@@ -29,10 +29,10 @@ fn new_key() -> std::sync::Arc<dyn Signer> {
 }
 
 /// An issuer and a leaf under a root of this provider.
-async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 2] {
+async fn issue_chain(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 2] {
     let key = new_key();
     let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).unwrap();
-    let wanted = IssuerToSign {
+    let to_sign = IssuerToSign {
         csr: VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default()).unwrap(),
         datacenter: name("dc1"),
         server: name("a"),
@@ -40,7 +40,8 @@ async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 
         ttl: DAY * 365,
         serial: serial(),
     };
-    let issuer = provider.sign_issuer(root, wanted).await.unwrap();
+    let issuer = provider.sign_issuer(root, to_sign).await.unwrap();
+
     let facts = CertificateFacts::read(root.material.certificate.as_bytes()).unwrap();
     let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1")).unwrap();
     let web = Identity::Spiffe(SpiffeId::service(trust_domain(), name("dc1"), name("web")));
@@ -51,12 +52,15 @@ async fn below(provider: &dyn CaProvider, root: &Root, now: Timestamp) -> [Der; 
 }
 
 #[test]
-fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
-    let own = "provider::aws::provider::tests::a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root";
-    alone::alone(own, &[], async || {
-        let (service, fixture, now) = (service::Service::start(), Fixture::new(), SystemClock.now());
-        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
-        let ports = ExternalProviderPorts { key_factory: maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+fn aws_root_signs_issuers_and_cross_signs_the_next_root() {
+    let test_name = "provider::aws::provider::tests::aws_root_signs_issuers_and_cross_signs_the_next_root";
+    alone::alone(test_name, &[], async || {
+        let service = service::Service::start();
+        let fixture = Fixture::new();
+        let now = SystemClock.now();
+        let key_factory = std::sync::Arc::new(AwsLcKeyFactory);
+        let entropy = std::sync::Arc::new(SystemEntropy);
+        let ports = ExternalProviderPorts { key_factory, entropy, workers: std::sync::Arc::new(NamedThreads) };
         let settings = service.settings();
         let settings = AwsSettings {
             endpoint: settings.endpoint,
@@ -65,51 +69,57 @@ fn a_root_in_aws_signs_issuers_and_the_bridge_to_the_next_root() {
             ..AwsSettings::default()
         };
         let aws = AwsProvider::new("aws-pca-1", settings.clone(), &ports);
+
         let request = RootRequest { now, ..fixture.request(KeyKind::EcP256, DAY * 3650) };
-        let told = aws.check_next_root(&request).await.unwrap();
-        assert!(told.contains("AWS Private CA"), "{told}");
+        let plan = aws.check_next_root(&request).await.unwrap();
+        assert!(plan.contains("AWS Private CA"), "{plan}");
+
         let old = published(aws.create_root(request.clone()).await.unwrap());
-        let again = AwsProvider::new("aws-pca-1", settings, &ports);
+        let restarted = AwsProvider::new("aws-pca-1", settings, &ports);
         assert_eq!(
-            again.create_root(request.clone()).await.unwrap(),
+            restarted.create_root(request.clone()).await.unwrap(),
             old.material,
-            "asked again, it finds what it has made"
+            "a retry must find the existing root"
         );
-        let [issuer, leaf] = below(&again, &old, now).await;
+
+        let [issuer, leaf] = issue_chain(&restarted, &old, now).await;
         let anchor = old.material.certificate.clone();
-        let verify = |leaf: &Der, above: &[&[u8]]| {
-            verify_chain(leaf.as_bytes(), above, &[anchor.as_bytes()], now, Usage::Server).map(drop)
+        let verify = |leaf: &Der, intermediates: &[&[u8]]| {
+            verify_chain(leaf.as_bytes(), intermediates, &[anchor.as_bytes()], now, Usage::Server).map(drop)
         };
         assert_eq!(verify(&leaf, &[issuer.as_bytes()]), Ok(()));
 
         let next = RootRequest { is_named_by_sha1: true, bundle: vec![anchor.clone()], ..request };
         let next = published(fixture.provider.create_root(next).await.unwrap());
         let request = fixture.provider.create_cross_sign_csr(&next, &trust_domain()).await.unwrap();
-        let wanted = |request| CrossCertToSign {
+        let to_sign = |request| CrossCertToSign {
             next_root: next.material.certificate.clone(),
             request,
             trust_domain: trust_domain(),
             now: now.plus(Duration::from_secs(1)),
             serial: serial(),
         };
-        let refused = again.cross_sign(&old, wanted(None)).await.unwrap_err().to_string();
-        assert!(refused.contains("--without-cross-signing"), "{refused}");
-        let bridge = again.cross_sign(&old, wanted(request)).await.unwrap();
-        let [issuer, leaf] = below(&fixture.provider, &next, now).await;
-        assert_eq!(verify(&leaf, &[issuer.as_bytes(), bridge.certificate.as_bytes()]), Ok(()));
 
-        again.release_root(&old).await.unwrap();
+        let refused = restarted.cross_sign(&old, to_sign(None)).await.unwrap_err().to_string();
+        assert!(refused.contains("--without-cross-signing"), "{refused}");
+        let cross_cert = restarted.cross_sign(&old, to_sign(request)).await.unwrap();
+        let [issuer, leaf] = issue_chain(&fixture.provider, &next, now).await;
+        assert_eq!(verify(&leaf, &[issuer.as_bytes(), cross_cert.certificate.as_bytes()]), Ok(()));
+
+        restarted.release_root(&old).await.unwrap();
         assert_eq!(service.calls("DeleteCertificateAuthority"), 1);
     });
 }
 
 #[test]
 fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
-    let own = "provider::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
-    alone::alone(own, &[], async || {
-        let (service, now) = (service::Service::start(), SystemClock.now());
-        let (maker, entropy) = (std::sync::Arc::new(AwsLcKeyFactory), std::sync::Arc::new(SystemEntropy));
-        let ports = ExternalProviderPorts { key_factory: maker, entropy, workers: std::sync::Arc::new(NamedThreads) };
+    let test_name = "provider::aws::provider::tests::the_plan_checks_access_and_the_usage_mode_without_creating_a_ca";
+    alone::alone(test_name, &[], async || {
+        let service = service::Service::start();
+        let now = SystemClock.now();
+        let key_factory = std::sync::Arc::new(AwsLcKeyFactory);
+        let entropy = std::sync::Arc::new(SystemEntropy);
+        let ports = ExternalProviderPorts { key_factory, entropy, workers: std::sync::Arc::new(NamedThreads) };
         let provider = |existing_arn| {
             let Settings { endpoint, region, .. } = service.settings();
             AwsProvider::new(
@@ -134,6 +144,7 @@ fn the_plan_checks_access_and_the_usage_mode_without_creating_a_ca() {
         let existing = provider(Some(arn.clone()));
         existing.check_next_root(&request).await.unwrap();
         existing.check_cross_signing(&root).await.unwrap();
+
         service.account().cas.get_mut(&arn).unwrap().usage_mode = "SHORT_LIVED_CERTIFICATE";
         for refused in [
             existing.check_next_root(&request).await.unwrap_err(),

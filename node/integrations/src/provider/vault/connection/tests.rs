@@ -26,6 +26,7 @@ impl Certificate {
         change(&mut params);
         let key = KeyPair::generate().unwrap();
         let certificate = params.self_signed(&key).unwrap();
+
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::aws_lc_rs::default_provider()));
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
@@ -39,6 +40,7 @@ impl Certificate {
         let address = format!("https://{}", listener.local_addr().unwrap());
         let responses: Vec<String> = responses.iter().map(|&response| response.into()).collect();
         let config = self.config.clone();
+
         std::thread::spawn(move || {
             for response in responses {
                 let socket = listener.accept().unwrap().0;
@@ -57,8 +59,10 @@ impl Certificate {
     async fn request(&self, address: String, server_name: &str) -> Result<Value, String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, &self.pem).unwrap();
-        let (ca_file, tls_server_name) = (Some(file.path().display().to_string()), Some(server_name.into()));
+        let ca_file = Some(file.path().display().to_string());
+        let tls_server_name = Some(server_name.into());
         let settings = VaultSettings { address, ca_file, tls_server_name, ..VaultSettings::default() };
+
         let request =
             VaultRequest { method: Method::GET, path: "sys/health", namespace: "", token: Some("t"), body: None };
         Connection::new(Arc::new(settings)).request(&request).await.map_err(|error| error.to_string())
@@ -75,8 +79,10 @@ async fn a_self_signed_server_certificate_is_accepted_as_ca_file() {
 
 #[tokio::test]
 async fn a_self_signed_certificate_must_be_the_configured_one_valid_and_for_the_name() {
-    let (good, other) = (Certificate::new(|_| {}), Certificate::new(|_| {}));
+    let good = Certificate::new(|_| {});
+    let other = Certificate::new(|_| {});
     let expired = Certificate::new(|params| params.not_after = date_time_ymd(2001, 1, 1));
+
     for (trusted, served, name, reason) in [
         (&good, &other, NAME, "is not trusted"),
         (&good, &good, "other.invalid", "not valid for the expected name"),
@@ -92,18 +98,22 @@ async fn a_redirect_reaches_its_target_and_keeps_the_server_name() {
     let certificate = Certificate::new(|_| {});
     let redirect =
         |to: &str| certificate.serve("127.0.0.1", &[&format!("307 Redirect\r\nLocation: {to}/v1/sys/health")]);
+
     for name in [NAME, "192.0.2.1"] {
         let standby = redirect(&certificate.serve("127.0.0.2", &[OK]));
         assert_eq!(certificate.request(standby, name).await, Ok(Value::Null), "{name}");
     }
+
     let plain = certificate.serve("127.0.0.2", &[OK]).replace("https", "http");
     assert!(certificate.request(redirect(&plain), NAME).await.unwrap_err().contains("without HTTPS"));
 }
 
 #[tokio::test]
 async fn a_stale_replica_is_retried_a_bounded_number_of_times() {
-    let (certificate, stale) = (Certificate::new(|_| {}), "412 Precondition Failed");
+    let certificate = Certificate::new(|_| {});
+    let stale = "412 Precondition Failed";
     assert_eq!(certificate.request(certificate.serve("127.0.0.1", &[stale, stale, OK]), NAME).await, Ok(Value::Null));
+
     let always_stale = certificate.serve("127.0.0.1", &[stale; STALE_RETRY_PAUSES_MS.len() + 1]);
     assert!(certificate.request(always_stale, NAME).await.unwrap_err().contains("has not caught up"));
 }
