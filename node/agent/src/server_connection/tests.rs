@@ -8,11 +8,11 @@ use tokio::time::sleep;
 
 use super::{session::wait_until_caught_up, *};
 
-/// A server that says every three seconds how far it is.
-fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Status>> + Unpin {
+/// A server that reports its revision every three seconds.
+fn heartbeats(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Status>> + Unpin {
     let all = revisions.iter().copied().enumerate();
-    Box::pin(stream::iter(all).then(|(place, revision)| async move {
-        if place > 0 {
+    Box::pin(stream::iter(all).then(|(index, revision)| async move {
+        if index > 0 {
             sleep(Duration::from_secs(3)).await;
         }
         Ok(FollowResponse {
@@ -24,18 +24,22 @@ fn telling(revisions: &[u64]) -> impl Stream<Item = Result<FollowResponse, Statu
 }
 
 async fn wait(revisions: &[u64]) -> Result<(), StreamEnd> {
-    wait_until_caught_up(&mut telling(revisions), Revision(10), "a:8503").await
+    wait_until_caught_up(&mut heartbeats(revisions), Revision(10), "a:8503").await
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_server_is_followed_when_it_is_as_far_as_what_others_have_told() {
-    let began = Instant::now();
+async fn agent_waits_until_the_server_reaches_the_known_revision() {
+    let started_at = Instant::now();
     assert!(wait(&[10]).await.is_ok() && wait(&[12]).await.is_ok());
-    assert!(began.elapsed() < Duration::from_millis(1), "at once");
-    assert!(wait(&[4, 9, 11]).await.is_ok(), "it has caught up");
-    assert!(matches!(wait(&[4, 5, 6, 7, 8, 9, 10]).await, Err(StreamEnd::Behind(Revision(7)))), "it takes too long");
+    assert!(started_at.elapsed() < Duration::from_millis(1), "an up-to-date server needs no wait");
+
+    assert!(wait(&[4, 9, 11]).await.is_ok(), "the server caught up");
+    assert!(
+        matches!(wait(&[4, 5, 6, 7, 8, 9, 10]).await, Err(StreamEnd::Behind(Revision(7)))),
+        "the server is too slow"
+    );
     assert!(
         matches!(wait(&[4]).await, Err(StreamEnd::Failed(status)) if status.code() == Code::Unavailable),
-        "it has ended"
+        "the stream closed"
     );
 }
