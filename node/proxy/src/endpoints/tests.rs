@@ -75,6 +75,7 @@ async fn connections_are_balanced_across_listed_and_resolved_addresses() {
     let (network, endpoints) = endpoints("127.0.0.1:1,db.test:9", Selection::RoundRobin);
     *network.dns.lock().unwrap() = Some(vec![2, 3]);
     assert_eq!(reach_often(&endpoints, 6).await, [1, 2, 3, 1, 2, 3]);
+
     *network.dns.lock().unwrap() = Some(vec![4]);
     sleep(LOOKUP_TTL).await;
     assert_eq!(reach_often(&endpoints, 4).await, [4, 1, 4, 1]);
@@ -86,6 +87,7 @@ async fn a_dead_address_delays_only_one_connection_per_retry_and_is_used_again_l
     for fault in [Fault::Refused, Fault::BlackHole, Fault::BadHandshake, Fault::SilentHandshake] {
         let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", Selection::RoundRobin);
         network.faults.lock().unwrap().insert(1, fault);
+
         for retries in 1..=5 {
             let started = Instant::now();
             assert_eq!(reach_often(&endpoints, 4).await, [2, 3, 2, 3]);
@@ -93,6 +95,7 @@ async fn a_dead_address_delays_only_one_connection_per_retry_and_is_used_again_l
             assert_eq!(network.attempts.lock().unwrap().iter().filter(|address| address.port() == 1).count(), retries);
             sleep(BACKOFF_MAX).await;
         }
+
         network.faults.lock().unwrap().clear();
         assert_eq!(reach_often(&endpoints, 4).await, [1, 2, 3, 1]);
     }
@@ -104,6 +107,7 @@ async fn addresses_that_are_down_are_tried_when_no_other_is_left() {
     *network.faults.lock().unwrap() = BTreeMap::from([(1, Fault::Refused), (2, Fault::BlackHole)]);
     let error = reach(&endpoints).await.unwrap_err().to_string();
     assert_eq!(error, "127.0.0.1:1: connection refused; 127.0.0.1:2: timed out");
+
     network.faults.lock().unwrap().remove(&2);
     assert_eq!(reach(&endpoints).await.unwrap(), 2);
 }
@@ -112,9 +116,11 @@ async fn addresses_that_are_down_are_tried_when_no_other_is_left() {
 async fn a_dns_outage_keeps_the_last_addresses() {
     let (network, endpoints) = endpoints("db.test:9", Selection::RoundRobin);
     assert_eq!(reach(&endpoints).await.unwrap_err().to_string(), "cannot resolve db.test:9: timed out");
+
     *network.dns.lock().unwrap() = Some(vec![1]);
     sleep(LOOKUP_TTL).await;
     assert_eq!(reach(&endpoints).await.unwrap(), 1);
+
     *network.dns.lock().unwrap() = None;
     for _ in 0..3 {
         sleep(ATTEMPT_TIMEOUT + LOOKUP_TTL).await;
@@ -128,6 +134,7 @@ async fn a_dns_outage_keeps_the_last_addresses() {
 async fn localhost_means_both_loopback_addresses_without_dns() {
     let (network, endpoints) = endpoints("localhost:1", Selection::First);
     reach_often(&endpoints, 2).await;
+
     network.faults.lock().unwrap().insert(1, Fault::Refused);
     reach(&endpoints).await.unwrap_err();
     let attempts: Vec<String> = network.attempts.lock().unwrap().iter().map(ToString::to_string).collect();
@@ -139,6 +146,7 @@ async fn a_later_group_is_used_only_while_all_earlier_addresses_are_down() {
     for fault in [Fault::Refused, Fault::BlackHole, Fault::BadHandshake, Fault::SilentHandshake] {
         let (network, endpoints) = endpoints("127.0.0.1:1,127.0.0.1:2@127.0.0.1:3@127.0.0.1:4", Selection::Distant);
         assert_eq!(reach_often(&endpoints, 2).await, [1, 2]);
+
         for (port, replacement) in [(1, 2), (2, 3), (3, 4)] {
             network.faults.lock().unwrap().insert(port, fault);
             for _ in 0..3 {
@@ -147,6 +155,7 @@ async fn a_later_group_is_used_only_while_all_earlier_addresses_are_down() {
                 assert!(started.elapsed() <= 2 * FAILOVER_DELAY);
             }
         }
+
         network.faults.lock().unwrap().remove(&2);
         sleep(BACKOFF_MAX).await;
         assert_eq!(reach_often(&endpoints, 3).await, [2; 3]);
@@ -160,6 +169,7 @@ async fn a_distant_group_is_preferred_to_a_near_one_and_needs_one_attempt_per_co
         sleep(Duration::from_millis(if group == 0 { 600 } else { 1 })).await;
         Ok(group)
     };
+
     for expected_attempts in [2, 1, 1, 1] {
         assert_eq!(endpoints.connect(handshake).await.unwrap(), 0);
         assert_eq!(network.attempts.lock().unwrap().drain(..).count(), expected_attempts);
