@@ -84,6 +84,7 @@ fn a_replay_after_a_crash_adds_only_the_missing_changes() {
     let fixture = Fixture::new();
     append(&mut fixture.open(0), changes(1..=3, 0));
     fs::OpenOptions::new().append(true).open(fixture.path(1)).unwrap().write_all(b"{\"Sequence\":4,\"Ti").unwrap();
+
     append(&mut fixture.open(5), changes(2..=5, 0));
     assert_eq!(fixture.indexes(), [1, 2, 3, 4, 5]);
     assert_eq!(verify(&fixture.lines(), &[]).problems, [""; 0]);
@@ -93,6 +94,7 @@ fn a_replay_after_a_crash_adds_only_the_missing_changes() {
 fn a_restored_data_directory_reuses_indexes_without_losing_records() {
     let fixture = Fixture::new();
     append(&mut fixture.open(0), changes(1..=4, 0));
+
     let mut restored = fixture.open(2);
     append(&mut restored, changes(1..=2, 0));
     append(&mut restored, changes(3..=5, 1000));
@@ -102,9 +104,11 @@ fn a_restored_data_directory_reuses_indexes_without_losing_records() {
 #[test]
 fn rotation_keeps_the_budget_and_the_chain() {
     let fixture = Fixture::new();
-    let (mut log, mut deleted) = (fixture.open(0), Deleted::default());
+    let mut log = fixture.open(0);
+    let mut deleted = Deleted::default();
     append(&mut log, changes(1..=1000, 0));
     retention::trim(&log, &mut deleted).unwrap();
+
     let total: u64 = fixture.files.list().unwrap().values().sum();
     assert!((BUDGET * 3 / 4..=BUDGET).contains(&total), "{total}");
     let report = verify(&fixture.lines(), &[]);
@@ -114,36 +118,52 @@ fn rotation_keeps_the_budget_and_the_chain() {
 
 #[test]
 fn delegated_records_displace_no_other_record_and_their_deletion_is_reported_while_they_are_young() {
-    let (fixture, mut deleted) = (Fixture::new(), Deleted::default());
-    let (mut log, mut archive) = (fixture.open(0), Segments::new(LogName::Archive, fixture.files.clone(), BUDGET / 2));
+    let fixture = Fixture::new();
+    let mut deleted = Deleted::default();
+    let mut log = fixture.open(0);
+    let mut archive = Segments::new(LogName::Archive, fixture.files.clone(), BUDGET / 2);
     let mut write = |indexes: std::ops::RangeInclusive<u64>, is_delegated| {
         append(&mut log, changes(indexes, 0).into_iter().map(|record| Record { is_delegated, ..record }).collect());
         while !retention::archive(&log, &mut archive, &mut deleted).unwrap() {}
         assert!(fixture.files.list().unwrap().values().sum::<u64>() <= BUDGET);
         (read_all(&archive, Query::default()), deleted)
     };
+
     let minute = Duration::from_secs(60);
     assert_eq!(write(1..=20, false).1.problem(minute, Timestamp(20)), None);
+
     let (archived, deleted) = write(21..=5000, true);
     assert!(archived.iter().map(|line| Record::parse(line).unwrap().index.unwrap()).eq(1..=20));
     assert_eq!(verify(&archived, &[]).problems, [""; 0]);
     assert!(
         deleted
             .problem(minute, Timestamp(5000))
-            .is_some_and(|it| it.contains("`changes`") && !it.contains("`archive`"))
+            .is_some_and(|problem| problem.contains("`changes`") && !problem.contains("`archive`"))
     );
+
     assert_eq!(deleted.problem(minute, Timestamp(65_000)), None);
-    assert!(write(5001..=6000, false).1.problem(minute, Timestamp(6000)).is_some_and(|it| it.contains("`archive`")));
+    assert!(
+        write(5001..=6000, false)
+            .1
+            .problem(minute, Timestamp(6000))
+            .is_some_and(|problem| problem.contains("`archive`"))
+    );
 }
 
 #[test]
 fn a_replaced_server_is_not_tampering_but_a_restarted_chain_of_the_same_server_is() {
     let chain = |node_id, start| {
         let fixture = Fixture::new();
-        append(&mut fixture.open(0), changes(1..=3, start).into_iter().map(|it| Record { node_id, ..it }).collect());
+        append(
+            &mut fixture.open(0),
+            changes(1..=3, start).into_iter().map(|record| Record { node_id, ..record }).collect(),
+        );
         fixture.lines()
     };
-    let (old, new, wiped) = (chain(Some(1), 0), chain(Some(4), 100), chain(Some(1), 100));
+
+    let old = chain(Some(1), 0);
+    let new = chain(Some(4), 100);
+    let wiped = chain(Some(1), 100);
     let saved = verify(&old, &[]).heads;
     for report in [verify(&[&old[..], &new].concat(), &saved), verify(&new, &saved)] {
         assert!(report.problems.is_empty() && report.notes.len() == 1, "{report:?}");
@@ -163,6 +183,7 @@ fn reading_backwards_returns_the_same_lines_across_pages_and_files() {
     let fixture = Fixture::new();
     append(&mut Segments::new(LogName::Changes, fixture.files.clone(), 12 << 20), changes(1..=8000, 0));
     assert!(fs::metadata(fixture.path(1)).unwrap().len() > 1 << 20 && fixture.path(2).exists());
+
     for count in [777, u32::MAX] {
         let lines = read_all(
             &fixture.open(0),
@@ -175,12 +196,15 @@ fn reading_backwards_returns_the_same_lines_across_pages_and_files() {
 #[test]
 fn records_wait_while_the_directory_is_unusable() {
     let fixture = Fixture::new();
-    let (mut segments, directory) = (fixture.open(0), fixture.path(1).parent().unwrap().to_owned());
+    let mut segments = fixture.open(0);
+    let directory = fixture.path(1).parent().unwrap().to_owned();
     append(&mut segments, changes([1], 0));
+
     fs::rename(&directory, directory.with_extension("moved")).unwrap();
     fs::write(&directory, "").unwrap();
     let mut pending = changes([2], 0);
     segments.append(&mut pending, |_, _| panic!("nothing is written")).unwrap_err();
+
     fs::remove_file(&directory).unwrap();
     fs::rename(directory.with_extension("moved"), &directory).unwrap();
     append(&mut segments, pending);
@@ -192,16 +216,20 @@ fn every_changed_byte_and_every_removed_or_moved_record_is_named() {
     let fixture = Fixture::new();
     append(&mut fixture.open(0), changes(1..=4, 0));
     let lines = fixture.lines();
+
     let problems = |order: &[usize]| verify(&Vec::from_iter(order.iter().map(|at| lines[*at].clone())), &[]).problems;
     assert!(problems(&[0, 1, 3])[0].contains("record 3 was removed"));
     assert!(problems(&[0, 2, 1, 3])[1].contains("record 2 is out of order"));
+
     for position in 0..lines[1].len() {
-        let (mut changed, mut bytes) = (lines.clone(), lines[1].clone().into_bytes());
+        let mut changed = lines.clone();
+        let mut bytes = lines[1].clone().into_bytes();
         bytes[position] ^= 1;
         changed[1] = String::from_utf8(bytes).unwrap();
         let problems = verify(&changed, &[]).problems;
         assert!(problems.len() == 1 && problems[0].starts_with("record 2 in"), "byte {position}: {problems:?}");
     }
+
     let mut rehashed = lines.clone();
     rehashed[1] = Record { target: "other".into(), ..Record::parse(&lines[1]).unwrap() }.seal().unwrap().0;
     assert!(verify(&rehashed, &[]).problems[0].contains("record 2 was replaced"));
@@ -209,9 +237,11 @@ fn every_changed_byte_and_every_removed_or_moved_record_is_named() {
 
 #[test]
 fn only_a_saved_head_reveals_a_truncated_or_recomputed_chain() {
-    let (original, forged) = (Fixture::new(), Fixture::new());
+    let original = Fixture::new();
+    let forged = Fixture::new();
     append(&mut original.open(0), changes(1..=4, 0));
     append(&mut forged.open(0), changes([1, 3, 4, 5, 6], 0));
+
     let saved = verify(&original.lines(), &[]).heads;
     assert_eq!(verify(&original.lines(), &saved).problems, [""; 0]);
     for (lines, problem) in [(&original.lines()[..3], "truncated"), (&forged.lines()[..], "rewritten")] {
@@ -224,11 +254,13 @@ fn only_a_saved_head_reveals_a_truncated_or_recomputed_chain() {
 async fn a_flood_of_denials_becomes_a_bounded_number_of_records_that_count_all_of_them() {
     let mut refusals = Refusals::default();
     for number in 0..10_000 {
-        let (request, target) = (RequestId([1; 12]), Some(format!("target {}", number % 1000)));
+        let request = RequestId([1; 12]);
+        let target = Some(format!("target {}", number % 1000));
         let origin =
             Origin { request, action: "read".into(), target, actor: Actor::Anonymous, address: None, via: None };
         refusals.add(origin, "denied", "no permission", Timestamp(number));
     }
+
     let records = refusals.take_all();
     assert_eq!(records.len(), 2 * DISTINCT_MAX + 1);
     assert_eq!(records.iter().filter_map(|record| record.count).sum::<u64>(), 10_000);

@@ -71,6 +71,7 @@ impl Host {
         for name in ["a", "b"] {
             fs::write(directory.path().join(name), name.repeat(32)).unwrap();
         }
+
         let root = directory.path().join("data");
         let data = Arc::new(DataDirectory::new(&root, Arc::new(LocalDirectory::open(&root).unwrap())));
         let files = Arc::new(FailingStore { inner: data.keys().unwrap(), countdown: (-1).into() });
@@ -81,6 +82,7 @@ impl Host {
     async fn with_keys(key: Option<&str>) -> Self {
         let host = Self::empty();
         SLOTS.iter().for_each(|slot| host.files.write(*slot, SECRET).unwrap());
+
         let identity = NodeIdentity {
             cluster: uuid::Uuid::nil(),
             datacenter: Name::parse("datacenter", "dc1").unwrap(),
@@ -90,6 +92,7 @@ impl Host {
             store: StoreId([1; 16]),
         };
         host.data.write_identity(&identity).unwrap();
+
         host.start(key, None).await.unwrap();
         host
     }
@@ -112,6 +115,7 @@ impl Host {
     async fn expect_refusal(&self, key: Option<&str>, phrase: &str) {
         let contents = || self.files.list().unwrap().into_iter().map(|slot| (slot, self.files.read(slot).unwrap()));
         let before = Vec::from_iter(contents());
+
         let error = self.start(key, None).await.err().unwrap();
         assert!(!error.is_transient() && format_chain(&error).contains(phrase), "{}", format_chain(&error));
         assert!(contents().eq(before), "a refused start changed the key files");
@@ -120,7 +124,8 @@ impl Host {
 
 #[tokio::test]
 async fn every_migration_survives_a_crash_at_any_write_and_can_then_be_finished_or_reversed() {
-    let (a, b) = (Some("a"), Some("b"));
+    let a = Some("a");
+    let b = Some("b");
     for (from, to, failure_points) in [(None, a, 8), (a, b, 2), (a, None, 8)] {
         for (point, is_reversed) in (0..=failure_points).flat_map(|point| [(point, false), (point, true)]) {
             let host = Host::with_keys(from).await;
@@ -154,6 +159,7 @@ async fn a_running_server_finishes_a_failed_migration_before_it_changes_a_key() 
         store.write(KeySlot::Sealing, b"new").unwrap();
         store.rename(KeySlot::ServerPending, KeySlot::Server).unwrap();
         store.delete(SLOTS[1]).unwrap();
+
         let restarted = host.start(Some("a"), None).await.unwrap();
         assert_eq!(restarted.list().unwrap(), [KeySlot::Server, KeySlot::Sealing]);
         assert_eq!(restarted.read(KeySlot::Sealing).unwrap().unwrap().as_slice(), b"new");
@@ -166,6 +172,7 @@ async fn a_new_directory_stays_empty_until_its_first_key_which_is_encrypted() {
     let (store, _) = host.open(Some("a"), None).await.unwrap();
     store.delete(KeySlot::FederationToken).unwrap();
     assert_eq!(host.data.contents().unwrap(), DirectoryState::Empty);
+
     store.write(KeySlot::Sealing, SECRET).unwrap();
     assert_eq!(host.files.list().unwrap(), [KeySlot::Encrypted]);
     let file = host.files.read(KeySlot::Encrypted).unwrap().unwrap();
@@ -207,6 +214,7 @@ async fn a_new_wrapping_key_gets_a_new_data_key() {
     let old = host.open(Some("a"), None).await.unwrap().1.unwrap();
     host.start(Some("b"), Some("a")).await.unwrap();
     host.expect_refusal(Some("a"), "contains a different key").await;
+
     // A thief has an old copy of the file with its wrapping key, and a new copy without one.
     let mut file = store::read_file(&*host.files).unwrap().unwrap();
     file.data_key = old.store.data_key.wrapped.clone();

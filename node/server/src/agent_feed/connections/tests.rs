@@ -1,40 +1,40 @@
-//! Two servers that tell each other of agents: who moved, and of whom two processes run.
+//! Tests of the announcements with which servers detect moved and cloned agents.
 
 use super::*;
 
 const KEY: Digest = Digest([7; 32]);
 
-/// What two servers know, and how far one of them tells the other.
-struct Two {
+/// The connected agents of two servers.
+struct ServerPair {
     one: Arc<ConnectedAgents>,
     other: Arc<ConnectedAgents>,
 }
 
-impl Two {
+impl ServerPair {
     fn new() -> Self {
         Self { one: Arc::default(), other: Arc::default() }
     }
 
-    fn tell(&self) {
+    fn exchange_announcements(&self) {
         for (from, to) in [(&self.one, &self.other), (&self.other, &self.one)] {
-            while let Some(here) = from.next_announcement() {
-                from.handle_responses(vec![to.find_cloned_agents(here)]);
+            while let Some(announcement) = from.next_announcement() {
+                from.handle_responses(vec![to.find_cloned_agents(announcement)]);
             }
         }
     }
 
-    /// Some rounds of looking again.
-    async fn go_on(&self, rounds: u32) {
+    /// Runs `rounds` rounds of clone scans and announcements.
+    async fn run_rounds(&self, rounds: u32) {
         for _ in 0..rounds {
             tokio::time::advance(REANNOUNCE_INTERVAL).await;
             self.one.scan_for_clones();
             self.other.scan_for_clones();
-            self.tell();
+            self.exchange_announcements();
         }
     }
 }
 
-fn enter(agents: &Arc<ConnectedAgents>, host: u8, process: u64) -> AgentPresence {
+fn connect(agents: &Arc<ConnectedAgents>, host: u8, process: u64) -> AgentPresence {
     agents.register_stream(
         KEY,
         &Name::parse("name", "web-1").unwrap(),
@@ -48,120 +48,136 @@ fn live(agents: &ConnectedAgents) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_former_server_of_an_agent_waits_for_it_until_another_one_has_told_it_everything() {
-    let servers = Two::new();
-    let before = enter(&servers.one, 1, 5);
+async fn previous_server_counts_a_moved_agent_until_it_has_the_current_bundle() {
+    let servers = ServerPair::new();
+    let before = connect(&servers.one, 1, 5);
     drop(before);
-    let after = enter(&servers.other, 1, 6);
-    servers.tell();
-    assert_eq!(live(&servers.one), 1, "it may still have an older bundle");
+
+    let after = connect(&servers.other, 1, 6);
+    servers.exchange_announcements();
+    assert_eq!(live(&servers.one), 1, "the agent may still have an older bundle");
+
     after.record_bundle(Revision(3), Revision(4));
-    servers.tell();
-    assert_eq!(live(&servers.one), 1, "it has an older bundle");
+    servers.exchange_announcements();
+    assert_eq!(live(&servers.one), 1, "the agent has an older bundle");
+
     after.record_bundle(Revision(4), Revision(4));
-    servers.tell();
+    servers.exchange_announcements();
     assert_eq!((live(&servers.one), live(&servers.other)), (0, 1));
-    let _back = enter(&servers.one, 1, 6);
-    assert_eq!(live(&servers.one), 1, "it has come back");
+
+    let _back = connect(&servers.one, 1, 6);
+    assert_eq!(live(&servers.one), 1, "the agent has reconnected");
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_agent_that_holds_a_stream_counts_whatever_another_server_said_late() {
-    let servers = Two::new();
-    let _came_back = enter(&servers.one, 1, 5);
-    let after = enter(&servers.other, 1, 5);
+async fn connected_agent_is_counted_despite_a_late_announcement() {
+    let servers = ServerPair::new();
+    let _came_back = connect(&servers.one, 1, 5);
+    let after = connect(&servers.other, 1, 5);
     after.record_bundle(Revision(4), Revision(4));
-    servers.tell();
+    servers.exchange_announcements();
     assert_eq!((live(&servers.one), live(&servers.other)), (1, 1));
-    servers.go_on(5).await;
+
+    servers.run_rounds(5).await;
     assert!(!servers.one.is_cloned(&KEY) && !servers.other.is_cloned(&KEY));
 }
 
 #[tokio::test(start_paused = true)]
-async fn two_processes_with_one_key_are_seen_on_one_server_and_on_two_and_by_a_third() {
-    let servers = Two::new();
+async fn cloned_agent_is_detected_on_one_server_across_two_and_by_a_third() {
+    let servers = ServerPair::new();
     let third = ConnectedAgents::default();
-    let first = enter(&servers.one, 1, 5);
-    servers.tell();
-    let second = enter(&servers.other, 2, 6);
-    servers.tell();
-    // At once, so that the first leaf of one does not take the place of the other's.
+    let first = connect(&servers.one, 1, 5);
+    servers.exchange_announcements();
+    let second = connect(&servers.other, 2, 6);
+    servers.exchange_announcements();
+
+    // Detection is immediate, so that one process's first leaf does not supersede the other's.
     assert!(servers.one.is_cloned(&KEY) && servers.other.is_cloned(&KEY));
-    assert_eq!(servers.one.cloned_agents(), [], "it may be one that was started anew");
-    servers.go_on(4).await;
-    let twins = ClonedAgent { public_key: KEY, addresses: ([192, 0, 2, 1].into(), [192, 0, 2, 2].into()) };
+    assert_eq!(servers.one.cloned_agents(), [], "the agent may only have restarted");
+
+    servers.run_rounds(4).await;
+    let cloned = ClonedAgent { public_key: KEY, addresses: ([192, 0, 2, 1].into(), [192, 0, 2, 2].into()) };
     assert_eq!(
         (servers.one.cloned_agents(), servers.other.cloned_agents()),
-        (vec![twins.clone()], vec![twins.clone()])
+        (vec![cloned.clone()], vec![cloned.clone()])
     );
+
     for _ in 0..4 {
         tokio::time::advance(REANNOUNCE_INTERVAL).await;
         servers.one.scan_for_clones();
-        let here = servers.one.next_announcement().unwrap();
-        third.find_cloned_agents(here.clone());
-        servers.one.handle_responses(vec![servers.other.find_cloned_agents(here)]);
+        let announcement = servers.one.next_announcement().unwrap();
+        third.find_cloned_agents(announcement.clone());
+        servers.one.handle_responses(vec![servers.other.find_cloned_agents(announcement)]);
     }
-    assert_eq!(third.cloned_agents(), [twins]);
+    assert_eq!(third.cloned_agents(), [cloned]);
+
     drop(second);
-    servers.go_on(4).await;
-    assert_eq!(servers.one.cloned_agents(), [], "one has ended");
-    let _both = enter(&servers.one, 2, 6);
-    assert!(servers.one.is_cloned(&KEY), "at once");
-    servers.go_on(5).await;
+    servers.run_rounds(4).await;
+    assert_eq!(servers.one.cloned_agents(), [], "the clone has exited");
+
+    let _both = connect(&servers.one, 2, 6);
+    assert!(servers.one.is_cloned(&KEY), "detection is immediate");
+    servers.run_rounds(5).await;
     assert_eq!(servers.one.cloned_agents().len(), 1, "on one server");
     drop(first);
 }
 
 /// The host has lost its power, so its former connection stays until the server's pings find it dead.
 #[tokio::test(start_paused = true)]
-async fn no_server_takes_an_agent_that_was_started_anew_for_two() {
-    let servers = Two::new();
-    let former = enter(&servers.one, 1, 5);
-    let _new = enter(&servers.one, 1, 6);
-    servers.tell();
-    servers.go_on(2).await;
+async fn restarted_agent_is_not_reported_as_cloned() {
+    let servers = ServerPair::new();
+    let former = connect(&servers.one, 1, 5);
+    let _new = connect(&servers.one, 1, 6);
+    servers.exchange_announcements();
+    servers.run_rounds(2).await;
+
     drop(former);
     for round in 0..8 {
-        servers.go_on(1).await;
+        servers.run_rounds(1).await;
         assert_eq!((servers.one.cloned_agents(), servers.other.cloned_agents()), (vec![], vec![]), "round {round}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_pair_that_has_ended_is_forgotten_while_the_one_that_is_left_changes_its_server() {
-    let servers = Two::new();
-    let (mut left, copy) = (enter(&servers.one, 1, 5), enter(&servers.one, 2, 6));
-    servers.go_on(4).await;
+async fn exited_clone_is_forgotten_while_the_survivor_switches_servers() {
+    let servers = ServerPair::new();
+    let mut survivor = connect(&servers.one, 1, 5);
+    let copy = connect(&servers.one, 2, 6);
+    servers.run_rounds(4).await;
     assert_eq!(servers.one.cloned_agents().len(), 1);
+
     drop(copy);
     for server in [&servers.other, &servers.one].repeat(2) {
-        drop(left);
-        left = enter(server, 1, 5);
-        servers.go_on(2).await;
+        drop(survivor);
+        survivor = connect(server, 1, 5);
+        servers.run_rounds(2).await;
     }
+
     assert_eq!((servers.one.cloned_agents(), servers.other.cloned_agents()), (vec![], vec![]));
     assert!(!servers.one.is_cloned(&KEY) && !servers.other.is_cloned(&KEY));
 }
 
 #[tokio::test(start_paused = true)]
-async fn agents_of_former_releases_say_no_number_and_are_never_taken_for_two() {
-    let servers = Two::new();
-    let _both = (enter(&servers.one, 1, 0), enter(&servers.one, 2, 0), enter(&servers.other, 3, 6));
-    servers.tell();
-    servers.go_on(5).await;
+async fn old_agents_without_a_process_id_are_never_reported_as_cloned() {
+    let servers = ServerPair::new();
+    let _both = (connect(&servers.one, 1, 0), connect(&servers.one, 2, 0), connect(&servers.other, 3, 6));
+    servers.exchange_announcements();
+    servers.run_rounds(5).await;
     assert_eq!((servers.one.cloned_agents(), servers.other.cloned_agents()), (vec![], vec![]));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_begins_when_the_others_were_asked_or_do_not_answer() {
+async fn stream_waits_for_its_announcement_or_a_timeout() {
     let agents: Arc<ConnectedAgents> = Arc::default();
-    let _presence = enter(&agents, 1, 5);
-    let began = Instant::now();
+    let _presence = connect(&agents, 1, 5);
+
+    let started_at = Instant::now();
     agents.wait_until_announced(&KEY).await;
-    assert_eq!(began.elapsed(), ANNOUNCE_TIMEOUT);
-    let here = agents.next_announcement().unwrap();
-    assert_eq!((here.agents.len(), here.agents[0].process), (1, 5));
+    assert_eq!(started_at.elapsed(), ANNOUNCE_TIMEOUT);
+
+    let announcement = agents.next_announcement().unwrap();
+    assert_eq!((announcement.agents.len(), announcement.agents[0].process), (1, 5));
     agents.handle_responses(Vec::new());
     agents.wait_until_announced(&KEY).await;
-    assert_eq!(began.elapsed(), ANNOUNCE_TIMEOUT);
+    assert_eq!(started_at.elapsed(), ANNOUNCE_TIMEOUT);
 }

@@ -24,6 +24,7 @@ fn config_entries_namespaces_and_expiry_times_are_decoded() {
         b"\x11\x81\xaeExpirationTime\xaf\x01\x00\x00\x00\x0e\xe2\xc5ad\x1f>\x1b\x8b\x00\x00",
         b"\x63\x01",
     ]);
+
     let export = read(&*file).unwrap();
     assert_eq!((export.index, export.legacy_intentions.len()), (7, 0));
     assert_eq!(export.service_intentions, [json!({ "Name": "db" })]);
@@ -45,6 +46,7 @@ fn malformed_and_oversized_records_are_rejected() {
     for (records, expected) in cases {
         assert!(error(&snapshot(records)).contains(expected), "{expected}");
     }
+
     assert!(error(b"{}").contains("not a Consul snapshot"));
     let file = snapshot(&[b"\x13\x80"]);
     assert!((0..file.len()).all(|length| read(&file[..length]).is_err()));

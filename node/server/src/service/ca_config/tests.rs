@@ -1,4 +1,4 @@
-//! What may be said about the CA, what means a rotation, and what is refused.
+//! Tests of CA configuration updates: accepted values, changes that require a rotation, and rejected input.
 
 use std::time::Duration;
 
@@ -11,18 +11,18 @@ fn parse(body: &[u8]) -> Result<CaConfigUpdate, ServiceError> {
     CaConfigUpdate::new(carrack_base::json_body::decode(body)?)
 }
 
-fn wanted(config: &str) -> Result<CaConfig, ServiceError> {
+fn parse_config(config: &str) -> Result<CaConfig, ServiceError> {
     let body = format!(r#"{{"Provider":"consul","Config":{config}}}"#);
     applied_to(&parse(body.as_bytes())?, &CaConfig::default())
 }
 
-fn applied_to(wanted: &CaConfigUpdate, present: &CaConfig) -> Result<CaConfig, ServiceError> {
-    Ok(wanted.config_with(wanted.key(present.key_kind)?.kind()))
+fn applied_to(update: &CaConfigUpdate, current: &CaConfig) -> Result<CaConfig, ServiceError> {
+    Ok(update.config_with(update.key(current.key_kind)?.kind()))
 }
 
 #[test]
 fn the_configuration_is_shown_with_consuls_names_and_without_a_key() {
-    let shown = serde_json::to_string_pretty(&config_response(&State::default(), None)).unwrap();
+    let json = serde_json::to_string_pretty(&config_response(&State::default(), None)).unwrap();
     expect![[r#"
         {
           "Provider": "consul",
@@ -49,36 +49,39 @@ fn the_configuration_is_shown_with_consuls_names_and_without_a_key() {
           "CreateIndex": 0,
           "ModifyIndex": 0
         }"#]]
-    .assert_eq(&shown);
+    .assert_eq(&json);
 }
 
 #[test]
-fn what_was_read_can_be_written_back() {
-    let shown = serde_json::to_vec(&config_response(&State::default(), None)).unwrap();
-    let read = applied_to(&parse(&shown).unwrap(), &CaConfig::default());
+fn configuration_round_trips() {
+    let json = serde_json::to_vec(&config_response(&State::default(), None)).unwrap();
+    let read = applied_to(&parse(&json).unwrap(), &CaConfig::default());
     assert_eq!(read.unwrap(), CaConfig::default());
 }
 
 #[test]
 fn keys_are_replaced_and_absent_ones_take_their_defaults() {
     let hours = |hours: u64| Duration::from_secs(hours * 3600);
-    let config = wanted(r#"{"leaf_cert_ttl":"48h0m0s","CSRMaxPerSecond":"100"}"#).unwrap();
+    let config = parse_config(r#"{"leaf_cert_ttl":"48h0m0s","CSRMaxPerSecond":"100"}"#).unwrap();
     assert_eq!((config.leaf_ttl, config.intermediate_ttl), (hours(48), hours(8760)));
     assert_eq!(config.csr_max_per_second, 100);
+
     for as_default in ["null", r#"{"SkipValidate":true}"#] {
-        assert_eq!(wanted(as_default).unwrap(), CaConfig::default());
+        assert_eq!(parse_config(as_default).unwrap(), CaConfig::default());
     }
-    let present = CaConfig { key_kind: KeyKind::Rsa4096, ..CaConfig::default() };
-    let kept = applied_to(&parse(br#"{"Provider":"builtin","Config":{}}"#).unwrap(), &present);
-    assert_eq!(kept.unwrap(), present);
+
+    let current = CaConfig { key_kind: KeyKind::Rsa4096, ..CaConfig::default() };
+    let unchanged = applied_to(&parse(br#"{"Provider":"builtin","Config":{}}"#).unwrap(), &current);
+    assert_eq!(unchanged.unwrap(), current);
 }
 
 #[test]
-fn another_kind_of_key_is_another_root_and_what_was_read_is_none() {
+fn only_a_different_key_kind_counts_as_a_change() {
     let key = |config: &str| {
         let body = format!(r#"{{"Provider":"consul","Config":{config}}}"#);
         parse(body.as_bytes()).unwrap().key(KeyKind::EcP256).unwrap()
     };
+
     assert_eq!(key("{}"), KeyKindChange::Same(KeyKind::EcP256));
     assert_eq!(key(r#"{"PrivateKeyType":"ec","PrivateKeyBits":256}"#), KeyKindChange::Same(KeyKind::EcP256));
     assert_eq!(key(r#"{"PrivateKeyType":"rsa"}"#), KeyKindChange::Other(KeyKind::Rsa2048));
@@ -86,35 +89,39 @@ fn another_kind_of_key_is_another_root_and_what_was_read_is_none() {
 }
 
 #[test]
-fn a_supplied_key_has_its_own_kind_and_what_was_read_says_nothing_against_it() {
-    let beside = |config: &str| {
+fn supplied_key_overrides_the_current_kind_but_not_a_conflicting_one() {
+    let key_change = |config: &str| {
         let body = format!(r#"{{"Provider":"consul","Config":{config}}}"#);
         parse(body.as_bytes()).unwrap().key_for_supplied(KeyKind::EcP256, KeyKind::Rsa4096)
     };
+
     let rsa = KeyKindChange::Other(KeyKind::Rsa4096);
-    assert_eq!(beside("{}").unwrap(), rsa);
-    assert_eq!(beside(r#"{"PrivateKeyType":"ec","PrivateKeyBits":256}"#).unwrap(), rsa, "as it was read");
-    assert_eq!(beside(r#"{"PrivateKeyType":"rsa","PrivateKeyBits":4096}"#).unwrap(), rsa);
-    let refused = beside(r#"{"PrivateKeyType":"rsa","PrivateKeyBits":2048}"#).unwrap_err().to_string();
+    assert_eq!(key_change("{}").unwrap(), rsa);
+    assert_eq!(key_change(r#"{"PrivateKeyType":"ec","PrivateKeyBits":256}"#).unwrap(), rsa, "the current kind");
+    assert_eq!(key_change(r#"{"PrivateKeyType":"rsa","PrivateKeyBits":4096}"#).unwrap(), rsa);
+
+    let refused = key_change(r#"{"PrivateKeyType":"rsa","PrivateKeyBits":2048}"#).unwrap_err().to_string();
     assert!(refused.contains("specify rsa-2048") && refused.contains("of type rsa-4096"), "{refused}");
 }
 
 #[test]
-fn a_supplied_root_is_read_shown_nowhere_and_not_passed_on() {
+fn supplied_root_is_redacted_and_not_forwarded() {
     let body = br#"{"Provider":"consul","Config":{"private_key":"-----BEGIN A SECRET","RootCert":"c"}}"#;
-    let wanted = parse(body).unwrap();
-    assert!(!format!("{wanted:?}").contains("SECRET"));
-    assert_eq!(wanted.supplied, Some(("-----BEGIN A SECRET".to_owned().into(), "c".into())));
-    let refused = wanted.check_forwardable().unwrap_err().to_string();
+    let update = parse(body).unwrap();
+    assert!(!format!("{update:?}").contains("SECRET"));
+    assert_eq!(update.supplied, Some(("-----BEGIN A SECRET".to_owned().into(), "c".into())));
+
+    let refused = update.check_forwardable().unwrap_err().to_string();
     assert!(refused.contains("is not forwarded") && !refused.contains("SECRET"), "{refused}");
 }
 
 #[test]
-fn a_rotation_period_that_is_absent_stays_and_zero_is_none() {
+fn absent_rotation_period_is_unchanged_and_zero_disables_it() {
     let period = |config: &str| {
         let body = format!(r#"{{"Provider":"consul","Config":{config}}}"#);
         parse(body.as_bytes()).unwrap().rotation_period
     };
+
     for absent in ["{}", r#"{"RotationPeriod":""}"#, r#"{"RotationPeriod":null}"#] {
         assert_eq!(period(absent), None, "{absent}");
     }
@@ -125,7 +132,7 @@ fn a_rotation_period_that_is_absent_stays_and_zero_is_none() {
 }
 
 #[test]
-fn the_bridge_is_forgone_where_consuls_clients_say_so() {
+fn force_without_cross_signing_is_accepted_at_either_level() {
     for (body, without) in [
         (r#"{"Provider":"consul","Config":{}}"#, false),
         (r#"{"Provider":"consul","Config":{},"ForceWithoutCrossSigning":true}"#, true),
@@ -136,7 +143,7 @@ fn the_bridge_is_forgone_where_consuls_clients_say_so() {
 }
 
 #[test]
-fn providers_that_are_not_here_are_refused_as_not_implemented() {
+fn unsupported_provider_is_rejected() {
     let external = parse(br#"{"Provider":"external","Config":{"Address":"http://a"}}"#);
     assert!(matches!(external, Err(ServiceError::Unsupported(_))));
 }
@@ -146,21 +153,23 @@ fn key_kinds_that_are_not_accepted_are_refused_with_the_list() {
     for config in
         [r#"{"PrivateKeyBits":224}"#, r#"{"PrivateKeyBits":521}"#, r#"{"PrivateKeyType":"dsa","PrivateKeyBits":1024}"#]
     {
-        let refusal = wanted(config).unwrap_err().to_string();
+        let refusal = parse_config(config).unwrap_err().to_string();
         assert!(refusal.contains("use one of ec 256, ec 384"), "{config}: {refusal}");
     }
 }
 
 #[test]
 fn unknown_keys_and_changed_state_are_refused() {
-    let refusal = wanted(r#"{"LeafTTL":"72h"}"#).unwrap_err().to_string();
+    let refusal = parse_config(r#"{"LeafTTL":"72h"}"#).unwrap_err().to_string();
     assert!(refusal.contains("unknown field `LeafTTL`; valid fields are LeafCertTTL"), "{refusal}");
+
     let state = parse(br#"{"Provider":"consul","Config":{},"State":{"a":"b"}}"#).unwrap_err();
     assert!(state.to_string().starts_with("Provider State is read-only."));
     for absent in ["null", "{}"] {
         let body = format!(r#"{{"Provider":"consul","Config":{{}},"State":{absent}}}"#);
         assert!(parse(body.as_bytes()).is_ok());
     }
+
     assert!(matches!(parse(b"{}"), Err(ServiceError::Invalid(_))));
     assert!(matches!(parse(br#"{"Provider":"other"}"#), Err(ServiceError::Invalid(_))));
 }
