@@ -22,16 +22,16 @@ fn router() -> Router {
 
 fn connect(stop: impl Future<Output = ()> + Send + 'static) -> (DuplexStream, JoinHandle<Duration>) {
     let (client, server) = duplex(64 * 1024);
-    let begin = Instant::now();
+    let started_at = Instant::now();
     let peer = PeerIdentity::unauthenticated("127.0.0.1:4000".parse().unwrap());
     let served = async move {
         serve_connection(server, peer, router(), stop, Arc::new(carrack_base::system::SystemEntropy)).await;
-        begin.elapsed()
+        started_at.elapsed()
     };
     (client, tokio::spawn(served))
 }
 
-async fn until(client: &mut DuplexStream, end: &str) -> String {
+async fn read_until(client: &mut DuplexStream, end: &str) -> String {
     let mut text = String::new();
     while !text.ends_with(end) {
         let mut buffer = [0; 1024];
@@ -46,7 +46,7 @@ async fn until(client: &mut DuplexStream, end: &str) -> String {
 async fn a_request_is_answered_and_the_peer_is_known() {
     let (mut client, _served) = connect(std::future::pending());
     client.write_all(b"GET /who HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    assert!(until(&mut client, "127.0.0.1:4000").await.starts_with("HTTP/1.1 200"));
+    assert!(read_until(&mut client, "127.0.0.1:4000").await.starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -56,20 +56,23 @@ async fn an_idle_connection_ends_after_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pings_keep_no_idle_connection() {
-    const BEGINNING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+async fn pings_do_not_keep_an_idle_connection_open() {
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
     const PING: &[u8] = b"\0\0\x08\x06\0\0\0\0\0carrack!";
+
     let (client, served) = connect(std::future::pending());
-    let (mut answers, client) = tokio::io::split(client);
+    let (mut frames, client) = tokio::io::split(client);
     let client = tokio::sync::Mutex::new(client);
+
     let read = async {
-        let (mut head, mut answered) = ([0; 9], 0);
-        while answers.read_exact(&mut head).await.is_ok() {
+        let mut head = [0; 9];
+        let mut acks = 0;
+        while frames.read_exact(&mut head).await.is_ok() {
             let mut body = vec![0; usize::from(head[2])];
-            answers.read_exact(&mut body).await.unwrap();
+            frames.read_exact(&mut body).await.unwrap();
             match (head[3], head[4]) {
-                (6, 1) => answered += 1,
-                // The server asks too, whether the client is still there.
+                (6, 1) => acks += 1,
+                // Acknowledge the server's own keepalive pings.
                 (6, 0) => {
                     head[4] = 1;
                     if client.lock().await.write_all(&[&head[..], &body].concat()).await.is_err() {
@@ -79,36 +82,40 @@ async fn pings_keep_no_idle_connection() {
                 _ => {}
             }
         }
-        answered
+        acks
     };
+
     let ping = async {
-        client.lock().await.write_all(BEGINNING).await.unwrap();
+        client.lock().await.write_all(PREFACE).await.unwrap();
         while client.lock().await.write_all(PING).await.is_ok() {
             sleep(Duration::from_secs(10)).await;
         }
     };
-    let (took, answered, ()) = tokio::join!(served, read, ping);
-    assert!(answered >= 5, "{answered} pings were answered");
-    assert_eq!(took.unwrap().as_secs(), IDLE_MAX.as_secs());
+
+    let (elapsed, acks, ()) = tokio::join!(served, read, ping);
+    assert!(acks >= 5, "{acks} pings were answered");
+    assert_eq!(elapsed.unwrap().as_secs(), IDLE_MAX.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_head_that_comes_byte_by_byte_is_cut_off() {
+async fn slow_request_headers_time_out() {
     let (mut client, served) = connect(std::future::pending());
     let drip = async {
         while client.write_all(b"G").await.is_ok() {
             sleep(Duration::from_secs(1)).await;
         }
     };
-    let (took, ()) = tokio::join!(served, drip);
-    assert_eq!(took.unwrap().as_secs(), HEAD_TIMEOUT.as_secs());
+
+    let (elapsed, ()) = tokio::join!(served, drip);
+    assert_eq!(elapsed.unwrap().as_secs(), HEAD_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_second_head_that_is_slow_is_cut_off_too() {
+async fn slow_headers_of_a_second_request_time_out() {
     let (mut client, served) = connect(std::future::pending());
     client.write_all(b"GET /who HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    until(&mut client, "127.0.0.1:4000").await;
+    read_until(&mut client, "127.0.0.1:4000").await;
+
     sleep(Duration::from_secs(30)).await;
     client.write_all(b"GET /w").await.unwrap();
     assert_eq!(served.await.unwrap().as_secs(), 30 + HEAD_TIMEOUT.as_secs());
@@ -118,7 +125,7 @@ async fn a_second_head_that_is_slow_is_cut_off_too() {
 async fn a_blocking_query_may_take_longer_than_an_idle_connection() {
     let (mut client, _served) = connect(std::future::pending());
     client.write_all(b"GET /slow HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    assert!(until(&mut client, "slow").await.starts_with("HTTP/1.1 200"));
+    assert!(read_until(&mut client, "slow").await.starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -129,6 +136,7 @@ async fn too_many_and_too_long_headers_are_refused() {
         let (mut client, served) = connect(std::future::pending());
         let request = format!("GET /who HTTP/1.1\r\nHost: a\r\n{headers}\r\n");
         client.write_all(request.as_bytes()).await.unwrap();
+
         let mut response = Vec::new();
         client.read_to_end(&mut response).await.unwrap();
         let response = String::from_utf8(response).unwrap();
@@ -138,34 +146,37 @@ async fn too_many_and_too_long_headers_are_refused() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_ends_idle_connections_at_once_and_drains_the_others() {
+async fn shutdown_closes_idle_connections_and_drains_active_ones() {
     let (mut client, served) = connect(sleep(Duration::from_secs(5)));
     client.write_all(b"GET /who HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     assert_eq!(served.await.unwrap().as_secs(), 5);
+
     let (mut client, served) = connect(sleep(Duration::from_secs(5)));
     client.write_all(b"GET /slow HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
     assert_eq!(served.await.unwrap().as_secs(), 5 + DRAIN_TIMEOUT.as_secs());
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_first_request_that_is_on_its_way_when_the_server_stops_is_answered() {
+async fn first_request_in_flight_during_shutdown_is_served() {
     let (_client, served) = connect(std::future::ready(()));
     assert_eq!(served.await.unwrap(), FIRST_REQUEST_TIMEOUT, "no request came");
+
     let (mut client, served) = connect(std::future::ready(()));
     sleep(FIRST_REQUEST_TIMEOUT / 2).await;
     client.write_all(b"GET /who HTTP/1.1\r\nHost: a\r\n\r\n").await.unwrap();
-    assert!(until(&mut client, "127.0.0.1:4000").await.starts_with("HTTP/1.1 200"));
+    assert!(read_until(&mut client, "127.0.0.1:4000").await.starts_with("HTTP/1.1 200"));
     assert_eq!(served.await.unwrap(), FIRST_REQUEST_TIMEOUT / 2);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stop_answers_who_waits_for_a_change() {
+async fn shutdown_ends_blocking_queries_with_503() {
     for query in ["index=7&wait=60s", "wait=60s&hash=ab"] {
         let (mut client, served) = connect(sleep(Duration::from_secs(5)));
         client.write_all(format!("GET /slow?{query} HTTP/1.1\r\nHost: a\r\n\r\n").as_bytes()).await.unwrap();
-        assert!(until(&mut client, SHUTDOWN_MESSAGE).await.starts_with("HTTP/1.1 503"));
+        assert!(read_until(&mut client, SHUTDOWN_MESSAGE).await.starts_with("HTTP/1.1 503"));
         assert_eq!(served.await.unwrap().as_secs(), 5);
     }
+
     assert!(!is_blocking_query(&Request::get("/slow?index=0&stale").body(()).unwrap()));
     assert!(!is_blocking_query(&Request::put("/slow?index=7").body(()).unwrap()), "a write is not cut off");
 }

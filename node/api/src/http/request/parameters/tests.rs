@@ -1,4 +1,4 @@
-//! What requests may say beside their path, and what is refused.
+//! Tests of query parameter and header parsing.
 
 use axum::http::HeaderValue;
 
@@ -43,6 +43,7 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
     ] {
         assert_eq!(read(query).unwrap_err(), HttpError::BadRequest(text.into()), "{query}");
     }
+
     assert_eq!(read("dc=dc2").unwrap().other_datacenter.as_deref(), Some("dc2"));
     assert_eq!(read("dc=dc1").unwrap().other_datacenter, None);
     assert_eq!(read("ns=Team-A").unwrap().namespace.map(|name| name.to_string()).as_deref(), Some("team-a"));
@@ -50,14 +51,16 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
     for bad in ["ns=a/b", "ns=a%20b", "partition=team"] {
         assert!(matches!(read(bad), Err(HttpError::BadRequest(_))), "{bad}");
     }
+
     let mut filter = read("filter=Name==a").unwrap();
     assert!(filter.compile_filter(&["Name"]).is_ok());
-    for (fields, why) in [
+    for (fields, reason) in [
         (&["ID"][..], "Selector \"Name\" is not valid; the filterable fields are ID"),
         (&[], "does not support filtering"),
     ] {
-        assert!(filter.compile_filter(fields).unwrap_err().to_string().contains(why));
+        assert!(filter.compile_filter(fields).unwrap_err().to_string().contains(reason));
     }
+
     let rows = ["Policies", "Policies.Name", "Meta", "Meta.<any>"];
     for (text, is_known) in [
         ("Policies.Name==a", true),
@@ -77,24 +80,27 @@ fn conflicts_and_bad_values_are_refused_with_consuls_text() {
             .to_string()
             .starts_with("Failed to create boolean expression evaluator")
     );
+
     assert!(matches!(read(&"a=1&".repeat(PARAMETERS_MAX + 1)), Err(HttpError::BadRequest(_))));
     assert!(matches!(read(&"a".repeat(QUERY_BYTES_MAX + 1)), Err(HttpError::BadRequest(_))));
 }
 
 #[test]
-fn a_parameter_with_two_values_is_refused_where_one_counts() {
+fn conflicting_values_of_a_single_valued_parameter_are_rejected() {
     for query in ["by=source&by=destination", "source=a&source=b", "index=1&wait=1s&index=2"] {
         assert!(read(query).unwrap_err().to_string().contains("is repeated with different values"), "{query}");
     }
+
     let secret = read(&format!("token={A}&token={B}")).unwrap_err().to_string();
     assert!(!secret.contains(A) && !secret.contains(B), "{secret}");
+
     for query in ["name=a&name=b", "header=a:b&header=c:d", "stale&stale", "dc=dc1&dc=dc1"] {
         assert!(read(query).is_ok(), "{query}");
     }
 }
 
 #[test]
-fn the_query_s_token_comes_before_the_headers() {
+fn query_token_takes_precedence_over_headers() {
     let bearer = format!("Bearer {C}");
     let all = [("x-consul-token", B), ("authorization", bearer.as_str())];
     assert_eq!(secret(&format!("token={A}"), &all), Uuid::try_parse(A).ok());
@@ -104,15 +110,16 @@ fn the_query_s_token_comes_before_the_headers() {
 }
 
 #[test]
-fn what_is_no_uuid_is_nobody_s_secret() {
+fn non_uuid_token_is_not_parsed_as_a_uuid_and_secrets_are_redacted() {
     let digest = "a".repeat(64);
     for text in
         ["%3Chidden%3E", "anonymous", &digest, "%7B11111111-2222-3333-4444-555555555555%7D", "111", &"9".repeat(5000)]
     {
         assert_eq!(secret(&format!("token={text}"), &[]), None, "{text}");
     }
-    let shown = format!("{:?}", read(&format!("token={A}")).unwrap());
-    assert!(!shown.contains("1111"), "{shown}");
+
+    let debug = format!("{:?}", read(&format!("token={A}")).unwrap());
+    assert!(!debug.contains("1111"), "{debug}");
 }
 
 #[test]
@@ -157,28 +164,38 @@ fn flags_are_read_as_go_does() {
 }
 
 #[test]
-fn who_asks_by_hash_waits_for_another_content_and_who_asks_by_index_for_a_newer_one() {
+fn blocking_query_waits_for_a_different_hash_or_a_higher_index() {
     let by_index = read("index=7").unwrap();
     assert_eq!([by_index.is_newer(7), by_index.is_newer(8), by_index.hash_differs("any")], [false, true, true]);
+
     let by_hash = read("index=7&hash=abc").unwrap();
     assert_eq!([by_hash.is_newer(7), by_hash.hash_differs("abc"), by_hash.hash_differs("abd")], [true, false, true]);
-    let at_once = read("").unwrap();
-    assert!(at_once.is_newer(0) && at_once.hash_differs(""));
+
+    let non_blocking = read("").unwrap();
+    assert!(non_blocking.is_newer(0) && non_blocking.hash_differs(""));
 }
 
 #[test]
-fn only_the_staleness_that_is_taken_is_read_of_cache_control() {
-    let taken = |values: &[&'static str]| {
+fn only_stale_if_error_is_read_from_cache_control() {
+    let stale_if_error = |values: &[&'static str]| {
         let headers = values.iter().map(|value| (header::CACHE_CONTROL, HeaderValue::from_static(value))).collect();
         Parameters::read(&"/".parse().unwrap(), &headers, "dc1").map(|read| read.stale_if_error)
     };
-    assert_eq!(taken(&[]), Ok(None));
-    assert_eq!(taken(&["max-age=30 stale-if-error=259200"]), Ok(Some(Duration::from_secs(259_200))));
-    assert_eq!(taken(&["must-revalidate", "max-age=0, Stale-If-Error=\"7\""]), Ok(Some(Duration::from_secs(7))));
-    assert_eq!(taken(&["max-age=soon"]), Ok(None));
+
+    assert_eq!(stale_if_error(&[]), Ok(None));
+    assert_eq!(stale_if_error(&["max-age=30 stale-if-error=259200"]), Ok(Some(Duration::from_secs(259_200))));
+    assert_eq!(
+        stale_if_error(&["must-revalidate", "max-age=0, Stale-If-Error=\"7\""]),
+        Ok(Some(Duration::from_secs(7)))
+    );
+    assert_eq!(stale_if_error(&["max-age=soon"]), Ok(None));
     for wrong in ["stale-if-error=", "stale-if-error=-1", "stale-if-error=1h"] {
-        assert!(taken(&[wrong]).is_err_and(|error| error.to_string().starts_with("Invalid stale-if-error")), "{wrong}");
+        assert!(
+            stale_if_error(&[wrong]).is_err_and(|error| error.to_string().starts_with("Invalid stale-if-error")),
+            "{wrong}"
+        );
     }
+
     let parameters = Parameters { stale_if_error: Some(Duration::from_secs(5)), ..Parameters::default() };
     assert_eq!(parameters.check_staleness(Duration::from_secs(5), String::new), Ok(()));
     assert!(parameters.check_staleness(Duration::from_secs(6), || "none is heard".into()).is_err());
