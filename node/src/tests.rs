@@ -1,4 +1,4 @@
-//! The routes, asked as clients ask them, on a server that is a whole datacenter of its own.
+//! Tests of the HTTP API against a single-server datacenter.
 
 mod acl;
 mod acl_annotations;

@@ -1,4 +1,4 @@
-//! Commands against a server that answers from a list, and what a person reads of it.
+//! Tests of CLI commands and their output, against a server with canned responses.
 
 use std::sync::{Arc, Mutex};
 
@@ -25,48 +25,54 @@ fn no_subcommand_redefines_a_global_flag() {
     fn redefined(command: &clap::Command, globals: &[&str]) -> Vec<String> {
         let own = command.get_arguments().filter(|flag| globals.contains(&flag.get_id().as_str()));
         let own = own.map(|flag| format!("{} --{}", command.get_name(), flag.get_id()));
-        own.chain(command.get_subcommands().flat_map(|below| redefined(below, globals))).collect()
+        own.chain(command.get_subcommands().flat_map(|subcommand| redefined(subcommand, globals))).collect()
     }
+
     let root = <Cli as clap::CommandFactory>::command();
     let globals: Vec<&str> =
         root.get_arguments().filter(|flag| flag.is_global_set()).map(|flag| flag.get_id().as_str()).collect();
     assert!(globals.contains(&"token"));
+
     let found: Vec<String> = root.get_subcommands().flat_map(|command| redefined(command, &globals)).collect();
     assert_eq!(found, Vec::<String>::new());
 }
 
 /// A request as the server saw it: method and path with query, token, body.
-type Seen = (String, Option<String>, Value);
+type RecordedRequest = (String, Option<String>, Value);
 
-/// A server on loopback that answers from a list and remembers what it was asked.
+/// A server on loopback that returns canned responses and records the requests.
 struct Canned {
     address: String,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    seen: Arc<Mutex<Vec<RecordedRequest>>>,
     /// The `X-Consul-Namespace` headers of all requests.
     namespaces: Arc<Mutex<Vec<String>>>,
 }
 
 impl Canned {
-    fn start(answers: Vec<(&'static str, u16, String)>) -> Self {
+    fn start(responses: Vec<(&'static str, u16, String)>) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
         let address = format!("http://{}", listener.local_addr().expect("an address"));
         listener.set_nonblocking(true).expect("a listener");
+
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let (log, answers) = (seen.clone(), Arc::new(answers));
+        let log = seen.clone();
+        let responses = Arc::new(responses);
         let namespaces = Arc::new(Mutex::new(Vec::new()));
         let headers = namespaces.clone();
-        let answer = move |request: Request| {
+        let handler = move |request: Request| {
             let namespace = request.headers().get("x-consul-namespace");
             let namespace = namespace.map(|value| value.to_str().expect("text").to_owned());
-            headers.lock().expect("nobody panicked").extend(namespace);
-            let (log, answers) = (log.clone(), answers.clone());
-            async move { respond(request, &log, &answers).await }
+            headers.lock().expect("poisoned lock").extend(namespace);
+            let log = log.clone();
+            let responses = responses.clone();
+            async move { respond(request, &log, &responses).await }
         };
+
         std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
             runtime.block_on(async {
                 let listener = tokio::net::TcpListener::from_std(listener).expect("a listener");
-                axum::serve(listener, Router::new().fallback(answer)).await.expect("it serves");
+                axum::serve(listener, Router::new().fallback(handler)).await.expect("the server failed");
             });
         });
         Self { address, seen, namespaces }
@@ -80,13 +86,15 @@ impl Canned {
         let all = ["carrack", "--http-addr", &self.address].into_iter().chain(arguments.iter().copied());
         let variables = [("CONSUL_HTTP_TOKEN", "secret")].iter().chain(variables);
         let environment = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let (mut output, mut errors) = (Vec::new(), Vec::new());
+
+        let mut output = Vec::new();
+        let mut errors = Vec::new();
         let code = super::run(all.map(OsString::from), &environment, &mut output, &mut errors, false);
-        let text = |bytes| String::from_utf8(bytes).expect("it is text").replace(&self.address, "http://server");
+        let text = |bytes| String::from_utf8(bytes).expect("invalid UTF-8").replace(&self.address, "http://server");
         (code, text(output), text(errors))
     }
 
-    /// Runs a command that ends well, and gives its output.
+    /// Runs a command that must succeed, and returns its output.
     fn output(&self, arguments: &[&str]) -> String {
         let (code, output, errors) = self.run(arguments);
         assert_eq!((code, errors.as_str()), (ExitCode::SUCCESS, ""), "{arguments:?}");
@@ -94,27 +102,28 @@ impl Canned {
     }
 
     fn namespaces(&self) -> Vec<String> {
-        self.namespaces.lock().expect("nobody panicked").drain(..).collect()
+        self.namespaces.lock().expect("poisoned lock").drain(..).collect()
     }
 
-    fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().expect("nobody panicked").drain(..).collect()
+    fn seen(&self) -> Vec<RecordedRequest> {
+        self.seen.lock().expect("poisoned lock").drain(..).collect()
     }
 }
 
 async fn respond(
     request: Request,
-    log: &Mutex<Vec<Seen>>,
-    answers: &[(&'static str, u16, String)],
+    log: &Mutex<Vec<RecordedRequest>>,
+    responses: &[(&'static str, u16, String)],
 ) -> impl IntoResponse + use<> {
-    let what = format!("{} {}", request.method(), request.uri());
+    let request_line = format!("{} {}", request.method(), request.uri());
     let token = request.headers().get("x-consul-token").map(|token| token.to_str().expect("text").to_owned());
     let body: Bytes = axum::body::to_bytes(request.into_body(), 1 << 20).await.expect("a body");
     let body: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
-    log.lock().expect("nobody panicked").push((what.clone(), token, body));
-    match answers.iter().find(|(asked, ..)| *asked == what) {
+
+    log.lock().expect("poisoned lock").push((request_line.clone(), token, body));
+    match responses.iter().find(|(route, ..)| *route == request_line) {
         Some((_, status, text)) => (StatusCode::from_u16(*status).expect("a status"), text.clone()),
-        None => (StatusCode::NOT_FOUND, format!("no answer for {what}")),
+        None => (StatusCode::NOT_FOUND, format!("no answer for {request_line}")),
     }
 }
 
@@ -169,9 +178,11 @@ fn status_shows_leader_log_servers_ca_and_problems() {
         problem: c does not answer
     "#]]
     .assert_eq(&server.output(&["status"]));
+
     let printed: Value = serde_json::from_str(&server.output(&["status", "--format", "json"])).expect("JSON");
-    assert_eq!(printed, status(), "JSON is the server's own");
+    assert_eq!(printed, status(), "the server's JSON is printed unchanged");
     assert_eq!(server.seen()[0].1.as_deref(), Some("secret"));
+
     let mut leaderless = status();
     leaderless["Leader"] = Value::Null;
     let server = Canned::start(vec![("GET /v1/carrack/status", 200, leaderless.to_string())]);
@@ -181,17 +192,17 @@ fn status_shows_leader_log_servers_ca_and_problems() {
 #[test]
 fn members_are_listed_and_removed_by_an_escaped_name() {
     let list = json!([member("a", 1, "leader")]).to_string();
-    let answers =
+    let responses =
         vec![("GET /v1/carrack/members", 200, list), ("DELETE /v1/carrack/members/a%2Fb", 200, "true".into())];
-    let server = Canned::start(answers);
+    let server = Canned::start(responses);
     assert!(server.output(&["members", "list"]).contains("10.0.0.1:8300"));
     assert!(server.output(&["members", "remove", "a/b"]).contains("never used again"));
 }
 
 #[test]
 fn a_join_token_is_printed_with_the_command_to_run() {
-    let answer = json!({ "Token": "T", "NodeName": "b", "ExpiresAt": "soon", "Command": "carrack server --join T" });
-    let server = Canned::start(vec![("PUT /v1/carrack/join-token", 200, answer.to_string())]);
+    let response = json!({ "Token": "T", "NodeName": "b", "ExpiresAt": "soon", "Command": "carrack server --join T" });
+    let server = Canned::start(vec![("PUT /v1/carrack/join-token", 200, response.to_string())]);
     expect![[r#"
         A join token for b, valid for one use until soon:
 
@@ -206,13 +217,14 @@ fn a_join_token_is_printed_with_the_command_to_run() {
 }
 
 #[test]
-fn a_secondary_says_what_it_waits_for_and_who_knows_better() {
+fn secondary_ca_status_shows_its_waits_and_names_the_leader() {
     let following = json!({ "Activation": 4, "RootID": "bb", "Waits": ["agents of a do not have the new root yet: 1 lag, web-1 among them"] });
     let status = json!({
         "Datacenter": "dc2", "Primary": "dc1", "Halted": false, "Rotation": null, "LastRotation": null, "RotationPeriod": null,
         "Following": following, "Leader": "b", "Roots": [], "Datacenters": [],
     });
     let server = Canned::start(vec![("GET /v1/carrack/ca", 200, status.to_string())]);
+
     expect![[r#"
         Roots are rotated in the primary datacenter dc1.
         The primary dc1 has activated root bb (activation 4), but this datacenter does not issue under it yet.
@@ -223,7 +235,7 @@ fn a_secondary_says_what_it_waits_for_and_who_knows_better() {
 }
 
 #[test]
-fn a_follower_says_who_knows_why_a_rotation_stands_still() {
+fn follower_refers_to_the_leader_for_a_stalled_rotation() {
     let rotation = json!({
         "ID": 7, "Cause": "an operator", "Phase": "making", "FormerRootID": "a", "RootID": null, "BeganAt": "now", "EndedAt": null, "Waits": [],
     });
@@ -231,8 +243,9 @@ fn a_follower_says_who_knows_why_a_rotation_stands_still() {
         "Datacenter": "dc1", "Primary": "dc1", "Halted": false, "Rotation": rotation, "LastRotation": null, "RotationPeriod": null,
         "Leader": "b", "Roots": [], "Datacenters": [],
     });
-    let told = Canned::start(vec![("GET /v1/carrack/ca", 200, status.to_string())]).output(&["ca", "status"]);
-    assert!(told.contains("if the rotation makes no progress, query the leader b"), "{told}");
+
+    let output = Canned::start(vec![("GET /v1/carrack/ca", 200, status.to_string())]).output(&["ca", "status"]);
+    assert!(output.contains("if the rotation makes no progress, query the leader b"), "{output}");
 }
 
 #[test]
@@ -241,12 +254,13 @@ fn a_key_in_an_hsm_stays_there_when_its_request_is_discarded() {
         "KeyID": "aa:bb", "KeyType": "ec-p256", "Provider": "pkcs11-1", "CSR": "PEM", "TrustDomain": "example.org", "NeededUntil": "then",
         "RequestedAt": "now",
     });
-    let answers = vec![
+    let responses = vec![
         ("GET /v1/carrack/ca/root-request", 200, request.to_string()),
         ("DELETE /v1/carrack/ca/root-request", 200, "true".into()),
     ];
-    let told = Canned::start(answers).output(&["ca", "csr", "--discard"]);
-    assert!(told.contains("key is still in the HSM with the CKA_ID aabb"), "{told}");
+
+    let output = Canned::start(responses).output(&["ca", "csr", "--discard"]);
+    assert!(output.contains("key is still in the HSM with the CKA_ID aabb"), "{output}");
 }
 
 #[test]
@@ -262,14 +276,15 @@ fn the_ca_configuration_is_changed_as_a_whole() {
         "Datacenter": "dc1", "Primary": "dc1", "Halted": false, "Rotation": rotation, "LastRotation": null, "RotationPeriod": null,
         "Roots": [], "Datacenters": [],
     });
-    let answers = vec![
+    let responses = vec![
         ("GET /v1/connect/ca/configuration", 200, configuration.to_string()),
         ("PUT /v1/connect/ca/configuration?cas=2", 200, String::new()),
         ("PUT /v1/connect/ca/configuration?cas=2&allow-post-quantum=true", 200, String::new()),
         ("GET /v1/carrack/ca", 200, status.to_string()),
         ("PUT /v1/carrack/halt", 200, "true".into()),
     ];
-    let server = Canned::start(answers);
+    let server = Canned::start(responses);
+
     expect![[r#"
         Key             Value
         Provider        builtin
@@ -277,21 +292,25 @@ fn the_ca_configuration_is_changed_as_a_whole() {
         PrivateKeyBits  256
     "#]]
     .assert_eq(&server.output(&["ca", "config"]));
-    let shown = server.output(&["ca", "config", "LeafCertTTL=24h", "PrivateKeyBits=384"]);
-    assert!(shown.contains("Rotation 7 is in progress (the CA configuration changed)"), "{shown}");
+
+    let output = server.output(&["ca", "config", "LeafCertTTL=24h", "PrivateKeyBits=384"]);
+    assert!(output.contains("Rotation 7 is in progress (the CA configuration changed)"), "{output}");
     let written = |config: Value| {
         let written = json!({ "Provider": "builtin", "Config": config });
-        server.seen().iter().any(|(what, _, body)| what.starts_with("PUT") && *body == written)
+        server.seen().iter().any(|(request_line, _, body)| request_line.starts_with("PUT") && *body == written)
     };
     assert!(written(json!({ "LeafCertTTL": "24h", "PrivateKeyBits": 384 })));
-    // A kind of key as it was read would undo a rotation that began meanwhile.
+
+    // Writing back the key kind would undo a rotation that started in the meantime.
     server.output(&["ca", "config", "LeafCertTTL=48h"]);
     assert!(written(json!({ "LeafCertTTL": "48h" })));
+
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("root.key");
-    std::fs::write(&file, "a key\n").expect("it is written");
+    std::fs::write(&file, "a key\n").expect("failed to write the key");
     server.output(&["ca", "config", &format!("PrivateKey=@{}", file.display())]);
     assert!(written(json!({ "LeafCertTTL": "72h", "PrivateKey": "a key\n" })));
+
     for (change, words) in [
         ("PrivateKey=-----BEGIN PRIVATE KEY-----", "is visible to every user on this host"),
         ("PrivateKeyType=ed25519", "Envoy refuses it"),
@@ -299,16 +318,21 @@ fn the_ca_configuration_is_changed_as_a_whole() {
     ] {
         let (code, _, errors) = server.run(&["ca", "config", change]);
         assert!(code != ExitCode::SUCCESS && errors.contains(words) && !errors.contains("BEGIN"), "{errors}");
-        assert!(server.seen().iter().all(|(what, _, _)| what.starts_with("GET")), "nothing is written: {change}");
+        assert!(
+            server.seen().iter().all(|(request_line, _, _)| request_line.starts_with("GET")),
+            "nothing is written: {change}"
+        );
     }
+
     server.output(&["ca", "config", "PrivateKeyType=ed25519", "--yes"]);
     assert!(written(json!({ "LeafCertTTL": "72h", "PrivateKeyType": "ed25519" })));
+
     assert!(server.output(&["ca", "halt"]).contains("halted"));
     assert_eq!(server.seen()[0].2, json!({ "Halted": true }));
 }
 
 #[test]
-fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
+fn rotation_plan_lists_each_step_and_changes_nothing() {
     let root = json!({
         "ID": "aa:bb", "Phase": "active", "Since": "2026-01-02T00:00:00Z", "KeyType": "ec-p256", "NotAfter": "2036-01-01T00:00:00Z",
         "Bridge": null, "Tainted": null, "Waits": [], "Leaves": [
@@ -327,6 +351,7 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
         ("GET /v1/carrack/members", 200, json!([1, 2, 3].map(|id| member("a", id, "follower"))).to_string()),
         ("GET /v1/connect/ca/configuration", 200, json!({ "Config": { "CSRMaxPerSecond": 50 } }).to_string()),
     ]);
+
     expect![[r#"
         Rotation plan from root aa:bb:
           1. A new root with rsa-2048 is generated and published in dc1, dc2.
@@ -340,16 +365,17 @@ fn a_plan_of_a_rotation_says_what_each_step_needs_and_changes_nothing() {
                dc2: 40 certificates in about 1 s (assuming the primary's 40 per second)
           7. The retired root is removed from the trust bundle when the last certificate under it has expired. `carrack ca rollback` works until then.
     "#]].assert_eq(&server.output(&["ca", "rotate", "--plan", "--key-type", "rsa-2048"]));
+
     assert!(
         server
             .output(&["ca", "rotate", "--plan", "--without-cross-signing"])
             .contains("The new root is not cross-signed")
     );
-    assert!(server.seen().iter().all(|(what, _, _)| what.starts_with("GET")));
+    assert!(server.seen().iter().all(|(request_line, _, _)| request_line.starts_with("GET")));
 }
 
 #[test]
-fn a_watch_says_at_its_end_how_handshakes_went_and_of_whom_nothing_is_heard() {
+fn watch_summarizes_handshakes_and_probe_errors() {
     let status = json!({
         "Datacenter": "dc1", "Primary": "dc1", "Halted": false, "Rotation": null, "LastRotation": null, "RotationPeriod": null,
         "Roots": [], "Datacenters": [],
@@ -358,39 +384,43 @@ fn a_watch_says_at_its_end_how_handshakes_went_and_of_whom_nothing_is_heard() {
         ("GET /v1/carrack/ca", 200, status.to_string()),
         ("GET /v1/agent/connect/ca/leaf/web?wait=12s", 403, "Permission denied".into()),
     ]);
+
     let probes = [format!("web@{}", server.address), format!("api@{}", server.address)];
     let watch = ["ca", "status", "--watch", "--probe", &probes[0], "--probe", &probes[1]];
-    let shown = server.output(&watch);
+    let output = server.output(&watch);
     for part in [
         "all certificates in use (0) are under the active root\n",
         "\nhandshakes: 0 succeeded, 0 failed\n  cannot probe web@http://server: ",
         "with status 403: Permission denied\n",
         "\n  cannot probe api@http://server: ",
     ] {
-        assert!(shown.contains(part), "{part}: {shown}");
+        assert!(output.contains(part), "{part}: {output}");
     }
-    let of_program = server.output(&[&watch[..], &["--format", "json"]].concat());
-    let of_program: Value = serde_json::from_str(&of_program).expect("one answer in JSON");
-    assert_eq!((&of_program["Primary"], &of_program["Handshakes"]["Succeeded"]), (&json!("dc1"), &json!(0)));
-    assert_eq!(of_program["Handshakes"]["Troubles"].as_array().map(Vec::len), Some(2), "{of_program}");
+
+    let report = server.output(&[&watch[..], &["--format", "json"]].concat());
+    let report: Value = serde_json::from_str(&report).expect("expected one JSON document");
+    assert_eq!((&report["Primary"], &report["Handshakes"]["Succeeded"]), (&json!("dc1"), &json!(0)));
+    assert_eq!(report["Handshakes"]["Troubles"].as_array().map(Vec::len), Some(2), "{report}");
     assert!(!server.output(&["ca", "status", "--watch"]).contains("handshakes"));
 
     server.seen();
     let (code, _, errors) = server.run(&["ca", "rotate", "--watch", "--probe", &probes[0]]);
     assert!(code == ExitCode::from(2) && errors.contains("needs at least two workloads"), "{errors}");
-    assert_eq!(server.seen().len(), 0, "nothing is changed before");
+    assert_eq!(server.seen().len(), 0, "no request may be sent");
 }
 
 #[test]
-fn a_token_is_made_with_policies_and_services_and_its_secret_is_shown() {
-    let answer = json!({
+fn token_create_sends_grants_and_prints_the_secret() {
+    let response = json!({
         "AccessorID": "A", "SecretID": "S", "Description": "d", "Policies": [{ "ID": "1", "Name": "p" }],
         "ServiceIdentities": [{ "ServiceName": "web", "Datacenters": ["dc1"] }], "ExpirationTime": null,
     });
-    let server = Canned::start(vec![("PUT /v1/acl/token", 200, answer.to_string())]);
+    let server = Canned::start(vec![("PUT /v1/acl/token", 200, response.to_string())]);
+
     let arguments = ["acl", "token", "create", "--policy", "p", "--service-identity", "web:dc1", "--ttl", "1h"];
     let printed = server.output(&arguments);
     assert!(printed.contains("SecretID     S") && printed.contains("web in dc1"), "{printed}");
+
     let body = json!({
         "Policies": [{ "ID": "", "Name": "p" }], "Local": false, "ExpirationTTL": "1h",
         "ServiceIdentities": [{ "ServiceName": "web", "Datacenters": ["dc1"] }],
@@ -400,11 +430,11 @@ fn a_token_is_made_with_policies_and_services_and_its_secret_is_shown() {
 
 #[test]
 fn a_policy_is_deleted_by_its_name() {
-    let answers = vec![
+    let responses = vec![
         ("GET /v1/acl/policy/name/web", 200, json!({ "ID": "77", "Name": "web" }).to_string()),
         ("DELETE /v1/acl/policy/77", 200, "true".into()),
     ];
-    let server = Canned::start(answers);
+    let server = Canned::start(responses);
     assert_eq!(server.output(&["acl", "policy", "delete", "web"]), "The policy web was deleted.\n");
 }
 
@@ -424,7 +454,7 @@ fn following_the_issuance_log_sends_blocking_queries() {
 }
 
 #[test]
-fn a_refusal_says_what_why_and_what_next_with_exit_code_1() {
+fn rejected_request_prints_the_cause_and_advice_and_exits_with_1() {
     let server = Canned::start(vec![("GET /v1/acl/tokens", 403, "Permission denied: \u{1b}[2J\n".into())]);
     let (code, output, errors) = server.run(&["acl", "token", "list"]);
     assert_eq!((code, output.as_str()), (ExitCode::from(1), ""));
@@ -436,7 +466,7 @@ fn a_refusal_says_what_why_and_what_next_with_exit_code_1() {
 }
 
 #[test]
-fn an_answer_of_something_else_is_no_panic() {
+fn malformed_response_is_an_error() {
     let server = Canned::start(vec![("GET /v1/carrack/status", 200, "<html>".into())]);
     let (code, _, errors) = server.run(&["status"]);
     assert_eq!(code, ExitCode::from(1));
@@ -447,20 +477,21 @@ fn an_answer_of_something_else_is_no_panic() {
 }
 
 #[test]
-fn no_server_is_exit_code_1_and_wrong_use_is_2() {
-    let nobody = Canned { address: "http://127.0.0.1:1".into(), seen: Arc::default(), namespaces: Arc::default() };
-    let (code, _, errors) = nobody.run(&["status"]);
+fn unreachable_server_exits_with_1_and_usage_error_with_2() {
+    let offline = Canned { address: "http://127.0.0.1:1".into(), seen: Arc::default(), namespaces: Arc::default() };
+    let (code, _, errors) = offline.run(&["status"]);
     assert_eq!(code, ExitCode::from(1));
     assert!(
         errors.starts_with("error: no response from the server at http://server to GET /v1/carrack/status"),
         "{errors}"
     );
+
     for wrong in [&["stattus"][..], &["leaf", "get", "a/b/c"], &["ca", "config", "novalue"], &["token", "join"], &[]] {
-        assert_eq!(nobody.run(wrong).0, ExitCode::from(2), "{wrong:?}");
+        assert_eq!(offline.run(wrong).0, ExitCode::from(2), "{wrong:?}");
     }
-    let far = Canned { address: "http://10.0.0.1:8500".into(), seen: Arc::default(), namespaces: Arc::default() };
-    assert_eq!(far.run(&["status"]).0, ExitCode::from(2));
-    assert_eq!(nobody.run(&["--help"]).0, ExitCode::SUCCESS);
+    let remote = Canned { address: "http://10.0.0.1:8500".into(), seen: Arc::default(), namespaces: Arc::default() };
+    assert_eq!(remote.run(&["status"]).0, ExitCode::from(2));
+    assert_eq!(offline.run(&["--help"]).0, ExitCode::SUCCESS);
 }
 
 #[test]
@@ -485,7 +516,8 @@ impl<T: clap::Args> Augment for T {
 fn a_leaf_for_another_key_is_not_written() {
     let directory = tempfile::tempdir().expect("a directory");
     let out = directory.path().join("web");
-    // The answer's leaf is for another key: nothing may be written.
+
+    // The returned leaf is for another key, so no file may be written.
     let pair = rcgen::KeyPair::generate().expect("a key");
     let pem = rcgen::CertificateParams::default().self_signed(&pair).expect("a certificate").pem();
     let signed = json!({
@@ -493,17 +525,19 @@ fn a_leaf_for_another_key_is_not_written() {
         "SpiffeID": "spiffe://example.org/ns/default/dc/dc1/svc/web", "ValidAfter": "", "ValidBefore": "",
     });
     let roots = json!({ "ActiveRootID": "a", "TrustDomain": "example.org" });
-    let answers = vec![
+    let responses = vec![
         ("GET /v1/connect/ca/roots", 200, roots.to_string()),
         ("GET /v1/agent/self", 200, json!({ "Config": { "Datacenter": "dc1" } }).to_string()),
         ("PUT /v1/carrack/sign", 200, signed.to_string()),
     ];
-    let server = Canned::start(answers);
+    let server = Canned::start(responses);
+
     let (code, _, errors) = server.run(&["leaf", "get", "web", "--out", out.to_str().expect("text")]);
     assert_eq!(code, ExitCode::from(1));
     assert!(errors.contains("the certificate is for a different public key"), "{errors}");
     assert!(!out.exists());
-    let csr = server.seen().pop().expect("it was asked").2["Csr"].as_str().expect("a CSR").to_owned();
+
+    let csr = server.seen().pop().expect("expected a request").2["Csr"].as_str().expect("a CSR").to_owned();
     assert!(csr.starts_with("-----BEGIN CERTIFICATE REQUEST-----"));
 }
 
@@ -515,29 +549,33 @@ fn intention(source: &str, destination: &str, action: &str, precedence: u8) -> V
 }
 
 #[test]
-fn an_intention_is_made_by_its_names_and_shown() {
+fn intention_is_created_and_deleted_by_name() {
     let exact = "/v1/connect/intentions/exact?source=%2A&destination=db";
     let read = "GET /v1/connect/intentions/exact?source=%2A&destination=db";
-    let (put, delete) = (format!("PUT {exact}&keep-id=true").leak(), format!("DELETE {exact}").leak());
+    let put = format!("PUT {exact}&keep-id=true").leak();
+    let delete = format!("DELETE {exact}").leak();
     let server = Canned::start(vec![
         (put, 200, "true".into()),
         (read, 200, intention("*", "db", "deny", 8).to_string()),
         (delete, 200, "true".into()),
     ]);
+
     expect![[r#"
         Source  Destination  Action  Precedence  Description
         *       db           deny    8           -
     "#]]
     .assert_eq(&server.output(&["intention", "create", "--deny", "*", "db"]));
     assert_eq!(server.seen()[0].2, json!({ "Action": "deny" }));
+
     assert_eq!(server.output(&["intention", "delete", "*", "db"]), "The intention * => db was deleted.\n");
+
     let (code, _, errors) = server.run(&["intention", "create", "*", "db"]);
     assert_eq!(code, ExitCode::from(2));
     assert!(errors.contains("--allow|--deny|--permissions"), "{errors}");
 }
 
 #[test]
-fn an_explanation_names_what_decides_and_what_it_beats() {
+fn explain_shows_the_deciding_and_overridden_intentions() {
     let explained = json!({
         "Allowed": false, "Reason": "Matched L7 intention: default/web => default/db (Precedence: 9, Permissions: 2)",
         "Detail": "permission 2 of 2 fits first: deny", "Intention": intention("web", "db", "", 9),
@@ -556,6 +594,7 @@ fn an_explanation_names_what_decides_and_what_it_beats() {
         ),
         ("GET /v1/carrack/intention/explain?source=web&destination=x", 200, plain.to_string()),
     ]);
+
     let arguments = ["intention", "explain", "web", "db", "--path", "/admin", "--method", "PUT", "--header", "X: 1"];
     expect![[r#"
         web => db: denied
@@ -569,6 +608,7 @@ fn an_explanation_names_what_decides_and_what_it_beats() {
         Default if no intention matches: deny, from the default ACL policy.
     "#]]
     .assert_eq(&server.output(&arguments));
+
     expect![[r#"
         web => x: allowed
         Default intention policy
@@ -581,7 +621,7 @@ fn an_explanation_names_what_decides_and_what_it_beats() {
 }
 
 #[test]
-fn a_quiet_status_is_what_is_wrong_and_a_code_for_scripts() {
+fn quiet_status_prints_only_problems_and_sets_the_exit_code() {
     let status = |problems: Value| {
         let status = json!({
             "Datacenter": "dc1", "TrustDomain": "example.org", "NodeId": 1, "NodeName": "a", "Role": "leader", "Term": 1,
@@ -590,12 +630,15 @@ fn a_quiet_status_is_what_is_wrong_and_a_code_for_scripts() {
         });
         Canned::start(vec![("GET /v1/carrack/status", 200, status.to_string())])
     };
+
     let (code, output, errors) = status(json!([])).run(&["status", "--quiet"]);
     assert_eq!((code, output.as_str(), errors.as_str()), (ExitCode::SUCCESS, "", ""));
-    let ill = status(json!(["issuing is halted", "server c has not answered"]));
-    let (code, output, errors) = ill.run(&["status", "-q"]);
+
+    let unhealthy = status(json!(["issuing is halted", "server c has not answered"]));
+    let (code, output, errors) = unhealthy.run(&["status", "-q"]);
     assert_eq!((code, errors.as_str()), (ExitCode::from(3), ""));
     assert_eq!(output, "issuing is halted\nserver c has not answered\n");
-    let (code, output, _) = ill.run(&["--format", "json", "status", "-q"]);
+
+    let (code, output, _) = unhealthy.run(&["--format", "json", "status", "-q"]);
     assert_eq!((code, serde_json::from_str::<Vec<String>>(&output).unwrap().len()), (ExitCode::from(3), 2));
 }

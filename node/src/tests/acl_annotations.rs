@@ -28,6 +28,7 @@ fn templated() -> Value {
 async fn a_read_returns_the_form_of_the_last_write() {
     let datacenter = Datacenter::begin().await;
     let (path, _) = create_token(&datacenter, json!({})).await;
+
     for body in [templated(), json!({ "ServiceIdentities": [{ "ServiceName": "web" }] })] {
         let written = datacenter.put(&path).managed().json(&body).ok().await;
         let read = datacenter.get(&path).managed().ok().await;
@@ -42,6 +43,7 @@ async fn feature_level_2_accepts_templates_but_stores_no_annotations() {
     let datacenter = Datacenter::begin_at(FeatureLevel(2)).await;
     let (_, token) = create_token(&datacenter, templated()).await;
     assert_eq!((&token["TemplatedPolicies"], &token["NodeIdentities"][1]["Datacenter"]), (&Value::Null, &json!("dc2")));
+
     datacenter.put(SETTING).managed().json(&json!({ "Readable": true })).expect(409).await;
     datacenter.get("/v1/acl/policy/name/builtin/global-read-only").managed().expect(404).await;
 }
@@ -53,6 +55,7 @@ async fn a_secret_is_readable_only_while_enabled_and_with_acl_write_in_its_names
         datacenter.put(SETTING).managed().json(&json!({ "Readable": is_readable })).ok().await
     };
     let secret = async |path: &str, caller: &str| datacenter.get(path).token(caller).ok().await["SecretID"].clone();
+
     let (earlier, _) = create_token(&datacenter, json!({})).await;
     set(true).await;
     datacenter.put("/v1/namespace").managed().json(&json!({ "Name": "shop" })).ok().await;
@@ -68,6 +71,7 @@ async fn a_secret_is_readable_only_while_enabled_and_with_acl_write_in_its_names
     assert_eq!(secret(&path, &shop_admin).await, Value::Null);
     assert_eq!(secret(&in_shop, &shop_admin).await, shop_token["SecretID"]);
     assert!(!datacenter.get("/v1/acl/tokens").managed().send().await.text.contains("SecretID"));
+
     for is_readable in [false, true] {
         set(is_readable).await;
         assert_eq!(secret(&path, &datacenter.management).await, Value::Null);
@@ -80,6 +84,7 @@ async fn the_built_in_read_only_policy_allows_only_reads() {
     let policy = datacenter.get("/v1/acl/policy/name/builtin/global-read-only").managed().ok().await;
     let (_, token) = create_token(&datacenter, json!({ "Policies": [{ "Name": policy["Name"] }] })).await;
     assert_eq!(token["Policies"][0]["ID"], "00000000-0000-0000-0000-000000000002");
+
     for (path, status) in [
         ("/v1/acl/tokens", 200),
         ("/v1/carrack/status", 200),

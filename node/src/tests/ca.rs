@@ -9,30 +9,32 @@ use tokio::time::Instant;
 use super::datacenter::Datacenter;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_follows_the_configuration_or_his_own_token_waits_for_a_change() {
+async fn configuration_and_token_self_support_blocking_queries() {
     const WAIT: Duration = Duration::from_millis(300);
     let datacenter = Datacenter::begin().await;
     for path in ["/v1/connect/ca/configuration", "/v1/acl/token/self"] {
         let index = datacenter.get(path).managed().expect(200).await.index();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let same = datacenter.get(&format!("{path}?index={index}&wait=300ms")).managed().expect(200).await;
         assert_eq!(same.index(), index, "{path}");
-        assert!(began.elapsed() >= WAIT, "{path}: {:?}", began.elapsed());
+        assert!(started_at.elapsed() >= WAIT, "{path}: {:?}", started_at.elapsed());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn roots_are_public_and_have_consuls_form() {
     let datacenter = Datacenter::begin().await;
-    let answered = datacenter.get("/v1/connect/ca/roots").expect(200).await;
-    assert_eq!(answered.header("x-consul-knownleader"), "true");
-    assert_eq!(answered.header("x-consul-effective-consistency"), "leader");
-    assert_eq!(answered.header("x-consul-default-acl-policy"), "deny");
-    assert!(answered.index() > 1);
+    let response = datacenter.get("/v1/connect/ca/roots").expect(200).await;
+    assert_eq!(response.header("x-consul-knownleader"), "true");
+    assert_eq!(response.header("x-consul-effective-consistency"), "leader");
+    assert_eq!(response.header("x-consul-default-acl-policy"), "deny");
+    assert!(response.index() > 1);
+
     let as_agent = datacenter.get("/v1/agent/connect/ca/roots").expect(200).await;
     assert_eq!((as_agent.header("x-consul-knownleader"), as_agent.header("x-cache")), ("true", "HIT"));
     assert!(as_agent.header("x-consul-lastcontact").parse::<u64>().is_ok());
-    let roots = answered.json();
+
+    let roots = response.json();
     assert_eq!(roots["TrustDomain"], "test.carrack");
     let root = &roots["Roots"][0];
     assert_eq!(root["ID"], roots["ActiveRootID"]);
@@ -41,9 +43,11 @@ async fn roots_are_public_and_have_consuls_form() {
         (&json!(true), &json!("ec"), &json!(256))
     );
     assert_eq!(root["IntermediateCerts"], json!(null));
+
     let certificate = pem::decode_one(root["RootCert"].as_str().unwrap(), pem::CERTIFICATE, 16_384).unwrap();
     let facts = CertificateFacts::read(certificate.as_bytes()).unwrap();
     assert_eq!(root["SerialNumber"], json!(facts.serial.low_64_bits()));
+
     let fields: Vec<&str> = root.as_object().unwrap().keys().map(String::as_str).collect();
     let expected = [
         "Active",
@@ -63,42 +67,46 @@ async fn roots_are_public_and_have_consuls_form() {
     ];
     assert_eq!(fields, expected);
 
-    let pem_answer = datacenter.get("/v1/connect/ca/roots?pem=true").expect(200).await;
-    assert_eq!(pem_answer.header("content-type"), "application/pem-certificate-chain");
-    assert_eq!(pem_answer.text, root["RootCert"].as_str().unwrap());
-    assert!(pem_answer.text.ends_with("-----\n"));
-    let of_agent = datacenter.get("/v1/agent/connect/ca/roots").expect(200).await;
-    assert_eq!((of_agent.json(), of_agent.header("x-cache")), (roots, "HIT"));
+    let pem_response = datacenter.get("/v1/connect/ca/roots?pem=true").expect(200).await;
+    assert_eq!(pem_response.header("content-type"), "application/pem-certificate-chain");
+    assert_eq!(pem_response.text, root["RootCert"].as_str().unwrap());
+    assert!(pem_response.text.ends_with("-----\n"));
+
+    let from_agent = datacenter.get("/v1/agent/connect/ca/roots").expect(200).await;
+    assert_eq!((from_agent.json(), from_agent.header("x-cache")), (roots, "HIT"));
     let pretty = datacenter.get("/v1/connect/ca/roots?pretty").expect(200).await;
     assert!(pretty.text.starts_with("{\n    \"ActiveRootID\""), "{}", pretty.text);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consistency_modes_are_told_and_conflicts_refused() {
+async fn consistency_mode_is_reported_and_conflicts_are_rejected() {
     let datacenter = Datacenter::begin().await;
-    for (query, told) in
+    for (query, expected) in
         [("stale", "stale"), ("consistent", "consistent"), ("max_stale=10s", "stale"), ("leader", "leader")]
     {
-        let answered = datacenter.get(&format!("/v1/connect/ca/roots?{query}")).expect(200).await;
-        assert_eq!(answered.header("x-consul-effective-consistency"), told, "{query}");
-        assert_eq!(answered.header("x-consul-knownleader"), "true", "{query}");
+        let response = datacenter.get(&format!("/v1/connect/ca/roots?{query}")).expect(200).await;
+        assert_eq!(response.header("x-consul-effective-consistency"), expected, "{query}");
+        assert_eq!(response.header("x-consul-knownleader"), "true", "{query}");
     }
+
     let refused = datacenter.get("/v1/connect/ca/roots?stale&consistent").expect(400).await;
     refused.assert_error("bad_request", "?consistent");
+
     let elsewhere = datacenter.get("/v1/connect/ca/roots?dc=other").expect(500).await;
     elsewhere.assert_error("no_path_to_datacenter", "No path to datacenter `other`");
     assert!(elsewhere.text.contains("dc1"), "{}", elsewhere.text);
-    let about_one_machine = datacenter.get("/v1/agent/connect/ca/roots?dc=other").expect(400).await;
-    assert!(about_one_machine.text.contains("`other`"), "{}", about_one_machine.text);
+    let agent_route = datacenter.get("/v1/agent/connect/ca/roots?dc=other").expect(400).await;
+    assert!(agent_route.text.contains("`other`"), "{}", agent_route.text);
     datacenter.get("/v1/connect/ca/roots?index=x").expect(400).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_configuration_is_read_changed_and_its_bounds_hold() {
+async fn configuration_updates_are_validated_and_applied() {
     let datacenter = Datacenter::begin().await;
     let path = "/v1/connect/ca/configuration";
     let before = datacenter.get(path).managed().expect(200).await;
     assert!(!before.text.contains("PrivateKey\""), "{}", before.text);
+
     let mut configuration = before.json();
     configuration["Config"]["LeafCertTTL"] = json!("48h");
     let changed = datacenter.put(path).managed().json(&configuration).expect(200).await;
@@ -106,9 +114,11 @@ async fn the_configuration_is_read_changed_and_its_bounds_hold() {
     let after = datacenter.get(path).managed().expect(200).await;
     assert_eq!(after.json()["Config"]["LeafCertTTL"], "48h");
     assert!(after.index() > before.index());
+
     configuration["Config"]["LeafCertTTL"] = json!("5m");
     let refused = datacenter.put(path).managed().json(&configuration).expect(400).await;
     assert!(refused.text.starts_with("leaf cert TTL must be greater or equal than 1h0m0s"), "{}", refused.text);
+
     configuration["Config"] = json!({ "LeafCertTTTL": "48h" });
     let refused = datacenter.put(path).managed().json(&configuration).expect(400).await;
     assert_eq!(refused.header("x-carrack-error-code"), "unknown_field");
@@ -116,21 +126,25 @@ async fn the_configuration_is_read_changed_and_its_bounds_hold() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn with_a_modify_index_the_configuration_is_replaced_only_as_it_was_read() {
+async fn configuration_update_with_a_stale_modify_index_is_rejected() {
     let datacenter = Datacenter::begin().await;
     let path = "/v1/connect/ca/configuration";
     let mut configuration = datacenter.get(path).managed().ok().await;
     configuration["Config"]["LeafCertTTL"] = json!("48h");
     datacenter.put(path).managed().json(&configuration).expect(200).await;
+
     configuration["Config"]["LeafCertTTL"] = json!("24h");
     let refused = datacenter.put(path).managed().json(&configuration).expect(409).await;
     assert_eq!((refused.code(), refused.reason()), ("conflict", "revision_mismatch"));
     assert_eq!(datacenter.get(path).managed().ok().await["Config"]["LeafCertTTL"], "48h");
+
     configuration["ModifyIndex"] = datacenter.get(path).managed().ok().await["ModifyIndex"].clone();
     datacenter.put(path).managed().json(&configuration).expect(200).await;
+
     configuration["Config"]["LeafCertTTL"] = json!("36h");
     configuration["ModifyIndex"] = json!(0);
     datacenter.put(path).managed().json(&configuration).expect(200).await;
+
     configuration["ModifyIndex"] = json!("soon");
     let refused = datacenter.put(path).managed().json(&configuration).expect(400).await;
     assert!(refused.text.contains("`ModifyIndex`"), "{}", refused.text);
@@ -138,25 +152,28 @@ async fn with_a_modify_index_the_configuration_is_replaced_only_as_it_was_read()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_blocking_query_answers_when_its_table_changes_and_not_before() {
+async fn blocking_query_returns_only_on_timeout_or_a_change_to_its_table() {
     let datacenter = Datacenter::begin().await;
     let index = datacenter.get("/v1/acl/policies").managed().expect(200).await.index();
-    let begin = Instant::now();
+
+    let started_at = Instant::now();
     let waited = datacenter.get(&format!("/v1/acl/policies?index={index}&wait=200ms")).managed().expect(200).await;
     assert_eq!(waited.index(), index);
-    assert!(begin.elapsed() >= Duration::from_millis(200));
+    assert!(started_at.elapsed() >= Duration::from_millis(200));
+
     let path = format!("/v1/acl/policies?index={index}&wait=60s");
     let blocked = datacenter.get(&path).managed().expect(200);
     let change = async {
         datacenter.until(|datacenter| datacenter.server.context().replica.status().watchers > 0).await;
-        // A change of another table wakes nobody.
+        // A change to another table must not wake the query.
         datacenter.put("/v1/carrack/halt").managed().json(&json!({ "Halted": true })).ok().await;
         let policy = json!({ "Name": "new", "Rules": "operator = \"read\"" });
         datacenter.put("/v1/acl/policy").managed().json(&policy).ok().await;
     };
-    let (answered, ()) = tokio::join!(blocked, change);
-    assert!(answered.index() > index);
-    assert!(answered.text.contains("\"new\""));
+
+    let (response, ()) = tokio::join!(blocked, change);
+    assert!(response.index() > index);
+    assert!(response.text.contains("\"new\""));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,4 @@
-//! Changes of the CA configuration that mean another root.
+//! Tests of CA configuration changes that require a new root.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use super::datacenter::Datacenter;
 const PATH: &str = "/v1/connect/ca/configuration";
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_change_that_means_another_root_begins_a_rotation_and_answers_when_that_has_activated() {
+async fn key_change_starts_a_rotation_and_responds_after_activation() {
     let datacenter = Datacenter::begin().await;
     let put = async |config: Value| {
         let body = json!({ "Provider": "consul", "Config": config });
@@ -33,38 +33,42 @@ async fn a_change_that_means_another_root_begins_a_rotation_and_answers_when_tha
         let root = roots["Roots"].as_array().unwrap().iter().find(|root| root["Active"] == true).unwrap().clone();
         (root["ID"].clone(), root["PrivateKeyType"].clone())
     };
+
     let first = active().await;
     let rotated = put(json!({ "PrivateKeyType": "rsa", "PrivateKeyBits": 2048, "RotationPeriod": "2160h" })).await;
     assert!(rotated.header("x-carrack-rotation").parse::<u64>().unwrap() > 0);
     let second = active().await;
     assert!(second.0 != first.0 && second.1 == "rsa", "{second:?}");
-    let shown = datacenter.get(PATH).managed().ok().await;
+
+    let current = datacenter.get(PATH).managed().ok().await;
     assert_eq!(
-        (&shown["Config"]["PrivateKeyType"], &shown["Config"]["RotationPeriod"]),
+        (&current["Config"]["PrivateKeyType"], &current["Config"]["RotationPeriod"]),
         (&json!("rsa"), &json!("2160h"))
     );
-    assert_eq!(put(shown["Config"].clone()).await.header("x-carrack-rotation"), "", "as it was read");
+    assert_eq!(put(current["Config"].clone()).await.header("x-carrack-rotation"), "", "unchanged configuration");
     assert_eq!(active().await, second);
 
-    // The operator's own key, for which a root is made.
-    wait_until_over(&datacenter).await;
+    // A supplied key gets a generated root certificate.
+    wait_for_rotation(&datacenter).await;
     let key = AwsLcKeyFactory.generate(KeyKind::EcP384).unwrap();
-    let own = json!({ "PrivateKey": *key.to_pem(), "RotationPeriod": "0s" });
-    let rotated = put(own.clone()).await;
+    let supplied = json!({ "PrivateKey": *key.to_pem(), "RotationPeriod": "0s" });
+    let rotated = put(supplied.clone()).await;
     let id: u64 = rotated.header("x-carrack-rotation").parse().unwrap();
     let third = active().await;
     assert!(third.0 != second.0 && third.1 == "ec", "{third:?}");
+
     let read = datacenter.get(PATH).managed().expect(200).await;
     assert!(!read.text.contains("PRIVATE KEY"), "{}", read.text);
     let config = &read.json()["Effective"];
     assert_eq!((&config["PrivateKeyBits"], &config["RotationPeriod"]), (&json!(384), &Value::Null));
-    assert_eq!(put(own).await.header("x-carrack-rotation"), "", "it is there already");
+
+    assert_eq!(put(supplied).await.header("x-carrack-rotation"), "", "the key is already active");
     let status = datacenter.get("/v1/carrack/ca").managed().ok().await;
     let rotation = if status["Rotation"].is_null() { &status["LastRotation"] } else { &status["Rotation"] };
     assert_eq!((&rotation["ID"], &rotation["Cause"]), (&json!(id), &json!("the CA configuration changed")));
 
-    // What is refused changes nothing, and nothing of a key is repeated.
-    wait_until_over(&datacenter).await;
+    // A rejected update changes nothing, and its error does not echo the key.
+    wait_for_rotation(&datacenter).await;
     let before = datacenter.get(PATH).managed().expect(200).await;
     for (config, words) in [
         (json!({ "RootCert": "-----BEGIN CERTIFICATE-----" }), "must provide a private key"),
@@ -77,12 +81,13 @@ async fn a_change_that_means_another_root_begins_a_rotation_and_answers_when_tha
         let refused = datacenter.put(PATH).managed().json(&body).expect(400).await;
         assert!(refused.text.contains(words) && !refused.text.contains("root.key"), "{}", refused.text);
     }
+
     let after = datacenter.get(PATH).managed().expect(200).await;
     assert_eq!((before.index(), before.text), (after.index(), after.text));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_only_when_that_is_said() {
+async fn rotation_rejects_an_unknown_provider_and_skips_cross_signing_only_if_forced_or_expired() {
     let datacenter = Datacenter::begin().await;
     let before = state(&datacenter).index();
     let body = json!({ "Provider": "vault" });
@@ -97,34 +102,37 @@ async fn a_provider_is_wanted_by_its_name_and_one_that_signs_no_bridge_is_left_o
     assert_eq!(state(&datacenter).roots().rotation(), None, "since {before}");
 
     let mut root = Root::clone(state(&datacenter).roots().mesh().active().unwrap());
-    let (providers, now) = (&datacenter.server.context().providers, root.material.not_before);
-    let (hour, found) = (Duration::from_secs(3600), state(&datacenter));
-    let bridged = |root: &Root, now, may_be_without| {
-        will_cross_sign(&found, root, providers, (now, hour), may_be_without, "FLAG")
-    };
-    assert_eq!(bridged(&root, now, false).ok(), Some(true));
+    let providers = &datacenter.server.context().providers;
+    let now = root.material.not_before;
+    let hour = Duration::from_secs(3600);
+    let snapshot = state(&datacenter);
+    let cross_signs =
+        |root: &Root, now, is_forced| will_cross_sign(&snapshot, root, providers, (now, hour), is_forced, "FLAG");
+    assert_eq!(cross_signs(&root, now, false).ok(), Some(true));
+
     let late = root.material.not_after.minus(hour / 2);
-    let refused = bridged(&root, late, false).unwrap_err().to_string();
+    let refused = cross_signs(&root, late, false).unwrap_err().to_string();
     assert!(
         refused.contains("no cross-signed certificate could be served") && refused.contains("LeafCertTTL is 1h"),
         "{refused}"
     );
-    assert_eq!(bridged(&root, late, true).ok(), Some(false));
+    assert_eq!(cross_signs(&root, late, true).ok(), Some(false));
+
     root.material.provider = "elsewhere".into();
-    let refused = bridged(&root, now, false).unwrap_err().to_string();
+    let refused = cross_signs(&root, now, false).unwrap_err().to_string();
     assert!(
         refused.contains("the CA provider `elsewhere`") && refused.contains("use FLAG to rotate anyway"),
         "{refused}"
     );
-    assert_eq!(bridged(&root, now, true).ok(), Some(false));
+    assert_eq!(cross_signs(&root, now, true).ok(), Some(false));
     assert_eq!(
-        bridged(&root, root.material.not_after, false).ok(),
+        cross_signs(&root, root.material.not_after, false).ok(),
         Some(false),
-        "nothing leads from a root that has ended"
+        "an expired root cannot cross-sign"
     );
 }
 
-async fn wait_until_over(datacenter: &Datacenter) {
+async fn wait_for_rotation(datacenter: &Datacenter) {
     datacenter.until(|datacenter| datacenter.server.context().replica.state().state.roots().rotation().is_none()).await;
 }
 
@@ -139,7 +147,7 @@ pub(super) async fn propose(datacenter: &Datacenter, command: Command) -> u64 {
     proposed.index
 }
 
-/// A rotation as a change of the configuration begins it, that stands still before it activates.
+/// Starts a rotation as a configuration change would, but paused before activation.
 async fn begin_paused(datacenter: &Datacenter, key_kind: KeyKind) -> Revision {
     let active = state(datacenter).roots().mesh().active().unwrap().material.clone();
     let request = RotationRequest {
@@ -153,41 +161,42 @@ async fn begin_paused(datacenter: &Datacenter, key_kind: KeyKind) -> Revision {
     Revision(propose(datacenter, Command::StartRotation(Box::new(request))).await)
 }
 
-/// For so long a request that waits is seen to.
-const STILL: Duration = Duration::from_millis(300);
+/// How long a request must stay pending to count as blocked.
+const BLOCKED_FOR: Duration = Duration::from_millis(300);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_same_change_once_more_waits_for_its_rotation_and_hears_how_that_ends() {
+async fn repeated_change_waits_for_the_outcome_of_its_rotation() {
     let datacenter = Datacenter::begin().await;
-    for (kind, bits, goes_on) in [(KeyKind::EcP384, 384, true), (KeyKind::EcP256, 256, false)] {
-        wait_until_over(&datacenter).await;
+    for (kind, bits, resumes) in [(KeyKind::EcP384, 384, true), (KeyKind::EcP256, 256, false)] {
+        wait_for_rotation(&datacenter).await;
         let rotation = begin_paused(&datacenter, kind).await;
+
         let body = json!({ "Provider": "consul", "Config": { "PrivateKeyType": "ec", "PrivateKeyBits": bits } });
         let again = datacenter.put(PATH).managed().json(&body);
-        let status = if goes_on { 200 } else { 409 };
+        let status = if resumes { 200 } else { 409 };
         let mut again = Box::pin(again.expect(status));
-        assert!(timeout(STILL, &mut again).await.is_err(), "it waits");
+        assert!(timeout(BLOCKED_FOR, &mut again).await.is_err(), "the request should block");
+
         let control = RotationControl::Resume;
-        let command = match goes_on {
-            true => Command::ControlRotation { rotation, control },
-            false => Command::RollBack { rotation },
-        };
+        let command =
+            if resumes { Command::ControlRotation { rotation, control } } else { Command::RollBack { rotation } };
         propose(&datacenter, command).await;
-        let answered = again.await;
-        if goes_on {
-            assert_eq!(answered.header("x-carrack-rotation"), rotation.0.to_string());
+
+        let response = again.await;
+        if resumes {
+            assert_eq!(response.header("x-carrack-rotation"), rotation.0.to_string());
         } else {
-            // The one before stays the last one that can be taken back; this one has ended all the same.
-            answered.assert_error("conflict", "rolled back");
-            assert_eq!(answered.reason(), "", "the CLI must not retry this conflict");
-            let shown = datacenter.get(PATH).managed().ok().await;
-            assert_eq!(shown["Config"]["PrivateKeyBits"], 384, "the former one's again");
+            // This rotation has ended, although the previous one remains the last that can be rolled back.
+            response.assert_error("conflict", "rolled back");
+            assert_eq!(response.reason(), "", "the CLI must not retry this conflict");
+            let current = datacenter.get(PATH).managed().ok().await;
+            assert_eq!(current["Config"]["PrivateKeyBits"], 384, "the previous key size is restored");
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_plan_is_refused_for_what_the_change_would_be() {
+async fn plan_is_rejected_while_another_rotation_is_in_progress() {
     let datacenter = Datacenter::begin().await;
     let rotation = begin_paused(&datacenter, KeyKind::EcP384).await;
     let body = json!({ "Provider": "consul", "Config": { "PrivateKeyType": "rsa" } });
@@ -196,22 +205,28 @@ async fn a_plan_is_refused_for_what_the_change_would_be() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_that_waits_is_answered_to_whoever_asks_for_its_place_and_to_nobody_else() {
+async fn pending_csr_is_reused_only_for_the_same_key_location() {
     const REQUEST: &str = "/v1/carrack/ca/root-request";
     let datacenter = Datacenter::begin().await;
-    let ask = async |body: Value, status| datacenter.put(REQUEST).managed().json(&body).expect(status).await;
-    let first = ask(json!({}), 200).await.json();
+    let request_csr = async |body: Value, status| datacenter.put(REQUEST).managed().json(&body).expect(status).await;
+
+    let first = request_csr(json!({}), 200).await.json();
     for provider in ["consul", "builtin"] {
-        assert_eq!(ask(json!({ "Provider": provider }), 200).await.json()["KeyID"], first["KeyID"], "{provider}");
+        assert_eq!(
+            request_csr(json!({ "Provider": provider }), 200).await.json()["KeyID"],
+            first["KeyID"],
+            "{provider}"
+        );
     }
+
     let hsm = json!({ "Module": "/hsm.so", "TokenLabel": "roots", "PinFile": "/pin" });
-    let elsewhere = ask(json!({ "Provider": "pkcs11", "Config": hsm }), 409).await.text;
+    let elsewhere = request_csr(json!({ "Provider": "pkcs11", "Config": hsm }), 409).await.text;
     assert!(elsewhere.contains("key location: the servers), but this request specifies /hsm.so roots"), "{elsewhere}");
-    let without = ask(json!({ "Config": hsm }), 400).await.text;
+    let without = request_csr(json!({ "Config": hsm }), 400).await.text;
     assert!(without.contains("add Provider=pkcs11"), "{without}");
 }
 
-/// A CA of a company, and one for the mesh that it has signed directly: as PEM, the key and the certificates.
+/// Returns the PEM key and chain of a mesh CA that is signed directly by a corporate root.
 fn company() -> (String, String) {
     let params = |common_name: &str| {
         let mut params = CertificateParams::default();
@@ -225,46 +240,52 @@ fn company() -> (String, String) {
         params.use_authority_key_identifier_extension = true;
         params
     };
-    let (top, key) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
-    let (top_params, mesh) = (params("Example Root"), params("Example Mesh CA"));
+
+    let top = KeyPair::generate().unwrap();
+    let key = KeyPair::generate().unwrap();
+    let top_params = params("Example Root");
+    let mesh = params("Example Mesh CA");
     let root = top_params.self_signed(&top).unwrap().pem();
     let mesh = mesh.signed_by(&key, &Issuer::from_params(&top_params, &top)).unwrap().pem();
     (key.serialize_pem(), format!("{mesh}{root}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ca_that_a_company_has_signed_is_not_rotated_away_from_by_itself() {
+async fn externally_signed_ca_is_not_rotated_on_schedule() {
     let datacenter = Datacenter::begin().await;
     let put = async |config: &Value, status| {
         let body = json!({ "Provider": "consul", "Config": config });
         datacenter.put(PATH).managed().json(&body).expect(status).await
     };
     let late = |state: &State| -> Timestamp { state.now().plus(Duration::from_secs(2000 * 86_400)) };
+
     put(&json!({ "RotationPeriod": "2160h" }), 200).await;
     let before = state(&datacenter);
     assert_eq!(
-        due_rotation(&before, late(&before)).map(|it| it.cause),
+        due_rotation(&before, late(&before)).map(|request| request.cause),
         Some(RotationCause::Schedule),
-        "the provider's own"
+        "a generated root rotates on schedule"
     );
+
     let (key, certificates) = company();
-    let own = json!({ "PrivateKey": key, "RootCert": certificates });
-    assert_ne!(put(&own, 200).await.header("x-carrack-rotation"), "");
-    wait_until_over(&datacenter).await;
+    let supplied = json!({ "PrivateKey": key, "RootCert": certificates });
+    assert_ne!(put(&supplied, 200).await.header("x-carrack-rotation"), "");
+    wait_for_rotation(&datacenter).await;
     let after = state(&datacenter);
-    let above = after.roots().mesh().active().unwrap().material.chain.len();
-    assert_eq!(above, 1, "what the company has signed, without its root");
+    let chain_length = after.roots().mesh().active().unwrap().material.chain.len();
+    assert_eq!(chain_length, 1, "the chain excludes the corporate root");
     assert_eq!(
         (after.roots().rotation_period(), due_rotation(&after, late(&after))),
         (before.roots().rotation_period(), None)
     );
 
-    assert_eq!(put(&own, 200).await.header("x-carrack-rotation"), "", "it is there");
-    // A leaf under it lives on, and so it stays in the bundle when it is left.
+    assert_eq!(put(&supplied, 200).await.header("x-carrack-rotation"), "", "the root is already active");
+
+    // An unexpired leaf keeps the root in the bundle after it is retired.
     datacenter.get("/v1/agent/connect/ca/leaf/web").managed().expect(200).await;
     put(&json!({ "PrivateKeyType": "rsa", "PrivateKeyBits": 2048 }), 200).await;
-    wait_until_over(&datacenter).await;
-    let refused = put(&own, 409).await;
+    wait_for_rotation(&datacenter).await;
+    let refused = put(&supplied, 409).await;
     refused.assert_error("conflict", "`carrack ca rollback`");
 }
 
@@ -283,6 +304,7 @@ async fn at_level_2_skipping_the_partner_wait_is_refused_with_an_alternative() {
     // No wait applies, so the field has no effect.
     let request = json!({ "SkipPartnerWait": true, "PauseBefore": "activate" });
     let started = datacenter.put("/v1/carrack/ca/rotation").managed().json(&request).ok().await;
+
     let path = format!("/v1/carrack/ca/rotation/{}", started["ID"]);
     let refused = datacenter.put(&path).managed().json(&json!({ "Action": "skip-partner-wait" })).expect(400).await;
     assert!(refused.text.contains("feature level 3") && refused.text.contains("--force-activate"), "{}", refused.text);

@@ -1,4 +1,4 @@
-//! carrack's own routes, read with the types that the command line reads them with.
+//! Tests of the `/v1/carrack` routes, decoded with the CLI's types.
 
 use carrack_api::http::Listener;
 use carrack_authority::{
@@ -20,6 +20,7 @@ fn csr(datacenter: &Datacenter, service: &str) -> String {
     let context = datacenter.server.context();
     let name = |text| Name::parse("name", text).unwrap();
     let id = SpiffeId::service(context.identity.trust_domain.clone(), name("dc1"), name(service));
+
     let key = context.key_factory.generate(KeyKind::EcP256).unwrap();
     let signer = context.key_factory.signer(&key).unwrap();
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).unwrap();
@@ -27,19 +28,21 @@ fn csr(datacenter: &Datacenter, service: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_status_tells_what_an_operator_looks_at_first() {
+async fn status_reports_cluster_and_ca_health() {
     let datacenter = Datacenter::begin().await;
-    let answer = datacenter.get("/v1/carrack/status").managed().ok().await;
-    let status: carrack_client::status::StatusResponse = typed(answer.clone());
+    let response = datacenter.get("/v1/carrack/status").managed().ok().await;
+    let status: carrack_client::status::StatusResponse = typed(response.clone());
     assert_eq!((status.datacenter.as_str(), status.trust_domain.as_str()), ("dc1", "test.carrack"));
     assert_eq!((status.role.as_str(), status.leader.unwrap().node_name.as_str()), ("leader", "a"));
-    assert!(status.clock_ready && !status.halted && status.problems.is_empty(), "{answer}");
-    assert!(status.applied_index > 0 && status.committed_index >= status.applied_index, "{answer}");
+    assert!(status.clock_ready && !status.halted && status.problems.is_empty(), "{response}");
+    assert!(status.applied_index > 0 && status.committed_index >= status.applied_index, "{response}");
+
     let ca = status.ca.unwrap();
     assert!(ca.initialized && ca.last_error.is_none());
     assert_eq!((ca.roots[0].phase.as_str(), ca.issuers[0].phase.as_str()), ("active", "live"));
     assert_eq!(Some(&ca.roots[0].id), ca.active_root_id.as_ref());
-    let fields: Vec<&str> = answer.as_object().unwrap().keys().map(String::as_str).collect();
+
+    let fields: Vec<&str> = response.as_object().unwrap().keys().map(String::as_str).collect();
     let expected = [
         "AppliedIndex",
         "Bundle",
@@ -74,7 +77,7 @@ async fn the_status_tells_what_an_operator_looks_at_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn members_are_listed_and_the_last_one_stays() {
+async fn members_are_listed_and_the_last_cannot_be_removed() {
     let datacenter = Datacenter::begin().await;
     let members: Vec<carrack_client::status::MemberEntry> =
         typed(datacenter.get("/v1/carrack/members").managed().ok().await);
@@ -82,6 +85,7 @@ async fn members_are_listed_and_the_last_one_stays() {
     assert_eq!((member.node_name.as_str(), member.role.as_str(), member.voter), ("a", "leader", true));
     assert_eq!((member.reachable, member.replication_lag), (Some(true), Some(0)));
     assert!(member.certificate_expiry.is_some());
+
     let refused = datacenter.delete("/v1/carrack/members/a").managed().expect(400).await;
     assert!(refused.text.contains("last server"), "{}", refused.text);
     datacenter.delete("/v1/carrack/members/1").managed().expect(400).await;
@@ -90,10 +94,11 @@ async fn members_are_listed_and_the_last_one_stays() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn consul_s_clients_find_leader_peers_and_configuration() {
+async fn consul_endpoints_report_leader_peers_and_raft_configuration() {
     let datacenter = Datacenter::begin().await;
     let leader = datacenter.get("/v1/status/leader").ok().await;
     assert_eq!(datacenter.get("/v1/status/peers").ok().await, json!([leader]));
+
     let configuration = datacenter.get("/v1/operator/raft/configuration").managed().ok().await;
     let server = &configuration["Servers"][0];
     assert_eq!((&server["Node"], &server["Leader"], &server["Voter"]), (&json!("a"), &json!(true), &json!(true)));
@@ -101,15 +106,16 @@ async fn consul_s_clients_find_leader_peers_and_configuration() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_join_token_names_one_server_and_where_to_go() {
+async fn join_token_contains_the_node_name_and_addresses() {
     let datacenter = Datacenter::begin().await;
     let path = "/v1/carrack/join-token";
-    let made = datacenter.put(path).managed().json(&json!({ "NodeName": "b", "TTL": "30m" })).expect(200).await;
-    assert_eq!(made.header("cache-control"), "no-store");
-    let made: carrack_client::cluster::JoinToken = typed(made.json());
-    let token: JoinTokenText = made.token.expose().parse().unwrap();
-    assert_eq!((token.node_name.as_str(), made.node_name.as_str(), token.addresses.len()), ("b", "b", 1));
-    assert_eq!(made.command.expose(), format!("carrack server --join {}", made.token.expose()));
+    let created = datacenter.put(path).managed().json(&json!({ "NodeName": "b", "TTL": "30m" })).expect(200).await;
+    assert_eq!(created.header("cache-control"), "no-store");
+    let created: carrack_client::cluster::JoinToken = typed(created.json());
+    let token: JoinTokenText = created.token.expose().parse().unwrap();
+    assert_eq!((token.node_name.as_str(), created.node_name.as_str(), token.addresses.len()), ("b", "b", 1));
+    assert_eq!(created.command.expose(), format!("carrack server --join {}", created.token.expose()));
+
     for body in
         [json!({}), json!({ "NodeName": "b c" }), json!({ "NodeName": "c", "TTL": "9999h" }), json!({ "Node": "c" })]
     {
@@ -119,16 +125,18 @@ async fn a_join_token_names_one_server_and_where_to_go() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_csr_is_signed_for_a_token_that_may_be_what_it_names() {
+async fn csr_is_signed_only_for_a_token_with_service_write() {
     let datacenter = Datacenter::begin().await;
     let (secret, accessor) = datacenter.service_token("web").await;
     let body = json!({ "Csr": csr(&datacenter, "web"), "Slot": "one", "TTL": "2h" });
     let path = "/v1/carrack/sign";
-    let far_away = Some("10.0.0.7:9");
-    let signed = datacenter.put(path).token(&secret).from(far_away, Listener::Https).json(&body).ok().await;
+    let remote = Some("10.0.0.7:9");
+
+    let signed = datacenter.put(path).token(&secret).from(remote, Listener::Https).json(&body).ok().await;
     assert!(!signed.to_string().contains("PRIVATE KEY"));
     let signed: carrack_client::ca::SignedCertificate = typed(signed);
     assert_eq!(signed.spiffe_id, "spiffe://test.carrack/ns/default/dc/dc1/svc/web");
+
     let leaf = pem::decode_one(&signed.cert_pem, pem::CERTIFICATE, 16_384).unwrap();
     let leaf = CertificateFacts::read(leaf.as_bytes()).unwrap();
     assert_eq!(signed.serial_number, leaf.serial.to_string());
@@ -138,9 +146,10 @@ async fn a_csr_is_signed_for_a_token_that_may_be_what_it_names() {
 
     let other = json!({ "Csr": csr(&datacenter, "api") });
     let refused = datacenter.put(path).token(&secret).json(&other).expect(403).await;
-    let sentence =
+    let message =
         format!("Permission denied: token with AccessorID '{accessor}' lacks permission 'service:write' on \"api\"");
-    assert_eq!(refused.text, sentence);
+    assert_eq!(refused.text, message);
+
     for body in
         [json!({}), json!({ "Csr": "no pem" }), json!({ "Csr": signed.cert_pem }), json!({ "Csr": "a", "Sans": [] })]
     {
@@ -161,12 +170,14 @@ async fn the_issuance_log_is_read_page_by_page_and_followed() {
     for _ in 0..3 {
         serials.push(sign().await["SerialNumber"].clone());
     }
-    let answered = datacenter.get("/v1/carrack/issuance?limit=2").managed().expect(200).await;
-    let page: carrack_client::ca::IssuanceLogPage<serde_json::Value> = typed(answered.json());
+
+    let response = datacenter.get("/v1/carrack/issuance?limit=2").managed().expect(200).await;
+    let page: carrack_client::ca::IssuanceLogPage<serde_json::Value> = typed(response.json());
     assert_eq!((page.length, page.records.len()), (3, 2));
     let record = &page.records[0];
     assert_eq!((&record["Sequence"], &record["Serial"]), (&json!(1), &serials[0]));
     assert_eq!(record["Grant"], format!("token {accessor}"));
+
     let expected = [
         "CertificateDigest",
         "Deadline",
@@ -187,13 +198,14 @@ async fn the_issuance_log_is_read_page_by_page_and_followed() {
     assert_eq!(fields, expected);
     let typed_record: carrack_client::ca::IssuanceEntry = typed(record.clone());
     assert_eq!(typed_record.sequence, 1);
-    // A reader who is behind gets the next page at once, though nothing has changed since his index.
-    let path = format!("/v1/carrack/issuance?after=2&index={}&wait=50s", answered.index());
+
+    // A lagging reader gets the next page immediately, even if the index has not changed.
+    let path = format!("/v1/carrack/issuance?after=2&index={}&wait=50s", response.index());
     let page: carrack_client::ca::IssuanceLogPage<serde_json::Value> =
         typed(datacenter.get(&path).managed().ok().await);
     assert_eq!((&page.records[0]["Serial"], &page.records[0]["Hash"]), (&serials[2], &json!(page.head)));
 
-    let path = format!("/v1/carrack/issuance?after=3&index={}&wait=50s", answered.index());
+    let path = format!("/v1/carrack/issuance?after=3&index={}&wait=50s", response.index());
     let blocked = datacenter.get(&path).managed().ok();
     let next = async {
         datacenter.until(|datacenter| datacenter.server.context().replica.status().watchers > 0).await;
@@ -207,16 +219,18 @@ async fn the_issuance_log_is_read_page_by_page_and_followed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn monitoring_needs_no_token_and_has_its_own_listener() {
     let datacenter = Datacenter::begin().await;
-    let anywhere = Some("10.0.0.7:9");
+    let remote = Some("10.0.0.7:9");
     for path in ["/livez", "/readyz", "/metrics"] {
-        datacenter.get(path).from(anywhere, Listener::Monitoring).expect(200).await;
+        datacenter.get(path).from(remote, Listener::Monitoring).expect(200).await;
         datacenter.get(path).expect(200).await;
     }
+
     let metrics = datacenter.get("/metrics").expect(200).await;
     assert!(metrics.header("content-type").starts_with("application/openmetrics-text"));
     assert!(metrics.text.contains("carrack_issuances_total"), "{}", metrics.text);
+
     let plain = datacenter.get("/metrics").header("accept", "text/plain;version=0.0.4").expect(200).await;
     assert_eq!(plain.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
     assert!(plain.text.contains("# TYPE carrack_issuances_total counter\n") && !plain.text.contains("# EOF"));
-    datacenter.get("/v1/connect/ca/roots").from(anywhere, Listener::Monitoring).expect(404).await;
+    datacenter.get("/v1/connect/ca/roots").from(remote, Listener::Monitoring).expect(404).await;
 }

@@ -1,4 +1,4 @@
-//! `docs/reference/consul-api.md`: the routes of Consul's that are here, and the parts of its API that are not.
+//! Generates the tables of supported and unsupported routes in `docs/reference/consul-api.md`.
 
 use std::fmt::Write as _;
 
@@ -14,8 +14,9 @@ use crate::{
 };
 
 #[test]
-fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
-    let mut here = String::from("| route | on an agent | supports `?dc=` | `?filter=` fields |\n|---|---|---|---|\n");
+fn consul_api_page_lists_supported_and_unsupported_routes() {
+    let mut supported =
+        String::from("| route | on an agent | supports `?dc=` | `?filter=` fields |\n|---|---|---|---|\n");
     let is_consuls = |path: &str| path.starts_with("/v1/") && !path.starts_with("/v1/carrack/");
     for route in ROUTES.iter().filter(|route| is_consuls(route.path) && !route.is_vault_api) {
         let is_known_to_agents = agent_api::ROUTES.iter().any(|(_, path, _)| *path == route.path);
@@ -24,14 +25,17 @@ fn the_page_on_consuls_api_says_what_is_here_and_what_is_not() {
             (false, true) => "forwarded to a server",
             (false, false) => "not available",
         };
-        // Another datacenter would refuse it: it is for the server's own machine.
-        let other = if route.is_forwardable && route.path != BOOTSTRAP { "yes" } else { "no" };
+        // Another datacenter would reject a bootstrap, which is meant for the server's own host.
+        let supports_dc = if route.is_forwardable && route.path != BOOTSTRAP { "yes" } else { "no" };
         let rows: Vec<String> = route.rows.iter().map(|field| code(field)).collect();
-        writeln!(here, "| `{} {}` | {by_agent} | {other} | {} |", route.method, route.path, rows.join(", ")).unwrap();
+        writeln!(supported, "| `{} {}` | {by_agent} | {supports_dc} | {} |", route.method, route.path, rows.join(", "))
+            .unwrap();
     }
+
     let mut missing = String::from("| path prefix | unsupported feature |\n|---|---|\n");
-    for (beginning, what) in UNSUPPORTED_PREFIXES {
-        writeln!(missing, "| {} | {} |", code(beginning), prose(what)).unwrap();
+    for (prefix, feature) in UNSUPPORTED_PREFIXES {
+        writeln!(missing, "| {} | {} |", code(prefix), prose(feature)).unwrap();
     }
-    expect_tables("reference/consul-api.md", &[("routes", here), ("missing", missing)]);
+
+    expect_tables("reference/consul-api.md", &[("routes", supported), ("missing", missing)]);
 }

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 use tower::ServiceExt;
 
 /// How long a condition may take to come true on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// The longest answer that a test reads.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The largest response body that a test reads.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// A datacenter of one server, bootstrapped, with its routers.
 pub(super) struct Datacenter {
@@ -32,7 +32,7 @@ pub(super) struct Datacenter {
     directory: TempDir,
 }
 
-/// An answer, read whole.
+/// A fully read response.
 #[derive(Debug)]
 pub(super) struct Answered {
     pub(super) status: StatusCode,
@@ -40,7 +40,7 @@ pub(super) struct Answered {
     pub(super) text: String,
 }
 
-/// A request that is being put together.
+/// A request builder.
 #[derive(Clone)]
 pub(super) struct Asking<'a> {
     datacenter: &'a Datacenter,
@@ -54,20 +54,20 @@ pub(super) struct Asking<'a> {
 }
 
 impl Datacenter {
-    /// Starts the server, waits until it issues, and makes the first management token.
+    /// Starts the server, waits until it can issue certificates, and bootstraps the ACL system.
     pub(super) async fn begin() -> Self {
         Self::begin_at(FeatureLevel::SUPPORTED).await
     }
 
-    /// The same with a server that supports no feature level above this one.
+    /// Like `begin`, with a server that supports at most `level`.
     pub(super) async fn begin_at(level: FeatureLevel) -> Self {
         let mut datacenter = Self::start(tempfile::tempdir().unwrap(), StartMode::Bootstrap, level).await;
-        let made = datacenter.put("/v1/acl/bootstrap").ok().await;
-        datacenter.management = made["SecretID"].as_str().unwrap().to_owned();
+        let token = datacenter.put("/v1/acl/bootstrap").ok().await;
+        datacenter.management = token["SecretID"].as_str().unwrap().to_owned();
         datacenter
     }
 
-    /// The same before anybody made a token.
+    /// Like `begin`, without bootstrapping the ACL system.
     pub(super) async fn begin_without_tokens() -> Self {
         Self::start(tempfile::tempdir().unwrap(), StartMode::Bootstrap, FeatureLevel::SUPPORTED).await
     }
@@ -77,8 +77,10 @@ impl Datacenter {
         let Self { server, api_state, management, directory } = self;
         drop(api_state);
         server.stop().await;
+
         let datacenter =
             Self { management, ..Self::start(directory, StartMode::Restart, FeatureLevel::SUPPORTED).await };
+
         let is_announced = |datacenter: &Self| upgrade(&datacenter.server.context().replica.state().state).can_finish();
         datacenter.until(is_announced).await;
         datacenter.put("/v1/carrack/upgrade/finish").managed().ok().await;
@@ -98,14 +100,16 @@ impl Datacenter {
         ]);
         let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
         let mut config = config::load(&layers, Purpose::Bootstrap).unwrap().config;
-        // Whichever ports are free: no test asks them, and nobody joins.
+        // Any free port will do, because nothing connects to these listeners.
         for address in [&mut config.listen.raft, &mut config.listen.grpc] {
             address.set_port(0);
         }
-        // A runtime that ends takes a server's tasks one by one; that must not end the process of the other tests.
+
+        // Runtime shutdown drops the server's tasks one by one. That must not exit the process, which other tests share.
         let fatal = std::sync::Arc::new(|reason: &str| tracing::error!("the server cannot go on: {reason}"));
         let ports = ServerPorts { fatal, supports, ..ServerPorts::for_host().unwrap() };
         let server = Server::start(config, start, ports).await.unwrap();
+
         let api_state = ApiState::new(server.context().clone());
         let datacenter = Self { server, api_state, management: String::new(), directory };
         datacenter.until(|datacenter| datacenter.server.context().issuance_service.issuer().is_some()).await;
@@ -118,10 +122,10 @@ impl Datacenter {
     }
 
     /// Waits until a condition holds.
-    pub(super) async fn until(&self, is_so: impl Fn(&Self) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
-        while !is_so(self) {
-            assert!(Instant::now() < deadline, "troubles: {:?}", self.server.context().task_errors.list());
+    pub(super) async fn until(&self, condition: impl Fn(&Self) -> bool) {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while !condition(self) {
+            assert!(Instant::now() < deadline, "task errors: {:?}", self.server.context().task_errors.list());
             sleep(Duration::from_millis(10)).await;
         }
     }
@@ -154,16 +158,16 @@ impl Datacenter {
     /// The secret of a new token for a service, and its accessor id.
     pub(super) async fn service_token(&self, service: &str) -> (String, String) {
         let body = json!({ "ServiceIdentities": [{ "ServiceName": service }] });
-        let made = self.put("/v1/acl/token").managed().json(&body).ok().await;
-        (made["SecretID"].as_str().unwrap().to_owned(), made["AccessorID"].as_str().unwrap().to_owned())
+        let token = self.put("/v1/acl/token").managed().json(&body).ok().await;
+        (token["SecretID"].as_str().unwrap().to_owned(), token["AccessorID"].as_str().unwrap().to_owned())
     }
 
     /// The secret of a new token with one policy of these rules.
     pub(super) async fn token_with_rules(&self, name: &str, rules: &str) -> String {
         let policy = json!({ "Name": name, "Rules": rules });
         self.put("/v1/acl/policy").managed().json(&policy).ok().await;
-        let made = self.put("/v1/acl/token").managed().json(&json!({ "Policies": [{ "Name": name }] })).ok().await;
-        made["SecretID"].as_str().unwrap().to_owned()
+        let token = self.put("/v1/acl/token").managed().json(&json!({ "Policies": [{ "Name": name }] })).ok().await;
+        token["SecretID"].as_str().unwrap().to_owned()
     }
 }
 
@@ -199,7 +203,7 @@ impl Asking<'_> {
         self
     }
 
-    /// Asks and reads the whole answer.
+    /// Sends the request and reads the whole response.
     pub(super) async fn send(self) -> Answered {
         let mut request = Request::builder().method(self.method).uri(&self.path);
         if let Some(token) = &self.token {
@@ -212,32 +216,34 @@ impl Asking<'_> {
         if let Some(peer) = self.peer {
             request.extensions_mut().insert(ConnectInfo(peer));
         }
+
         let router: Router = router(&self.datacenter.api_state, self.listener);
-        let response = timeout(PATIENCE, router.oneshot(request)).await.expect("it answers").unwrap();
+        let response = timeout(WAIT_TIMEOUT, router.oneshot(request)).await.expect("the request timed out").unwrap();
+
         let (parts, body) = response.into_parts();
-        let bytes = to_bytes(body, ANSWER_BYTES_MAX).await.unwrap();
+        let bytes = to_bytes(body, RESPONSE_BYTES_MAX).await.unwrap();
         let text = String::from_utf8_lossy(&bytes).into_owned();
         Answered { status: parts.status, headers: parts.headers, text }
     }
 
-    /// Asks and expects success; the answer is JSON or empty.
+    /// Sends the request and expects status 200, with a JSON or empty body.
     pub(super) async fn ok(self) -> Value {
         self.expect(200).await.json()
     }
 
-    /// Asks and expects a status.
+    /// Sends the request and expects `status`.
     pub(super) async fn expect(self, status: u16) -> Answered {
-        let what = format!("{} {}", self.method, self.path);
-        let answered = self.send().await;
-        assert_eq!(answered.status.as_u16(), status, "{what}: {}", answered.text);
-        answered
+        let request_line = format!("{} {}", self.method, self.path);
+        let response = self.send().await;
+        assert_eq!(response.status.as_u16(), status, "{request_line}: {}", response.text);
+        response
     }
 }
 
 impl Answered {
-    /// The sentence of a refusal; Vault's are in JSON.
+    /// The error message. The Vault API wraps it in JSON.
     pub(super) fn sentence(&self) -> String {
-        let errors = serde_json::from_str::<Value>(&self.text).ok().map(|answer| answer["errors"][0].clone());
+        let errors = serde_json::from_str::<Value>(&self.text).ok().map(|body| body["errors"][0].clone());
         errors.and_then(|sentence| sentence.as_str().map(str::to_owned)).unwrap_or_else(|| self.text.clone())
     }
 

@@ -66,11 +66,13 @@ async fn namespaces_logins_and_config_entries_are_imported_and_later_deleted() {
         "Tokens": [token(4, json!({ "Namespace": "shop", "Roles": [{ "ID": id(2) }], "AuthMethod": "ci", "Local": true }))],
         "ServiceIntentions": [{ "Name": "db", "Sources": [{ "Name": "web", "Permissions": get_only }, { "Name": "api", "Action": "deny" }] }],
     });
+
     import(&datacenter, objects.clone()).await;
     datacenter.get("/v1/agent/connect/ca/leaf/web?ns=shop").token(&id(1004)).expect(200).await;
     assert!(datacenter.get("/v1/acl/token/self").token(&id(1004)).ok().await["ExpirationTime"].is_string());
     assert_eq!(datacenter.get(&format!("/v1/acl/role/{}", id(2))).managed().ok().await["TemplatedPolicies"], template);
     assert_eq!(datacenter.get("/v1/config/service-intentions/db").managed().ok().await["Sources"][1]["Name"], "api");
+
     let total = |report: Value, column: &str| {
         report["Counts"].as_object().unwrap().values().filter_map(|row| row[column].as_u64()).sum::<u64>()
     };
@@ -95,6 +97,7 @@ async fn an_object_that_could_widen_access_or_overwrite_another_stops_the_import
         .ok()
         .await;
     import(&datacenter, json!({ "Index": 9 })).await;
+
     let source = |source: Value| json!({ "ServiceIntentions": [{ "Name": "db", "Sources": [source] }] });
     let partitioned =
         merged(policy(1, "p", r#"partition_prefix "" { acl = "deny" }"#), json!({ "Namespace": "default" }));
@@ -125,6 +128,7 @@ async fn every_skipped_token_is_listed_and_unusable() {
     import(&datacenter, json!({ "Tokens": [token(2, json!({}))] })).await;
     datacenter.delete(&format!("/v1/acl/token/{}", id(2))).managed().ok().await;
     datacenter.put(FINISH).managed().ok().await;
+
     let cases = [
         (2, json!({}), "deleted in carrack"),
         (3, json!({ "Policies": [{ "ID": id(1) }] }), "not imported"),
@@ -140,6 +144,7 @@ async fn every_skipped_token_is_listed_and_unusable() {
         json!({ "Policies": [policy(1, "p", r#"service "a b" { policy = "read" }"#)], "Tokens": tokens }),
     )
     .await;
+
     assert!(!report.to_string().contains("hunter2"));
     for (number, _, reason) in cases {
         let loss = report["Losses"].as_array().unwrap().iter().find(|loss| loss["Name"] == id(number));
@@ -159,6 +164,7 @@ async fn policies_can_exchange_names_across_batches() {
         )
         .await;
     }
+
     assert_eq!(datacenter.get("/v1/acl/policy/name/p200").managed().ok().await["ID"], id(1));
     assert!(!datacenter.get("/v1/acl/policies").managed().send().await.text.contains("replaced"));
 }
@@ -166,9 +172,11 @@ async fn policies_can_exchange_names_across_batches() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_without_a_trust_domain_cannot_replace_an_imported_mesh() {
     let datacenter = Datacenter::begin().await;
-    let (run, roots) = (uuid::Uuid::nil(), [KeyId([1; 20])].into());
+    let run = uuid::Uuid::nil();
+    let roots = [KeyId([1; 20])].into();
     let migration = Migration { run, consul_index: 0, roots, leaf_ttl: Duration::ZERO, finished_at: None };
     propose(&datacenter, Command::Import(ImportStep::Begin(migration.into()))).await;
+
     let refused = datacenter.put(IMPORT).managed().json(&export(json!({}))).expect(409).await;
     refused.assert_error("conflict", "different Consul cluster");
 }

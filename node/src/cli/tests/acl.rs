@@ -1,4 +1,4 @@
-//! What is deleted, what is not there, and whose a row is.
+//! Tests of deleting ACL objects and listing them across namespaces.
 
 use super::*;
 
@@ -6,9 +6,9 @@ const ACCESSOR: &str = "11111111-2222-4333-8444-555555555555";
 const SECRET: &str = "3fae8f1c-5c4d-4c39-9ff9-4d4ba1d5d9a6";
 const UNKNOWN: &str = "7e57ab1e-0000-4000-8000-00000000c0de";
 
-/// The routes delete what is not there, too, as Consul's do.
+/// As in Consul, the API reports success for deleting a token that does not exist.
 #[test]
-fn a_token_is_deleted_by_its_accessor_or_its_secret_and_what_is_neither_is_said_to_stay() {
+fn token_is_deleted_by_accessor_or_secret_and_an_unknown_id_is_noted() {
     let token = json!({ "AccessorID": ACCESSOR }).to_string();
     let path = |method: &str, id: &str| -> &'static str { format!("{method} /v1/acl/token/{id}").leak() };
     let server = Canned::start(vec![
@@ -16,23 +16,26 @@ fn a_token_is_deleted_by_its_accessor_or_its_secret_and_what_is_neither_is_said_
         (path("DELETE", ACCESSOR), 200, "true".into()),
         ("GET /v1/acl/token/self", 200, token),
     ]);
+
     let done = format!("The token {ACCESSOR} was deleted.\n");
     assert_eq!(server.output(&["acl", "token", "delete", ACCESSOR]), done);
+
     server.seen();
     assert_eq!(server.output(&["acl", "token", "delete", SECRET]), done);
-    let seen: Vec<_> = server.seen().into_iter().map(|(what, token, _)| (what, token.unwrap_or_default())).collect();
+    let seen: Vec<_> =
+        server.seen().into_iter().map(|(request, token, _)| (request, token.unwrap_or_default())).collect();
     assert_eq!(seen[1], ("GET /v1/acl/token/self".to_owned(), SECRET.to_owned()));
     assert_eq!(seen[2], (path("DELETE", ACCESSOR).to_owned(), "secret".to_owned()), "with the caller's own token");
 
     let server = Canned::start(vec![("GET /v1/acl/token/self", 403, "ACL not found".into())]);
     let (code, output, errors) = server.run(&["acl", "token", "delete", UNKNOWN]);
-    assert_eq!((code, output.as_str()), (ExitCode::SUCCESS, ""), "scripts delete twice");
+    assert_eq!((code, output.as_str()), (ExitCode::SUCCESS, ""), "deletion is idempotent");
     assert!(errors.starts_with("note: nothing was deleted") && !errors.contains(UNKNOWN), "{errors}");
     assert_eq!(server.run(&["acl", "token", "delete", ""]).0, ExitCode::from(2), "an empty variable");
 }
 
 #[test]
-fn what_is_not_there_is_not_said_to_be_deleted() {
+fn deleting_a_missing_object_is_an_error() {
     let server = Canned::start(Vec::new());
     for command in [
         &["acl", "binding-rule", "delete", UNKNOWN][..],
@@ -42,15 +45,16 @@ fn what_is_not_there_is_not_said_to_be_deleted() {
         let (code, output, errors) = server.run(command);
         assert_eq!((code, output.as_str()), (ExitCode::from(1), ""), "{command:?}");
         assert!(!errors.contains(UNKNOWN), "{errors}");
-        assert!(server.seen().iter().all(|(what, _, _)| what.starts_with("GET")), "{command:?}");
+        assert!(server.seen().iter().all(|(request, _, _)| request.starts_with("GET")), "{command:?}");
     }
 }
 
 #[test]
-fn a_list_of_all_namespaces_says_whose_each_row_is() {
+fn wildcard_namespace_list_has_a_namespace_column() {
     let policies =
         json!([{ "ID": "1", "Name": "administrators" }, { "ID": "2", "Name": "administrators", "Namespace": "dock" }]);
     let server = Canned::start(vec![("GET /v1/acl/policies", 200, policies.to_string())]);
+
     expect![[r#"
         Namespace  ID  Name            Description
         default    1   administrators
@@ -61,15 +65,17 @@ fn a_list_of_all_namespaces_says_whose_each_row_is() {
 }
 
 #[test]
-fn an_empty_list_of_a_namespace_that_is_not_there_is_an_error() {
-    let answers = |status| {
+fn listing_a_missing_namespace_is_an_error() {
+    let responses = |status| {
         let text = "Namespace not found: none has this name".to_owned();
         vec![("GET /v1/acl/tokens", 200, "[]".into()), ("GET /v1/namespace/north-peir", status, text)]
     };
+
     let list = ["--namespace", "north-peir", "acl", "token", "list"];
-    let (code, _, errors) = Canned::start(answers(404)).run(&list);
+    let (code, _, errors) = Canned::start(responses(404)).run(&list);
     assert!(code == ExitCode::from(1) && errors.contains("Namespace not found"), "{errors}");
-    assert_eq!(Canned::start(answers(403)).run(&list).0, ExitCode::SUCCESS, "who may not see it");
+    assert_eq!(Canned::start(responses(403)).run(&list).0, ExitCode::SUCCESS, "the namespace is not readable");
+
     let (code, _, errors) = Canned::start(Vec::new()).run(&["--namespace", "*", "leaf", "get", "web"]);
     assert_ne!(code, ExitCode::SUCCESS, "{errors}");
 }

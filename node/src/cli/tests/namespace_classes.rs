@@ -197,11 +197,14 @@ pub(super) fn run_row(
     variables: &[(&str, &str)],
 ) -> (ExitCode, String, String) {
     let directory = tempfile::tempdir().expect("a directory");
-    let place = |name: &str| directory.path().join(name).display().to_string();
-    let (file, csr, out) = (place("file"), place("csr"), place("out"));
+    let temp_path = |name: &str| directory.path().join(name).display().to_string();
+    let file = temp_path("file");
+    let csr = temp_path("csr");
+    let out = temp_path("out");
     std::fs::write(&file, r#"{"Name": "web"}"#).expect("the file is written");
     let request = "-----BEGIN CERTIFICATE REQUEST-----\nAAAA\n-----END CERTIFICATE REQUEST-----\n";
     std::fs::write(&csr, request).expect("the CSR is written");
+
     let mut arguments = words(row);
     for word in &mut arguments {
         *word = match *word {
@@ -226,6 +229,7 @@ fn every_command_has_the_expected_namespace_class() {
     ];
     let listed = classes.iter().flat_map(|(rows, _)| *rows).map(|row| path(row).to_owned());
     assert_eq!(listed.collect::<BTreeSet<_>>(), commands);
+
     for (rows, class) in classes {
         for row in rows {
             let cli = Cli::try_parse_from([vec!["carrack"], words(row)].concat());
@@ -259,6 +263,7 @@ fn datacenter_wide_commands_run_unchanged_with_a_namespace_variable() {
                 "{row}: {errors}"
             );
         }
+
         for namespace in ["default", "*"] {
             let (code, _, errors) = run_row(&server, row, &["--namespace", namespace], &[("CONSUL_NAMESPACE", "a")]);
             assert_eq!((code, server.seen()), expected, "{row}");
@@ -273,9 +278,11 @@ fn shared_commands_run_unchanged_and_note_only_the_namespace_flag() {
     let server = Canned::start(vec![]);
     for row in SHARED {
         let expected = (run_row(&server, row, &[], &[]).0, server.seen());
+
         let (code, _, errors) = run_row(&server, row, &["--namespace", "team-a"], &[]);
         assert_eq!((code, server.seen()), expected, "{row}");
         assert!(errors.starts_with("note: --namespace has no effect"), "{row}: {errors}");
+
         let (code, _, errors) = run_row(&server, row, &[], &[("CARRACK_NAMESPACE", "team-a")]);
         assert_eq!((code, server.seen()), expected, "{row}");
         assert!(!errors.contains("has no effect"), "{row}: {errors}");
@@ -287,6 +294,7 @@ fn shared_commands_run_unchanged_and_note_only_the_namespace_flag() {
 fn scoped_commands_pass_on_the_namespace_from_the_flag_and_the_variables() {
     let rule = json!({ "BindName": "team-a/old" }).to_string();
     let server = Canned::start(vec![("GET /v1/acl/binding-rule/1", 200, rule)]);
+
     for row in SCOPED {
         for (flags, variables) in [
             (&["--namespace", "team-a"][..], &[][..]),

@@ -1,4 +1,4 @@
-//! Commands that are about the services of one namespace.
+//! Tests of commands that are scoped to one namespace.
 
 use super::*;
 
@@ -19,12 +19,13 @@ fn ledgers() -> Canned {
 }
 
 #[test]
-fn a_dns_name_goes_to_the_service_of_the_namespace_that_was_named() {
+fn dns_name_is_added_in_the_selected_namespace() {
     let server = ledgers();
     let printed = server.output(&["service", "names", "ledger", "--namespace", "fin", "--dns", "c.example"]);
     assert!(printed.contains("fin/ledger") && !printed.contains("a.example"), "{printed}");
-    let (asked, _, body) = server.seen().pop().expect("a request");
-    assert_eq!((asked, &body["Service"]), (format!("PUT {NAMES}"), &json!("fin/ledger")));
+    let (request, _, body) = server.seen().pop().expect("a request");
+    assert_eq!((request, &body["Service"]), (format!("PUT {NAMES}"), &json!("fin/ledger")));
+
     for arguments in
         [&["service", "names", "--namespace", "fin"][..], &["service", "names", "ledger", "--namespace", "fin"]]
     {
@@ -36,7 +37,7 @@ fn a_dns_name_goes_to_the_service_of_the_namespace_that_was_named() {
 }
 
 #[test]
-fn a_dns_name_that_a_service_does_not_have_cannot_be_taken_away() {
+fn removing_an_unassigned_dns_name_fails() {
     let server = ledgers();
     let (code, output, errors) = server.run(&["service", "names", "ledger", "--remove", "nothere.example"]);
     assert_eq!((code, output.as_str()), (ExitCode::FAILURE, ""));
@@ -44,13 +45,13 @@ fn a_dns_name_that_a_service_does_not_have_cannot_be_taken_away() {
         errors.contains("nothing was changed: the service ledger does not have the DNS names nothere.example"),
         "{errors}"
     );
-    assert!(server.seen().iter().all(|(asked, ..)| asked.starts_with("GET")));
+    assert!(server.seen().iter().all(|(request, ..)| request.starts_with("GET")));
 }
 
 #[test]
-fn leaves_are_listed_of_the_namespace_that_was_named() {
+fn leaf_list_is_scoped_to_the_selected_namespace() {
     let server = Canned::start(vec![]);
-    for (arguments, asked) in [
+    for (arguments, request) in [
         (
             &["leaf", "list", "--service", "ledger", "--namespace", "fin"][..],
             "GET /v1/carrack/leaves?service=fin%2Fledger",
@@ -58,17 +59,19 @@ fn leaves_are_listed_of_the_namespace_that_was_named() {
         (&["leaf", "list", "--namespace", "fin"], "GET /v1/carrack/leaves?namespace=fin"),
     ] {
         server.run(arguments);
-        assert_eq!(server.seen()[0].0, asked);
+        assert_eq!(server.seen()[0].0, request);
     }
 }
 
 #[test]
-fn suggested_intentions_are_of_the_namespace_that_was_named() {
+fn suggestions_are_scoped_to_the_selected_namespace() {
     let edge = |source: &str, destination: &str| json!({ "Source": source, "Destination": destination, "AllowedNow": true, "ByDefault": true });
     let edges = json!([edge("web", "ledger"), edge("web", "fin/ledger")]).to_string();
     let server = Canned::start(vec![("GET /v1/carrack/edges", 200, edges)]);
+
     let printed = server.output(&["intention", "suggest", "--namespace", "fin"]);
     assert_eq!(printed, "carrack intention create --allow default/web fin/ledger\n");
+
     let printed = server.output(&["edges", "ledger", "--namespace", "fin", "--format", "json"]);
     assert!(printed.contains("fin/ledger") && !printed.contains("\"ledger\""), "{printed}");
 }
@@ -81,20 +84,22 @@ fn services_of_default_are_qualified_for_users_of_other_namespaces() {
         "Leaves": [{ "Service": "web", "AccessorID": "a", "ValidBefore": "b", "RenewsAt": "c", "FailedRenewals": 0 }],
     });
     let token = json!({ "AccessorID": "1", "ServiceIdentities": [{ "ServiceName": "web" }] });
-    for (status, own, expected) in
+
+    for (status, own_token, expected) in
         [(200, "{}", "web"), (200, r#"{"Namespace": "fin"}"#, "default/web"), (500, "No cluster leader", "default/web")]
     {
         let server = Canned::start(vec![
-            ("GET /v1/acl/token/self", status, own.into()),
+            ("GET /v1/acl/token/self", status, own_token.into()),
             ("GET /v1/acl/token/1", 200, token.to_string()),
             ("GET /v1/carrack/edges", 200, edges.to_string()),
             ("GET /v1/carrack/agent/cache", 200, cache.to_string()),
             ("GET /v1/carrack/service-names", 200, json!([names_of("web", &["a.example"])]).to_string()),
         ]);
+
         for command in ["edges", "intention suggest", "service names", "agent cache", "acl token read 1"] {
             let arguments: Vec<&str> = command.split(' ').collect();
             let printed = server.output(&arguments);
-            assert!(printed.split_whitespace().any(|word| word == expected), "{command}, {own}: {printed}");
+            assert!(printed.split_whitespace().any(|word| word == expected), "{command}, {own_token}: {printed}");
             let printed = server.output(&[&arguments[..], &["--format", "json"]].concat());
             assert!(printed.contains("\"web\"") && !printed.contains("default/"), "{command}: {printed}");
         }
@@ -108,10 +113,12 @@ fn a_qualified_name_overrides_the_named_namespace() {
     let printed = server.output(&["service", "names", "default/ledger", "--namespace", "fin"]);
     assert!(printed.contains("default/ledger") && !printed.contains("b.example"), "{printed}");
     assert_eq!(server.namespaces(), [""; 0], "the server would filter the service out");
+
     server.seen();
     server.run(&["leaf", "list", "--service", "default/ledger", "--namespace", "fin"]);
     assert_eq!(server.seen()[0].0, "GET /v1/carrack/leaves?service=ledger");
     assert_eq!(server.namespaces(), [""; 0]);
+
     server.run(&["jwt", "get", "default/ledger", "--audience", "db", "--namespace", "fin"]);
     assert_eq!(server.seen()[0].2["Service"], "default/ledger");
 }

@@ -56,6 +56,7 @@ async fn no_omitted_or_unreadable_field_deletes_an_object() {
     import(&datacenter, objects()).await;
     let before = imported(&datacenter);
     assert_eq!(before.len(), 18);
+
     let damages =
         [json!(null), json!([]), json!(""), json!("not valid {"), json!({ "Unknown": 1 }), json!([{ "Unknown": 1 }])];
     for pointer in field_pointers(&objects(), "") {
@@ -78,12 +79,13 @@ fn consul_response(path: &str) -> (StatusCode, String) {
     let tables =
         [("token", "Tokens", "AccessorID"), ("policy", "Policies", "ID"), ("auth-method", "AuthMethods", "Name")];
     let detail = tables.iter().find_map(|(kind, table, key)| {
-        let wanted = path.strip_prefix(&format!("/v1/acl/{kind}/"))?;
-        all[table].as_array()?.iter().find(|object| object[key] == wanted).cloned()
+        let identifier = path.strip_prefix(&format!("/v1/acl/{kind}/"))?;
+        all[table].as_array()?.iter().find(|object| object[key] == identifier).cloned()
     });
     let summaries = |(_, table, key): (&str, &str, &str)| {
         Value::from_iter(all[table].as_array().unwrap().iter().map(|object| json!({ key: object[key] })))
     };
+
     let body = match path {
         "/v1/agent/self" => json!({
             "Config": { "Datacenter": "dc1", "Server": true },
@@ -98,7 +100,9 @@ fn consul_response(path: &str) -> (StatusCode, String) {
         "/v1/config/service-intentions" => all["ServiceIntentions"].clone(),
         "/v1/connect/ca/roots" | "/v1/connect/ca/configuration" => json!({}),
         "/v1/connect/intentions" => json!([]),
-        _ => return detail.map_or((StatusCode::NOT_FOUND, String::new()), |it| (StatusCode::OK, it.to_string())),
+        _ => {
+            return detail.map_or((StatusCode::NOT_FOUND, String::new()), |object| (StatusCode::OK, object.to_string()));
+        }
     };
     (StatusCode::OK, body.to_string())
 }
@@ -116,13 +120,16 @@ async fn no_failed_or_empty_response_of_consul_deletes_an_object() {
             consul_response(request.uri().path())
         })
     };
+
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async { axum::serve(listener, Router::new().fallback(respond)).await });
     let consul = Client::new(Connection { address, ..Connection::default() }).unwrap();
+
     let datacenter = Datacenter::begin().await;
     import(&datacenter, json!(consul_api::read(&consul).await.unwrap())).await;
-    let (before, requests) = (imported(&datacenter), fault.lock().unwrap().2);
+    let before = imported(&datacenter);
+    let requests = fault.lock().unwrap().2;
     assert_eq!(before.len(), 18);
 
     let responses = [
@@ -154,8 +161,10 @@ async fn a_deletion_in_consul_is_imported_but_that_of_most_objects_needs_the_fla
     let datacenter = Datacenter::begin().await;
     let mut remaining = objects();
     import(&datacenter, remaining.clone()).await;
+
     remaining["Tokens"].as_array_mut().unwrap().pop();
     assert_eq!(import(&datacenter, remaining.clone()).await["Counts"]["token"]["Delete"], 1);
+
     remaining["Tokens"] = json!([]);
     let conflicts = plan(&datacenter, remaining.clone()).await["Conflicts"].to_string();
     assert!(
@@ -197,6 +206,7 @@ async fn a_deletion_in_consul_neither_revives_a_token_nor_lifts_a_deny_from_carr
         fewer[table].as_array_mut().unwrap().pop();
         fewer
     };
+
     datacenter.delete(&format!("/v1/acl/token/{}", id(32))).managed().ok().await;
     datacenter.delete(&format!("/v1/acl/role/{}", id(22))).managed().ok().await;
     assert_eq!(import(&datacenter, without_last("Tokens")).await["Changes"][0]["Name"], "r22");

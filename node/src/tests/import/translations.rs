@@ -19,6 +19,7 @@ async fn an_unknown_field_stops_the_import_until_it_is_ignored() {
         "Tokens": [token(1, json!({ "Name": "deploy", "ServiceIdentities": identity, "Datacenters": ["dc1"], "BoundCIDRs": ["::1/128"] }))],
         "ServiceIntentions": [{ "Name": "db", "Sources": [{ "Name": "web", "Action": "allow", "OnlyOnWeekdays": true }] }],
     });
+
     let report = plan(&datacenter, objects.clone()).await;
     assert_eq!(report["Conflicts"].as_array().unwrap().len(), 3, "{report}");
     let fields = ["BoundCIDRs", "Datacenters", "OnlyOnWeekdays"];
@@ -64,6 +65,7 @@ async fn intentions_are_translated_skipped_or_imported_as_a_deny() {
         { "Name": "web", "SamenessGroup": "all", "Action": "deny" },
         allow("api", json!({ "Header": [{ "Name": ":scheme", "Exact": "https" }] })),
     ] }] });
+
     let refused = datacenter.put(IMPORT).managed().json(&export(objects.clone())).expect(409).await;
     refused.assert_error("conflict", "--deny-unsupported-intentions");
 
@@ -92,6 +94,7 @@ async fn policies_lose_their_partition_block_and_rules_that_cover_more_are_repor
         }),
     )
     .await;
+
     datacenter.get("/v1/agent/connect/ca/leaf/web").token(&id(1002)).expect(200).await;
     assert_has(&report, "Warnings", "of `web` also covers `WEB`");
     assert_has(&report, "Warnings", "of `Db` also covers `db`");
@@ -102,16 +105,18 @@ async fn policies_lose_their_partition_block_and_rules_that_cover_more_are_repor
 async fn a_repeated_import_keeps_carracks_own_settings_and_lists_the_changed_fields() {
     let datacenter = Datacenter::begin().await;
     let reviewer =
-        [r#"{"alg":"RS256"}"#, r#"{"sub":"consul"}"#, "signature"].map(|it| BASE64_URL_SAFE_NO_PAD.encode(it));
+        [r#"{"alg":"RS256"}"#, r#"{"sub":"consul"}"#, "signature"].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part));
     let config = json!({ "Host": "https://localhost:1", "ServiceAccountJWT": reviewer.join(".") });
     let mut objects = json!({ "AuthMethods": [{ "Name": "k8s", "Type": "kubernetes", "Config": config }] });
     assert_has(&import(&datacenter, objects.clone()).await, "Warnings", "Consul's reviewer token");
+
     let path = "/v1/acl/auth-method/k8s";
     let mut method = datacenter.get(path).managed().ok().await;
     let own = json!({ "PublishServerCATo": ["shop"], "BoundAudiences": ["carrack"], "Timeout": "2s", "AllowServiceNameAnnotation": false });
     method["Config"] = merged(method["Config"].clone(), own);
     let method = merged(method, json!({ "MaxTokenTTL": "10m", "NamespaceRules": [{ "BindNamespace": "shop" }] }));
     datacenter.put(path).managed().json(&method).ok().await;
+
     let before = datacenter.get(path).managed().ok().await;
     assert_eq!(import(&datacenter, objects.clone()).await["Changes"], json!([]));
     assert_eq!(datacenter.get(path).managed().ok().await, before);

@@ -1,4 +1,4 @@
-//! Records as a server prints them, read back and linked.
+//! Tests of parsing exported issuance records and verifying their hash chain.
 
 use std::collections::BTreeSet;
 
@@ -52,8 +52,8 @@ fn client() -> Client {
 }
 
 #[test]
-fn what_a_server_prints_reads_back_as_the_same_facts() {
-    assert_eq!(issuance(&printed(1, EMPTY_HEAD)).expect("it is read"), example());
+fn api_record_round_trips() {
+    assert_eq!(issuance(&printed(1, EMPTY_HEAD)).expect("the record should parse"), example());
     for grant_text in ["token 00000000-0000-0000-0000-000000000001", "agent node-1"] {
         assert_eq!(grant(grant_text).map(|grant| grant.to_string()).as_deref(), Some(grant_text));
     }
@@ -64,14 +64,18 @@ fn what_a_server_prints_reads_back_as_the_same_facts() {
 
 #[test]
 fn a_record_that_was_changed_breaks_the_chain() {
-    let (client, arguments) = (client(), ExportArgs { follow: false, after: 0, stale: false });
+    let client = client();
+    let arguments = ExportArgs { follow: false, after: 0, stale: false };
     let mut export = Export { arguments: &arguments, client: &client, last: None, after: 0 };
-    let first = export.check(&printed(1, EMPTY_HEAD)).expect("it holds");
+
+    let first = export.check(&printed(1, EMPTY_HEAD)).expect("the first record should verify");
     export.last = Some((1, first));
     let second = printed(2, first);
     assert!(export.check(&second).is_ok());
+
     let changed = IssuanceEntry { identity: "spiffe://example.org/ns/default/dc/dc1/svc/db".into(), ..second };
     assert!(matches!(export.check(&changed), Err(CliError::BrokenChain { sequence: 2, .. })));
+
     let after_a_gap = printed(9, Digest([5; 32]));
-    assert!(export.check(&after_a_gap).is_ok(), "the record before an expired one is not known");
+    assert!(export.check(&after_a_gap).is_ok(), "a record after a gap has no known predecessor");
 }
