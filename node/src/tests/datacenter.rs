@@ -105,7 +105,7 @@ impl Datacenter {
             address.set_port(0);
         }
 
-        // Runtime shutdown drops the server's tasks one by one. That must not exit the process, which other tests share.
+        // Runtime shutdown drops the server's tasks one by one. That must not exit the shared test process.
         let fatal = std::sync::Arc::new(|reason: &str| tracing::error!("the server cannot go on: {reason}"));
         let ports = ServerPorts { fatal, supports, ..ServerPorts::for_host().unwrap() };
         let server = Server::start(config, start, ports).await.unwrap();
