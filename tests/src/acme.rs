@@ -60,6 +60,7 @@ impl AcmeClient {
             let roots = root_store(&ca).expect("server-ca.pem is invalid");
             Http::for_url(format!("https://{}", server.https), roots).with_header("host", "localhost")
         };
+
         let servers = servers.iter().filter(|server| server.is_running()).map(connect).collect();
         Self { servers, requests: 0, key: CsrKey::generate(), account: None, nonce: None }
     }
@@ -89,12 +90,14 @@ impl AcmeClient {
         if self.nonce.is_none() {
             self.get("new-nonce");
         }
+
         let mut header =
             json!({ "url": format!("{BASE}{}", url.trim_start_matches(BASE)), "nonce": self.nonce.take() });
         match &self.account {
             Some(account) => header["kid"] = account.as_str().into(),
             None => header["jwk"] = public_jwk(&self.key),
         }
+
         sign(&self.key, header, payload)
     }
 
@@ -115,6 +118,7 @@ impl AcmeClient {
     pub fn registration(&self, credential: &Value) -> Value {
         let header = json!({ "alg": "HS256", "kid": credential["KeyID"], "url": format!("{BASE}new-account") });
         let input = format!("{}.{}", encode(header.to_string()), encode(public_jwk(&self.key).to_string()));
+
         let key = credential["MACKey"].as_str().and_then(|key| URL_SAFE_NO_PAD.decode(key).ok());
         let tag = hmac_sha256(&key.expect("the credential has no MAC key"), input.as_bytes());
         json!({ "termsOfServiceAgreed": true, "externalAccountBinding": flatten(&format!("{input}.{}", encode(tag))) })
@@ -123,7 +127,9 @@ impl AcmeClient {
     /// Replaces this client's account with a new one.
     #[track_caller]
     pub fn register(&mut self, credential: &Value) {
-        (self.key, self.account) = (CsrKey::generate(), None);
+        self.key = CsrKey::generate();
+        self.account = None;
+
         let response = self.post("new-account", &self.registration(credential));
         assert_eq!(response.status, 201, "{}", response.body);
         self.account = response.header("location").map(str::to_owned);
@@ -148,8 +154,10 @@ impl AcmeClient {
         let order = self.order(name, fields).json();
         let authorization = order["authorizations"][0].as_str().unwrap_or_else(|| panic!("not an order: {order}"));
         assert_eq!(self.post(authorization, &Value::Null).json()["status"], "valid");
+
         let order = self.finalize(&order, key, &[San::Dns(name)]).json();
         let url = order["certificate"].as_str().unwrap_or_else(|| panic!("no certificate: {order}"));
+
         let response = self.post(url, &Value::Null);
         assert_eq!(response.header("content-type"), Some("application/pem-certificate-chain"), "{}", response.body);
         response.body

@@ -70,10 +70,12 @@ impl Agent {
     #[track_caller]
     pub fn start(&mut self, token: Option<&str>) {
         assert!(self.child.is_none(), "the agent is already running");
+
         fs::create_dir_all(&self.directory).expect("failed to create a temporary directory");
         let log =
             OpenOptions::new().create(true).append(true).open(self.log_file()).expect("failed to create the log file");
         let errors = log.try_clone().expect("failed to clone the log file handle");
+
         let program = self.program.as_deref().unwrap_or_else(|| binary::carrack());
         let mut command = Carrack::of(program, self.arguments(token)).env("RUST_BACKTRACE", "1").into_command();
         self.child = Some(command.stdout(log).stderr(errors).spawn().expect("failed to start carrack"));
@@ -86,6 +88,7 @@ impl Agent {
     #[track_caller]
     pub fn start_on_full_disk(&mut self) {
         assert!(self.child.is_none(), "the agent is already running");
+
         let mut command = Carrack::new(self.arguments(None)).on_full_disk().into_command();
         command.stdout(Stdio::null()).stderr(Stdio::null());
         self.child = Some(command.spawn().expect("failed to start carrack"));

@@ -42,49 +42,66 @@ impl RealApiServer {
 
     /// Like [`Self::start`], with additional flags for the API server.
     pub fn start_with(flags: &[&str]) -> anyhow::Result<Self> {
-        let (kubectl, etcd) = (program::find("kubectl", CLIENT)?, program::find("etcd", ETCD)?);
+        let kubectl = program::find("kubectl", CLIENT)?;
+        let etcd = program::find("etcd", ETCD)?;
+
         let directory = TempDir::new()?;
-        let at = |name: &str| directory.path().join(name);
+        let path = |name: &str| directory.path().join(name);
         let key = rcgen::KeyPair::generate()?;
-        fs::write(at("accounts.key"), key.serialize_pem())?;
-        fs::write(at("accounts.pub"), key.public_key_pem())?;
+        fs::write(path("accounts.key"), key.serialize_pem())?;
+        fs::write(path("accounts.pub"), key.public_key_pem())?;
         fs::write(
-            at("tokens.csv"),
+            path("tokens.csv"),
             format!("{ADMINISTRATOR},administrator,1,system:masters\n{KUBELET},system:node:n1,2,system:nodes\n"),
         )?;
-        let (address, clients, peers) = (free_address(), free_address(), free_address());
-        let (clients, peers) = (format!("http://{clients}"), format!("http://{peers}"));
+
+        let address = free_address();
+        let clients = free_address();
+        let peers = free_address();
+        let clients = format!("http://{clients}");
+        let peers = format!("http://{peers}");
         let etcd = Command::new(etcd)
             .arg("--data-dir")
-            .arg(at("etcd"))
+            .arg(path("etcd"))
             .args(["--listen-client-urls", &clients, "--advertise-client-urls", &clients])
             .args(["--listen-peer-urls", &peers, "--initial-advertise-peer-urls", &peers])
             .args(["--initial-cluster", &format!("default={peers}")])
             .stdout(Stdio::null())
-            .stderr(fs::File::create(at("etcd.log"))?)
+            .stderr(fs::File::create(path("etcd.log"))?)
             .spawn()
             .context("failed to start etcd")?;
+
         let mut started = Self { address, directory, kubectl, processes: vec![etcd] };
-        let server = started.server(&clients, flags)?;
+        let server = started.spawn_server(&clients, flags)?;
         started.processes.push(server);
+
         wait::until_within("the API server to be ready", READY_TIMEOUT, || {
             started.kubectl(&["get", "--raw", "/readyz"])
         });
         Ok(started)
     }
 
-    fn server(&self, etcd: &str, flags: &[&str]) -> anyhow::Result<Child> {
-        let at = |name: &str| self.directory.path().join(name).display().to_string();
-        let (port, keys) = (self.address.port().to_string(), [at("accounts.key"), at("accounts.pub")]);
+    fn spawn_server(&self, etcd: &str, flags: &[&str]) -> anyhow::Result<Child> {
+        let path = |name: &str| self.directory.path().join(name).display().to_string();
+        let port = self.address.port().to_string();
+        let keys = [path("accounts.key"), path("accounts.pub")];
+
         Command::new(program::find("kube-apiserver", SERVER)?)
             .args(["--bind-address", "127.0.0.1", "--advertise-address", "127.0.0.1", "--secure-port", &port])
-            .args(["--etcd-servers", etcd, "--cert-dir", &at("certificates"), "--token-auth-file", &at("tokens.csv")])
+            .args([
+                "--etcd-servers",
+                etcd,
+                "--cert-dir",
+                &path("certificates"),
+                "--token-auth-file",
+                &path("tokens.csv"),
+            ])
             .args(["--service-account-issuer", "https://kubernetes.default.svc", "--authorization-mode", "Node,RBAC"])
             .args(["--service-account-signing-key-file", &keys[0], "--service-account-key-file", &keys[1]])
             .args(["--service-cluster-ip-range", "10.96.0.0/16"])
             .args(flags)
             .stdout(Stdio::null())
-            .stderr(fs::File::create(at("server.log"))?)
+            .stderr(fs::File::create(path("server.log"))?)
             .spawn()
             .context("failed to start kube-apiserver")
     }
@@ -116,23 +133,26 @@ impl RealApiServer {
         command.args(["--server", &server, "--token", ADMINISTRATOR, "--certificate-authority"]).arg(self.ca());
         command.args(arguments).env("HOME", self.directory.path()).env_remove("KUBECONFIG");
         command.stdin(if input.is_some() { Stdio::piped() } else { Stdio::null() });
-        let mut running =
+
+        let mut child =
             command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().context("failed to start kubectl")?;
-        if let (Some(input), Some(mut pipe)) = (input, running.stdin.take()) {
+        if let (Some(input), Some(mut pipe)) = (input, child.stdin.take()) {
             pipe.write_all(input.as_bytes())?;
         }
-        let output = running.wait_with_output()?;
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        ensure!(output.status.success(), "kubectl {arguments:?}: {err}{}", self.log_tails());
-        Ok(out.into_owned())
+
+        let output = child.wait_with_output()?;
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        ensure!(output.status.success(), "kubectl {arguments:?}: {stderr}{}", self.log_tails());
+        Ok(stdout.into_owned())
     }
 
     fn log_tails(&self) -> String {
-        let last = |path: &Path| {
+        let tail = |path: &Path| {
             let text = fs::read_to_string(path).unwrap_or_default();
             text.lines().rev().take(3).map(|line| format!("\n{line}")).collect::<String>()
         };
-        ["etcd.log", "server.log"].map(|name| last(&self.directory.path().join(name))).concat()
+        ["etcd.log", "server.log"].map(|name| tail(&self.directory.path().join(name))).concat()
     }
 }
 

@@ -38,6 +38,7 @@ fn build() -> PathBuf {
         // workspace.
         return workspace().join(other);
     }
+
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
     if is_test() {
@@ -51,6 +52,7 @@ fn build() -> PathBuf {
     if profile_directory().ends_with("release") {
         cargo.arg("--release");
     }
+
     let status = cargo.current_dir(workspace()).status().expect("failed to start cargo");
     assert!(status.success(), "failed to build carrack: cargo exited with {status}");
     profile_directory().join("carrack")
@@ -64,10 +66,7 @@ pub(crate) fn workspace() -> &'static Path {
 /// Returns the output directory of the running executable's profile: `target/debug` or `target/release`.
 fn profile_directory() -> PathBuf {
     let directory = executable_directory();
-    match is_test() {
-        true => directory.parent().expect("`deps` has no parent directory").into(),
-        false => directory,
-    }
+    if is_test() { directory.parent().expect("`deps` has no parent directory").into() } else { directory }
 }
 
 /// Cargo puts test executables in `deps`, and binaries in its parent directory.

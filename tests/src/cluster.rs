@@ -95,17 +95,24 @@ impl Cluster {
     #[track_caller]
     pub fn form_secondary_with(size: usize, datacenter: &str, primary: &Self, flags: &[&str]) -> Self {
         let token = primary.federation_token(datacenter);
-        let joins = Some((token.as_str(), primary.token.as_str()));
-        Self::bootstrap(size, &[&["--datacenter", datacenter], flags].concat(), primary.wan.clone(), joins, None, None)
+        let primary_tokens = Some((token.as_str(), primary.token.as_str()));
+        Self::bootstrap(
+            size,
+            &[&["--datacenter", datacenter], flags].concat(),
+            primary.wan.clone(),
+            primary_tokens,
+            None,
+            None,
+        )
     }
 
-    /// Bootstraps a datacenter. For a secondary, `joins` holds the federation token and the primary's management token.
+    /// Bootstraps a datacenter. For a secondary, `primary_tokens` holds the federation token and the management token.
     #[track_caller]
     fn bootstrap(
         size: usize,
         flags: &[&str],
         wan: Option<Wan>,
-        joins: Option<(&str, &str)>,
+        primary_tokens: Option<(&str, &str)>,
         program: Option<&Path>,
         links: Option<Wan>,
     ) -> Self {
@@ -116,17 +123,20 @@ impl Cluster {
         first.advertised_raft_and_grpc =
             links.as_ref().map(|links| (links.proxy_for(first.raft), links.proxy_for(first.grpc)));
         first.has_default_timing = links.is_some();
+
         first.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-        let recovery = first.flags.clone();
-        if !recovery.iter().any(|flag| flag == "--recovery-recipient") {
+        let restart_flags = first.flags.clone();
+        if !restart_flags.iter().any(|flag| flag == "--recovery-recipient") {
             first.flags.push("--without-recovery".into());
         }
-        first.start(joins.map_or(Start::Bootstrap, |(token, _)| Start::BootstrapSecondary(token)));
-        first.flags = recovery;
+        first.start(primary_tokens.map_or(Start::Bootstrap, |(token, _)| Start::BootstrapSecondary(token)));
+        first.flags = restart_flags;
         first.wait_until_ready();
-        let token = joins.map_or_else(|| bootstrap_acl(&first), |(_, management)| management.to_owned());
+
+        let token = primary_tokens.map_or_else(|| bootstrap_acl(&first), |(_, management)| management.to_owned());
         let mut cluster = Self { servers: vec![first], token, join_tokens: Vec::new(), wan, links, directory };
         cluster.wait_until_known(&cluster.token);
+
         for name in &NAMES[1..size] {
             cluster.add(name);
         }
@@ -155,6 +165,7 @@ impl Cluster {
         let arguments = ["federation", "token", "--datacenter", datacenter, "--format", "json"];
         let output =
             wait::until("a federation token", || self.any().carrack(&self.token, &arguments).output_or_reason());
+
         let output: Value = serde_json::from_str(&output).expect("the federation token output is not JSON");
         output["Token"].as_str().expect("the federation token output has no `Token` field").to_owned()
     }
@@ -190,6 +201,7 @@ impl Cluster {
         server.has_default_timing = self.links.is_some();
         server.flags = self.servers[0].flags.clone();
         server.program = self.servers[0].program.clone();
+
         server.start(Start::Join(&token));
         self.join_tokens.push(token);
         self.servers.push(server);
@@ -204,6 +216,7 @@ impl Cluster {
         let output = wait::until("a join token", || {
             self.any().carrack(&self.token, &["token", "join", "--node", name, "--format", "json"]).output_or_reason()
         });
+
         let output: Value = serde_json::from_str(&output).expect("the join token output is not JSON");
         output["Token"].as_str().expect("the join token output has no `Token` field").to_owned()
     }
@@ -265,9 +278,11 @@ impl Cluster {
                 if problems.any(|problem| problem["Code"] == "server_removed") {
                     continue;
                 }
+
                 let leader = status["Leader"]["NodeName"].as_str();
                 leaders.push(leader.ok_or_else(|| format!("{} reports no leader", server.name))?.to_owned());
             }
+
             leaders.dedup();
             match leaders.as_slice() {
                 [leader] => self.check_running(leader).map(|()| leader.clone()),
@@ -287,8 +302,8 @@ impl Cluster {
     }
 
     fn check_running(&self, name: &str) -> Result<(), String> {
-        let is_started = self.servers.iter().any(|server| server.name == name && server.is_running());
-        wait::holds(is_started, || format!("the reported leader {name} is not running"))
+        let is_running = self.servers.iter().any(|server| server.name == name && server.is_running());
+        wait::holds(is_running, || format!("the reported leader {name} is not running"))
     }
 
     /// Returns the names of the running followers.
@@ -298,8 +313,8 @@ impl Cluster {
     #[track_caller]
     pub fn followers(&self) -> Vec<String> {
         let leader = self.leader();
-        let started = self.servers.iter().filter(|server| server.is_running() && server.name != leader);
-        started.map(|server| server.name.clone()).collect()
+        let followers = self.servers.iter().filter(|server| server.is_running() && server.name != leader);
+        followers.map(|server| server.name.clone()).collect()
     }
 
     /// Waits until the server `name` is a voter.
@@ -308,21 +323,23 @@ impl Cluster {
     /// Panics on timeout, or if the server exits.
     #[track_caller]
     pub fn wait_until_voting(&mut self, name: &str) {
-        let change = wait::until(&format!("{name} to become a voter"), || {
+        let change_index = wait::until(&format!("{name} to become a voter"), || {
             if let Some(status) = self.server(name).exit_status() {
                 panic!("{name} exited with {status}\n{}", self.server(name).log_tail());
             }
+
             let status = self.servers[0].status(&self.token)?;
             let members = status["Members"].as_array().ok_or("the status has no `Members`")?;
             let is_voting = members.iter().any(|member| member["NodeName"] == name && member["Voter"] == true);
             wait::holds(is_voting, || format!("{members:?}"))?;
             Ok(status["LastLogIndex"].as_u64().expect("the log index is not a number"))
         });
+
         // Until Raft commits the joint configuration, it needs a majority of the previous voters. Wait for the commit
         // before the test can stop a server.
         wait::until("the membership change to be committed", || {
             let committed = self.servers[0].status(&self.token)?["CommittedIndex"].as_u64().unwrap_or_default();
-            wait::holds(committed >= change, || format!("commit index {committed}, expected {change}"))
+            wait::holds(committed >= change_index, || format!("commit index {committed}, expected {change_index}"))
         });
     }
 
@@ -353,6 +370,7 @@ impl Cluster {
         let leader_server = self.leader_server();
         let committed = wait::until("the leader's status", || leader_server.status(&self.token));
         let committed = committed["CommittedIndex"].as_u64().expect("the log index is not a number");
+
         for server in self.servers.iter().filter(|server| server.is_running()) {
             wait::until(&format!("{} to catch up", server.name), || {
                 let applied = server.status(&self.token)?["AppliedIndex"].as_u64().unwrap_or_default();
@@ -379,6 +397,7 @@ impl Cluster {
     pub fn issuance_logs(&self) -> Vec<IssuanceLog> {
         self.wait_until_caught_up();
         self.wait_until_equal();
+
         let logs: Vec<IssuanceLog> = self.servers.iter().map(|server| IssuanceLog::of(server, &self.token)).collect();
         for (log, server) in logs.iter().zip(&self.servers) {
             assert!(*log == logs[0], "{} and {} hold different issuance logs", server.name, self.servers[0].name);
@@ -393,12 +412,15 @@ impl Cluster {
             let statuses: Result<Vec<Value>, String> =
                 self.servers.iter().map(|server| server.status(&self.token)).collect();
             let statuses = statuses?;
+
             let indexes: Vec<&Value> = statuses.iter().map(|status| &status["AppliedIndex"]).collect();
             let are_equal = indexes.iter().all(|index| *index == indexes[0]);
             wait::holds(are_equal, || format!("{indexes:?}"))?;
+
             let head = |status: &Value| (status["IssuanceHead"].clone(), status["IssuanceCount"].clone());
             Ok(statuses.iter().map(head).collect::<Vec<_>>())
         });
+
         assert!(
             heads.iter().all(|head| *head == heads[0]),
             "the servers' issuance log hashes differ at the same applied index: {heads:?}"
@@ -423,6 +445,7 @@ fn bootstrap_acl(server: &Server) -> String {
     let output = wait::until("the ACL bootstrap", || {
         server.carrack("", &["acl", "bootstrap", "--format", "json"]).output_or_reason()
     });
+
     let output: Value = serde_json::from_str(&output).expect("the `acl bootstrap` output is not JSON");
     output["SecretID"].as_str().expect("the bootstrap token has no `SecretID`").to_owned()
 }

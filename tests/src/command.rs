@@ -38,12 +38,14 @@ impl Carrack {
     pub fn of(program: &Path, arguments: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Self {
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null());
+
         let is_setting = |name: &str| ["CARRACK_", "CONSUL_"].iter().any(|prefix| name.starts_with(prefix));
         for (name, _) in std::env::vars_os() {
             if name.to_str().is_none_or(is_setting) {
                 command.env_remove(name);
             }
         }
+
         Self { command }
     }
 
@@ -75,12 +77,14 @@ impl Carrack {
         let mut command = Command::new("sh");
         command.arg("-c").arg(format!("{script} && exec \"$0\" \"$@\""));
         command.arg(self.command.get_program()).args(self.command.get_args()).stdin(Stdio::null());
+
         for (name, value) in self.command.get_envs() {
             match value {
                 Some(value) => command.env(name, value),
                 None => command.env_remove(name),
             };
         }
+
         Self { command }
     }
 
@@ -115,6 +119,7 @@ impl CommandResult {
             None => Some(serde_json::from_str::<Value>(line).ok()?["Code"].as_str()?.to_owned()),
         })
     }
+
     /// Returns the standard output on success, or else a description of the failure.
     pub fn output_or_reason(self) -> Result<String, String> {
         match self.code {

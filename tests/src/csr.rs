@@ -79,8 +79,11 @@ impl CsrKey {
     pub fn request_with(&self, spki: &[u8], extensions: &[Vec<u8>]) -> Vec<u8> {
         let extensions = element(SEQUENCE, &extensions.concat());
         let attribute = sequence(&[object(EXTENSION_REQUEST), element(SET, &extensions)]);
-        let (version, subject) = (element(INTEGER, &[0]), element(SEQUENCE, &[]));
+
+        let version = element(INTEGER, &[0]);
+        let subject = element(SEQUENCE, &[]);
         let info = sequence(&[version, subject, spki.to_vec(), element(ATTRIBUTES, &attribute)]);
+
         let signature = self.0.sign(&info).expect("failed to sign the CSR");
         sequence(&[info, sequence(&[object(ECDSA_WITH_SHA256)]), bits(&signature)])
     }
@@ -114,6 +117,7 @@ pub fn rsa_spki(modulus_bits: usize, is_odd: bool, exponent: &[u8]) -> Vec<u8> {
     let mut modulus = vec![0xc3; modulus_bits / 8 + 1];
     modulus[0] = 0;
     modulus[modulus_bits / 8] = u8::from(is_odd);
+
     let key = sequence(&[element(INTEGER, &modulus), element(INTEGER, exponent)]);
     sequence(&[sequence(&[object(RSA_ENCRYPTION), element(0x05, &[])]), bits(&key)])
 }
@@ -150,16 +154,17 @@ fn element(tag: u8, content: &[u8]) -> Vec<u8> {
     let length = content.len();
     let octets = length.to_be_bytes();
     let significant = &octets[octets.iter().take_while(|octet| **octet == 0).count()..];
-    let mut whole = vec![tag];
+
+    let mut encoded = vec![tag];
     match u8::try_from(length) {
-        Ok(short) if short < 0x80 => whole.push(short),
+        Ok(short) if short < 0x80 => encoded.push(short),
         _ => {
-            whole.push(0x80 | u8::try_from(significant.len()).expect("the DER length has too many octets"));
-            whole.extend_from_slice(significant);
+            encoded.push(0x80 | u8::try_from(significant.len()).expect("the DER length has too many octets"));
+            encoded.extend_from_slice(significant);
         }
     }
-    whole.extend_from_slice(content);
-    whole
+    encoded.extend_from_slice(content);
+    encoded
 }
 
 #[cfg(test)]
@@ -172,8 +177,10 @@ mod tests {
     fn a_well_formed_csr_is_accepted() {
         let id = "spiffe://example.org/ns/default/dc/dc1/svc/web";
         let csr = CsrKey::generate().request(&[San::Uri(id)]);
+
         let verified = VerifiedCsr::verify(&csr, &CsrLimits::default()).expect("the DER CSR was rejected");
         assert_eq!(verified.identity().to_string(), id);
+
         let verified = VerifiedCsr::verify_pem(&pem(&csr), &CsrLimits::default()).expect("the PEM CSR was rejected");
         assert_eq!(verified.identity().to_string(), id);
     }

@@ -34,11 +34,13 @@ impl Python {
         fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
         lock.lock().context("failed to wait for another run that installs the clients")?;
+
         let python = Self { executable: directory.join("venv/bin/python") };
         let stamp = directory.join("installed.txt");
         if fs::read_to_string(&stamp).is_ok_and(|installed| installed == requirements) && python.executable.exists() {
             return Ok(python);
         }
+
         python.install(&directory, requirements)?;
         fs::write(&stamp, requirements)?;
         Ok(python)
@@ -48,6 +50,7 @@ impl Python {
         let environment = directory.join("venv");
         let created = Command::new("python3").args(["-m", "venv", "--clear"]).arg(&environment).output();
         check_output("python3 -m venv (Debian: apt install python3-venv)", created?)?;
+
         let requirements = directory.join("requirements.txt");
         fs::write(&requirements, packages)?;
         // Compiling all of Ansible's modules takes longer than its test.
@@ -85,16 +88,19 @@ impl Node {
         fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
         let lock = fs::File::create(directory.join("lock"))?;
         lock.lock().context("failed to wait for another run that installs the clients")?;
+
         let stamp = directory.join("installed.json");
         if fs::read_to_string(&stamp).is_ok_and(|installed| installed == PACKAGE_LOCK) {
             return Ok(Self { directory });
         }
+
         for (name, text) in [("package.json", PACKAGE), ("package-lock.json", PACKAGE_LOCK)] {
             fs::write(directory.join(name), text)?;
         }
         let install = ["ci", "--ignore-scripts", "--no-audit", "--no-fund"];
         let installed = Command::new("npm").args(install).current_dir(&directory).output();
         check_output("npm ci", installed.context("failed to start npm (Debian: apt install npm)")?)?;
+
         fs::write(&stamp, PACKAGE_LOCK)?;
         Ok(Self { directory })
     }
@@ -109,12 +115,14 @@ impl Node {
 }
 
 /// Returns the standard output of a successful command, or an error with all of its output.
-fn check_output(what: &str, output: Output) -> anyhow::Result<String> {
+fn check_output(description: &str, output: Output) -> anyhow::Result<String> {
     if !output.status.success() {
-        let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-        bail!("{what} exited with {}\n{out}{err}", output.status);
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        bail!("{description} exited with {}\n{stdout}{stderr}", output.status);
     }
-    ensure!(output.stdout.len() < OUTPUT_BYTES_MAX, "{what} printed more than {OUTPUT_BYTES_MAX} bytes");
+
+    ensure!(output.stdout.len() < OUTPUT_BYTES_MAX, "{description} printed more than {OUTPUT_BYTES_MAX} bytes");
     Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 

@@ -49,6 +49,7 @@ pub async fn join_agent(address: &str, token: &AgentTokenText) -> anyhow::Result
     let path = SpiffePath::Agent { datacenter: token.datacenter.clone(), node: token.node.clone() };
     let agent_identity = Identity::Spiffe(SpiffeId { trust_domain: token.trust_domain.clone(), path });
     let csr = build_csr(&*signer, &RequestedName::Leaf(&agent_identity))?;
+
     let dialer = ClientDialer::new(Arc::new(Tcp), ServerRoots::Pinned(token.pin), &clock(), Alpn::Http2);
     let request = JoinRequest {
         secret: token.secret.to_vec().into(),
@@ -56,6 +57,7 @@ pub async fn join_agent(address: &str, token: &AgentTokenText) -> anyhow::Result
         csr: csr.as_bytes().to_vec().into(),
     };
     let response = AgentsClient::new(channel(dialer, address).await?).join(request).await?.into_inner();
+
     let chain = std::iter::once(&response.certificate).chain(&response.chain).map(|der| Der::from(der.as_ref()));
     let chain: Vec<Der> = chain.collect();
     Ok(ServerCredential { key, chain_pem: pem::encode_certificates(chain.iter()) })
@@ -85,9 +87,11 @@ pub async fn connect_agent_over(
 async fn channel(dialer: ClientDialer, address: &str) -> anyhow::Result<Channel> {
     let address = address.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
-        let (dialer, address) = (dialer.clone(), address.clone());
+        let dialer = dialer.clone();
+        let address = address.clone();
         async move { dialer.dial(&address).await.map(TokioIo::new) }
     });
+
     let endpoint = Endpoint::from_static("https://server.carrack.invalid");
     endpoint.connect_with_connector(connector).await.context("failed to connect to the server")
 }
@@ -104,7 +108,8 @@ impl Signer {
     pub fn of(server: &Server) -> anyhow::Result<Self> {
         let path = server.data_directory().join("server-ca.pem");
         let roots = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-        let (address, roots) = (server.grpc.to_string(), ServerRoots::from_pem(&roots)?);
+        let address = server.grpc.to_string();
+        let roots = ServerRoots::from_pem(&roots)?;
         Ok(Self(runtime().block_on(connect(&address, roots))?))
     }
 
@@ -118,6 +123,7 @@ impl Signer {
             let value = secret.parse().expect("the ACL token is not a valid gRPC metadata value");
             request.metadata_mut().insert("x-consul-token", value);
         }
+
         let mut client = self.0.clone();
         runtime().block_on(client.sign(request)).map(tonic::Response::into_inner)
     }

@@ -61,6 +61,7 @@ impl Http {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let tls = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let tls = tls.expect("TLS 1.3 is unsupported").with_root_certificates(roots);
+
         let client = reqwest::Client::builder()
             .tls_backend_preconfigured(tls.with_no_client_auth())
             .no_proxy()
@@ -68,6 +69,7 @@ impl Http {
             .timeout(TIMEOUT)
             .build();
         let client = client.expect("failed to build the HTTP client");
+
         Self { client, base, token: None, headers: Vec::new() }
     }
 
@@ -118,6 +120,7 @@ impl Http {
         for (name, value) in &self.headers {
             request = request.header(name, value);
         }
+
         let response = request.send().await.map_err(|error| format!("{error:?}"))?;
         let status = response.status().as_u16();
         let header = |(name, value): (&reqwest::header::HeaderName, &reqwest::header::HeaderValue)| {

@@ -84,23 +84,25 @@ pub struct Datacenter {
 
 impl InProcessNode {
     fn new(name: &str, datacenter: &str, settings: &Settings, directory: &Path) -> Self {
-        let at = || free_address().to_string();
+        let address = || free_address().to_string();
         let mut flags = BTreeMap::from([
             ("data_dir", directory.join(name).display().to_string()),
             ("node_name", name.to_owned()),
             ("datacenter", datacenter.to_owned()),
             ("without_recovery", "true".to_owned()),
-            ("listen.raft", at()),
-            ("listen.grpc", at()),
-            ("listen.wan", at()),
-            ("listen.http", at()),
+            ("listen.raft", address()),
+            ("listen.grpc", address()),
+            ("listen.wan", address()),
+            ("listen.http", address()),
             ("listen.https", "off".to_owned()),
         ]);
         flags.extend(settings.iter().map(|(key, value)| (*key, value.clone())));
+
         let timing = raft_timing::SLOW.into_iter().filter(|_| cfg!(debug_assertions));
         let environment = timing.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let layers = Layers { file: None, environment, flags, ..Layers::default() };
         let config = config::load(&layers, Purpose::Bootstrap).expect("invalid settings").config;
+
         Self { name: name.into(), clock: SkewedClock::default(), server: None, config }
     }
 
@@ -125,12 +127,14 @@ impl InProcessNode {
         // Unlock explicitly. Closing the file is not enough, because another test's child may have inherited it.
         let is_unused = |file: File| file.try_lock().is_ok() && file.unlock().is_ok();
         until("the data directory is unlocked", || File::open(&lock).map_or(true, is_unused)).await?;
+
         // When a test's tokio runtime shuts down, it drops the server's tasks one by one, and the server reports a
         // fatal error. That error must not exit the process, which other tests share.
         let name = self.name.clone();
         let fatal: FatalHook = Arc::new(move |reason| tracing::error!("server {name} hit a fatal error: {reason}"));
         let wall_clock = Arc::new(self.clock.clone());
         let ports = ServerPorts { wall_clock, fatal, ..ServerPorts::for_host()? };
+
         self.server = Some(Server::start(self.config.clone(), start, ports).await?);
         Ok(())
     }
@@ -173,9 +177,11 @@ impl Datacenter {
 
     async fn bootstrap(size: usize, name: &str, settings: Settings, start: StartMode) -> anyhow::Result<Self> {
         show_logs();
+
         let directory = tempfile::tempdir()?;
         let mut first = InProcessNode::new(NAMES[0], name, &settings, directory.path());
         first.start(start).await?;
+
         let mut datacenter = Self { nodes: vec![first], name: name.into(), settings, directory };
         datacenter.wait_until_all_issue().await?;
         for name in &NAMES[1..size] {
@@ -189,6 +195,7 @@ impl Datacenter {
         let mut node = InProcessNode::new(name, &self.name, &self.settings, self.directory.path());
         let first = self.nodes[0].running().context();
         let token = create_join_token(first, Name::parse("node name", name)?, TOKEN_TTL_DEFAULT, None, None).await?.0;
+
         node.start(StartMode::Join(token)).await?;
         self.nodes.push(node);
         self.wait_until_all_issue().await
@@ -213,17 +220,18 @@ impl Datacenter {
 
     /// Waits for a leader, and returns its index in `nodes`.
     pub async fn leader(&self) -> anyhow::Result<usize> {
-        let mut found = None;
+        let mut leader_index = None;
         until("a leader is ready to accept commands", || {
-            found = self.nodes.iter().position(|node| {
+            leader_index = self.nodes.iter().position(|node| {
                 node.server
                     .as_ref()
                     .is_some_and(|server| server.context().replica.status().leadership.is_ready_leader())
             });
-            found.is_some()
+            leader_index.is_some()
         })
         .await?;
-        found.ok_or_else(|| anyhow::anyhow!("there is no leader"))
+
+        leader_index.ok_or_else(|| anyhow::anyhow!("there is no leader"))
     }
 }
 
@@ -236,10 +244,14 @@ fn show_logs() {
 }
 
 /// Waits until a condition holds.
-pub async fn until(what: &str, mut condition: impl FnMut() -> bool) -> anyhow::Result<()> {
+pub async fn until(description: &str, mut condition: impl FnMut() -> bool) -> anyhow::Result<()> {
     let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        anyhow::ensure!(Instant::now() < deadline, "timed out after {} s waiting until: {what}", TIMEOUT.as_secs());
+        anyhow::ensure!(
+            Instant::now() < deadline,
+            "timed out after {} s waiting until: {description}",
+            TIMEOUT.as_secs()
+        );
         sleep(POLL_INTERVAL).await;
     }
     Ok(())

@@ -37,15 +37,18 @@ impl IssuanceLog {
     pub fn of(server: &Server, token: &str) -> Self {
         let client = server.client().with_token(token);
         let mut log = Self { head: String::new(), length: 0, records: Vec::new() };
+
         loop {
             let after =
                 log.records.last().map_or(0, |record| record["Sequence"].as_u64().expect("a record has no `Sequence`"));
             let path = format!("/v1/carrack/issuance?stale&limit={PAGE}&after={after}");
             let page = wait::until("a page of the issuance log", || client.read(&path));
+
             log.head = page["Head"].as_str().expect("the issuance log response has no `Head`").to_owned();
             log.length = page["Length"].as_u64().expect("the issuance log response has no `Length`");
             let records = page["Records"].as_array().expect("the issuance log response has no `Records`");
             log.records.extend(records.iter().cloned());
+
             if records.is_empty() {
                 return log;
             }
@@ -77,35 +80,39 @@ impl IssuanceLog {
         for (position, record) in self.records.iter().enumerate() {
             let sequence = record["Sequence"].as_u64().expect("an issuance log record has no `Sequence`");
             assert_eq!(sequence, position as u64 + 1, "records are missing from the issuance log");
+
             let index = record["Index"].as_u64().expect("an issuance log record has no `Index`");
             let names = record["DNSNames"].as_array().into_iter().flatten();
             let names = names
                 .map(|name| name.as_str().expect("a DNS name is not a string").parse().expect("invalid DNS name"))
                 .collect();
+
             head = link(&head, sequence, index, timestamp(record, "RecordedAt"), &issuance(record), &names);
             assert_eq!(head.to_string(), text(record, "Hash"), "the hash chain breaks at record {sequence}");
         }
+
         assert_eq!((head.to_string(), self.records.len() as u64), (self.head.clone(), self.length));
     }
 }
 
 /// Parses the fields that the hash chain covers. Assumes that the certificate was issued to an ACL token.
 fn issuance(record: &Value) -> Issuance {
-    let login = |text: &str| AccessorId(text.parse().expect("invalid accessor ID"));
+    let parse_accessor = |text: &str| AccessorId(text.parse().expect("invalid accessor ID"));
     let grant = text(record, "Grant").strip_prefix("token ").expect("the record's `Grant` does not name an ACL token");
     let holder = text(record, "Holder").strip_prefix("login ").and_then(|holder| holder.split_once(" slot "));
-    let (keeper, slot) = holder.expect("the record's `Holder` does not have the form `login ID slot SLOT`");
+    let (holder_accessor, slot) = holder.expect("the record's `Holder` does not have the form `login ID slot SLOT`");
     let identity: SpiffeId = text(record, "Identity").parse().expect("invalid SPIFFE ID");
+
     Issuance {
         serial: text(record, "Serial").parse().expect("invalid serial number"),
         identity: Identity::Spiffe(identity).into(),
-        grant: Grant::Token(login(grant)).into(),
+        grant: Grant::Token(parse_accessor(grant)).into(),
         public_key: digest(record, "PublicKeyDigest"),
         certificate: digest(record, "CertificateDigest"),
         not_before: timestamp(record, "NotBefore"),
         not_after: timestamp(record, "NotAfter"),
         issuer: text(record, "Issuer").parse().expect("invalid key ID"),
-        holder: Holder { id: HolderId::Login(login(keeper)), slot: slot.into() }.into(),
+        holder: Holder { id: HolderId::Login(parse_accessor(holder_accessor)), slot: slot.into() }.into(),
         deadline: timestamp(record, "Deadline"),
     }
 }

@@ -49,11 +49,13 @@ pub fn plaintext_keys(cluster: &mut Cluster) -> Needles {
             let names = format!("{:?}", files(&keys));
             wait::holds(names.contains("/jwt-") && names.contains("/issuer-") && !names.contains(".new"), || names)
         });
+
         // A running server deletes files that a snapshot has made obsolete.
         server.pause();
         add_keys(&server.data_directory(), &mut needles);
         server.resume();
     }
+
     needles
 }
 
@@ -72,12 +74,16 @@ pub fn assert_no_key(data: &Path, needles: &Needles) {
 #[track_caller]
 pub fn migrate_under_load(cluster: &mut Cluster, keys: WrappingKeys<'_>) {
     let clients = Vec::from_iter(cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)));
-    let (body, turn) = (json!({ "Csr": csr(cluster, "load") }), AtomicUsize::new(0));
+    let body = json!({ "Csr": csr(cluster, "load") });
+    let turn = AtomicUsize::new(0);
     let restarting = Arc::new(RwLock::new(None));
     let excluded = restarting.clone();
+
     let load = SteadyLoad::start(move || {
-        let (excluded, first) = (excluded.read().expect("the test has panicked"), turn.fetch_add(1, Ordering::Relaxed));
+        let excluded = excluded.read().expect("the test has panicked");
+        let first = turn.fetch_add(1, Ordering::Relaxed);
         let servers = (first..first + clients.len()).map(|number| number % clients.len());
+
         let mut errors = Vec::new();
         // A stalled machine can cause an election, after which a client tries the next server.
         for number in servers.filter(|number| Some(*number) != *excluded) {
@@ -89,17 +95,21 @@ pub fn migrate_under_load(cluster: &mut Cluster, keys: WrappingKeys<'_>) {
         }
         Err(errors.join("; "))
     });
+
     for (number, server) in cluster.servers.iter_mut().enumerate() {
         *restarting.write().expect("a client has panicked") = Some(number);
         assert!(server.stop().success(), "{}", server.log_tail());
         load.wait_for(CERTIFICATES_PER_STEP);
+
         set_wrapping_keys(server, keys);
         server.start(Start::Again);
         server.wait_until_ready();
+
         *restarting.write().expect("a client has panicked") = None;
         load.wait_for(CERTIFICATES_PER_STEP);
     }
     load.expect_no_failure();
+
     let backend = keys.0.split(':').next().unwrap_or_default();
     wait::until("the status to show the backend of every server", || {
         let status = cluster.any().status(&cluster.token)?;
@@ -116,9 +126,12 @@ pub fn expect_refused_start(server: &mut Server, keys: WrappingKeys<'_>, phrase:
         let paths = files(&data).into_iter().filter(|path| !path.ends_with("lock"));
         Vec::from_iter(paths.map(|path| (fs::read(&path).expect("failed to read a file of the data directory"), path)))
     };
-    let (before, logged) = (contents(), server.log().len());
+    let before = contents();
+    let logged = server.log().len();
+
     set_wrapping_keys(server, keys);
     server.start(Start::Again);
+
     assert_eq!(server.wait_for_exit().code(), Some(1), "{}", server.log_tail());
     assert!(server.log()[logged..].contains(phrase), "expected `{phrase}`: {}", server.log_tail());
     assert!(contents() == before, "a refused start changed the data directory");
@@ -130,10 +143,12 @@ pub fn expect_refused_start(server: &mut Server, keys: WrappingKeys<'_>, phrase:
 pub fn wait_for_problem(server: &Server, token: &str, code: &str, phrase: Option<&str>) {
     wait::until(&format!("the problem {code} with {phrase:?}"), || {
         let problems = server.status(token)?["ProblemDetails"].take();
-        let mut found = problems.as_array().into_iter().flatten().filter(|problem| problem["Code"] == code);
+        let mut matching = problems.as_array().into_iter().flatten().filter(|problem| problem["Code"] == code);
         let is_expected = match phrase {
-            Some(phrase) => found.any(|problem| problem["Message"].as_str().is_some_and(|it| it.contains(phrase))),
-            None => found.next().is_none(),
+            Some(phrase) => {
+                matching.any(|problem| problem["Message"].as_str().is_some_and(|message| message.contains(phrase)))
+            }
+            None => matching.next().is_none(),
         };
         wait::holds(is_expected, || problems.to_string())
     });

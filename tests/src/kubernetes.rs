@@ -72,7 +72,7 @@ struct Objects {
     config_maps: BTreeMap<(String, String), Value>,
     fault: Option<Fault>,
     /// Number of upcoming requests to reject with 503.
-    refused: usize,
+    refusals_left: usize,
     connections: usize,
     last_id: u128,
 }
@@ -105,7 +105,9 @@ impl Kubernetes {
     pub fn start() -> Self {
         let (ca, config) = generate_tls_config();
         let objects = Arc::<Mutex<Objects>>::default();
-        let (acceptor, served) = (TlsAcceptor::from(Arc::new(config)), objects.clone());
+        let acceptor = TlsAcceptor::from(Arc::new(config));
+        let served = objects.clone();
+
         let address = runtime().block_on(async move {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a loopback port");
             let address = listener.local_addr().expect("the listener has no address");
@@ -116,6 +118,7 @@ impl Kubernetes {
             });
             address
         });
+
         Self { address, ca, objects }
     }
 
@@ -126,6 +129,7 @@ impl Kubernetes {
         kubernetes.create_account("shop", "web");
         kubernetes.create_account("carrack", "reviewer");
         kubernetes.allow("carrack", "reviewer", &REVIEWER_PERMISSIONS);
+
         let token = kubernetes.token("carrack", "reviewer", &[]);
         (kubernetes, token)
     }
@@ -186,23 +190,28 @@ impl Kubernetes {
     fn sign(&self, namespace: &str, name: &str, audiences: &[&str], lifetime_seconds: Option<u64>) -> String {
         let mut objects = self.objects();
         objects.last_id += 1;
+
         let account = objects.accounts.get(&(namespace.to_owned(), name.to_owned())).expect("no such service account");
         let audiences = if audiences.is_empty() { &[DEFAULT_AUDIENCE] } else { audiences };
         let audiences = audiences.iter().map(|audience| (*audience).to_owned()).collect();
         let issued = TokenInfo { namespace: namespace.into(), name: name.into(), uid: account.uid.clone(), audiences };
+
         let mut claims = json!({
             "aud": issued.audiences, "iss": DEFAULT_AUDIENCE, "sub": issued.user(), "jti": objects.last_id.to_string(),
             "kubernetes.io": { "namespace": namespace, "serviceaccount": { "name": name, "uid": issued.uid } },
         });
         if let Some(seconds) = lifetime_seconds {
             let now = SystemClock.now().seconds();
-            (claims["iat"], claims["exp"]) = (json!(now), json!(now + seconds));
+            claims["iat"] = json!(now);
+            claims["exp"] = json!(now + seconds);
         }
+
         let parts = [r#"{"alg":"RS256","kid":"of-the-cluster"}"#.to_owned(), claims.to_string()];
         // The JWT signature is fake. Only this mock verifies tokens, and it does so by looking them up.
         let signature = format!("{:0256x}", objects.last_id);
         let token = parts.into_iter().chain([signature]).map(|part| URL_SAFE_NO_PAD.encode(part));
         let token = token.collect::<Vec<_>>().join(".");
+
         objects.tokens.insert(token.clone(), issued);
         token
     }
@@ -224,7 +233,7 @@ impl Kubernetes {
 
     /// Rejects the next `count` requests with 503.
     pub fn refuse(&self, count: usize) {
-        self.objects().refused = count;
+        self.objects().refusals_left = count;
     }
 
     /// Writes a wrapper script that runs `carrack` as if in a pod, and returns its path. The script exports the API
@@ -243,6 +252,7 @@ exec unshare --mount --propagation private {user}sh -c '{IN_POD}' '{}' '{}' \"$@
             files.display(),
             binary::carrack().display()
         );
+
         script::write(&program, &lines);
         program
     }
@@ -260,11 +270,13 @@ fn generate_tls_config() -> (String, ServerConfig) {
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     ca.distinguished_name.push(rcgen::DnType::CommonName, "kubernetes");
     let root = ca.self_signed(&key).expect("failed to self-sign the CA").pem();
+
     let server_key = KeyPair::generate().expect("failed to generate a key");
     let names = ["127.0.0.1", "localhost", "kubernetes.default.svc"].map(Into::into);
     let leaf = CertificateParams::new(names).expect("invalid SAN").signed_by(&server_key, &Issuer::new(ca, key));
     let leaf = leaf.expect("failed to sign the server certificate").der().clone();
     let server_key = PrivateKeyDer::from_pem_slice(server_key.serialize_pem().as_bytes()).expect("invalid private key");
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config =
@@ -275,6 +287,7 @@ fn generate_tls_config() -> (String, ServerConfig) {
 async fn serve(acceptor: TlsAcceptor, stream: TcpStream, objects: Arc<Mutex<Objects>>) {
     let Ok(stream) = acceptor.accept(stream).await else { return };
     objects.lock().unwrap_or_else(PoisonError::into_inner).connections += 1;
+
     let service = service_fn(move |request| respond(request, objects.clone()));
     // The client may disconnect at any time.
     drop(http1::Builder::new().serve_connection(TokioIo::new(stream), service).await);
@@ -288,6 +301,7 @@ async fn respond(
     let body = body.collect().await.map(|body| body.to_bytes()).unwrap_or_default();
     let body = serde_json::from_slice(&body).unwrap_or(Value::Null);
     let bearer = head.headers.get("authorization").and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
+
     let reply = {
         let mut objects = objects.lock().unwrap_or_else(PoisonError::into_inner);
         objects.respond(head.method.as_str(), head.uri.path(), bearer.unwrap_or_default(), &body)
@@ -297,6 +311,7 @@ async fn respond(
             std::future::pending::<()>().await;
         }
     };
+
     let mut response = Response::new(Full::new(Bytes::from(body.to_string())));
     *response.status_mut() = status.try_into().expect("invalid status code");
     response.headers_mut().insert("content-type", "application/json".parse().expect("invalid header value"));
@@ -314,10 +329,11 @@ fn failure(code: u16, reason: &str, message: &str, details: &Value) -> (u16, Val
 impl Objects {
     /// Returns the status and the body, or `None` if the request should hang.
     fn respond(&mut self, method: &str, path: &str, bearer: &str, body: &Value) -> Option<(u16, Value)> {
-        if self.refused > 0 {
-            self.refused -= 1;
+        if self.refusals_left > 0 {
+            self.refusals_left -= 1;
             return Some(failure(503, "ServiceUnavailable", "apiserver is shutting down", &Value::Null));
         }
+
         match &self.fault {
             Some(Fault::Hang) => return None,
             Some(Fault::Status(status)) => {
@@ -328,18 +344,22 @@ impl Objects {
             }
             _ => {}
         }
-        let is_own = |issued: &&TokenInfo| issued.audiences.iter().any(|audience| audience == DEFAULT_AUDIENCE);
-        let Some(user) = self.tokens.get(bearer).filter(is_own).map(TokenInfo::user) else {
+
+        let has_default_audience =
+            |issued: &&TokenInfo| issued.audiences.iter().any(|audience| audience == DEFAULT_AUDIENCE);
+        let Some(user) = self.tokens.get(bearer).filter(has_default_audience).map(TokenInfo::user) else {
             return Some(failure(401, "Unauthorized", "Unauthorized", &Value::Null));
         };
-        let may = |permission: &str| self.permissions.contains(&(user.clone(), permission.to_owned()));
+
+        let is_allowed = |permission: &str| self.permissions.contains(&(user.clone(), permission.to_owned()));
         let forbidden = |permission: &str| {
             let (verb, resource) = permission.split_once(' ').unwrap_or_default();
             let message = format!("{resource} is forbidden: User \"{user}\" cannot {verb} resource \"{resource}\"");
             failure(403, "Forbidden", &message, &json!({ "kind": resource }))
         };
+
         Some(match (method, path) {
-            ("POST", "/apis/authentication.k8s.io/v1/tokenreviews") if !may(REVIEWER_PERMISSIONS[0]) => {
+            ("POST", "/apis/authentication.k8s.io/v1/tokenreviews") if !is_allowed(REVIEWER_PERMISSIONS[0]) => {
                 forbidden(REVIEWER_PERMISSIONS[0])
             }
             ("POST", "/apis/authentication.k8s.io/v1/tokenreviews") => (201, self.review(body)),
@@ -347,17 +367,20 @@ impl Objects {
                 let requested = &body["spec"]["resourceAttributes"];
                 let permission =
                     [&requested["verb"], &requested["resource"]].map(|part| part.as_str().unwrap_or_default());
-                (201, json!({ "kind": "SelfSubjectAccessReview", "status": { "allowed": may(&permission.join(" ")) } }))
+                (
+                    201,
+                    json!({ "kind": "SelfSubjectAccessReview", "status": { "allowed": is_allowed(&permission.join(" ")) } }),
+                )
             }
             ("GET", path) => match path.split('/').collect::<Vec<_>>()[..] {
-                ["", "api", "v1", "namespaces", _, "serviceaccounts", _] if !may(REVIEWER_PERMISSIONS[1]) => {
+                ["", "api", "v1", "namespaces", _, "serviceaccounts", _] if !is_allowed(REVIEWER_PERMISSIONS[1]) => {
                     forbidden(REVIEWER_PERMISSIONS[1])
                 }
                 ["", "api", "v1", "namespaces", namespace, "serviceaccounts", name] => self.account(namespace, name),
                 _ => failure(404, "NotFound", "the server could not find the requested resource", &json!({})),
             },
             ("PATCH", path) => match path.split('/').collect::<Vec<_>>()[..] {
-                ["", "api", "v1", "namespaces", _, "configmaps", _] if !may("patch configmaps") => {
+                ["", "api", "v1", "namespaces", _, "configmaps", _] if !is_allowed("patch configmaps") => {
                     forbidden("patch configmaps")
                 }
                 ["", "api", "v1", "namespaces", namespace, "configmaps", name] => {
@@ -377,12 +400,14 @@ impl Objects {
         if requested.is_empty() {
             requested.push(DEFAULT_AUDIENCE);
         }
+
         let issued = self.tokens.get(spec["token"].as_str().unwrap_or_default());
         let confirmed = issued.map(|issued| {
-            let both =
+            let common =
                 requested.iter().filter(|requested| issued.audiences.iter().any(|audience| audience == *requested));
-            (issued, both.collect::<Vec<_>>())
+            (issued, common.collect::<Vec<_>>())
         });
+
         let status = match confirmed {
             None => json!({ "user": {}, "error": "[invalid bearer token, token lookup failed]" }),
             Some((issued, confirmed)) if confirmed.is_empty() && self.fault != Some(Fault::NoAudiences) => {
@@ -409,6 +434,7 @@ impl Objects {
                 }
             }
         };
+
         json!({
             "kind": "TokenReview", "apiVersion": "authentication.k8s.io/v1",
             "metadata": { "creationTimestamp": null }, "spec": spec, "status": status,
@@ -420,6 +446,7 @@ impl Objects {
             let message = format!("serviceaccounts \"{name}\" not found");
             return failure(404, "NotFound", &message, &json!({ "name": name, "kind": "serviceaccounts" }));
         };
+
         let mut metadata = json!({ "name": name, "namespace": namespace, "uid": account.uid });
         if !account.annotations.is_empty() {
             metadata["annotations"] = json!(account.annotations);

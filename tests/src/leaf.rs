@@ -41,6 +41,7 @@ impl LeafFiles {
         let out = out.to_str().expect("the path is not UTF-8");
         let arguments = ["leaf", "get", service, "--key", kind, "--out", out, "--format", "json"];
         let output: Value = cluster.carrack(&arguments).expect_json();
+
         let file = |name: &str| format!("{out}/{name}");
         Self {
             identity: output["SpiffeID"].as_str().expect("the `leaf get` output has no `SpiffeID`").to_owned(),

@@ -1,5 +1,8 @@
 //! The harness that runs real `carrack` processes for the black-box tests and benchmarks. Tests wait for conditions
 //! with a timeout. When a test fails, the harness prints the servers' logs.
+//!
+//! Start with [`cluster::Cluster`], which forms a datacenter of [`server::Server`] processes. A test then runs CLI
+//! commands with [`command::Carrack`], calls the API with [`http::Http`], and polls for a result with [`wait::until`].
 
 pub mod acme;
 pub mod agent;

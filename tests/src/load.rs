@@ -64,12 +64,16 @@ impl Load {
         let results = Arc::new(Mutex::new(LoadResults::default()));
         let servers: Vec<Http> =
             cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)).collect();
+
         let start = |number: usize| {
-            let (is_stopping, results, servers) = (is_stopping.clone(), results.clone(), servers.clone());
+            let is_stopping = is_stopping.clone();
+            let results = results.clone();
+            let servers = servers.clone();
             let body = json!({ "Csr": csr(cluster, &format!("load-{number}")) });
             thread::spawn(move || run(number, &servers, &body, &is_stopping, &results))
         };
         let clients = (0..clients).map(start).collect();
+
         Self { is_stopping, results, clients }
     }
 
@@ -81,9 +85,9 @@ impl Load {
     pub fn wait_for_one_after(&self, moment: Instant) -> Duration {
         wait::until("a certificate for a client", || {
             let results = self.results.lock().unwrap_or_else(PoisonError::into_inner);
-            let first = results.received.iter().rev().take_while(|received| received.received_at > moment);
+            let recent = results.received.iter().rev().take_while(|received| received.received_at > moment);
             let first =
-                first.filter(|received| received.requested_at > moment).map(|received| received.received_at).min();
+                recent.filter(|received| received.requested_at > moment).map(|received| received.received_at).min();
             first.map(|at| at - moment).ok_or_else(|| format!("only {} earlier certificates", results.received.len()))
         })
     }
@@ -110,6 +114,7 @@ impl Load {
         for client in self.clients.drain(..) {
             client.join().expect("a client thread panicked");
         }
+
         let results = std::mem::take(&mut *self.results.lock().unwrap_or_else(PoisonError::into_inner));
         assert!(
             results.unexpected.is_empty(),
@@ -139,11 +144,11 @@ pub fn csr(cluster: &Cluster, service: &str) -> String {
 /// Like [`csr`], for a key of the given type.
 pub fn csr_with_key(cluster: &Cluster, service: &str, kind: KeyKind) -> String {
     let status = wait::until("the server status", || cluster.any().status(&cluster.token));
-    let (domain, datacenter) = (&status["TrustDomain"], &status["Datacenter"]);
-    let (domain, datacenter) =
-        (domain.as_str().expect("no `TrustDomain` found"), datacenter.as_str().expect("no `Datacenter` found"));
+    let domain = status["TrustDomain"].as_str().expect("no `TrustDomain` found");
+    let datacenter = status["Datacenter"].as_str().expect("no `Datacenter` found");
     let id: SpiffeId =
         format!("spiffe://{domain}/ns/default/dc/{datacenter}/svc/{service}").parse().expect("invalid SPIFFE ID");
+
     let key = AwsLcKeyFactory.generate(kind).expect("failed to generate a key");
     let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer");
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id))).expect("failed to build the CSR");
@@ -167,8 +172,10 @@ fn run(number: usize, servers: &[Http], body: &Value, is_stopping: &AtomicBool, 
         if is_stopping.load(Ordering::Relaxed) {
             return;
         }
+
         let requested_at = wait::now();
         let response = server.send("PUT", "/v1/carrack/sign", Some(body));
+
         let mut results = results.lock().unwrap_or_else(PoisonError::into_inner);
         match response {
             Ok(response) if response.status == 200 => {
@@ -181,6 +188,7 @@ fn run(number: usize, servers: &[Http], body: &Value, is_stopping: &AtomicBool, 
             // A connection error is expected when the test has killed the server.
             Err(_) => {}
         }
+
         drop(results);
         thread::sleep(RETRY_DELAY);
     }

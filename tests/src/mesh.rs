@@ -116,6 +116,7 @@ impl Mesh {
             Arc::new(runtime().block_on(Host::start(agent, workloads, &mut tasks)))
         });
         let hosts: Arc<Vec<_>> = Arc::new(hosts.collect());
+
         let mesh = Self { hosts, counts, next: Arc::default(), tasks };
         mesh.start_traffic(pause);
         mesh
@@ -124,7 +125,9 @@ impl Mesh {
     fn start_traffic(&self, pause: Duration) {
         let mut tasks = self.tasks.lock().unwrap_or_else(PoisonError::into_inner);
         for _ in 0..CLIENT_TASKS {
-            let (hosts, counts, next) = (self.hosts.clone(), self.counts.clone(), self.next.clone());
+            let hosts = self.hosts.clone();
+            let counts = self.counts.clone();
+            let next = self.next.clone();
             tasks.spawn_on(
                 async move {
                     loop {
@@ -156,7 +159,9 @@ impl Mesh {
             let handshakes = self.handshakes() - before;
             wait::holds(handshakes >= count, || format!("{handshakes} handshakes, {:?}", self.failures()))
         });
-        let (handshakes, failures) = (self.handshakes(), self.failures());
+
+        let handshakes = self.handshakes();
+        let failures = self.failures();
         assert!(
             failures.is_empty(),
             "handshakes failed during or after {event}; {handshakes} succeeded: {failures:#?}"
@@ -190,20 +195,24 @@ impl Workload {
 impl Host {
     async fn start(agent: &Http, workloads: usize, tasks: &mut JoinSet<()>) -> Self {
         let bundle = watch_path(agent.clone(), "/v1/agent/connect/ca/roots".into(), read_bundle, tasks).await;
-        let mut all = Vec::new();
+
+        let mut started = Vec::new();
         for number in 0..workloads {
             let service = format!("service-{number}");
             let path = format!("/v1/agent/connect/ca/leaf/{service}");
             let leaf = watch_path(agent.clone(), path, read_leaf, tasks).await;
             let certified_key = watch_certified_key(leaf.clone(), tasks);
-            all.push(Workload { service, leaf, certified_key });
+            started.push(Workload { service, leaf, certified_key });
         }
+
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("failed to bind a loopback port");
         let accepts = listener.local_addr().expect("the listener has no address");
-        let by_name =
-            Arc::new(SniResolver(all.iter().map(|it| (it.service.clone(), it.certified_key.clone())).collect()));
-        tasks.spawn(accept(listener, by_name, bundle.clone()));
-        Self { accepts, bundle, workloads: all }
+        let resolver = Arc::new(SniResolver(
+            started.iter().map(|workload| (workload.service.clone(), workload.certified_key.clone())).collect(),
+        ));
+        tasks.spawn(accept(listener, resolver, bundle.clone()));
+
+        Self { accepts, bundle, workloads: started }
     }
 
     /// Returns the workloads on this host.
@@ -272,8 +281,10 @@ async fn watch_path<T: Send + Sync + 'static>(
             }
         }
     };
+
     let (mut index, body) = query("0").await;
     let (sender, receiver) = watch::channel(read(&body));
+
     tasks.spawn(async move {
         loop {
             let (next, body) = query(&index).await;
@@ -304,6 +315,7 @@ async fn connect(hosts: &[Arc<Host>], number: usize, counts: &Counts) {
     let server_host = &hosts[number / hosts.len() % hosts.len()];
     let client = &client_host.workloads[number % client_host.workloads.len()];
     let server = &server_host.workloads[number.wrapping_mul(7) % server_host.workloads.len()];
+
     match timeout(HANDSHAKE_TIMEOUT, handshake(client_host, client, server_host, server)).await {
         Ok(Ok(())) => drop(counts.handshakes.fetch_add(1, Ordering::Relaxed)),
         Ok(Err(error)) => counts.fail(format!("{} to {}: {error}", client.service, server.service)),
@@ -320,9 +332,11 @@ async fn handshake(from: &Host, client: &Workload, to: &Host, server: &Workload)
     let resolver = rustls::sign::SingleCertAndKey::from(CertifiedKey::clone(&certified_key));
     let mut config = config.with_client_cert_resolver(Arc::new(resolver));
     config.resumption = Resumption::disabled();
+
     let name = ServerName::try_from(format!("{}.mesh.test", server.service)).map_err(|error| text(&error))?;
     let stream = TcpStream::connect(to.accepts).await.map_err(|error| text(&error))?;
     let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await.map_err(|error| text(&error))?;
+
     // In TLS 1.3, the client learns that its certificate was rejected only after the handshake, so exchange a byte.
     stream.write_all(b"?").await.map_err(|error| text(&error))?;
     let mut response = [0];
@@ -332,18 +346,20 @@ async fn handshake(from: &Host, client: &Workload, to: &Host, server: &Workload)
 
 async fn accept(
     listener: TcpListener,
-    by_name: Arc<SniResolver>,
+    resolver: Arc<SniResolver>,
     bundle: watch::Receiver<Arc<Vec<CertificateDer<'static>>>>,
 ) {
     while let Ok((stream, _)) = listener.accept().await {
-        let (by_name, bundle) = (by_name.clone(), bundle.borrow().clone());
+        let resolver = resolver.clone();
+        let bundle = bundle.borrow().clone();
         tokio::spawn(async move {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots(&bundle), provider()).build();
             let verifier = verifier.expect("the trust bundle is empty");
             let config = ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13]);
             let config = config.expect("TLS 1.3 is unsupported").with_client_cert_verifier(verifier);
-            let mut config = config.with_cert_resolver(by_name);
+            let mut config = config.with_cert_resolver(resolver);
             config.send_tls13_tickets = 0;
+
             // Ignore a failed handshake here, because the connecting workload records it.
             let Ok(mut stream) = TlsAcceptor::from(Arc::new(config)).accept(stream).await else { return };
             let mut request = [0];

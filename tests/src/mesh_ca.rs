@@ -67,19 +67,22 @@ impl Default for MeshCa {
     /// # Panics
     /// Panics if the sealing key cannot be generated.
     fn default() -> Self {
-        let (key_factory, sealer) = (Arc::new(AwsLcKeyFactory), Arc::new(AgeSealer));
+        let key_factory = Arc::new(AwsLcKeyFactory);
+        let sealer = Arc::new(AgeSealer);
         let keys = ServerKeys::new(Arc::new(MemoryKeyStore::default()), key_factory.clone(), sealer.clone());
-        let own = keys.sealing().expect("failed to generate a sealing key").recipient().to_string();
+        let recipient = keys.sealing().expect("failed to generate a sealing key").recipient().to_string();
+
         let provider = BuiltinProvider::new(key_factory, sealer, Arc::new(keys), Arc::new(SystemEntropy));
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("failed to create a runtime");
-        let seal_to = SealRecipients { slots: vec![(NodeId(1), own)], recovery: None };
+        let seal_to = SealRecipients { slots: vec![(NodeId(1), recipient)], recovery: None };
         Self { provider, seal_to, runtime }
     }
 }
 
 impl MeshCa {
     fn request(&self, key_kind: KeyKind) -> RootRequest {
-        let (trust_domain, seal_to) = (trust_domain(), self.seal_to.clone());
+        let trust_domain = trust_domain();
+        let seal_to = self.seal_to.clone();
         RootRequest {
             trust_domain,
             key_kind,
@@ -102,9 +105,9 @@ impl MeshCa {
     /// # Panics
     /// Panics if a certificate cannot be created.
     pub fn mesh(&self, kind: KeyKind) -> Mesh {
-        let made =
+        let material =
             self.runtime.block_on(self.provider.create_root(self.request(kind))).expect("failed to create the root");
-        self.mesh_under(made)
+        self.mesh_under(material)
     }
 
     /// Imports an operator-supplied root, and creates an issuer and a leaf under it.
@@ -119,14 +122,16 @@ impl MeshCa {
             intermediate_ttl: DAY * 365,
             force_without_cross_signing: false,
         };
-        let made = self.provider.import_root(&supplied, &self.request(KeyKind::default()));
-        self.mesh_under(made.unwrap_or_else(|error| panic!("{error}")))
+        let material = self.provider.import_root(&supplied, &self.request(KeyKind::default()));
+        self.mesh_under(material.unwrap_or_else(|error| panic!("{error}")))
     }
 
-    fn mesh_under(&self, made: NewRoot) -> Mesh {
-        let (created, modified, phase_since) = (Revision::default(), Revision::default(), SystemClock.now());
+    fn mesh_under(&self, material: NewRoot) -> Mesh {
+        let created = Revision::default();
+        let modified = Revision::default();
+        let phase_since = SystemClock.now();
         let root = Root {
-            material: made,
+            material,
             phase: RootPhase::Active,
             activation: 1,
             cross_cert: None,
@@ -134,6 +139,7 @@ impl MeshCa {
             created,
             modified,
         };
+
         let key = new_key();
         let csr = build_csr(&*key, &RequestedName::Issuer(&trust_domain())).expect("failed to build the CSR");
         let to_sign = IssuerToSign {
@@ -146,6 +152,7 @@ impl MeshCa {
         };
         let issuer =
             self.runtime.block_on(self.provider.sign_issuer(&root, to_sign)).expect("failed to sign the issuer");
+
         let facts = CertificateFacts::read(root.material.certificate.as_bytes()).expect("failed to parse the root");
         let leaf_issuer = LeafIssuer::new(issuer.der.clone(), &facts, key, trust_domain(), name("dc1"));
         let csr = build_csr(&*new_key(), &RequestedName::Leaf(&identity())).expect("failed to build the CSR");
@@ -153,6 +160,7 @@ impl MeshCa {
         let now = SystemClock.now();
         let profile = LeafProfile { csr: &csr, serial: serial(), now, clocks: now, ttl: DAY * 3 };
         let leaf = leaf_issuer.expect("invalid issuer").sign(&profile).expect("failed to sign the leaf");
+
         Mesh { root, issuer, leaf }
     }
 
@@ -177,9 +185,11 @@ impl MeshCa {
     pub fn write_served(&self, old: Option<(&Mesh, IsInBundle)>, new: &Mesh, directory: &Path) -> ServedFiles {
         let mut root = new.root.clone();
         root.cross_cert = old.map(|(old, _)| self.cross_sign(&old.root, &new.root));
+
         let former = old.filter(|(_, in_bundle)| in_bundle.0).map(|(old, _)| &old.root);
         let parents = ParentCertificates::new(&root, former).expect("failed to parse the roots");
         let chain = parents.chain_for_leaf(&new.issuer.der, new.leaf.facts.not_after);
+
         let leaf = [&new.leaf.der];
         ServedFiles {
             leaf: write(directory, "leaf.pem", leaf),

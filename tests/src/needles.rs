@@ -29,7 +29,7 @@ const AGE_HEADER: &[u8] = b"age-encryption.org/v1";
 const LENGTH_BYTES: usize = 8;
 
 struct Needle {
-    what: String,
+    label: String,
     bytes: Vec<u8>,
 }
 
@@ -55,52 +55,55 @@ impl Needles {
     }
 
     /// Adds a secret string to search for, as given, in lowercase and in uppercase.
-    pub fn add_text(&mut self, what: &str, text: &str) {
-        self.push(what, text.as_bytes().to_vec());
+    pub fn add_text(&mut self, label: &str, text: &str) {
+        self.push(label, text.as_bytes().to_vec());
         if text.to_lowercase() != text.to_uppercase() {
-            self.push(what, text.to_lowercase().into_bytes());
-            self.push(what, text.to_uppercase().into_bytes());
+            self.push(label, text.to_lowercase().into_bytes());
+            self.push(label, text.to_uppercase().into_bytes());
         }
     }
 
     /// Adds secret bytes to search for: raw, in hex, in base64 at each of the three alignments, and as a decimal list.
-    pub fn add_bytes(&mut self, what: &str, bytes: &[u8]) {
-        self.push(what, bytes.to_vec());
+    pub fn add_bytes(&mut self, label: &str, bytes: &[u8]) {
+        self.push(label, bytes.to_vec());
+
         for separator in ["", ":"] {
             let digits: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-            self.add_text(what, &digits.join(separator));
+            self.add_text(label, &digits.join(separator));
         }
+
         for skipped in 0..3 {
             let part = &bytes[skipped..];
             let whole = &part[..part.len() / 3 * 3];
             for encoded in [STANDARD_NO_PAD.encode(whole), URL_SAFE_NO_PAD.encode(whole)] {
                 let length = encoded.len().min(BASE64_CHARACTERS);
-                self.push(what, encoded.as_bytes()[..length].to_vec());
-                self.push(what, encoded.as_bytes()[encoded.len() - length..].to_vec());
+                self.push(label, encoded.as_bytes()[..length].to_vec());
+                self.push(label, encoded.as_bytes()[encoded.len() - length..].to_vec());
             }
         }
+
         for separator in [",", ", "] {
             let numbers: Vec<String> = bytes.iter().take(LISTED_BYTES).map(u8::to_string).collect();
-            self.push(what, numbers.join(separator).into_bytes());
+            self.push(label, numbers.join(separator).into_bytes());
         }
     }
 
     /// Adds a UUID token secret, as text and as bytes.
-    pub fn add_uuid(&mut self, what: &str, secret: &str) {
-        self.add_text(what, secret);
+    pub fn add_uuid(&mut self, label: &str, secret: &str) {
+        self.add_text(label, secret);
         let uuid: uuid::Uuid = secret.parse().expect("the secret is not a UUID");
-        self.add_bytes(what, uuid.as_bytes());
+        self.add_bytes(label, uuid.as_bytes());
     }
 
     /// Adds the private scalar of a PEM-encoded EC key.
-    pub fn add_key(&mut self, what: &str, pem: &[u8]) {
-        self.add_bytes(what, &scalar(pem));
+    pub fn add_key(&mut self, label: &str, pem: &[u8]) {
+        self.add_bytes(label, &scalar(pem));
     }
 
     /// Adds an age identity, as bech32 text and as decoded bytes.
-    pub fn add_age_identity(&mut self, what: &str, text: &str) {
-        self.add_text(what, text);
-        self.add_bytes(what, &age_secret(text));
+    pub fn add_age_identity(&mut self, label: &str, text: &str) {
+        self.add_text(label, text);
+        self.add_bytes(label, &age_secret(text));
     }
 
     /// Returns the labels of the secrets that occur in `haystack`.
@@ -112,19 +115,20 @@ impl Needles {
             let candidates = &self.by_start[usize::from(window)];
             if !candidates.is_empty() {
                 let rest = &haystack[position.saturating_sub(1)..];
-                let is_there = candidates.iter().filter(|needle| rest.starts_with(&needle.bytes));
-                found.extend(is_there.map(|needle| &*needle.what));
+                let matching = candidates.iter().filter(|needle| rest.starts_with(&needle.bytes));
+                found.extend(matching.map(|needle| &*needle.label));
             }
         }
+
         found.sort_unstable();
         found.dedup();
         found
     }
 
-    fn push(&mut self, what: &str, bytes: Vec<u8>) {
-        assert!(bytes.len() >= 8, "the pattern for {what} is so short that it could match by chance");
+    fn push(&mut self, label: &str, bytes: Vec<u8>) {
+        assert!(bytes.len() >= 8, "the pattern for {label} is so short that it could match by chance");
         let start = usize::from(u16::from_be_bytes([bytes[0], bytes[1]]));
-        self.by_start[start].push(Needle { what: what.into(), bytes });
+        self.by_start[start].push(Needle { label: label.into(), bytes });
     }
 }
 
@@ -132,6 +136,7 @@ impl Needles {
 fn scalar(pem: &[u8]) -> Vec<u8> {
     let key = PrivateKeyDer::from_pem_slice(pem).expect("failed to parse the PEM private key");
     let der = key.secret_der();
+
     let mark = der.windows(EC_SCALAR_MARK.len()).position(|window| window == EC_SCALAR_MARK);
     let begin = mark.expect("the key is not an EC key") + EC_SCALAR_MARK.len();
     der[begin..begin + 32].to_vec()
@@ -141,14 +146,17 @@ fn scalar(pem: &[u8]) -> Vec<u8> {
 fn age_secret(text: &str) -> Vec<u8> {
     const ALPHABET: &str = "qpzry9x8gf2tvdw0s3jn54khce6mua7l";
     const CHECKSUM_CHARACTERS: usize = 6;
+
     let text = text.trim().to_lowercase();
     let (_, data) = text.rsplit_once('1').expect("the bech32 text has no separator");
     let data = &data[..data.len() - CHECKSUM_CHARACTERS];
+
     let mut bits = String::new();
     for character in data.chars() {
         let value = ALPHABET.find(character).expect("the text has a character that is invalid in bech32");
         write!(bits, "{value:05b}").expect("failed to write to a String");
     }
+
     let bytes = bits.as_bytes().chunks_exact(8).filter_map(|bits| std::str::from_utf8(bits).ok());
     bytes.map(|bits| u8::from_str_radix(bits, 2).expect("failed to parse eight binary digits")).collect()
 }
@@ -159,8 +167,10 @@ pub fn add_keys(data: &Path, needles: &mut Needles) {
     let keys = data.join("keys");
     let sealing = fs::read_to_string(keys.join("sealing.key")).expect("failed to read the server's sealing key");
     needles.add_age_identity("a sealing key", sealing.trim());
-    let (mut issuers, mut jwt_keys) = (0, 0);
-    for path in files(&keys).iter().filter(|path| path.extension().is_some_and(|end| end == "key")) {
+
+    let mut issuers = 0;
+    let mut jwt_keys = 0;
+    for path in files(&keys).iter().filter(|path| path.extension().is_some_and(|extension| extension == "key")) {
         let name = path.file_name().and_then(|name| name.to_str()).expect("the key file has no UTF-8 name");
         if name != "sealing.key" {
             needles.add_key(name, &fs::read(path).expect("failed to read the key file"));
@@ -169,6 +179,7 @@ pub fn add_keys(data: &Path, needles: &mut Needles) {
         }
     }
     assert!(issuers > 0 && jwt_keys > 0, "expected issuer and JWT keys, found {issuers} and {jwt_keys}");
+
     let identity = AgeSealer.read_identity(sealing.trim()).expect("failed to parse the sealing key");
     let mut unsealed = 0;
     for sealed in sealed_keys(data) {
@@ -190,6 +201,7 @@ fn sealed_keys(data: &Path) -> Vec<Vec<u8>> {
             if window != AGE_HEADER || position < LENGTH_BYTES {
                 continue;
             }
+
             let length =
                 bytes[position - LENGTH_BYTES..position].try_into().expect("the length prefix is not 8 bytes long");
             let end = usize::try_from(u64::from_le_bytes(length)).ok().and_then(|length| position.checked_add(length));
@@ -214,6 +226,7 @@ fn every_form_of_a_secret_is_found() {
     let secret: Vec<u8> = (100..132).collect();
     let mut needles = Needles::empty();
     needles.add_bytes("it", &secret);
+
     for prefix in 0..4 {
         let stream = [vec![7; prefix], secret.clone(), vec![9; 5]].concat();
         let encoded = STANDARD_NO_PAD.encode(&stream);

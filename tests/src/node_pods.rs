@@ -25,35 +25,39 @@ impl PodCluster {
     /// Starts the API server, and creates the auth method with the RBAC manifest that carrack recommends.
     pub fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let server = RealApiServer::start()?;
-        let this = Self { administrator: server.client(ADMINISTRATOR)?, server };
-        this.kubectl("create namespace shop")?;
+        let pods = Self { administrator: server.client(ADMINISTRATOR)?, server };
+
+        pods.kubectl("create namespace shop")?;
         for account in ["reviewer", "agent", "web", "api"] {
-            this.kubectl(&format!("create serviceaccount {account}"))?;
+            pods.kubectl(&format!("create serviceaccount {account}"))?;
         }
+
         let method = json!({ "Name": METHOD, "Type": "kubernetes", "Config": {
-            "Host": this.server.address.to_string(), "CACert": fs::read_to_string(this.server.ca())?,
-            "ServiceAccountJWT": this.kubectl("create token reviewer")?, "NodeAgentAccounts": ["shop/agent"],
+            "Host": pods.server.address.to_string(), "CACert": fs::read_to_string(pods.server.ca())?,
+            "ServiceAccountJWT": pods.kubectl("create token reviewer")?, "NodeAgentAccounts": ["shop/agent"],
         }});
         let client = cluster.any().client().with_token(&cluster.token);
         wait::until("the auth method to be accepted", || {
             let response = client.send("PUT", "/v1/acl/auth-method", Some(&method))?;
             if let Some((_, manifest)) = response.body.split_once("\n\n") {
-                this.server.apply(manifest).map_err(|error| error.to_string())?;
+                pods.server.apply(manifest).map_err(|error| error.to_string())?;
             }
             wait::holds(response.status == 200, || response.body)
         });
+
         for (kind, name) in [("node", "${pod.name}"), ("service", "${serviceaccount.name}")] {
             let rule = json!({ "AuthMethod": METHOD, "BindType": kind, "BindName": name });
-            let response = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).map_err(|why| anyhow!(why))?;
+            let response = client.send("PUT", "/v1/acl/binding-rule", Some(&rule)).map_err(|error| anyhow!(error))?;
             ensure!(response.status == 200, "{}", response.body);
         }
-        Ok(this)
+
+        Ok(pods)
     }
 
     /// Runs `kubectl` in the namespace `shop`.
     pub fn kubectl(&self, command: &str) -> anyhow::Result<String> {
         let arguments = Vec::from_iter(command.split(' ').chain(["--namespace=shop"]));
-        Ok(self.server.kubectl(&arguments).map_err(|why| anyhow!(why))?.trim().into())
+        Ok(self.server.kubectl(&arguments).map_err(|error| anyhow!(error))?.trim().into())
     }
 
     /// Creates a pod on a node, and returns its UID.
@@ -61,8 +65,9 @@ impl PodCluster {
         let containers = json!([{ "name": "main", "image": "none" }]);
         let spec = json!({ "nodeName": node, "serviceAccountName": account, "containers": containers });
         let pod = json!({ "metadata": { "name": name }, "spec": spec });
+
         let response = self.administrator.send("POST", "/api/v1/namespaces/shop/pods", Some(&pod));
-        let body = response.map_err(|why| anyhow!(why))?.body;
+        let body = response.map_err(|error| anyhow!(error))?.body;
         Ok(serde_json::from_str::<Value>(&body)?["metadata"]["uid"].as_str().context(body)?.into())
     }
 
@@ -71,6 +76,7 @@ impl PodCluster {
         self.create_pod(name, account, node)?;
         let token =
             self.kubectl(&format!("create token {account} --bound-object-kind=Pod --bound-object-name={name}"))?;
+
         let login = json!({ "AuthMethod": METHOD, "BearerToken": token });
         Ok(wait::until("the agent's login", || {
             let response = cluster.any().client().send("POST", "/v1/carrack/agent-login", Some(&login))?;

@@ -33,10 +33,12 @@ pub fn expect_openssl(arguments: &[&str]) -> String {
 #[track_caller]
 pub fn assert_verified(leaf: &LeafFiles, roots: &str) {
     for purpose in ["sslserver", "sslclient"] {
-        let how = ["verify", "-x509_strict", "-purpose", purpose];
-        let verified = expect_openssl(&[&how[..], &["-CAfile", roots, "-untrusted", &leaf.chain, &leaf.leaf]].concat());
+        let verify = ["verify", "-x509_strict", "-purpose", purpose];
+        let verified =
+            expect_openssl(&[&verify[..], &["-CAfile", roots, "-untrusted", &leaf.chain, &leaf.leaf]].concat());
         assert_eq!(verified, format!("{}: OK\n", leaf.leaf));
     }
+
     let without_roots = openssl(&["verify", "-no-CAfile", "-no-CApath", "-untrusted", &leaf.chain, &leaf.leaf]);
     assert_ne!(without_roots.0, Some(0), "openssl verified the leaf without any trusted root: {}", without_roots.1);
 }

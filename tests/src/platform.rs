@@ -43,7 +43,9 @@ impl Platform {
     /// # Panics
     /// Panics if `claims` is not a JSON object, or if signing fails.
     pub fn token(&self, mut claims: Value) -> String {
-        (claims["nbf"], claims["exp"]) = (json!(1), json!(EXPIRES_AT));
+        claims["nbf"] = json!(1);
+        claims["exp"] = json!(EXPIRES_AT);
+
         let parts = [json!({ "alg": "ES256", "typ": "JWT" }), claims];
         let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
         let signature = self.key.sign(&SystemRandom::new(), text.as_bytes()).expect("failed to sign the JWT");

@@ -26,6 +26,7 @@ pub fn free_address() -> SocketAddr {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     // Concurrent test processes start their search at different ports, to avoid collisions.
     let start = std::process::id().wrapping_mul(331) % u32::from(COUNT);
+
     for _ in 0..COUNT {
         let step = u32::from(NEXT.fetch_add(1, Ordering::Relaxed));
         let offset = u16::try_from((start + step) * 2 % u32::from(COUNT)).expect("the offset exceeds `u16`");
@@ -33,6 +34,7 @@ pub fn free_address() -> SocketAddr {
             return on_loopback(FIRST + offset);
         }
     }
+
     panic!("no port from {FIRST} to {} is free", FIRST + COUNT)
 }
 
@@ -44,14 +46,16 @@ pub fn free_address() -> SocketAddr {
 pub fn free_offset(ports: &[u16]) -> u16 {
     static ALLOCATED: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
     let mut allocated = ALLOCATED.lock().unwrap_or_else(PoisonError::into_inner);
-    let room = FIRST - ports.iter().max().expect("`ports` is empty");
+
+    let offset_count = FIRST - ports.iter().max().expect("`ports` is empty");
     // Concurrent test processes start their search at different port offsets, to avoid collisions.
-    let start = std::process::id().wrapping_mul(331) % u32::from(room);
-    let offsets = (0..room).map(|step| u16::try_from((start + u32::from(step)) % u32::from(room)));
+    let start = std::process::id().wrapping_mul(331) % u32::from(offset_count);
+    let offsets = (0..offset_count).map(|step| u16::try_from((start + u32::from(step)) % u32::from(offset_count)));
     let is_available = |port: u16| !allocated.contains(&port) && is_free(port);
     let mut offsets = offsets.map(|offset| offset.expect("the offset exceeds `u16`"));
     let found = offsets.find(|offset| ports.iter().all(|port| is_available(port + offset)));
     let found = found.expect("no port offset is free");
+
     allocated.extend(ports.iter().map(|port| port + found));
     found
 }
@@ -78,6 +82,7 @@ mod tests {
     fn an_address_can_be_bound_while_other_threads_spawn_processes() {
         let start =
             || (0..100).for_each(|_| assert!(Command::new("true").status().expect("failed to run `true`").success()));
+
         thread::scope(|threads| {
             let starting = [(); 4].map(|()| threads.spawn(start));
             // Use each port only once, because the child processes also inherit this test's listeners.

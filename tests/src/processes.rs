@@ -36,9 +36,11 @@ impl ServerProcesses {
         config: impl FnOnce(&Path) -> Value,
     ) -> anyhow::Result<()> {
         let home = self.directory.path().join(self.children.len().to_string());
-        let (data, config_file) = (home.join("data"), home.join("config.json"));
+        let data = home.join("data");
+        let config_file = home.join("config.json");
         fs::create_dir_all(&data)?;
         fs::write(&config_file, config(&data).to_string())?;
+
         self.spawn(program, &[arguments, &[&config_file.to_string_lossy()]].concat())
     }
 
@@ -46,10 +48,12 @@ impl ServerProcesses {
     pub fn spawn(&mut self, program: &Path, arguments: &[&str]) -> anyhow::Result<()> {
         let log_file = self.directory.path().join(format!("{}.log", self.children.len()));
         let log = File::create(&log_file)?;
+
         let mut command = Command::new(program);
         // Clear the environment, because the user's variables may point these programs at a real cluster.
         command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOME"));
         command.env("CHECKPOINT_DISABLE", "1").args(arguments).stdout(log.try_clone()?).stderr(log);
+
         self.children.push((command.spawn().with_context(|| format!("cannot start {}", program.display()))?, log_file));
         Ok(())
     }
@@ -60,15 +64,16 @@ impl ServerProcesses {
 
     /// Retries a setup step until it succeeds. Fails with a server's log if that server exits.
     pub fn retry<T>(&mut self, mut step: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
-        let began = wait::now();
+        let start = wait::now();
         loop {
             for (child, log) in &mut self.children {
                 if let Some(status) = child.try_wait()? {
                     bail!("a server exited with {status}:\n{}", fs::read_to_string(log)?);
                 }
             }
+
             match step() {
-                Err(_) if began.elapsed() < wait::DEFAULT_TIMEOUT => thread::sleep(POLL_INTERVAL),
+                Err(_) if start.elapsed() < wait::DEFAULT_TIMEOUT => thread::sleep(POLL_INTERVAL),
                 result => return result,
             }
         }

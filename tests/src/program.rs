@@ -30,6 +30,7 @@ pub fn install(package: &str) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
     let lock = fs::File::create(directory.join("programs.lock"))?;
     lock.lock().context("failed to wait for another run that installs a program")?;
+
     let environment = directory.join(package);
     let stamp = environment.join("installed");
     if !stamp.exists() {
@@ -40,5 +41,6 @@ pub fn install(package: &str) -> anyhow::Result<PathBuf> {
         ensure!(status.success(), "micromamba cannot install {package}: {}", String::from_utf8_lossy(&stderr));
         fs::write(&stamp, package)?;
     }
+
     Ok(environment)
 }

@@ -126,6 +126,7 @@ pub fn start_echo_server() -> SocketAddr {
 pub fn start_echo_server_at(address: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind(address).expect("failed to bind a loopback port");
     let address = listener.local_addr().expect("the listener has no address");
+
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             thread::spawn(move || echo_lines(&stream));
@@ -155,6 +156,7 @@ pub fn client_hello(name: &str) -> Vec<u8> {
     let config = ClientConfig::builder().dangerous().with_custom_certificate_verifier(any_server_verifier());
     let name = name.to_owned().try_into().expect("the server name is invalid");
     let client = ClientConnection::new(Arc::new(config.with_no_client_auth()), name);
+
     let mut bytes = Vec::new();
     client.expect("failed to create a TLS client").write_tls(&mut bytes).expect("failed to write to memory");
     bytes
@@ -171,6 +173,7 @@ impl EchoClient {
         let text = |error: std::io::Error| error.to_string();
         let stream = TcpStream::connect(address).map_err(text)?;
         stream.set_read_timeout(Some(READ_TIMEOUT)).map_err(text)?;
+
         let mut client = Self { lines: BufReader::new(stream) };
         client.echo("hello").map(|()| client)
     }
@@ -179,6 +182,7 @@ impl EchoClient {
     pub fn echo(&mut self, text: &str) -> Result<(), String> {
         let sent = self.lines.get_mut().write_all(format!("{text}\n").as_bytes());
         sent.map_err(|error| error.to_string())?;
+
         let received = self.receive_line()?;
         if received == format!("{text}\n") {
             Ok(())

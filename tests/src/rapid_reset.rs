@@ -36,11 +36,13 @@ pub fn goaway_code(response: &[u8]) -> Option<u32> {
     while let Some((head, after)) = rest.split_at_checked(9) {
         let length = usize::from(head[0]) << 16 | usize::from(head[1]) << 8 | usize::from(head[2]);
         let (body, after) = after.split_at_checked(length)?;
+
         if head[3] == GOAWAY {
             return body
                 .get(4..8)
                 .map(|code| u32::from_be_bytes(code.try_into().expect("the error code is not four bytes")));
         }
+
         rest = after;
     }
     None

@@ -70,6 +70,7 @@ pub fn send_request(address: SocketAddr, line: &str, headers: &[(&str, &str)], b
     for (name, value) in headers {
         head.push_str(&format!("{name}: {value}\r\n"));
     }
+
     let response = Raw::connect(address).write(head).write("\r\n").write(body).read_to_end();
     (status(&response), response)
 }

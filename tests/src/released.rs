@@ -42,13 +42,17 @@ fn build(commit: &str) -> anyhow::Result<PathBuf> {
     fs::create_dir_all(&directory).with_context(|| format!("failed to create {}", directory.display()))?;
     let lock = File::create(directory.join("lock"))?;
     lock.lock().context("failed to wait for another run that builds the release")?;
-    let (sources, target) = (directory.join("sources"), directory.join("target"));
+
+    let sources = directory.join("sources");
+    let target = directory.join("target");
     let built = target.join("debug/carrack");
     if !sources.exists() {
         check_out(commit, &directory, &sources)?;
     }
+
     if !built.exists() {
         reuse_dependencies(&binary::target_directory().join("debug"), &target.join("debug"))?;
+
         let mut cargo = Command::new(env!("CARGO"));
         cargo.args(["build", "--locked", "--quiet", "--bin", "carrack"]);
         // The release is built only once, so incremental compilation would only waste disk space.
@@ -56,9 +60,11 @@ fn build(commit: &str) -> anyhow::Result<PathBuf> {
         // Run cargo from the current workspace. In the release's directory, cargo would merge the compiler flags from
         // the configurations of both source trees, and rebuild every dependency.
         cargo.arg("--manifest-path").arg(sources.join("Cargo.toml")).current_dir(binary::workspace());
+
         let status = cargo.arg("--target-dir").arg(&target).status()?;
         ensure!(status.success(), "cargo build exited with {status}");
     }
+
     Ok(built)
 }
 
@@ -66,15 +72,18 @@ fn build(commit: &str) -> anyhow::Result<PathBuf> {
 fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<()> {
     let partial = directory.join("partial");
     fs::create_dir_all(&partial)?;
+
     let mut git = Command::new("git");
     git.args(["archive", commit]).current_dir(binary::workspace()).stdout(Stdio::piped());
     let mut git = git.spawn().context("failed to start git")?;
     let archive = git.stdout.take().context("git has no output")?;
     let unpacked =
         Command::new("tar").arg("-x").current_dir(&partial).stdin(archive).status().context("failed to start tar")?;
-    let found = git.wait()?;
-    ensure!(found.success(), "the commit is missing; in a shallow clone, run `git fetch --unshallow`: {found}");
+
+    let archived = git.wait()?;
+    ensure!(archived.success(), "the commit is missing; in a shallow clone, run `git fetch --unshallow`: {archived}");
     ensure!(unpacked.success(), "tar exited with {unpacked}");
+
     use_current_profiles(&partial)?;
     fs::rename(&partial, sources).context("failed to rename the source directory")
 }
@@ -83,7 +92,9 @@ fn check_out(commit: &str, directory: &Path, sources: &Path) -> anyhow::Result<(
 /// of the test build.
 fn use_current_profiles(sources: &Path) -> anyhow::Result<()> {
     let read = |workspace: &Path| anyhow::Ok(fs::read_to_string(workspace.join("Cargo.toml"))?.parse::<Table>()?);
-    let (current, mut manifest) = (read(binary::workspace())?, read(sources)?);
+    let current = read(binary::workspace())?;
+    let mut manifest = read(sources)?;
+
     manifest["profile"] = current["profile"].clone();
     Ok(fs::write(sources.join("Cargo.toml"), manifest.to_string())?)
 }
@@ -94,13 +105,16 @@ fn reuse_dependencies(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from).with_context(|| format!("failed to read {}", from.display()))? {
         let entry = entry?;
-        let (path, copy) = (entry.path(), to.join(entry.file_name()));
+        let path = entry.path();
+        let copy = to.join(entry.file_name());
         let name = entry.file_name().to_string_lossy().into_owned();
+
         // Skip the test executables in `deps`. Their names do not contain `carrack`, and each is hundreds of megabytes.
-        let binary = from.ends_with("deps") && path.extension().is_none();
-        if binary || name.contains("carrack") || name == "incremental" {
+        let is_executable = from.ends_with("deps") && path.extension().is_none();
+        if is_executable || name.contains("carrack") || name == "incremental" {
             continue;
         }
+
         if entry.file_type()?.is_dir() {
             reuse_dependencies(&path, &copy)?;
         } else {

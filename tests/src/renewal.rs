@@ -28,8 +28,10 @@ impl Renewal {
     pub fn start(cluster: &Cluster, service: &str, directory: &Path, flags: &[&str]) -> Self {
         let out = directory.to_str().expect("the path is not UTF-8");
         let arguments = [&["leaf", "get", service, "--out", out, "--renew"][..], flags].concat();
+
         let log = directory.with_extension("log");
         let errors = File::options().create(true).append(true).open(&log).expect("failed to create the log file");
+
         let mut command = cluster.any().command(&cluster.token, &arguments).into_command();
         let child = command.stderr(errors).spawn().expect("failed to start carrack");
         Self { directory: directory.into(), service: service.into(), log, child }

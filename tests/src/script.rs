@@ -33,6 +33,7 @@ mod tests {
                 assert_eq!(result.stdout, b"it runs\n");
             }
         };
+
         thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(write_and_start))));
     }
 }

@@ -117,10 +117,12 @@ impl Server {
     #[track_caller]
     pub fn start(&mut self, start: Start<'_>) {
         assert!(self.child.is_none(), "{} is already running", self.name);
+
         fs::create_dir_all(&self.directory).expect("failed to create a temporary directory");
         let log =
             OpenOptions::new().create(true).append(true).open(self.log_file()).expect("failed to create the log file");
         let errors = log.try_clone().expect("failed to clone the log file handle");
+
         let program = self.program.as_deref().unwrap_or_else(|| binary::carrack());
         let command = Carrack::of(program, self.arguments(start)).env("RUST_BACKTRACE", "1");
         let mut command = match self.open_files_max {
@@ -130,6 +132,7 @@ impl Server {
         if !self.has_default_timing {
             command.envs(raft_timing::variables());
         }
+
         self.child = Some(command.stdout(log).stderr(errors).spawn().expect("failed to start carrack"));
     }
 
@@ -150,6 +153,7 @@ impl Server {
             Start::Join(token) => arguments.extend(["--join".into(), token.into()]),
             Start::Again => {}
         }
+
         let settings = [
             ("--data-dir", self.data_directory().display().to_string()),
             ("--node-name", self.name.clone()),
@@ -161,6 +165,7 @@ impl Server {
             ("--listen-https", self.https.to_string()),
         ];
         arguments.extend(settings.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]));
+
         if let Some(address) = self.advertised_wan {
             arguments.extend(["--advertise-wan".into(), address.to_string()]);
         }
@@ -172,6 +177,7 @@ impl Server {
                 grpc.to_string(),
             ]);
         }
+
         arguments.extend(self.flags.clone());
         arguments
     }
@@ -202,13 +208,14 @@ impl Server {
     /// Panics if the process was not started, or does not exit in time.
     #[track_caller]
     pub fn wait_for_exit(&mut self) -> ExitStatus {
-        let what = format!("{} to exit", self.name);
+        let description = format!("{} to exit", self.name);
         let child = self.child.as_mut().expect("the process is not running");
-        let status = wait::until_within(&what, STOP_TIMEOUT, || match child.try_wait() {
+        let status = wait::until_within(&description, STOP_TIMEOUT, || match child.try_wait() {
             Ok(Some(status)) => Ok(status),
             Ok(None) => Err("the process is still running".into()),
             Err(error) => Err(error.to_string()),
         });
+
         self.child = None;
         status
     }
@@ -280,11 +287,12 @@ impl Server {
     #[track_caller]
     pub fn wait_until_ready(&mut self) {
         let client = self.client();
-        let what = format!("{} to be ready", self.name);
-        wait::until(&what, || {
+        let description = format!("{} to be ready", self.name);
+        wait::until(&description, || {
             if let Some(status) = self.exit_status() {
                 panic!("{} exited with {status}\n{}", self.name, self.log_tail());
             }
+
             let response = client.send("GET", "/readyz", None)?;
             wait::holds(response.status == 200, || format!("{} {}", response.status, response.body))
         });

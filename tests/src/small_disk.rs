@@ -34,6 +34,7 @@ impl SmallDisk {
     #[track_caller]
     pub fn mount(mount_point: &Path, bytes: u64) -> Self {
         fs::create_dir_all(mount_point).expect("failed to create the directory");
+
         let is_root = geteuid().is_root();
         let mut unshare = Command::new("unshare");
         unshare.args(["--mount", "--propagation", "private"]);
@@ -43,6 +44,7 @@ impl SmallDisk {
         unshare.args(["sh", "-c", MOUNT_SCRIPT]).arg(mount_point).arg(bytes.to_string());
         let holder = unshare.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
         let mut holder = holder.expect("failed to start `unshare`; install util-linux");
+
         let mut first_line = String::new();
         let output = holder.stdout.as_mut().expect("`unshare` has no stdout pipe");
         BufReader::new(output).read_line(&mut first_line).expect("failed to read the output of `unshare`");
@@ -56,10 +58,13 @@ impl SmallDisk {
                 .expect("failed to read stderr");
             panic!("failed to mount a tmpfs; run the test as root, or allow user namespaces: {errors}");
         }
+
         let user = if is_root { "" } else { "--user --preserve-credentials " };
         let program = mount_point.with_extension("carrack");
-        let (target, carrack) = (holder.id(), binary::carrack().display());
+        let target = holder.id();
+        let carrack = binary::carrack().display();
         script::write(&program, &format!("exec nsenter --target {target} --mount {user}-- '{carrack}' \"$@\""));
+
         Self { holder, mount_point: mount_point.into(), program }
     }
 
@@ -86,6 +91,7 @@ impl SmallDisk {
         let mut filler = self.filler();
         let mut write = || filler.write_all(&FILLER_BLOCK);
         assert!(self.free() >= bytes, "only {} bytes are free, expected at least {bytes}", self.free());
+
         while self.free() > bytes {
             // A concurrent writer may have used the remaining space.
             if write().is_err() {

@@ -44,17 +44,20 @@ pub struct SteadyLoad {
 impl SteadyLoad {
     /// Starts threads that call `connect` in a loop.
     pub fn start(connect: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Self {
-        let (counts, connect) = (Arc::<Counts>::default(), Arc::new(connect));
+        let counts = Arc::<Counts>::default();
+        let connect = Arc::new(connect);
+
         let threads = (0..THREADS).map(|_| {
-            let (counts, connect) = (counts.clone(), connect.clone());
+            let counts = counts.clone();
+            let connect = connect.clone();
             thread::spawn(move || {
                 while !counts.is_stopping.load(Ordering::Relaxed) {
                     match connect() {
                         Ok(()) => drop(counts.succeeded.fetch_add(1, Ordering::Relaxed)),
-                        Err(why) => {
+                        Err(error) => {
                             let mut failures = counts.failures.lock().unwrap_or_else(PoisonError::into_inner);
                             if failures.len() < FAILURES_MAX {
-                                failures.push(why);
+                                failures.push(error);
                             }
                         }
                     }
@@ -62,6 +65,7 @@ impl SteadyLoad {
                 }
             })
         });
+
         Self { threads: threads.collect(), counts }
     }
 
@@ -91,11 +95,12 @@ impl SteadyLoad {
     #[track_caller]
     pub fn expect_no_failure(self) {
         self.counts.is_stopping.store(true, Ordering::Relaxed);
-        let failures = Arc::clone(&self.counts);
+        let counts = Arc::clone(&self.counts);
         for thread in self.threads {
             thread.join().expect("a load thread panicked");
         }
-        let failures = failures.failures.lock().unwrap_or_else(PoisonError::into_inner).clone();
+
+        let failures = counts.failures.lock().unwrap_or_else(PoisonError::into_inner).clone();
         assert_eq!(failures, Vec::<String>::new());
     }
 }
@@ -109,6 +114,7 @@ pub fn request_over_mtls(address: SocketAddr, roots: &str, client: &LeafFiles) -
         let certificates = CertificateDer::pem_slice_iter(&read(path)?).collect::<Result<Vec<_>, _>>();
         certificates.map_err(|error| format!("{path}: {error}"))
     };
+
     let mut trusted = RootCertStore::empty();
     trusted.add_parsable_certificates(certificates(roots)?);
     let key = PrivateKeyDer::from_pem_slice(&read(&client.key)?).map_err(|error| to_text(&error))?;
@@ -117,13 +123,16 @@ pub fn request_over_mtls(address: SocketAddr, roots: &str, client: &LeafFiles) -
     let config = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&rustls::version::TLS13]);
     let config = config.map_err(|error| to_text(&error))?.dangerous().with_custom_certificate_verifier(chain_verifier);
     let config = config.with_client_auth_cert(certificates(&client.leaf)?, key).map_err(|error| to_text(&error))?;
+
     let name = ServerName::IpAddress(address.ip().into());
     let mut connection = ClientConnection::new(Arc::new(config), name).map_err(|error| to_text(&error))?;
     let mut socket = TcpStream::connect(address).map_err(|error| to_text(&error))?;
     socket.set_read_timeout(Some(READ_TIMEOUT)).map_err(|error| to_text(&error))?;
     let mut stream = rustls::Stream::new(&mut connection, &mut socket);
+
     let sent = stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\nConnection: close\r\n\r\n");
     sent.map_err(|error| to_text(&error))?;
+
     let mut response = [0; 15];
     stream.read_exact(&mut response).map_err(|error| to_text(&error))?;
     let response = String::from_utf8_lossy(&response).into_owned();

@@ -71,27 +71,33 @@ impl PeerPair {
             .dangerous()
             .with_custom_certificate_verifier(verifier(provider.clone(), Some(root_store(client.1)?.into())))
             .with_client_auth_cert(client.0.chain, client.0.key)?;
+
         let verifier = WebPkiClientVerifier::builder_with_provider(root_store(server.1)?.into(), provider.clone());
         let mut server = ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(verifier.build()?)
             .with_single_cert(server.0.chain, server.0.key)?;
         server.send_tls13_tickets = 0;
+
         Ok(Self(client.into(), server.into()))
     }
 
     /// Returns the number of bytes that both peers sent.
     pub fn handshake(&self) -> anyhow::Result<usize> {
         let mut sender = rustls::Connection::from(ClientConnection::new(self.0.clone(), "peer".try_into()?)?);
-        let (mut receiver, mut bytes) = (rustls::Connection::from(ServerConnection::new(self.1.clone())?), 0);
+        let mut receiver = rustls::Connection::from(ServerConnection::new(self.1.clone())?);
+        let mut bytes = 0;
+
         while sender.is_handshaking() || receiver.is_handshaking() {
             let mut flight = Vec::new();
             anyhow::ensure!(sender.write_tls(&mut flight)? > 0, "the handshake stalled");
+
             let mut unread = &flight[..];
             while !unread.is_empty() {
                 bytes += receiver.read_tls(&mut unread)?;
                 receiver.process_new_packets()?;
             }
+
             std::mem::swap(&mut sender, &mut receiver);
         }
         Ok(bytes)
@@ -184,6 +190,7 @@ fn config(credential: Option<&Credential>) -> Result<ClientConfig, Error> {
     let verifier = verifier(provider.clone(), None);
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
     let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
+
     let mut config = match credential {
         Some(credential) => builder.with_client_auth_cert(credential.chain.clone(), credential.key.clone_key())?,
         None => builder.with_no_client_auth(),
@@ -270,25 +277,31 @@ pub fn start_impostor(names: &[&str]) -> Impostor {
     let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
     let generated = rcgen::generate_simple_self_signed(names).expect("failed to generate a certificate");
     let Credential { chain, key } = Credential::from_pem(&generated.cert.pem(), &generated.signing_key.serialize_pem());
+
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = config.expect("unsupported TLS versions").with_no_client_auth().with_single_cert(chain, key);
     let mut config = config.expect("the key does not match the certificate");
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+
     let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a loopback port");
-    let (address, received_bytes) =
-        (listener.local_addr().expect("the listener has no address"), Arc::<Mutex<Vec<u8>>>::default());
-    let (config, recorded) = (Arc::new(config), received_bytes.clone());
+    let address = listener.local_addr().expect("the listener has no address");
+    let received_bytes = Arc::<Mutex<Vec<u8>>>::default();
+    let config = Arc::new(config);
+    let recorded = received_bytes.clone();
+
     thread::spawn(move || {
         for mut socket in listener.incoming().flatten() {
             let Ok(mut connection) = ServerConnection::new(config.clone()) else { return };
-            let (mut stream, mut bytes) = (rustls::Stream::new(&mut connection, &mut socket), [0; 4096]);
+            let mut stream = rustls::Stream::new(&mut connection, &mut socket);
+            let mut bytes = [0; 4096];
             // Only a client that trusts the certificate sends data. Other clients abort the handshake.
             while let Ok(count @ 1..) = stream.read(&mut bytes) {
                 recorded.lock().unwrap_or_else(PoisonError::into_inner).extend_from_slice(&bytes[..count]);
             }
         }
     });
+
     Impostor { address, received_bytes }
 }
 

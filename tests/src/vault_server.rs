@@ -33,6 +33,7 @@ impl VaultServer {
         command.args(["server", "-dev", "-dev-no-store-token", "-dev-root-token-id", ROOT_TOKEN, &listen]);
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let child = child.unwrap_or_else(|error| panic!("failed to start {}: {error}", program.display()));
+
         let client = Http::new(address).with_header("X-Vault-Token", ROOT_TOKEN);
         let server = Self { address: format!("http://{address}"), client, child };
         wait::until("Vault to respond", || server.send_request("GET", "sys/health", None).map(drop));

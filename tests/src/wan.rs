@@ -96,10 +96,12 @@ async fn connect(state: &WanState, stream: TcpStream, server: SocketAddr) {
     // The TCP handshake takes one round trip.
     let connected_at = Instant::now() + *state.delay.borrow() * 2;
     sleep_until(connected_at).await;
+
     // If the server is down, close the client's connection.
     let Ok(upstream) = TcpStream::connect(server).await else { return };
     // Nagle's algorithm would add its own delay. The call fails only if the peer has already closed the connection.
     let _ = (stream.set_nodelay(true), upstream.set_nodelay(true));
+
     let (from_client, to_client) = stream.into_split();
     let (from_server, to_server) = upstream.into_split();
     tokio::join!(forward(state, from_client, to_server), forward(state, from_server, to_client));
@@ -107,18 +109,18 @@ async fn connect(state: &WanState, stream: TcpStream, server: SocketAddr) {
 
 /// Forwards one direction of a connection. Each chunk is delayed independently, so delays do not accumulate.
 async fn forward(state: &WanState, from: impl AsyncRead + Unpin, to: impl AsyncWrite + Unpin) {
-    let (sent, in_flight) = mpsc::channel(CHUNKS_MAX);
-    tokio::join!(send(state, from, sent), deliver(state, in_flight, to));
+    let (sender, in_flight) = mpsc::channel(CHUNKS_MAX);
+    tokio::join!(send(state, from, sender), deliver(state, in_flight, to));
 }
 
-async fn send(state: &WanState, mut from: impl AsyncRead + Unpin, sent: mpsc::Sender<(Instant, Vec<u8>)>) {
+async fn send(state: &WanState, mut from: impl AsyncRead + Unpin, sender: mpsc::Sender<(Instant, Vec<u8>)>) {
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         match from.read(&mut chunk).await {
             Ok(0) | Err(_) => break,
             Ok(count) => {
-                let arrives = Instant::now() + *state.delay.borrow();
-                if sent.send((arrives, chunk[..count].to_vec())).await.is_err() {
+                let arrives_at = Instant::now() + *state.delay.borrow();
+                if sender.send((arrives_at, chunk[..count].to_vec())).await.is_err() {
                     break;
                 }
             }
@@ -127,18 +129,21 @@ async fn send(state: &WanState, mut from: impl AsyncRead + Unpin, sent: mpsc::Se
 }
 
 async fn deliver(state: &WanState, mut in_flight: mpsc::Receiver<(Instant, Vec<u8>)>, mut to: impl AsyncWrite + Unpin) {
-    while let Some((arrives, chunk)) = in_flight.recv().await {
-        sleep_until(arrives).await;
+    while let Some((arrives_at, chunk)) = in_flight.recv().await {
+        sleep_until(arrives_at).await;
+
         {
             let mut recorded_traffic = state.recorded_traffic.lock().unwrap_or_else(PoisonError::into_inner);
             if recorded_traffic.len() + chunk.len() <= RECORDED_BYTES_MAX {
                 recorded_traffic.extend_from_slice(&chunk);
             }
         }
+
         if to.write_all(&chunk).await.is_err() {
             break;
         }
     }
+
     // The peer may have closed the connection already.
     let _ = to.shutdown().await;
 }
