@@ -59,6 +59,7 @@ fn the_release_binary_supports_unicode_in_regular_expressions() {
         .iter()
         .find(|line| line.starts_with("regex-syntax "))
         .expect("the release binary does not depend on regex-syntax");
+
     assert!(
         parser.split([',', '|']).any(|feature| feature == "unicode"),
         "the release binary lacks the `unicode` feature: {parser}"
@@ -68,10 +69,11 @@ fn the_release_binary_supports_unicode_in_regular_expressions() {
 #[test]
 fn each_edit_of_a_mutant_matches_exactly_once_and_the_table_is_current() {
     let root = files::root();
-    let all = mutants::load(&root).unwrap();
-    assert!(!mutants::mutated_files(&root, &all).unwrap().is_empty());
+    let catalog = mutants::load(&root).unwrap();
+    assert!(!mutants::mutated_files(&root, &catalog).unwrap().is_empty());
+
     let table = std::fs::read_to_string(root.join(mutants::TABLE)).unwrap();
-    assert!(table == mutants::table(&all), "{} is stale: run `cargo simulate mutants --update`", mutants::TABLE);
+    assert!(table == mutants::table(&catalog), "{} is stale: run `cargo simulate mutants --update`", mutants::TABLE);
 }
 
 #[test]
@@ -127,6 +129,7 @@ fn source_and_packaging_name_only_existing_pages() {
 #[test]
 fn no_banned_names() {
     assert_no_violations(&files::paths().iter().flat_map(|path| names::in_path(path)).collect::<Vec<_>>());
+
     let sources = files::rust_sources();
     assert_no_violations(&sources.iter().flat_map(|(path, text)| names::in_source(path, text)).collect::<Vec<_>>());
 }
@@ -142,8 +145,11 @@ fn no_unfinished_code_and_no_unexplained_exceptions() {
 #[test]
 fn every_test_is_in_a_tier() {
     let read = |path| std::fs::read_to_string(files::root().join(path)).expect("failed to read a CI file");
-    let (run, full) = (read(".ci/run"), read(".ci/full"));
-    let (packages, sources) = (tiers::packages(), files::rust_sources());
+    let run = read(".ci/run");
+    let full = read(".ci/full");
+    let packages = tiers::packages();
+    let sources = files::rust_sources();
+
     let violations = [
         tiers::missing_commands(&run, &full),
         tiers::unlisted_stages(&full, &read(".github/workflows/full.yml")),
@@ -206,6 +212,7 @@ fn released_log_and_message_types_are_unchanged() {
         ["authority/src/", "proto/src/stored", "raft/src/network"].iter().any(|folder| path.starts_with(folder))
     });
     let current = stored::shapes(&stored.map(|(_, text)| text.as_str()).collect::<String>());
+
     let levels = sources.iter().find(|(path, _)| path == "authority/src/levels.rs").expect("levels.rs is missing");
     assert_no_violations(&stored::violations(stored::RELEASED, &current, &levels.1));
 }

@@ -12,12 +12,14 @@ pub(crate) fn violations(page: &str, sources: &[(String, String)]) -> Vec<String
     for (subject, tests) in rows(page, HEADER) {
         let advisories: Vec<&str> = subject.split(", ").collect();
         let comments: Vec<Option<String>> = tests.iter().map(|test| comment_of(test, sources)).collect();
+
         for (test, comment) in tests.iter().zip(&comments) {
             let is_named = |comment: &String| advisories.iter().any(|advisory| comment.contains(advisory));
             if !comment.as_ref().is_some_and(is_named) {
                 violations.push(format!("{PAGE}: no test `{test}` has a comment that names {subject}"));
             }
         }
+
         let is_cited = |advisory: &&&str| comments.iter().flatten().any(|comment| comment.contains(**advisory));
         let uncited = advisories.iter().filter(|advisory| !is_cited(advisory));
         violations
@@ -30,6 +32,7 @@ pub(crate) fn violations(page: &str, sources: &[(String, String)]) -> Vec<String
 pub(crate) fn untested_threats(page: &str, sources: &[(String, String)]) -> Vec<String> {
     let rows = rows(page, "| the attacker controls |");
     assert!(!rows.is_empty(), "the page has no threat model");
+
     let is_tested = |tests: &[&str]| !tests.is_empty() && tests.iter().all(|test| comment_of(test, sources).is_some());
     rows.iter().filter(|(_, tests)| !is_tested(tests)).map(|(subject, tests)| format!("{subject}: {tests:?}")).collect()
 }
@@ -63,11 +66,13 @@ mod tests {
         let source = "/// CVE-1: why.\n#[test]\nfn one() {}\n\n#[test]\nfn silent() {}\n\n/// CVE-1\nfn no_test() {}\n";
         let sources = [("a.rs".to_owned(), source.to_owned())];
         let found = |row: &str| violations(&format!("{PAGE}{row}\n\nafter `it`\n"), &sources).len();
+
         assert_eq!(found("| CVE-1 | x | `one` |"), 0);
         assert_eq!(found("| CVE-1 | x | `one`, `silent` |"), 1);
         assert_eq!(found("| CVE-1 | x | `one`, `no_test` |"), 1);
         assert_eq!(found("| CVE-1, CVE-2 | x | `one` |"), 1);
         assert_eq!(found("| CVE-2 | x | `gone` |"), 2);
+
         let threats = "| the attacker controls |\n|-|\n| a | `one` |\n| b | |\n| c | `one`, `no_test` |\n";
         assert_eq!(untested_threats(threats, &sources).len(), 2);
     }

@@ -7,27 +7,28 @@ pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
     let tokens = tokens(source);
     let mut violations = Vec::new();
     for (position, token) in tokens.iter().enumerate() {
-        if let Some(complaint) = complaint(&tokens[position..]) {
-            violations.push(format!("{path}:{}: {complaint}", token.line));
+        if let Some(violation) = violation(&tokens[position..]) {
+            violations.push(format!("{path}:{}: {violation}", token.line));
         }
     }
     violations
 }
 
-fn complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
+fn violation(tokens: &[Token<'_>]) -> Option<&'static str> {
     match texts(tokens).as_slice() {
         ["todo" | "unimplemented", "!", ..] => Some("unfinished code: implement it or remove it"),
         ["debug_assert" | "debug_assert_eq" | "debug_assert_ne", "!", ..] => {
             Some("use `assert!` or a test: the release binary and the simulator have no debug assertions")
         }
-        ["#", "[", ..] | ["#", "!", "[", ..] => attribute_complaint(tokens),
+        ["#", "[", ..] | ["#", "!", "[", ..] => attribute_violation(tokens),
         _ => None,
     }
 }
 
-fn attribute_complaint(tokens: &[Token<'_>]) -> Option<&'static str> {
+fn attribute_violation(tokens: &[Token<'_>]) -> Option<&'static str> {
     let attribute = attribute(tokens);
     let opens = |word: &str| attribute.windows(2).any(|pair| pair == [word, "("]);
+
     if opens("allow") {
         return Some("use `#[expect(lint, reason = \"...\")]` instead of `allow`: it warns once it is obsolete");
     }

@@ -79,6 +79,7 @@ pub(crate) fn declared() -> BTreeSet<Edge> {
         .no_deps()
         .exec()
         .expect("`cargo metadata` failed");
+
     let packages = metadata.packages.iter();
     let edges = packages.flat_map(|package| {
         package.dependencies.iter().map(|dependency| {
@@ -103,6 +104,7 @@ fn violation(edge: &Edge) -> Option<String> {
     let Some(from) = layer_of(&edge.from) else {
         return Some(format!("{} is missing from `LAYERS`; add it to a layer", edge.from));
     };
+
     let to = edge.to.split(' ').next().unwrap_or_default();
     let is_ours = to == "carrack" || to.starts_with("carrack-");
     let is_allowed = match to {
@@ -112,6 +114,7 @@ fn violation(edge: &Edge) -> Option<String> {
         _ if KEY_STORE_CLIENTS.contains(&to) => edge.from == "carrack-integrations",
         _ => layer_of(to).is_some_and(|to| to < from),
     };
+
     (is_ours && !is_allowed).then(|| format!("{} must not depend on {}", edge.from, edge.to))
 }
 

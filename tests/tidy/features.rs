@@ -34,6 +34,7 @@ pub(crate) fn built_twice() -> Vec<String> {
     });
     let with_all = features(&["--workspace", "--all-features", "--edges", "normal,build,dev"]);
     let quick_start = features(&["--package", "carrack", "--features", "quick-start", "--edges", "normal,build"]);
+
     alone
         .chain(feature_mismatches("the quick start", &quick_start, &workspace))
         .chain(feature_mismatches("without --all-features, the workspace", &workspace, &with_all))
@@ -48,8 +49,9 @@ pub(crate) fn of_release_binary() -> BTreeSet<String> {
 /// The dependencies that have a feature for tests enabled, such as tokio's `test-util`.
 pub(crate) fn with_test_features(dependencies: &BTreeSet<String>) -> Vec<String> {
     let is_for_tests = |feature: &str| feature.split(['-', '_']).any(|word| word.starts_with("test"));
-    let has_one = |line: &&String| line.split_once('|').is_some_and(|(_, all)| all.split(',').any(is_for_tests));
-    dependencies.iter().filter(has_one).cloned().collect()
+    let has_test_feature =
+        |line: &&String| line.split_once('|').is_some_and(|(_, enabled)| enabled.split(',').any(is_for_tests));
+    dependencies.iter().filter(has_test_feature).cloned().collect()
 }
 
 /// Each dependency with its features, as `name version|features`.
@@ -61,20 +63,21 @@ fn features(selection: &[&str]) -> BTreeSet<String> {
         .output()
         .expect("failed to start cargo");
     assert!(tree.status.success(), "`cargo tree` failed: {}", String::from_utf8_lossy(&tree.stderr));
+
     let text = String::from_utf8_lossy(&tree.stdout).replace(" (proc-macro)", "").replace(" (*)", "");
     // Skip carrack's own crates, whose features select optional providers and tests and so may differ between builds.
     text.lines().filter(|line| line.contains('|') && !line.starts_with("carrack")).map(str::to_owned).collect()
 }
 
 fn feature_mismatches(package: &str, alone: &BTreeSet<String>, workspace: &BTreeSet<String>) -> Vec<String> {
-    let other = alone.difference(workspace).map(|line| {
+    let mismatches = alone.difference(workspace).map(|line| {
         let (name, features) = line.split_once('|').unwrap_or((line, ""));
         format!(
             "{package} alone builds {name} with the features `{features}`: add the workspace's other features to \
              tests/workspace-hack/Cargo.toml"
         )
     });
-    other.collect()
+    mismatches.collect()
 }
 
 #[cfg(test)]
@@ -85,6 +88,7 @@ mod tests {
     fn a_dependency_with_two_feature_sets_is_reported() {
         let set = |lines: &[&str]| lines.iter().map(|line| (*line).to_owned()).collect::<BTreeSet<_>>();
         let workspace = set(&["tokio v1.0.0|net,test-util", "serde v1.0.0|std"]);
+
         assert_eq!(feature_mismatches("carrack", &set(&["tokio v1.0.0|net"]), &workspace).len(), 1);
         assert_eq!(feature_mismatches("carrack", &set(&["serde v1.0.0|std"]), &workspace), Vec::<String>::new());
         assert_eq!(with_test_features(&workspace), ["tokio v1.0.0|net,test-util"]);

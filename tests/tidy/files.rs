@@ -57,6 +57,7 @@ pub(crate) fn paths() -> Vec<String> {
         }
         _ => walk(&root(), ""),
     };
+
     paths.retain(|path| root().join(path).is_file());
     paths.sort();
     paths
@@ -69,10 +70,10 @@ fn walk(directory: &Path, prefix: &str) -> Vec<String> {
         let entry = entry.expect("failed to read a directory");
         let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
         let kind = entry.file_type().expect("failed to read the file type");
-        match kind.is_dir() {
-            true if name == ".git" || name == "target" => {}
-            true => paths.extend(walk(&entry.path(), &format!("{name}/"))),
-            false => paths.push(name),
+        if !kind.is_dir() {
+            paths.push(name);
+        } else if name != ".git" && name != "target" {
+            paths.extend(walk(&entry.path(), &format!("{name}/")));
         }
     }
     paths
@@ -95,6 +96,7 @@ pub(crate) fn rust_sources() -> Vec<(String, String)> {
 pub(crate) fn unknown_entries(paths: &[String]) -> Vec<String> {
     let mut tops: Vec<&str> = paths.iter().filter_map(|path| path.split('/').next()).collect();
     tops.dedup();
+
     let unknown = tops.into_iter().filter(|top| !ENTRIES.contains(top));
     unknown.map(|top| format!("{top}: not in the list of top-level entries")).collect()
 }
@@ -114,10 +116,11 @@ fn has_path(line: &str, start: &str) -> bool {
 /// Reports machine-specific paths in a text file.
 pub(crate) fn machine_paths(path: &str, text: &str) -> Vec<String> {
     let prefixes: Vec<String> = MACHINE_PREFIXES.iter().map(|(start, end)| format!("{start}{end}")).collect();
+
     let mut violations = Vec::new();
     for (number, line) in text.lines().enumerate() {
-        for found in prefixes.iter().filter(|found| has_path(line, found)) {
-            violations.push(format!("{path}:{}: contains the machine-specific path `{found}`", number + 1));
+        for prefix in prefixes.iter().filter(|prefix| has_path(line, prefix)) {
+            violations.push(format!("{path}:{}: contains the machine-specific path `{prefix}`", number + 1));
         }
     }
     violations

@@ -21,9 +21,11 @@ pub(crate) fn page(sources: &[(String, String)]) -> Result<String, String> {
         if !source.contains(&format!("const NAME: &str = \"{name}\";")) {
             continue;
         }
+
         let statement = first_sentence(source).ok_or_else(|| format!("{path} must begin with `//! Invariant: `"))?;
         subjects.entry(subject).or_default().insert(name, format!("| [`{name}`](../../{path}) | {statement} |\n"));
     }
+
     let mut page = INTRODUCTION.to_owned();
     for (subject, rows) in subjects {
         let rows: String = rows.into_values().collect();

@@ -65,23 +65,27 @@ fn broken_rules(path: &str, text: &str) -> Vec<&'static Rule> {
     let lines = production.lines().filter(|line| !line.trim_start().starts_with("//"));
     let code: String = lines.flat_map(str::split_whitespace).collect();
     let code = code.replace("request.propose(", "").replace("session.propose(", "");
+
     let applies = |rule: &&Rule| rule.directories.iter().any(|directory| path.starts_with(directory));
     RULES.iter().filter(applies).filter(|rule| rule.pattern.is_match(&code)).collect()
 }
 
 pub(crate) fn violations(path: &str, text: &str) -> Vec<String> {
-    let rules =
-        broken_rules(path, text).into_iter().filter(|rule| !rule.exceptions.iter().any(|it| path.ends_with(it)));
+    let rules = broken_rules(path, text)
+        .into_iter()
+        .filter(|rule| !rule.exceptions.iter().any(|suffix| path.ends_with(suffix)));
     rules.map(|rule| format!("{path}: {}", rule.advice)).collect()
 }
 
 pub(crate) fn unused_exceptions(sources: &[(String, String)]) -> Vec<String> {
-    let all = RULES.iter().flat_map(|rule| rule.exceptions.iter().map(move |end| (rule, end)));
-    let is_used = |rule: &Rule, end: &str| {
-        let mut files = sources.iter().filter(|(path, _)| path.ends_with(end));
+    let exceptions = RULES.iter().flat_map(|rule| rule.exceptions.iter().map(move |suffix| (rule, suffix)));
+    let is_used = |rule: &Rule, suffix: &str| {
+        let mut files = sources.iter().filter(|(path, _)| path.ends_with(suffix));
         files.any(|(path, text)| broken_rules(path, text).iter().any(|broken| broken.advice == rule.advice))
     };
-    all.filter(|(rule, end)| !is_used(rule, end))
-        .map(|(_, end)| format!("{end} no longer needs its exception"))
+
+    exceptions
+        .filter(|(rule, suffix)| !is_used(rule, suffix))
+        .map(|(_, suffix)| format!("{suffix} no longer needs its exception"))
         .collect()
 }

@@ -12,7 +12,8 @@ const INDEX: &str = "docs/README.md";
 /// Returns broken links, and pages that the index does not link. `paths` lists every file of the project.
 pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<String> {
     let mut violations = Vec::new();
-    let mut found = BTreeSet::from([START.to_owned()]);
+    let mut indexed = BTreeSet::from([START.to_owned()]);
+
     for (page, text) in pages {
         for link in links(text) {
             let (file, anchor) = link.split_once('#').map_or((link, None), |(file, anchor)| (file, Some(anchor)));
@@ -21,16 +22,19 @@ pub(crate) fn violations(pages: &[(String, String)], paths: &[String]) -> Vec<St
                 violations.push(format!("{page}: `{link}` points to {target}, which does not exist"));
                 continue;
             }
-            let linked = pages.iter().find(|(path, _)| *path == target).map_or("", |(_, text)| text);
-            if anchor.is_some_and(|anchor| !anchors(linked).contains(anchor)) {
+
+            let target_text = pages.iter().find(|(path, _)| *path == target).map_or("", |(_, text)| text);
+            if anchor.is_some_and(|anchor| !anchors(target_text).contains(anchor)) {
                 violations.push(format!("{page}: `{link}` names a heading that {target} does not have"));
             }
+
             if page == START || page == INDEX {
-                found.insert(target);
+                indexed.insert(target);
             }
         }
     }
-    let unlinked = pages.iter().filter(|(page, _)| !found.contains(page));
+
+    let unlinked = pages.iter().filter(|(page, _)| !indexed.contains(page));
     violations.extend(unlinked.map(|(page, _)| format!("{page}: {INDEX} does not link it")));
     violations
 }
@@ -77,11 +81,12 @@ fn links(text: &str) -> Vec<&str> {
 /// Returns the anchors that GitHub generates for a page's headings.
 fn anchors(text: &str) -> BTreeSet<String> {
     let headings = prose(text).filter(|line| line.starts_with('#'));
-    let kept = |letter: &char| letter.is_alphanumeric() || " -_".contains(*letter);
+    let is_allowed = |letter: &char| letter.is_alphanumeric() || " -_".contains(*letter);
     let anchor = |heading: &str| {
         let text = heading.trim_start_matches('#').trim().to_lowercase();
-        text.chars().filter(kept).map(|letter| if letter == ' ' { '-' } else { letter }).collect()
+        text.chars().filter(is_allowed).map(|letter| if letter == ' ' { '-' } else { letter }).collect()
     };
+
     headings.map(anchor).collect()
 }
 

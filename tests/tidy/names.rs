@@ -21,17 +21,21 @@ pub(crate) fn in_source(path: &str, source: &str) -> Vec<String> {
     let tokens = tokens(source);
     let mut implementations = Implementations::default();
     let mut violations = Vec::new();
+
     for (position, token) in tokens.iter().enumerate() {
         implementations.advance(&tokens, position);
         let Some(name) = tokens.get(position + 1).filter(|_| ITEM_KEYWORDS.contains(&token.text)) else { continue };
+
         if is_banned(name.text) {
             violations.push(format!("{path}:{}: `{}` is too vague; use a specific name", name.line, name.text));
         }
+
         // The method names in a trait implementation may be dictated by a third-party trait.
         if token.text == "fn" && name.text.starts_with("get_") && !implementations.is_in_trait_impl() {
             violations.push(format!("{path}:{}: `{}`: remove the `get_` prefix", name.line, name.text));
         }
     }
+
     violations
 }
 
@@ -113,6 +117,7 @@ mod tests {
         ] {
             assert_eq!(in_source("a.rs", source).len(), 1, "{source}");
         }
+
         assert_eq!(in_path("node/src/utils.rs").len(), 1);
         assert_eq!(in_path("node/src/common/leaf.rs").len(), 1);
     }

@@ -41,10 +41,12 @@ pub(crate) fn violations(path: &str, source: &str) -> Vec<String> {
     if !is_production(path) {
         return Vec::new();
     }
+
     let tokens = tokens(source.split("#[cfg(test)]\nmod tests {").next().unwrap_or(source));
     let texts: Vec<&str> = tokens.iter().map(|token| token.text).collect();
     let reads = (0..texts.len()).filter(|&start| READS.iter().any(|read| texts[start..].starts_with(read)));
     let lines: Vec<usize> = reads.map(|start| tokens[start].line).collect();
+
     match ALLOWED.iter().find(|(allowed, ..)| *allowed == path) {
         Some((_, count, _)) if *count == lines.len() => Vec::new(),
         Some((_, count, reason)) => {
@@ -65,6 +67,7 @@ mod tests {
             assert!(violations("node/src/tests/a.rs", source).is_empty());
             assert!(violations("node/src/a.rs", &format!("#[cfg(test)]\nmod tests {{ {source} }}")).is_empty());
         }
+
         assert!(violations("node/src/a.rs", "fs::read_dir(path); // File::open").is_empty());
         assert_eq!(violations("node/src/cli/files.rs", &"File::open(path);".repeat(3)).len(), 1);
     }

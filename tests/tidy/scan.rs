@@ -39,6 +39,7 @@ impl<'a> Scanner<'a> {
             _ if first.is_whitespace() => first.len_utf8(),
             _ => self.push(&rest[..first.len_utf8()]),
         };
+
         self.line += rest[..length].matches('\n').count();
         self.position += length;
         true
@@ -57,19 +58,21 @@ impl<'a> Scanner<'a> {
 
 /// Returns the length of a block comment, including nested comments.
 fn block_comment(rest: &str) -> usize {
-    let (mut depth, mut position) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut position = 0;
     while position < rest.len() {
-        let here = &rest.as_bytes()[position..];
-        let length = if here.starts_with(b"/*") {
+        let unread = &rest.as_bytes()[position..];
+        let length = if unread.starts_with(b"/*") {
             depth += 1;
             2
-        } else if here.starts_with(b"*/") {
+        } else if unread.starts_with(b"*/") {
             depth -= 1;
             2
         } else {
             1
         };
         position += length;
+
         if depth == 0 {
             return position;
         }
@@ -111,6 +114,7 @@ fn raw_string(rest: &str) -> Option<usize> {
     if rest.as_bytes().get(body - 1) != Some(&b'"') {
         return None;
     }
+
     let close = format!("\"{}", "#".repeat(hashes));
     Some(rest[body..].find(&close).map_or(rest.len(), |position| body + position + close.len()))
 }

@@ -16,44 +16,52 @@ pub(crate) type Shapes = BTreeMap<String, Vec<String>>;
 
 /// The tokens of `source`, in which each type and variant with `#[serde(rename)]` has its serde name.
 fn tokens_with_serde_names(source: &str) -> Vec<Token<'_>> {
-    let (mut all, mut types) = (tokens(source), BTreeMap::new());
+    let mut tokens = tokens(source);
+    let mut renamed_types = BTreeMap::new();
+
     for (index, line) in source.lines().enumerate() {
         let Some(name) = line.trim().strip_prefix("#[serde(rename = \"").and_then(|rest| rest.strip_suffix("\")]"))
         else {
             continue;
         };
-        let start = all.partition_point(|token| token.line <= index + 1);
-        let mut declaration = all[start..].iter().take_while(|token| token.line == index + 2);
+
+        let start = tokens.partition_point(|token| token.line <= index + 1);
+        let mut declaration = tokens[start..].iter().take_while(|token| token.line == index + 2);
         if declaration.any(|token| matches!(token.text, "struct" | "enum")) {
-            types.extend(declaration.next().map(|token| (token.text, name)));
-        } else if all[start].text.starts_with(char::is_uppercase) {
-            all[start].text = name;
+            renamed_types.extend(declaration.next().map(|token| (token.text, name)));
+        } else if tokens[start].text.starts_with(char::is_uppercase) {
+            tokens[start].text = name;
         }
     }
-    for token in &mut all {
-        token.text = types.get(token.text).unwrap_or(&token.text);
+
+    for token in &mut tokens {
+        token.text = renamed_types.get(token.text).unwrap_or(&token.text);
     }
-    all
+    tokens
 }
 
 /// Every type in `source` that derives `Serialize`.
 pub(crate) fn shapes(source: &str) -> Shapes {
-    let (all, mut found, mut is_serialized) = (tokens_with_serde_names(source), Shapes::new(), false);
-    for (index, token) in all.iter().enumerate() {
+    let tokens = tokens_with_serde_names(source);
+    let mut shapes = Shapes::new();
+    let mut is_serialized = false;
+
+    for (index, token) in tokens.iter().enumerate() {
         match token.text {
-            "derive" => is_serialized = inside(&all[index + 1..]).iter().any(|token| token.text == "Serialize"),
+            "derive" => is_serialized = inside(&tokens[index + 1..]).iter().any(|token| token.text == "Serialize"),
             "struct" | "enum" if is_serialized => {
-                let parts = split(inside(&all[index + 2..]));
+                let parts = split(inside(&tokens[index + 2..]));
                 let parts =
                     parts.into_iter().map(|part| if token.text == "enum" { variant(part) } else { field(part) });
-                found.insert(format!("{} {}", token.text, all[index + 1].text), parts.collect());
+                shapes.insert(format!("{} {}", token.text, tokens[index + 1].text), parts.collect());
                 is_serialized = false;
             }
             "fn" | "impl" | "mod" => is_serialized = false,
             _ => {}
         }
     }
-    found
+
+    shapes
 }
 
 const fn depth_after(depth: usize, text: &str) -> usize {
@@ -83,6 +91,7 @@ fn split<'t, 'a>(tokens: &'t [Token<'a>]) -> Vec<&'t [Token<'a>]> {
         depth = depth_after(depth, token.text);
         depth == 0 && token.text == ","
     });
+
     let bare = parts.map(|mut part| {
         while part.first().is_some_and(|token| token.text == "#") {
             part = &part[inside(&part[1..]).len() + 3..];
@@ -104,6 +113,7 @@ fn field(mut tokens: &[Token<'_>]) -> String {
             tokens = &tokens[inside(tokens).len() + 2..];
         }
     }
+
     match tokens {
         [_, colon, rest @ ..] if colon.text == ":" && rest.first().is_none_or(|next| next.text != ":") => text(rest),
         _ => text(tokens),
@@ -136,20 +146,23 @@ fn violations_of(line: &str, current: &Shapes, levels: &str) -> Vec<String> {
     let released: Vec<&str> = parts.split(" | ").filter(|part| !part.is_empty()).collect();
     let Some(found) = current.get(type_name) else { return vec![format!("the stored {type_name} was removed")] };
     let has_grown = found.len() > released.len();
-    let differs =
+
+    let first_difference =
         released.iter().enumerate().find(|(index, part)| found.get(*index).is_none_or(|found| found != *part));
-    if let Some((index, part)) = differs {
+    if let Some((index, part)) = first_difference {
         let found = found.get(index).map_or("missing", String::as_str);
         return vec![format!(
             "the stored {type_name} changed: expected `{part}`, found `{found}`; add a new type or variant"
         )];
     }
+
     let Some(name) = type_name.strip_prefix("enum ") else {
         return has_grown
             .then(|| format!("the stored {type_name} has a new field; add a new type instead"))
             .into_iter()
             .collect();
     };
+
     let later = found[released.len()..].iter().map(|variant| variant.split('(').next().unwrap_or_default());
     let unknown =
         later.filter(|later| !MATCHED.contains(&name) && !levels.contains(&format!("(\"{name}\", \"{later}\"")));
@@ -199,6 +212,7 @@ mod tests {
     fn incompatible_changes_are_reported() {
         let changed =
             |from: &str, to: &str, levels: &str| violations(LINES, &shapes(&SOURCE.replacen(from, to, 1)), levels);
+
         assert_eq!(changed("a: std", "renamed: std", "").len(), 0);
         assert_eq!(changed("One,", "", "").len(), 1);
         assert_eq!(changed("One,", "Zero, One,", "").len(), 1);

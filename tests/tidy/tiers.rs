@@ -31,6 +31,7 @@ pub(crate) fn missing_commands(run: &str, full: &str) -> Vec<String> {
         (".ci/full", full, format!("foreign -- --ignored{skipped}")),
     ];
     expected.extend(MODULE_STAGES.map(|module| (".ci/full", full, format!("foreign -- --ignored {module}::"))));
+
     expected.retain(|(_, script, command)| !cargo_commands(script).any(|found| found == command));
     expected.iter().map(|(path, _, command)| format!("{path} does not run `cargo {command}`")).collect()
 }
@@ -39,6 +40,7 @@ pub(crate) fn missing_commands(run: &str, full: &str) -> Vec<String> {
 pub(crate) fn unlisted_stages(full: &str, workflow: &str) -> Vec<String> {
     let stages = full.lines().filter_map(|line| line.strip_prefix("stage_")?.strip_suffix("() {"));
     let lists = [(".ci/full", full, "readonly STAGES="), ("the full tier's workflow", workflow, "stage: [")];
+
     let mut violations = Vec::new();
     for stage in stages {
         for (name, text, marker) in lists {
@@ -56,7 +58,9 @@ pub(crate) fn wrongly_ignored(path: &str, source: &str) -> Vec<String> {
     let module = path.strip_prefix("tests/foreign/").and_then(|rest| rest.split(['/', '.']).next());
     let stage = module.filter(|module| MODULE_STAGES.contains(module)).unwrap_or("slow");
     let expected = format!("#[ignore = \"run by .ci/full {stage}\"]");
-    let (all, lines) = (tokens(source), Vec::from_iter(source.lines().map(str::trim)));
+
+    let all = tokens(source);
+    let lines = Vec::from_iter(source.lines().map(str::trim));
     let in_attribute = |line: usize| lines[line - 1].starts_with('#');
     let ignored = all.iter().filter(|token| token.text == "ignore" && in_attribute(token.line));
     let wrong = ignored.filter(|token| lines[token.line - 1] != expected);
@@ -66,6 +70,7 @@ pub(crate) fn wrongly_ignored(path: &str, source: &str) -> Vec<String> {
 /// Returns the features that the scripts pass to `cargo test`, directly or through an alias in `cargo_config`.
 fn tested_features(scripts: &str, cargo_config: &str) -> BTreeSet<String> {
     let config: toml::Table = cargo_config.parse().expect("cargo's configuration is not valid TOML");
+
     let mut features = BTreeSet::new();
     for command in cargo_commands(scripts) {
         let alias = command.split(' ').next().and_then(|name| config["alias"].get(name)?.as_str());
@@ -89,6 +94,7 @@ pub(crate) fn declared_features(packages: &[Package]) -> BTreeMap<String, Vec<St
         for (name, enables) in &package.features {
             declared.entry(name.clone()).or_default().extend(enables.iter().map(|feature| feature_name(feature)));
         }
+
         let local = package.dependencies.iter().filter(|dependency| dependency.path.is_some());
         declared.entry(String::new()).or_default().extend(local.flat_map(|dependency| dependency.features.clone()));
     }
@@ -106,6 +112,7 @@ pub(crate) fn untested_features(
     while let Some(feature) = pending.pop() {
         pending.extend(untested.remove(&feature).unwrap_or_default());
     }
+
     untested.keys().map(|feature| format!("no tier runs tests with the feature `{feature}`")).collect()
 }
 
@@ -120,22 +127,30 @@ pub(crate) fn undeclared_files(roots: &[String], sources: &[(String, String)]) -
     let mut unreached = BTreeMap::from_iter(sources.iter().map(|(path, text)| (path.as_str(), tokens(text))));
     let mut pending = roots.to_vec();
     while let Some(path) = pending.pop() {
-        let Some(all) = unreached.remove(path.as_str()) else { continue };
+        let Some(file_tokens) = unreached.remove(path.as_str()) else { continue };
         let stem = path.trim_end_matches(".rs");
         let parent = stem.rsplit_once('/').map_or("", |(parent, _)| parent);
+
         // `tests/tidy.rs` is a root that declares its modules inside an inline module with the same name.
         let is_root = roots.contains(&path) || stem.ends_with("/mod");
         let directories = if is_root { vec![parent, stem] } else { vec![stem] };
-        for declaration in all.windows(3).filter(|it| it[0].text == "mod" && it[2].text == ";") {
+
+        for declaration in file_tokens.windows(3).filter(|window| window[0].text == "mod" && window[2].text == ";") {
             let name = declaration[1].text;
-            pending
-                .extend(directories.iter().flat_map(|it| [format!("{it}/{name}.rs"), format!("{it}/{name}/mod.rs")]));
+            pending.extend(
+                directories
+                    .iter()
+                    .flat_map(|directory| [format!("{directory}/{name}.rs"), format!("{directory}/{name}/mod.rs")]),
+            );
         }
     }
-    let is_test = |it: &[super::scan::Token<'_>]| {
-        it[0].text == "#" && matches!(it[2].text, "test" | "tokio") && it.iter().any(|token| token.text == "test")
+
+    let is_test = |window: &[super::scan::Token<'_>]| {
+        window[0].text == "#"
+            && matches!(window[2].text, "test" | "tokio")
+            && window.iter().any(|token| token.text == "test")
     };
-    unreached.retain(|_, all| all.windows(6).any(is_test));
+    unreached.retain(|_, file_tokens| file_tokens.windows(6).any(is_test));
     unreached.keys().map(|path| format!("{path}: no test target includes this file; declare it with `mod`")).collect()
 }
 
@@ -163,7 +178,8 @@ mod tests {
 
     #[test]
     fn an_ignored_test_must_name_the_stage_that_runs_it() {
-        let (slow, upgrade) = ("#[ignore = \"run by .ci/full slow\"]", "#[ignore = \"run by .ci/full upgrade\"]");
+        let slow = "#[ignore = \"run by .ci/full slow\"]";
+        let upgrade = "#[ignore = \"run by .ci/full upgrade\"]";
         for (path, source, violations) in [
             ("tests/it/a.rs", slow, 0),
             ("tests/foreign/upgrade.rs", upgrade, 0),
@@ -182,6 +198,7 @@ mod tests {
     fn a_feature_that_no_test_command_enables_is_reported() {
         let declared = BTreeMap::from([("a".to_owned(), vec!["b".to_owned()]), ("b".to_owned(), Vec::new())]);
         let untested = |script| untested_features(&declared, script, "alias.all = 'test --features package/a'").len();
+
         assert_eq!(untested("cargo all"), 0);
         assert_eq!(untested("cargo test --features b"), 1);
         assert_eq!(untested("cargo build --features a"), 2);
@@ -193,6 +210,7 @@ mod tests {
             let files = [("it/main.rs", main), ("it/a.rs", "mod b;"), ("it/a/b.rs", "#[tokio::test] fn c() {}")];
             undeclared_files(&["it/main.rs".to_owned()], &files.map(|(path, text)| (path.into(), text.into()))).len()
         };
+
         assert_eq!(undeclared("mod a;"), 0);
         assert_eq!(undeclared("// mod a;"), 1);
     }
