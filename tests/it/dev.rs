@@ -24,14 +24,17 @@ impl<'a> Dev<'a> {
         let data = directory.join("data").display().to_string();
         let numbers = ["--servers", "1", "--port-offset", &offset.to_string()].map(str::to_owned);
         let arguments = ["dev".to_owned(), "--data-dir".into(), data].into_iter().chain(numbers);
+
         let file = |name: &str| File::create(directory.join(name)).expect("failed to create the output file");
         let mut command = Carrack::new(arguments).into_command();
         let child = command.stdout(file("output")).stderr(file("errors")).spawn();
         let dev = Self { child: child.expect("failed to start carrack"), directory };
+
         wait::until("the startup summary", || {
-            let is_there = dev.output().ends_with("Ctrl-C stops it.\n");
-            wait::holds(is_there, || format!("{}\n{}", dev.output(), dev.read("errors")))
+            let is_complete = dev.output().ends_with("Ctrl-C stops it.\n");
+            wait::holds(is_complete, || format!("{}\n{}", dev.output(), dev.read("errors")))
         });
+
         dev
     }
 
@@ -49,14 +52,15 @@ impl<'a> Dev<'a> {
 
     /// The variables that `source <data directory>/env` sets.
     fn variables(&self) -> Vec<(String, String)> {
-        let line = |line: &str| {
+        let parse_export = |line: &str| {
             let (name, value) = line.strip_prefix("export ")?.split_once('=')?;
             Some((name.to_owned(), value.trim_matches('\'').replace(r"'\''", "'")))
         };
+
         self.read("data/env")
             .lines()
             .filter(|text| !text.starts_with("export PATH="))
-            .map(|text| line(text).unwrap_or_else(|| panic!("{text}")))
+            .map(|text| parse_export(text).unwrap_or_else(|| panic!("{text}")))
             .collect()
     }
 
@@ -72,6 +76,7 @@ impl<'a> Dev<'a> {
         let command = Carrack::new(arguments);
         let variables = self.variables();
         let command = variables.iter().fold(command, |command, (name, value)| command.env(name, value));
+
         let file = File::create(self.path(name)).expect("failed to create the output file");
         let errors = file.try_clone().expect("failed to clone the file handle");
         let child = command.into_command().stdout(file).stderr(errors).spawn();
@@ -119,8 +124,8 @@ fn expect_startup_summary(output: &str) {
 
 #[test]
 fn the_suggested_commands_work_and_a_restart_keeps_changes() {
-    let (directory, offset) =
-        (TempDir::with_prefix("it's a ").expect("failed to create a temporary directory"), free_offset(&PORTS));
+    let directory = TempDir::with_prefix("it's a ").expect("failed to create a temporary directory");
+    let offset = free_offset(&PORTS);
     let dev = Dev::start(directory.path(), offset);
     expect_startup_summary(&dev.output());
 
@@ -130,6 +135,7 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
     let shell = |script: &str| Carrack::of(Path::new("bash"), ["-e", "-c", script]).run().expect_output();
     let printed = shell(&script);
     assert!(printed.contains("Trust domain") && printed.contains("api => web: allowed"), "{printed}");
+
     let source = &dev.lines("source ")[0];
     wait::until("`carrack edges` to list the connection from api to web", || {
         let edges = shell(&format!("{source}\ncarrack edges web"));
@@ -158,25 +164,29 @@ fn the_suggested_commands_work_and_a_restart_keeps_changes() {
         dev.carrack(&Vec::from_iter(command.split(' ')));
     }
     assert!(dev.stop(), "`carrack dev` did not exit successfully");
-    let again = Dev::start(directory.path(), free_offset(&PORTS));
-    assert!(again.carrack(&["intention", "explain", "api", "web"]).contains("api => web: denied"));
-    again.carrack(&["ca", "unhalt"]);
+
+    let restarted = Dev::start(directory.path(), free_offset(&PORTS));
+    assert!(restarted.carrack(&["intention", "explain", "api", "web"]).contains("api => web: denied"));
+    restarted.carrack(&["ca", "unhalt"]);
     wait::until("a healthy status", || {
-        let command = format!("{}\ncarrack status --quiet", again.lines("source ")[0]);
+        let command = format!("{}\ncarrack status --quiet", restarted.lines("source ")[0]);
         Carrack::of(Path::new("bash"), ["-e", "-c", &command]).run().output_or_reason()
     });
-    assert!(!again.read("errors").contains("joining"), "{}", again.read("errors"));
-    assert!(again.stop(), "`carrack dev` did not exit successfully");
+    assert!(!restarted.read("errors").contains("joining"), "{}", restarted.read("errors"));
+    assert!(restarted.stop(), "`carrack dev` did not exit successfully");
 }
 
 #[test]
 fn a_first_start_that_failed_is_repeated() {
-    let (directory, offset) = (TempDir::new().expect("failed to create a temporary directory"), free_offset(&PORTS));
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let offset = free_offset(&PORTS);
     let busy = std::net::TcpListener::bind(("127.0.0.1", 9300 + offset)).expect("failed to bind a local port");
     let data = directory.path().join("data").display().to_string();
+
     let failed =
         Carrack::new(["dev", "--servers", "1", "--data-dir", &data, "--port-offset", &offset.to_string()]).run();
     assert!(failed.errors.contains("a port of server dc2/a is in use"), "{failed:?}");
+
     drop(busy);
     expect_startup_summary(&Dev::start(directory.path(), free_offset(&PORTS)).output());
 }
@@ -205,8 +215,10 @@ fn handshake_counts(line: &str) -> Option<(u64, u64)> {
 
 #[test]
 fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
-    let (directory, offset) = (TempDir::new().expect("failed to create a temporary directory"), free_offset(&PORTS));
+    let directory = TempDir::new().expect("failed to create a temporary directory");
+    let offset = free_offset(&PORTS);
     let dev = Dev::start(directory.path(), offset);
+
     let line = dev.lines("carrack ca rotate")[0].clone();
     let mut arguments: Vec<&str> = line.split_whitespace().skip(1).collect();
     assert_eq!(arguments, ["ca", "rotate", "--watch"]);
@@ -217,32 +229,34 @@ fn a_rotation_is_shown_live_with_its_handshakes_and_none_fails() {
     let mut watching = dev.start_in_background(&arguments, "watched");
     wait::until("the rotation to be shown as paused, with handshakes", || {
         let is_paused = |line: &str| line.starts_with("rotation ") && line.contains(": paused: ");
-        let has_some = |line: &str| handshake_counts(line).is_some_and(|(all, _)| all > 0);
+        let has_handshakes = |line: &str| handshake_counts(line).is_some_and(|(succeeded, _)| succeeded > 0);
         let live = live();
-        wait::holds(live.lines().any(|line| is_paused(line) && has_some(line)), || {
+        wait::holds(live.lines().any(|line| is_paused(line) && has_handshakes(line)), || {
             format!("{live}\n{}", dev.read("errors"))
         })
     });
+
     dev.carrack(&["ca", "resume"]);
     let status = wait::until("`ca rotate --watch` to exit", || {
-        let ended = watching.0.try_wait().expect("failed to poll the child process");
-        ended.ok_or_else(|| format!("{}\n{}", dev.read("watched"), live()))
+        let exit_status = watching.0.try_wait().expect("failed to poll the child process");
+        exit_status.ok_or_else(|| format!("{}\n{}", dev.read("watched"), live()))
     });
+
     let watched = dev.read("watched");
     assert!(status.success(), "{watched}");
     let summary = watched.lines().last().expect("the output has no summary line");
     assert!(summary.starts_with("handshakes: "), "{watched}");
-    assert!(handshake_counts(summary).is_some_and(|(all, failed)| all > 0 && failed == 0), "{watched}");
+    assert!(handshake_counts(summary).is_some_and(|(succeeded, failed)| succeeded > 0 && failed == 0), "{watched}");
     assert!(watched.lines().any(|line| line.starts_with("rotation ") && line.contains(" finished: all ")), "{watched}");
 
-    let shown = wait::until("the end of the rotation to be shown", || {
+    let progress = wait::until("the end of the rotation to be shown", || {
         let live = live();
-        let is_over = live.lines().any(|line| line.starts_with("rotation ") && line.contains(" finished: all "));
-        wait::holds(is_over, || live.clone())?;
+        let is_finished = live.lines().any(|line| line.starts_with("rotation ") && line.contains(" finished: all "));
+        wait::holds(is_finished, || live.clone())?;
         Ok(live)
     });
-    let counts: Vec<(u64, u64)> = shown.lines().filter_map(handshake_counts).collect();
-    assert!(counts.iter().all(|(_, failed)| *failed == 0), "{shown}");
-    assert!(counts.is_sorted() && counts.last().is_some_and(|(all, _)| *all > 0), "{shown}");
+    let counts: Vec<(u64, u64)> = progress.lines().filter_map(handshake_counts).collect();
+    assert!(counts.iter().all(|(_, failed)| *failed == 0), "{progress}");
+    assert!(counts.is_sorted() && counts.last().is_some_and(|(succeeded, _)| *succeeded > 0), "{progress}");
     assert!(dev.stop(), "`carrack dev` did not exit successfully");
 }

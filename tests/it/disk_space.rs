@@ -29,6 +29,7 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
         let created = send(cluster.server(name), &token, "PUT", "/v1/acl/token", &json!({ "Description": "one" }));
         assert_eq!(created.status, 200, "{created:?}");
     }
+
     start_with_reserve(&mut cluster, "c", Some(RESERVE));
     // Each server rejects new records based on the free-space reports that it has received from its peers. Wait until
     // all three servers report the problem.
@@ -51,10 +52,12 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
             expect_disk_full(&send(server, &token, "PUT", path, &body));
         }
     }
+
     let client = cluster.any().client().with_token(&token);
     expect_disk_full(&client.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("the HTTP request failed"));
     let ready = client.send("GET", "/readyz", None).expect("the HTTP request failed");
     assert!(ready.status == 503 && ready.body.contains("nearly full"), "{ready:?}");
+
     let metrics = cluster.server("b").client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(
         value_of(&metrics, "carrack_disk_free_bytes") < value_of(&metrics, "carrack_disk_reserve_bytes"),
@@ -62,16 +65,17 @@ fn only_essential_writes_succeed_while_a_majority_is_low_on_disk_space() {
     );
 
     // Writes that remove permissions or keep the datacenter running still succeed.
-    let changed = format!("/v1/acl/policy/{}", policy["ID"].as_str().expect("the policy has no ID"));
-    let less = json!({ "Name": "former", "Rules": "service \"web\" { policy = \"read\" }" });
-    assert_eq!(send(cluster.any(), &token, "PUT", &changed, &less).status, 200);
+    let policy_path = format!("/v1/acl/policy/{}", policy["ID"].as_str().expect("the policy has no ID"));
+    let read_only = json!({ "Name": "former", "Rules": "service \"web\" { policy = \"read\" }" });
+    assert_eq!(send(cluster.any(), &token, "PUT", &policy_path, &read_only).status, 200);
     assert_eq!(send(cluster.any(), &token, "PUT", intention, &json!({ "Action": "deny" })).status, 200);
     let accessor = format!("/v1/acl/token/{}", former["AccessorID"].as_str().expect("the token has no AccessorID"));
-    assert_eq!(client.send("DELETE", &accessor, None).map(|answer| answer.status), Ok(200));
+    assert_eq!(client.send("DELETE", &accessor, None).map(|response| response.status), Ok(200));
     cluster.add("d");
 
     // Only two of the four servers have free disk space. That is not a majority, so new records are still rejected.
     expect_disk_full(&send(cluster.any(), &token, "PUT", "/v1/acl/token", &json!({})));
+
     start_with_reserve(&mut cluster, "b", None);
     start_with_reserve(&mut cluster, "c", None);
     wait::until("token creation to succeed again", || {
@@ -93,6 +97,7 @@ fn start_with_reserve(cluster: &mut Cluster, name: &str, reserve: Option<&str>) 
 fn wait_for_problem(cluster: &Cluster, name: &str, words: &str, advice: &str) {
     let server =
         cluster.servers.iter().find(|server| server.name == name).expect("the named server is not in the cluster");
+
     wait::until(&format!("{name} to report low disk space"), || {
         let problems = server.status(&cluster.token)?["Problems"].clone();
         let is_match = |problem: &Value| {
@@ -110,9 +115,9 @@ fn send(server: &Server, token: &str, method: &str, path: &str, body: &Value) ->
 }
 
 #[track_caller]
-fn expect_disk_full(answer: &HttpResponse) {
-    assert_eq!((answer.status, answer.header("x-carrack-error-code")), (503, Some("no_room")), "{answer:?}");
-    assert!(answer.body.contains("nearly full") && answer.body.contains("disk_reserve"), "{answer:?}");
+fn expect_disk_full(response: &HttpResponse) {
+    assert_eq!((response.status, response.header("x-carrack-error-code")), (503, Some("no_room")), "{response:?}");
+    assert!(response.body.contains("nearly full") && response.body.contains("disk_reserve"), "{response:?}");
 }
 
 fn value_of(metrics: &str, name: &str) -> f64 {

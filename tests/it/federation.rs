@@ -28,6 +28,7 @@ const KEY_PART_BYTES: usize = 16;
 fn service(cluster: &Cluster, name: &str, directory: &Path) -> Workload {
     let created = LeafFiles::generate(cluster, name, directory);
     let text = |file: &str| fs::read_to_string(file).expect("failed to read a file that `leaf get` wrote");
+
     let key = AwsLcKeyFactory.import(&text(&created.key)).expect("failed to parse the private key");
     let credential = ServerCredential { key, chain_pem: text(&created.leaf) };
     let trust_domain = trust_domain(cluster).parse().expect("failed to parse the trust domain");
@@ -46,6 +47,7 @@ fn assert_mutual_handshakes(one: &Workload, other: &Workload, datacenters: [&str
     let now =
         std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).expect("the system clock is before 1970");
     let now = Timestamp::EPOCH.plus(now);
+
     for (server, client, [of_server, of_client]) in
         [(one, other, datacenters), (other, one, [datacenters[1], datacenters[0]])]
     {
@@ -79,16 +81,16 @@ fn count_full_resyncs(cluster: &Cluster) -> usize {
 }
 
 fn create_token(server: &Server, token: &str, body: &Value) -> HttpResponse {
-    let answer = server.client().with_token(token).send("PUT", "/v1/acl/token", Some(body));
-    answer.expect("the HTTP request failed")
+    let response = server.client().with_token(token).send("PUT", "/v1/acl/token", Some(body));
+    response.expect("the HTTP request failed")
 }
 
 fn accepts_token(server: &Server, secret: &str) -> Result<bool, String> {
-    let answer = server.client().with_token(secret).send("GET", "/v1/acl/token/self?stale", None)?;
-    match answer.status {
+    let response = server.client().with_token(secret).send("GET", "/v1/acl/token/self?stale", None)?;
+    match response.status {
         200 => Ok(true),
         403 => Ok(false),
-        status => Err(format!("{status} {}", answer.body)),
+        status => Err(format!("{status} {}", response.body)),
     }
 }
 
@@ -100,8 +102,11 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     let mut secondary = Cluster::form_secondary(3, "dc2", &primary);
     wait_for_replication(&secondary);
     assert_eq!(trust_domain(&primary), trust_domain(&secondary));
-    let (web, api) = (service(&primary, "web", directory.path()), service(&secondary, "api", directory.path()));
+
+    let web = service(&primary, "web", directory.path());
+    let api = service(&secondary, "api", directory.path());
     assert_mutual_handshakes(&web, &api, ["dc1", "dc2"]);
+
     let doomed = create_token(primary.any(), &primary.token, &json!({"Description": "doomed"})).json();
     let secret = doomed["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     secondary.wait_until_known(&secret);
@@ -119,22 +124,26 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     for server in &mut secondary.servers {
         server.wait_until_ready();
     }
+
     let during = service(&secondary, "during", directory.path());
     assert_mutual_handshakes(&web, &during, ["dc1", "dc2"]);
     let status = secondary.carrack(&["status"]).expect_output();
     assert!(status.contains("can issue without the primary dc1 for 364 d"), "{status}");
     assert!(status.contains("global tokens while the primary is unreachable: unlimited"), "{status}");
+
     wait::until("a follower to report the secondary's leader", || {
-        let (leader, followers) = (secondary.leader(), secondary.followers());
+        let leader = secondary.leader();
+        let followers = secondary.followers();
         let follower = secondary.servers.iter().find(|server| server.name == followers[0]).ok_or("no such server")?;
         let named = federation(follower, &secondary.token)?["Secondary"]["Leader"].clone();
         wait::holds(named == leader.as_str(), || format!("{named}, not {leader}"))
     });
+
     let local = create_token(secondary.any(), &secondary.token, &json!({"Local": true}));
     assert_eq!(local.status, 200, "{}", local.body);
-    let own = local.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned();
-    let alone = json!({"Description": "by a local token", "Local": false});
-    let refused = create_token(secondary.any(), &own, &alone);
+    let local_secret = local.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned();
+    let global_request = json!({"Description": "by a local token", "Local": false});
+    let refused = create_token(secondary.any(), &local_secret, &global_request);
     assert_eq!(refused.status, 403, "expected 403 for a local token in a request for the primary: {}", refused.body);
     let global = create_token(secondary.any(), &secondary.token, &json!({}));
     assert_eq!(global.status, 503, "{}", global.body);
@@ -146,10 +155,12 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
     primary.wait_until_all_issue();
     // Pausing the primary's servers causes a leader election. A new certificate shows that it commits writes again.
     primary.time_until_issuing("resumed");
+
     let client = primary.any().client().with_token(&primary.token);
     let deleted = wait::until("the deletion", || client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None));
     assert_eq!(deleted.status, 200, "{}", deleted.body);
     let created = create_token(primary.any(), &primary.token, &json!({"Description": "made meanwhile"})).json();
+
     for server in &secondary.servers {
         assert_eq!(
             accepts_token(server, &secret),
@@ -169,6 +180,7 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
         });
     }
     assert_eq!(count_full_resyncs(&secondary), resyncs, "expected replication to resume without a full resync");
+
     let after = service(&primary, "after", directory.path());
     assert_mutual_handshakes(&after, &during, ["dc1", "dc2"]);
     assert_no_plaintext_key_on_wan(&wan, &[&primary, &secondary]);
@@ -178,8 +190,9 @@ fn a_secondary_survives_an_outage_of_the_primary_and_catches_up() {
 /// bypass the encryption.
 #[track_caller]
 fn assert_no_plaintext_key_on_wan(wan: &Wan, clusters: &[&Cluster]) {
-    let carried = wan.recorded_traffic();
-    assert!(carried.len() > 10_000, "only {} bytes of WAN traffic were captured", carried.len());
+    let traffic = wan.recorded_traffic();
+    assert!(traffic.len() > 10_000, "only {} bytes of WAN traffic were captured", traffic.len());
+
     let mut keys = 0;
     for server in clusters.iter().flat_map(|cluster| &cluster.servers) {
         for file in fs::read_dir(server.data_directory().join("keys")).expect("failed to list the key directory") {
@@ -190,11 +203,12 @@ fn assert_no_plaintext_key_on_wan(wan: &Wan, clusters: &[&Cluster]) {
             }
             keys += 1;
             for line in text.lines().filter(|line| !line.starts_with('-') && line.len() >= KEY_PART_BYTES) {
-                let is_in = carried.windows(line.len()).any(|window| window == line.as_bytes());
-                assert!(!is_in, "part of {} crossed the WAN in plaintext", path.display());
+                let is_leaked = traffic.windows(line.len()).any(|window| window == line.as_bytes());
+                assert!(!is_leaked, "part of {} crossed the WAN in plaintext", path.display());
             }
         }
     }
+
     assert!(keys >= 12, "expected a server key and an issuer key on each of 6 servers, found {keys} keys");
 }
 
@@ -203,20 +217,25 @@ fn an_issuer_is_signed_although_the_primarys_leader_is_killed_meanwhile() {
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::form_primary(3, &wan);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     for name in ["b", "c"] {
         let leader = primary.leader();
         secondary.start_joining(name);
         primary.server(&leader).kill();
+
         let client = secondary.servers[0].client().with_token(&secondary.token);
         let read = client.send("GET", "/v1/acl/policies?dc=dc1&stale", None).expect("the HTTP request failed");
         assert_eq!(read.status, 200, "expected the forwarded read to fail over to another server: {}", read.body);
+
         secondary.wait_until_voting(name);
         secondary.wait_until_all_issue();
+
         primary.server(&leader).start(Start::Again);
         primary.server(&leader).wait_until_ready();
         // The next reads use `?stale`, and a restarted server can be ready before it has caught up with the Raft log.
         primary.wait_until_caught_up();
     }
+
     let federation = wait::until("the datacenters", || federation(primary.any(), &primary.token));
     let dc2 = &federation["Datacenters"][0];
     assert_eq!(
@@ -227,9 +246,9 @@ fn an_issuer_is_signed_although_the_primarys_leader_is_killed_meanwhile() {
 }
 
 #[track_caller]
-fn assert_refused(ended: &CommandResult, reason: &str) {
-    assert_eq!(ended.code, Some(1), "{}", ended.errors);
-    assert!(ended.errors.contains(reason), "{}", ended.errors);
+fn assert_refused(result: &CommandResult, reason: &str) {
+    assert_eq!(result.code, Some(1), "{}", result.errors);
+    assert!(result.errors.contains(reason), "{}", result.errors);
 }
 
 #[test]
@@ -238,6 +257,7 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
     let primary = Cluster::form_primary(1, &wan);
     let used = primary.federation_token("dc2");
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+
     let mut second = Server::new("x", directory.path());
     second.flags = ["--datacenter", "dc2", "--without-recovery"].map(str::to_owned).into();
     second.start(Start::BootstrapSecondary(&used));
@@ -251,6 +271,7 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
         accepts_token(&second, &primary.token)
             .and_then(|is_known| wait::holds(is_known, || "the token is unknown".into()))
     });
+
     let of_secondary = second.carrack(&primary.token, &["federation", "token", "--datacenter", "dc4"]);
     assert_refused(&of_secondary, "can be changed only in the primary datacenter `dc1`");
     for taken in ["dc1", "dc2"] {
@@ -284,12 +305,14 @@ fn an_invalid_join_is_refused_with_a_reason_and_leaves_no_identity() {
         assert!(server.log().contains(reason), "{}", server.log_tail());
         assert!(!server.data_directory().join("identity.toml").exists(), "the failed join left identity.toml");
     }
+
     // The failed join attempts did not consume the valid token.
     let mut third = Server::new("z", directory.path());
     third.flags = ["--datacenter", "dc3", "--without-recovery"].map(str::to_owned).into();
     third.start(Start::BootstrapSecondary(&fresh));
     third.wait_until_ready();
     wait::until("the management token to replicate", || federation(&third, &primary.token));
+
     primary.carrack(&["federation", "remove", "dc3"]).expect_output();
     wait::until("the primary to reject dc3", || {
         let federation = federation(&third, &primary.token)?;
@@ -305,62 +328,78 @@ fn any_server_forwards_reads_and_writes_to_other_datacenters() {
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     wait_for_replication(&secondary);
-    let (here, there) = (primary.any().client(), secondary.any().client());
+
+    let dc1_client = primary.any().client();
+    let dc2_client = secondary.any().client();
     let local = create_token(secondary.any(), &secondary.token, &json!({"Local": true})).json();
     let local = local["SecretID"].as_str().expect("the token has no SecretID");
     let send = |client: &carrack_tests::http::Http, token: &str, method: &str, path: &str| {
         client.with_token(token).send(method, path, None).expect("the HTTP request failed")
     };
-    let own = send(&here, local, "GET", "/v1/acl/token/self?dc=dc2");
+
+    let own = send(&dc1_client, local, "GET", "/v1/acl/token/self?dc=dc2");
     assert_eq!(
         (own.status, own.json()["Local"] == true),
         (200, true),
         "expected dc2 to accept its own local token: {}",
         own.body
     );
-    let unknown = send(&here, local, "GET", "/v1/acl/token/self");
+    let unknown = send(&dc1_client, local, "GET", "/v1/acl/token/self");
     assert_eq!((unknown.status, unknown.body.as_str()), (403, "ACL not found"));
-    let about = send(&there, &primary.token, "GET", "/v1/carrack/status?dc=dc1");
-    assert_eq!(about.json()["Datacenter"], "dc1");
-    let index = send(&there, &primary.token, "GET", "/v1/acl/policies?dc=dc1");
-    let index_there = send(&here, &primary.token, "GET", "/v1/acl/policies");
-    assert_eq!(index.header("x-consul-index"), index_there.header("x-consul-index"), "expected dc1's index");
+
+    let status = send(&dc2_client, &primary.token, "GET", "/v1/carrack/status?dc=dc1");
+    assert_eq!(status.json()["Datacenter"], "dc1");
+    let index = send(&dc2_client, &primary.token, "GET", "/v1/acl/policies?dc=dc1");
+    let direct_index = send(&dc1_client, &primary.token, "GET", "/v1/acl/policies");
+    assert_eq!(index.header("x-consul-index"), direct_index.header("x-consul-index"), "expected dc1's index");
+
     // Consul's replication status endpoint. Replication is disabled in the primary.
     let [of_secondary, of_primary] =
-        [&there, &here].map(|client| client.read("/v1/acl/replication").expect("the HTTP request failed"));
+        [&dc2_client, &dc1_client].map(|client| client.read("/v1/acl/replication").expect("the HTTP request failed"));
     assert_eq!((&of_secondary["Enabled"], &of_secondary["SourceDatacenter"]), (&json!(true), &json!("dc1")));
     assert!(
         of_secondary["ReplicatedTokenIndex"].as_u64() > Some(0) && of_primary["Enabled"] == json!(false),
         "{of_secondary} {of_primary}"
     );
-    let nowhere = send(&here, &primary.token, "GET", "/v1/acl/tokens?dc=dc9");
-    assert_eq!(nowhere.status, 500);
-    assert_eq!(nowhere.header("x-carrack-error-code"), Some("no_path_to_datacenter"));
-    assert!(nowhere.body.contains("`dc9`") && nowhere.body.contains("dc1, dc2"), "{}", nowhere.body);
+
+    let unknown_datacenter = send(&dc1_client, &primary.token, "GET", "/v1/acl/tokens?dc=dc9");
+    assert_eq!(unknown_datacenter.status, 500);
+    assert_eq!(unknown_datacenter.header("x-carrack-error-code"), Some("no_path_to_datacenter"));
+    assert!(
+        unknown_datacenter.body.contains("`dc9`") && unknown_datacenter.body.contains("dc1, dc2"),
+        "{}",
+        unknown_datacenter.body
+    );
 
     let policy = json!({"Name": "readers", "Rules": "operator = \"read\""});
-    let created =
-        there.with_token(&primary.token).send("PUT", "/v1/acl/policy", Some(&policy)).expect("the HTTP request failed");
+    let created = dc2_client
+        .with_token(&primary.token)
+        .send("PUT", "/v1/acl/policy", Some(&policy))
+        .expect("the HTTP request failed");
     assert_eq!(created.status, 200, "{}", created.body);
-    let read = send(&there, &primary.token, "GET", "/v1/acl/policy/name/readers");
+    let read = send(&dc2_client, &primary.token, "GET", "/v1/acl/policy/name/readers");
     assert_eq!(read.status, 200, "expected the secondary to serve the write that it forwarded: {}", read.body);
-    let index = send(&there, &primary.token, "GET", "/v1/acl/policies?dc=dc1");
-    let index_there = send(&here, &primary.token, "GET", "/v1/acl/policies");
-    assert_eq!(index.header("x-consul-index"), index_there.header("x-consul-index"), "expected dc1's new index");
+    let index = send(&dc2_client, &primary.token, "GET", "/v1/acl/policies?dc=dc1");
+    let direct_index = send(&dc1_client, &primary.token, "GET", "/v1/acl/policies");
+    assert_eq!(index.header("x-consul-index"), direct_index.header("x-consul-index"), "expected dc1's new index");
+
     let unknown = "/v1/acl/token/00000000-0000-4000-8000-000000000009";
     for (path, token) in [(unknown, &*primary.token), ("/v1/acl/token/x", &*primary.token), ("/v1/acl/tokens", "")] {
-        let (direct, passed) = (send(&here, token, "GET", path), send(&there, token, "GET", &format!("{path}?dc=dc1")));
+        let direct = send(&dc1_client, token, "GET", path);
+        let forwarded = send(&dc2_client, token, "GET", &format!("{path}?dc=dc1"));
         let error_of =
-            |answer: &HttpResponse| (answer.status, answer.header("x-carrack-error-code").map(str::to_owned));
-        assert_eq!((error_of(&direct), &direct.body), (error_of(&passed), &passed.body), "{path}");
+            |response: &HttpResponse| (response.status, response.header("x-carrack-error-code").map(str::to_owned));
+        assert_eq!((error_of(&direct), &direct.body), (error_of(&forwarded), &forwarded.body), "{path}");
     }
+
     let token = json!({"Policies": [{"Name": "readers"}]});
     let created = create_token(secondary.any(), &secondary.token, &token).json();
     let secret = created["SecretID"].as_str().expect("the token has no SecretID");
     assert_eq!(accepts_token(secondary.any(), secret), Ok(true));
     assert_eq!(accepts_token(primary.any(), secret), Ok(true));
+
     let accessor = created["AccessorID"].as_str().expect("the token has no AccessorID");
-    let deleted = send(&there, &primary.token, "DELETE", &format!("/v1/acl/token/{accessor}"));
+    let deleted = send(&dc2_client, &primary.token, "DELETE", &format!("/v1/acl/token/{accessor}"));
     assert_eq!(deleted.status, 200, "{}", deleted.body);
     assert_eq!(
         accepts_token(secondary.any(), secret),
@@ -375,9 +414,11 @@ fn a_stopping_primary_does_not_wait_for_replication_streams() {
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     wait_for_replication(&secondary);
+
     let server = &mut primary.servers[0];
     assert_eq!(server.stop().code(), Some(0), "{}", server.log_tail());
     assert!(!server.log().contains("did not stop within"), "{}", server.log_tail());
+
     wait::until("the secondary to report the unreachable primary", || {
         let federation = federation(secondary.any(), &secondary.token)?;
         let error = federation["Secondary"]["Streams"][0]["Trouble"].as_str().unwrap_or_default().to_owned();
@@ -397,27 +438,30 @@ fn other_datacenters_refuse_a_removed_server_with_an_unexpired_certificate() {
     let primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(3, "dc2", &primary);
     wait_for_replication(&secondary);
-    for (of, other, elsewhere) in [(&primary, &secondary, "dc2"), (&secondary, &primary, "dc1")] {
-        let [removed, stays] = [0, 1].map(|position| of.followers()[position].clone());
-        let [removed, stays] = [removed, stays].map(|name| {
-            of.servers.iter().find(|server| server.name == name).expect("the named server is not in the cluster")
+
+    for (cluster, other, other_datacenter) in [(&primary, &secondary, "dc2"), (&secondary, &primary, "dc1")] {
+        let [removed, remaining] = [0, 1].map(|position| cluster.followers()[position].clone());
+        let [removed, remaining] = [removed, remaining].map(|name| {
+            cluster.servers.iter().find(|server| server.name == name).expect("the named server is not in the cluster")
         });
         assert_eq!(
-            request_remote_status(removed, &of.token, elsewhere).status,
+            request_remote_status(removed, &cluster.token, other_datacenter).status,
             200,
             "a request from a current member was refused"
         );
-        stays.carrack(&of.token, &["members", "remove", &removed.name]).expect_output();
+
+        remaining.carrack(&cluster.token, &["members", "remove", &removed.name]).expect_output();
         wait::until("the removed server to be refused", || {
-            let answer = request_remote_status(removed, &of.token, elsewhere);
-            wait::holds(answer.status == 503, || format!("{}: {}", answer.status, answer.body))?;
+            let response = request_remote_status(removed, &cluster.token, other_datacenter);
+            wait::holds(response.status == 503, || format!("{}: {}", response.status, response.body))?;
             // The other datacenter closed the removed server's connection, and logs the reason when that server
             // reconnects.
             let is_logged = other.servers.iter().any(|server| server.log().contains("was removed from its datacenter"));
-            wait::holds(is_logged, || format!("no server logged the reason: {}", answer.body))
+            wait::holds(is_logged, || format!("no server logged the reason: {}", response.body))
         });
+
         assert_eq!(
-            request_remote_status(stays, &of.token, elsewhere).status,
+            request_remote_status(remaining, &cluster.token, other_datacenter).status,
             200,
             "a request from a remaining member was refused"
         );
@@ -429,18 +473,21 @@ fn a_local_token_takes_precedence_over_a_global_one_with_its_accessor() {
     let wan = Wan::new(DELAY);
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     let accessor = "6a1253d2-1785-24fd-91c2-f8e78c745511";
     let local = json!({"AccessorID": accessor, "Local": true});
     let local = create_token(secondary.any(), &secondary.token, &local).json();
     let local = local["SecretID"].as_str().expect("the token has no SecretID");
     let global = create_token(primary.any(), &primary.token, &json!({"AccessorID": accessor})).json();
     let global = global["SecretID"].as_str().expect("the token has no SecretID");
+
     wait::until("the secondary to report the accessor conflict", || {
         let status = secondary.any().status(&secondary.token)?;
         wait::holds(status["Problems"].to_string().contains(accessor), || status["Problems"].to_string())
     });
     assert_eq!(accepts_token(secondary.any(), local), Ok(true));
     assert_eq!((accepts_token(secondary.any(), global), accepts_token(primary.any(), global)), (Ok(false), Ok(true)));
+
     let client = secondary.any().client().with_token(&secondary.token);
     let deleted = client.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("the HTTP request failed");
     assert_eq!(deleted.status, 200, "{}", deleted.body);
@@ -455,18 +502,19 @@ fn an_unreachable_primary_is_reported_as_one_problem_that_lists_the_tables() {
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     wait_for_replication(&secondary);
+
     wan.cut();
     let tables = Table::ALL.map(|table| format!("`{table}`")).join(", ");
-    let all = &format!(
+    let expected = &format!(
         "replication from the primary is failing for these tables: {tables}: datacenter `dc1` cannot be reached"
     );
     wait::until("exactly one replication problem", || {
         let status = secondary.any().status(&secondary.token)?;
         let problems = status["Problems"].as_array().ok_or("the status has no list of problems")?;
-        let about =
+        let matching =
             problems.iter().filter_map(Value::as_str).filter(|text| text.contains("replication from the primary"));
-        let about: Vec<&str> = about.collect();
-        wait::holds(matches!(about[..], [one] if one.starts_with(all.as_str())), || format!("{problems:?}"))
+        let matching: Vec<&str> = matching.collect();
+        wait::holds(matches!(matching[..], [one] if one.starts_with(expected.as_str())), || format!("{problems:?}"))
     });
 }
 
@@ -476,6 +524,7 @@ fn the_ca_configurations_modify_index_is_checked_against_the_primary() {
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     wait_for_replication(&secondary);
+
     let path = "/v1/connect/ca/configuration";
     let client = secondary.any().client().with_token(&secondary.token);
     let put = |path: &str, index: &Value, leaf_ttl: &str| {
@@ -484,19 +533,21 @@ fn the_ca_configurations_modify_index_is_checked_against_the_primary() {
     };
     let leaf_ttl =
         |path: &str| client.read(path).expect("failed to read the CA configuration")["Config"]["LeafCertTTL"].clone();
-    let here = client.read(path).expect("failed to read the CA configuration");
-    let refused = put(path, &here["ModifyIndex"], "48h");
+
+    let local_config = client.read(path).expect("failed to read the CA configuration");
+    let refused = put(path, &local_config["ModifyIndex"], "48h");
     assert_eq!(refused.status, 400, "{}", refused.body);
     assert!(refused.body.contains("with `?dc=dc1`, or omit ModifyIndex"), "{}", refused.body);
     assert_eq!(leaf_ttl(path), "72h");
 
-    let there = format!("{path}?dc=dc1");
-    let read = client.read(&there).expect("failed to read the primary's CA configuration");
-    let written = put(&there, &read["ModifyIndex"], "48h");
+    let primary_path = format!("{path}?dc=dc1");
+    let read = client.read(&primary_path).expect("failed to read the primary's CA configuration");
+    let written = put(&primary_path, &read["ModifyIndex"], "48h");
     assert_eq!(written.status, 200, "{}", written.body);
     assert_eq!(leaf_ttl(path), "48h", "expected the secondary to serve the write that it forwarded");
-    let late = put(&there, &read["ModifyIndex"], "24h");
-    assert_eq!(late.status, 409, "{}", late.body);
+
+    let stale = put(&primary_path, &read["ModifyIndex"], "24h");
+    assert_eq!(stale.status, 409, "{}", stale.body);
     assert_eq!(put(path, &json!(0), "36h").status, 200, "expected a write with index 0 to be unconditional");
     assert_eq!(leaf_ttl(path), "36h");
 }

@@ -34,21 +34,27 @@ impl Federation {
             Cluster::form_with(1, &["--trust-domain", "ours.test", "--default-intention-policy", default_policy]);
         let partner = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
         let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-        let (bundle, socket) = (directory.path().join("partner.json"), directory.path().join("agent.sock"));
+        let bundle = directory.path().join("partner.json");
+        let socket = directory.path().join("agent.sock");
+
         fs::write(&bundle, partner.carrack(&["bundle", "show"]).expect_output())
             .expect("failed to save the trust bundle");
         ours.carrack(&["bundle", "set", "partner.test", &bundle.display().to_string()]).expect_output();
+
         let selector = format!("unix.uid == {}", getuid().as_raw());
         let rule = ["--method", "unix", "--selector", &selector, "--bind-type", "service", "--bind-name", "web"];
         ours.carrack(&[&["acl", "binding-rule", "create"], &rule[..]].concat()).expect_output();
+
         let mut agent = Agent::new("n1", directory.path());
         agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
         agent.start(Some(&ours.agent_token("n1")));
         agent.wait_until_ready();
+
         // The agent binds its socket after it starts its HTTP listener.
         let channel = wait::until("the agent's socket", || {
             runtime().block_on(socket::connect(&socket)).map_err(|error| format!("{error:?}"))
         });
+
         Self { ours, partner, agent, channel, directory }
     }
 
@@ -57,12 +63,12 @@ impl Federation {
     }
 
     /// The decisions of the server's and the agent's `authorize`.
-    fn authorize(&self, question: &Value) -> [bool; 2] {
+    fn authorize(&self, request: &Value) -> [bool; 2] {
         [self.ours.any().client(), self.agent.client()].map(|client| {
-            let answer = client.with_token(&self.ours.token).send("POST", AUTHORIZE, Some(question));
-            let answer = answer.expect("the HTTP request failed");
-            assert_eq!(answer.status, 200, "{}", answer.body);
-            answer.json()["Authorized"] == true
+            let response = client.with_token(&self.ours.token).send("POST", AUTHORIZE, Some(request));
+            let response = response.expect("the HTTP request failed");
+            assert_eq!(response.status, 200, "{}", response.body);
+            response.json()["Authorized"] == true
         })
     }
 
@@ -77,15 +83,13 @@ impl Federation {
             request: Some(Request { http }),
             ..AttributeContext::default()
         };
+
         let mut stub = AuthorizationClient::new(self.channel.clone());
         let response = runtime().block_on(stub.check(CheckRequest { attributes: Some(attributes) }));
-        Ok(response
-            .map_err(|status| status.to_string())?
-            .into_inner()
-            .status
-            .expect("the ext_authz response has no status")
-            .code
-            == 0)
+        let response = response.map_err(|status| status.to_string())?.into_inner();
+
+        let status = response.status.expect("the ext_authz response has no status");
+        Ok(status.code == 0)
     }
 
     /// Waits until `ext_authz` decides as `expected`, then checks that `authorize` and the CLI agree.
@@ -97,10 +101,11 @@ impl Federation {
             })
         });
         assert_eq!(self.authorize(&json!({ "Target": "web", "ClientCertURI": client })), [expected; 2], "{client}");
+
         let source = client.strip_prefix("spiffe://ours.test/ns/default/dc/dc1/svc/").unwrap_or(client);
         for command in ["check", "explain"] {
-            let answer = self.ours.carrack(&["intention", command, source, "web", "--format", "json"]).expect_json();
-            assert_eq!(answer["Allowed"], expected, "{command} {client}");
+            let response = self.ours.carrack(&["intention", command, source, "web", "--format", "json"]).expect_json();
+            assert_eq!(response["Allowed"], expected, "{command} {client}");
         }
     }
 }
@@ -112,12 +117,14 @@ fn only_an_intention_with_the_full_id_admits_a_partner() {
         federation.run(&format!("intention create --allow {source} web"));
     }
     federation.expect("spiffe://ours.test/ns/default/dc/dc1/svc/api", true);
+
     for (index, client) in PARTNERS.into_iter().enumerate() {
         federation.expect(client, false);
         federation.run(&format!("intention create --allow {client} web"));
         federation.expect(client, true);
         PARTNERS[index + 1..].iter().for_each(|other| federation.expect(other, false));
     }
+
     federation.expect("spiffe://partner.test/ns/default/dc/dc2/svc/api", false);
     assert_eq!(federation.ext_authz("spiffe://stranger.test/billing", None), Ok(false));
     let unknown_path = json!({ "Target": "web", "ClientCertURI": "spiffe://stranger.test/billing" });
@@ -155,12 +162,13 @@ fn a_partners_chain_must_lead_to_the_partners_own_bundle() {
     let federation = Federation::form("deny");
     federation.run(&format!("intention create --allow {PARTNER_API} web"));
     federation.expect(PARTNER_API, true);
+
     let impostor = Cluster::form_with(1, &["--trust-domain", "partner.test"]);
     for (issuer, expected) in [(&federation.partner, true), (&impostor, false)] {
         let leaf = LeafFiles::generate(issuer, "api", &federation.directory.path().join(expected.to_string()));
         let chain = fs::read_to_string(leaf.leaf).expect("failed to read the leaf file");
-        let question = json!({ "Target": "web", "ClientCertURI": PARTNER_API, "ClientCert": chain });
-        assert_eq!(federation.authorize(&question), [expected; 2]);
+        let request = json!({ "Target": "web", "ClientCertURI": PARTNER_API, "ClientCert": chain });
+        assert_eq!(federation.authorize(&request), [expected; 2]);
     }
 }
 
@@ -171,15 +179,19 @@ fn ext_authz_verifies_a_partners_leaf_that_was_presented_without_intermediates()
     let federation = Federation::form("deny");
     federation.run(&format!("intention create --allow {PARTNER_API} web"));
     federation.expect(PARTNER_API, true);
+
     let files = LeafFiles::generate(&federation.partner, "api", federation.directory.path());
     let chain = fs::read_to_string(files.leaf).expect("failed to read the leaf file");
     let leaf = chain.split_inclusive("-----END CERTIFICATE-----\n").next().expect("the chain has no certificate");
     let encode = |pem: &str| pem.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
+
     // A leaf without intermediates does not chain to the partner's root, so it is denied. A request without the
     // `x-forwarded-client-cert` header is allowed, because the proxy may have omitted the intermediates.
     for (presented, expected) in [(Some(chain.as_str()), true), (Some(leaf), false), (None, true)] {
         let header = presented.map(|pem| ("x-forwarded-client-cert".into(), format!("Chain=\"{}\"", encode(pem))));
-        let (method, path, headers) = ("GET".into(), "/".into(), header.into_iter().collect());
+        let method = "GET".into();
+        let path = "/".into();
+        let headers = header.into_iter().collect();
         let http = HttpRequest { method, path, headers, ..HttpRequest::default() };
         assert_eq!(federation.ext_authz_with_leaf(PARTNER_API, &encode(leaf), Some(http)), Ok(expected));
     }
@@ -194,6 +206,7 @@ fn traffic_reports_and_suggestions_name_a_partner_by_its_full_id() {
     for client in [PARTNER_API, partner_shop, stranger, PARTNER_WORKLOAD] {
         federation.expect(client, false);
     }
+
     let edges = wait::until("the agent's report", || {
         let edges = federation.ours.carrack(&["edges", "--format", "json"]).expect_json();
         wait::holds(edges.as_array().is_some_and(|edges| edges.len() == 3), || edges.to_string()).map(|()| edges)
@@ -203,9 +216,11 @@ fn traffic_reports_and_suggestions_name_a_partner_by_its_full_id() {
     {
         assert_eq!((&edge["Source"], &edge["AllowedNow"]), (&json!(source), &json!(false)));
     }
+
     assert!(!federation.run("intention suggest").contains("create"));
     let suggested = [PARTNER_API, partner_shop].map(|id| format!("carrack intention create --allow {id} web\n"));
     assert_eq!(federation.run("intention suggest --denied"), suggested.concat());
+
     let metrics = federation.agent.client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(metrics.contains(&format!("carrack_agent_flows_total{{source=\"{PARTNER_WORKLOAD}\"")), "{metrics}");
 }

@@ -29,9 +29,11 @@ struct Gateway {
 
 impl Gateway {
     fn start(address: SocketAddr, routes: &str) -> Self {
-        let (directory, metrics) = (tempfile::tempdir().expect("failed to create a directory"), free_address());
+        let directory = tempfile::tempdir().expect("failed to create a directory");
+        let metrics = free_address();
         let file = directory.path().join("routes.toml");
         fs::write(&file, format!("\u{feff}[routes]\r\n{routes}\r\n")).expect("failed to write the routes");
+
         let process = Proxy::start_gateway(address, &file, &["--listen-metrics", &metrics.to_string()]);
         Self { process, address, monitoring: Http::new(metrics), directory }
     }
@@ -57,7 +59,9 @@ impl Gateway {
     fn wait_for_metric(&self, line: &str) {
         wait::until(line, || {
             let text = self.monitoring.send("GET", "/metrics", None)?.body;
-            wait::holds(text.lines().any(|it| it.strip_prefix("carrack_gateway_") == Some(line)), || text.clone())
+            wait::holds(text.lines().any(|sample| sample.strip_prefix("carrack_gateway_") == Some(line)), || {
+                text.clone()
+            })
         });
     }
 }
@@ -71,6 +75,7 @@ fn read_byte(mut stream: &TcpStream) -> Result<u8, ErrorKind> {
 fn destination(id: u8) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").expect("failed to bind a port");
     let address = listener.local_addr().expect("the listener has no address");
+
     thread::spawn(move || {
         for stream in listener.incoming().flatten() {
             thread::spawn(move || {
@@ -99,10 +104,13 @@ fn a_hello_in_pieces_is_routed_unchanged_and_a_half_close_is_forwarded() {
     let hello = client_hello("web.dc1.test");
     let record = |part: &[u8]| [&[22, 3, 1, 0, u8::try_from(part.len()).unwrap()], part].concat();
     let sent = [hello[5..].chunks(50).flat_map(record).collect(), b"\x17\x03\x03\0\x05early".to_vec()].concat();
-    let (mut stream, mut received) = (gateway.send(&[]), Vec::new());
+
+    let mut stream = gateway.send(&[]);
+    let mut received = Vec::new();
     sent.chunks(23).for_each(|piece| stream.write_all(piece).unwrap());
     stream.shutdown(Shutdown::Write).unwrap();
     stream.read_to_end(&mut received).unwrap();
+
     assert_eq!(received, [&[1], &sent[..], &[1]].concat());
     gateway.wait_for_metric(r#"connections_total{route="web.dc1.test"} 2"#);
     gateway.wait_for_metric(r#"open_connections{route="web.dc1.test"} 0"#);
@@ -115,14 +123,17 @@ fn unknown_names_other_protocols_and_slow_clients_are_refused_and_counted() {
         &format!("'up.test' = '{}'\n'down.test' = '{}'", destination(1), free_address()),
     );
     let slow = gateway.send(&client_hello("up.test")[..100]);
+
     for name in ["localhost", "127.0.0.1"] {
         let mut response = Vec::new();
         gateway.send(&client_hello(name)).read_to_end(&mut response).unwrap();
         assert_eq!(response, UNRECOGNIZED_NAME, "{name}");
     }
+
     drop(gateway.send(&[]));
     let results = [read_byte(&gateway.send(b"GET / HTTP/1.1\r\n\r\n")), gateway.reach("down.test"), read_byte(&slow)];
     assert_eq!(results, [Err(ErrorKind::ConnectionReset); 3]);
+
     for reason in ["unknown_name", "missing_name", "closed", "not_tls", "unreachable", "slow"] {
         gateway.wait_for_metric(&format!(r#"refused_connections_total{{reason="{reason}"}} 1"#));
     }
@@ -135,6 +146,7 @@ fn a_routing_loop_passes_through_each_gateway_once() {
     let addresses = [(); 4].map(|()| free_address());
     let routes = format!("'*.test' = {:?}", addresses.map(|address| address.to_string()));
     let gateways = addresses.map(|address| Gateway::start(address, &routes));
+
     assert_eq!(gateways[0].reach("web.test"), Err(ErrorKind::ConnectionReset));
     for gateway in &gateways {
         gateway.wait_for_metric(r#"refused_connections_total{reason="unreachable"} 1"#);
@@ -144,9 +156,12 @@ fn a_routing_loop_passes_through_each_gateway_once() {
 
 #[test]
 fn a_gateway_that_is_dead_hung_or_lacks_the_route_is_skipped() {
-    let (hung, without_route) = (TcpListener::bind("127.0.0.1:0").unwrap(), Gateway::start(free_address(), ""));
+    let hung = TcpListener::bind("127.0.0.1:0").unwrap();
+    let without_route = Gateway::start(free_address(), "");
     let addresses = [free_address(), hung.local_addr().unwrap(), without_route.address, destination(1)];
-    let gateway = Gateway::start(free_address(), &format!("'*.test' = {:?}", addresses.map(|it| it.to_string())));
+    let gateway =
+        Gateway::start(free_address(), &format!("'*.test' = {:?}", addresses.map(|address| address.to_string())));
+
     assert_eq!([(); 8].map(|()| gateway.reach("web.test")), [Ok(1); 8]);
     assert!(!gateway.process.log().contains(&without_route.address.to_string()), "one name marked a gateway as down");
 }
@@ -161,6 +176,7 @@ fn routes_are_reloaded_and_open_connections_outlast_a_reload_and_a_stop() {
     gateway.write_routes("[routes]\n'a.test' = 'no port'");
     gateway.wait_for_metric("routes_outdated 1");
     assert_eq!(gateway.reach("a.test"), Ok(1));
+
     let file = gateway.directory.path().join("routes.toml").display().to_string();
     let validated = Carrack::new(["gateway", "--validate", "--routes", &file]).run();
     assert!(validated.code == Some(1) && validated.errors.contains("`a.test`"), "{}", validated.errors);
@@ -175,8 +191,10 @@ fn routes_are_reloaded_and_open_connections_outlast_a_reload_and_a_stop() {
     gateway.process.signal(Signal::TERM);
     wait::until("the listener to close", || wait::holds(TcpStream::connect(gateway.address).is_err(), String::new));
     assert_eq!(readiness(), Ok(503));
+
     open.write_all(b"x").unwrap();
     assert_eq!(read_byte(&open), Ok(b'x'));
+
     drop(open);
     wait::until("the gateway to exit", || wait::holds(readiness().is_err(), String::new));
 }

@@ -36,19 +36,21 @@ fn wait_for_names(server: &Server, is_expected: impl Fn(&str) -> bool) {
 #[test]
 fn the_certificate_follows_the_configured_names_and_the_advertised_address() {
     let mut cluster = Cluster::form_with(1, &["--https-name", "Carrack.example.org,192.0.2.7"]);
-    let (server, ca) = (cluster.any(), cluster.any().data_directory().join("server-ca.pem"));
+    let server = cluster.any();
+    let ca = server.data_directory().join("server-ca.pem");
     wait_for_names(server, |names| names.contains("DNS:carrack.example.org") && names.contains("192.0.2.7"));
+
     for name in ["carrack.example.org", "server.dc1.consul", ""] {
         request(server, &ca, name).expect_output();
     }
     assert_eq!(request(server, &ca, "other.example.org").code, Some(1));
     assert_eq!(request(server, &ca, "example.org:443").code, Some(2));
 
-    let shown =
+    let result =
         Carrack::new(["config", "show", "--advertise-address=192.0.2.1", "--advertise-address=192.0.2.2"]).run();
     assert!(
-        shown.errors.contains("cannot be used multiple times"),
-        "expected a repeated flag to be refused: {shown:?}"
+        result.errors.contains("cannot be used multiple times"),
+        "expected a repeated flag to be refused: {result:?}"
     );
 
     let server = cluster.server("a");
@@ -63,14 +65,17 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let path = |name: &str| directory.path().join(name).display().to_string();
     for (name, key) in [("first", "rsa:2048"), ("second", "ed25519")] {
-        let (key_file, file) = (path(&format!("{name}.key")), path(name));
+        let key_file = path(&format!("{name}.key"));
+        let file = path(name);
         let names = ["-subj", "/CN=carrack", "-addext", "subjectAltName=DNS:*.example.org"];
         let request = ["req", "-x509", "-nodes", "-newkey", key, "-keyout", &key_file, "-out", &file];
         expect_openssl(&[&request[..], &names, &["-addext", "basicConstraints=CA:FALSE"]].concat());
     }
+
     expect_openssl(&["rsa", "-traditional", "-in", &path("first.key"), "-out", &path("key")]);
     let windows_text = fs::read_to_string(path("first")).expect("failed to read the certificate").replace('\n', "\r\n");
     fs::write(path("cert"), format!("\u{feff}{windows_text}\r\n")).expect("failed to write the file");
+
     let cluster = Cluster::form_with(2, &["--https-cert-file", &path("cert"), "--https-key-file", &path("key")]);
     let server = cluster.any();
     let verifies_with = |ca: &str| request(server, Path::new(&path(ca)), "ca.example.org").output_or_reason();
@@ -83,6 +88,7 @@ fn an_operators_certificate_is_reloaded_unless_it_is_invalid() {
     });
     wait_for_problem(server, &cluster.token, "task_failing", Some("reload the HTTPS certificate"));
     verifies_with("first").expect("the server stopped presenting the previous certificate");
+
     fs::copy(path("second.key"), path("key")).expect("failed to copy the key");
     wait::until("the second certificate", || verifies_with("second"));
     assert!(verifies_with("first").is_err());
@@ -113,6 +119,7 @@ fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
         fs::write(&expiring, params.self_signed(&pair).expect("failed to create a certificate").pem())
             .expect("failed to write the file");
     };
+
     write_certificate(29);
     let cluster = Cluster::form_with(1, &["--https-cert-file", &expiring, "--https-key-file", &key]);
     wait::until("the status to report the expiring certificate", || {
@@ -121,9 +128,11 @@ fn the_expiry_of_an_operators_certificate_is_exported_and_reported() {
     });
     let metrics = cluster.any().client().send("GET", "/metrics", None).expect("failed to read the metrics").body;
     assert!(metrics.contains(r#"carrack_certificate_expiry_timestamp_seconds{kind="https",id="a"}"#), "{metrics}");
+
     cluster.carrack(&["bundle", "set", "partner.example", &expiring]).expect_output();
     assert!(cluster.carrack(&["status", "--quiet"]).output.contains("partner.example"));
     cluster.carrack(&["bundle", "delete", "partner.example"]).expect_output();
+
     write_certificate(31);
     wait::until("the problem to clear", || cluster.carrack(&["status", "--quiet"]).output_or_reason());
 }
@@ -137,11 +146,13 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
         fs::write(&key, new.signing_key.serialize_pem()).expect("failed to write the file");
         fs::write(&cert, new.cert.pem()).expect("failed to write the file");
     };
+
     replace_certificate();
     let mut cluster = Cluster::form_with(1, &["--https-cert-file", &cert, "--https-key-file", &key]);
     let flags = ["--http-addr", &format!("https://{}", cluster.any().https), "--cacert", &cert];
     let renewal = Renewal::start(&cluster, "web", &directory.path().join("tls"), &flags);
     let first = renewal.wait_for_new_leaf("");
+
     let follow = cluster.any().command(&cluster.token, &[&["issuance", "export", "--follow"], &flags[..]].concat());
     let mut follow = follow.into_command().stdout(Stdio::piped()).spawn().expect("failed to start carrack");
     let mut records =
@@ -153,8 +164,10 @@ fn long_running_commands_reread_the_ca_file_and_survive_a_restart() {
     replace_certificate();
     server.start(Start::Again);
     server.wait_until_ready();
+
     cluster.carrack(&["ca", "rotate"]).expect_output();
     renewal.wait_for_new_leaf(&first);
     assert!(records.any(|record| record.contains("svc/web")));
+
     follow.kill().and_then(|()| follow.wait()).expect("failed to kill the command");
 }

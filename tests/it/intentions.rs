@@ -23,9 +23,9 @@ fn client_with_token(server: &Server, token: &str) -> Http {
 
 #[track_caller]
 fn send(client: &Http, method: &str, path: &str, body: Option<&Value>, status: u16) -> HttpResponse {
-    let answer = client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"));
-    assert_eq!(answer.status, status, "{method} {path}: {}", answer.body);
-    answer
+    let response = client.send(method, path, body).unwrap_or_else(|error| panic!("{method} {path}: {error}"));
+    assert_eq!(response.status, status, "{method} {path}: {}", response.body);
+    response
 }
 
 fn exact(source: &str, destination: &str) -> String {
@@ -53,16 +53,20 @@ fn every_server_returns_the_same_intentions_and_decisions() {
     let cluster = Cluster::form(3);
     let clients: Vec<Http> = cluster.servers.iter().map(|server| client_with_token(server, &cluster.token)).collect();
     let [first, second, third] = clients.as_slice() else { panic!("expected exactly three servers") };
+
     check_precedence(&clients);
     check_l7_intention_denies_connections(&clients);
+
     let draft = json!({ "SourceName": "old", "DestinationName": "db", "Action": "deny" });
     let created = send(first, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
     let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("the response has no ID"));
     assert_eq!(send(second, "GET", &path, None, 200).json()["SourceName"], "old");
     assert_eq!(send(third, "DELETE", &path, None, 200).body, "true");
+
     check_errors_are_identical(&clients);
     check_stale_cas_writes_fail(first, second);
     check_intention_commands(&cluster);
+
     for server in &cluster.servers {
         assert!(!server.log().contains("panicked"), "{}", server.log());
     }
@@ -77,15 +81,17 @@ fn check_precedence(clients: &[Http]) {
         ("web", "db", "deny"),
         ("api", "db", "allow"),
     ];
-    for (place, (source, destination, action)) in rows.into_iter().enumerate() {
-        put_intention(&clients[place % clients.len()], source, destination, &json!({ "Action": action }));
+    for (index, (source, destination, action)) in rows.into_iter().enumerate() {
+        put_intention(&clients[index % clients.len()], source, destination, &json!({ "Action": action }));
     }
+
     for client in clients {
         for (source, destination, expected) in
             [("web", "db", false), ("api", "db", true), ("x", "db", true), ("web", "x", false), ("x", "y", true)]
         {
             assert_eq!(is_allowed(client, source, destination), expected, "{source} => {destination}");
         }
+
         let matched = send(client, "GET", "/v1/connect/intentions/match?by=destination&name=db", None, 200).json();
         let rows = matched["db"].as_array().expect("the value is not a JSON array");
         let precedences: Vec<_> = rows.iter().map(|row| row["Precedence"].as_u64().unwrap_or_default()).collect();
@@ -98,6 +104,7 @@ fn check_precedence(clients: &[Http]) {
 fn check_l7_intention_denies_connections(clients: &[Http]) {
     let permissions = json!([{ "Action": "allow", "HTTP": { "PathPrefix": "/v1" } }]);
     put_intention(&clients[0], "web", "admin", &json!({ "Permissions": permissions }));
+
     for client in clients {
         assert!(
             !is_allowed(client, "web", "admin"),
@@ -110,7 +117,7 @@ fn check_errors_are_identical(clients: &[Http]) {
     let any = json!({ "Kind": "service-intentions", "Name": "*", "Sources": [{
         "Name": "web", "Permissions": [{ "Action": "allow", "HTTP": { "PathExact": "/" } }]
     }]});
-    let wrong = [
+    let invalid = [
         ("PUT", exact("web", "db"), json!({ "Action": "maybe" }), 400),
         ("PUT", exact("w*", "db"), json!({ "Action": "allow" }), 400),
         ("PUT", "/v1/config".into(), any, 400),
@@ -127,10 +134,11 @@ fn check_errors_are_identical(clients: &[Http]) {
         ("GET", "/v1/connect/intentions?filter=x".into(), Value::Null, 400),
         ("DELETE", "/v1/connect/intentions/0a0b0c0d-0000-4000-8000-000000000001".into(), Value::Null, 404),
     ];
-    for (method, path, body, status) in wrong {
-        let answers = clients.iter().map(|client| send(client, method, &path, Some(&body), status).body);
-        let answers: Vec<String> = answers.collect();
-        assert!(answers.iter().all(|answer| *answer == answers[0]), "{method} {path}: {answers:?}");
+
+    for (method, path, body, status) in invalid {
+        let bodies = clients.iter().map(|client| send(client, method, &path, Some(&body), status).body);
+        let bodies: Vec<String> = bodies.collect();
+        assert!(bodies.iter().all(|response| *response == bodies[0]), "{method} {path}: {bodies:?}");
     }
 }
 
@@ -140,10 +148,13 @@ fn check_stale_cas_writes_fail(first: &Http, second: &Http) {
         let body = entry("shared", std::iter::once("web".into()), action);
         send(client, "PUT", &format!("/v1/config?cas={index}"), Some(&body), 200).body
     };
+
     assert_eq!((write(first, 0, "allow"), write(second, 0, "deny")), ("true".into(), "false".into()));
+
     let index =
         send(second, "GET", path, None, 200).json()["ModifyIndex"].as_u64().expect("the response has no Consul index");
     assert_eq!((write(second, index, "deny"), write(first, index, "allow")), ("true".into(), "false".into()));
+
     assert_eq!(send(first, "DELETE", &format!("{path}?cas={index}"), None, 200).body, "false");
     assert_eq!(send(first, "DELETE", path, None, 200).body, "{}");
 }
@@ -153,6 +164,7 @@ fn check_intention_commands(cluster: &Cluster) {
     let created = run(&["intention", "create", "--deny", "--description", "no reason", "x", "db"]);
     assert!(created.contains("no reason"), "{created}");
     assert_eq!(run(&["intention", "check", "x", "db"]), "x => db: denied\n");
+
     let explained = run(&["intention", "explain", "x", "db"]);
     assert!(
         explained.contains("Matched L4 intention: default/x => default/db (Precedence: 9, Action: DENY)"),
@@ -165,11 +177,14 @@ fn check_intention_commands(cluster: &Cluster) {
         explained.ends_with("Default if no intention matches: deny, from the default ACL policy.\n"),
         "{explained}"
     );
+
     let of_request = run(&["intention", "explain", "web", "admin", "--path", "/v1/x"]);
     assert!(of_request.contains("permission 1 of 1 is the first match: allow"), "{of_request}");
+
     assert!(run(&["intention", "match", "db"]).contains("no reason"));
     assert!(run(&["intention", "match", "--source", "x"]).contains("no reason"));
     assert!(run(&["intention", "list"]).lines().count() > 6);
+
     assert_eq!(run(&["intention", "delete", "x", "db"]), "The intention x => db was deleted.\n");
     assert_eq!(run(&["intention", "check", "x", "db"]), "x => db: allowed\n");
 }
@@ -179,8 +194,10 @@ fn the_default_intention_policy_applies_when_no_intention_matches() {
     let cluster = Cluster::form_with(1, &["--default-intention-policy", "allow"]);
     let client = client_with_token(cluster.any(), &cluster.token);
     assert!(is_allowed(&client, "web", "db"));
+
     put_intention(&client, "web", "*", &json!({ "Action": "deny" }));
     assert!(!is_allowed(&client, "web", "db"));
+
     let explained = cluster.carrack(&["intention", "explain", "api", "db"]).expect_output();
     assert!(explained.contains("Default intention policy"), "{explained}");
     assert!(
@@ -194,8 +211,9 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
     let wan = Wan::new(Duration::from_millis(15));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let (dc1, dc2) =
-        (client_with_token(primary.any(), &primary.token), client_with_token(secondary.any(), &primary.token));
+    let dc1 = client_with_token(primary.any(), &primary.token);
+    let dc2 = client_with_token(secondary.any(), &primary.token);
+
     put_intention(&dc2, "web", "db", &json!({ "Action": "allow", "Description": "through dc2" }));
     for client in [&dc1, &dc2] {
         let read = send(client, "GET", &exact("web", "db"), None, 200).json();
@@ -205,17 +223,21 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
         );
         assert!(is_allowed(client, "web", "db"));
     }
-    let times = |client: &Http| send(client, "GET", &exact("web", "db"), None, 200).json()["UpdatedAt"].clone();
-    assert_eq!(times(&dc1), times(&dc2));
+
+    let updated_at = |client: &Http| send(client, "GET", &exact("web", "db"), None, 200).json()["UpdatedAt"].clone();
+    assert_eq!(updated_at(&dc1), updated_at(&dc2));
+
     let index = send(&dc2, "GET", "/v1/config/service-intentions/db", None, 200).json()["ModifyIndex"].clone();
     let denied = entry("db", std::iter::once("web".into()), "deny");
     let refused = send(&dc2, "PUT", &format!("/v1/config?cas={index}"), Some(&denied), 400);
     assert!(refused.body.contains("write the entry with `?dc=dc1`, or omit cas"), "{}", refused.body);
+
     let of_primary =
         send(&dc2, "GET", "/v1/config/service-intentions/db?dc=dc1", None, 200).json()["ModifyIndex"].clone();
     let compared = send(&dc2, "PUT", &format!("/v1/config?dc=dc1&cas={of_primary}"), Some(&denied), 200);
     assert_eq!(compared.body, "true");
     assert!(!is_allowed(&dc2, "web", "db"), "a write through the secondary datacenter was not readable there at once");
+
     let draft = json!({ "SourceName": "old", "DestinationName": "db", "Action": "allow" });
     let created = send(&dc2, "POST", "/v1/connect/intentions", Some(&draft), 200).json();
     let path = format!("/v1/connect/intentions/{}", created["ID"].as_str().expect("the response has no ID"));
@@ -227,10 +249,11 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
     wan.cut();
     wait::until("writes to fail", || {
         let body = json!({ "Action": "allow" });
-        let answer = dc2.send("PUT", &exact("web", "db"), Some(&body))?;
-        wait::holds(answer.status == 503, || format!("{}: {}", answer.status, answer.body))
+        let response = dc2.send("PUT", &exact("web", "db"), Some(&body))?;
+        wait::holds(response.status == 503, || format!("{}: {}", response.status, response.body))
     });
     assert!(!is_allowed(&dc2, "web", "db"), "the partitioned secondary did not use its replicated intentions");
+
     put_intention(&dc1, "web", "db", &json!({ "Action": "allow" }));
     wan.heal();
     wait::until("the secondary to replicate the change", || {
@@ -241,19 +264,22 @@ fn a_secondary_forwards_and_replicates_writes_and_authorizes_without_the_primary
 /// A blocking query in the secondary must not wake up when the primary writes an intention for another destination.
 fn check_unrelated_write_does_not_wake_query(dc1: &Http, dc2: &Http) {
     let path = "/v1/connect/intentions/match?by=destination&name=db";
-    let index =
-        |answer: &HttpResponse| answer.header("x-consul-index").expect("the response has no Consul index").to_owned();
+    let index = |response: &HttpResponse| {
+        response.header("x-consul-index").expect("the response has no Consul index").to_owned()
+    };
     let before = send(dc2, "GET", path, None, 200);
     let blocked = format!("{path}&wait=3s&index={}", index(&before));
+
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| send(dc2, "GET", &blocked, None, 200));
         put_intention(dc1, "web", "elsewhere", &json!({ "Action": "deny" }));
         wait::until("the secondary to replicate the unrelated intention", || {
-            let answer = dc2.send("GET", &exact("web", "elsewhere"), None)?;
-            wait::holds(answer.status == 200, || answer.body)
+            let response = dc2.send("GET", &exact("web", "elsewhere"), None)?;
+            wait::holds(response.status == 200, || response.body)
         });
-        let answer = waiting.join().expect("the blocking query failed");
-        assert_eq!((index(&answer), answer.body), (index(&before), before.body.clone()));
+
+        let response = waiting.join().expect("the blocking query failed");
+        assert_eq!((index(&response), response.body), (index(&before), before.body.clone()));
     });
 }
 
@@ -267,10 +293,11 @@ fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
         let body = entry(&format!("destination-{destination}"), sources, "allow");
         assert_eq!(send(&dc1, "PUT", "/v1/config", Some(&body), 200).body, "true");
     }
+
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     // The replication timer starts once the secondary has the management token. Tokens and intentions replicate on
     // separate streams.
-    let begin = wait::now();
+    let start = wait::now();
     let dc2 = client_with_token(secondary.any(), &primary.token);
     let count =
         |client: &Http| client.read("/v1/connect/intentions?stale").map(|all| all.as_array().map_or(0, Vec::len));
@@ -279,26 +306,28 @@ fn a_new_secondary_replicates_ten_thousand_intentions_and_later_changes() {
             wait::holds(count == INTENTION_COUNT, || format!("only {count} of {INTENTION_COUNT} intentions"))
         })
     });
-    println!("{INTENTION_COUNT} intentions were replicated {:?} after the management token", begin.elapsed());
+    println!("{INTENTION_COUNT} intentions were replicated {:?} after the management token", start.elapsed());
+
     let rows = |client: &Http| {
         let all = client.read("/v1/connect/intentions").expect("failed to list the intentions");
         let bare = |row: &Value| (row["SourceName"].clone(), row["DestinationName"].clone(), row["UpdatedAt"].clone());
         all.as_array().map_or_else(Vec::new, |rows| rows.iter().map(bare).collect::<Vec<_>>())
     };
     assert!(rows(&dc1) == rows(&dc2), "the primary and the secondary list different intentions");
-    let took = measure_replication_delay(&dc1, &dc2);
-    println!("one change was replicated in {took:?}");
+
+    let delay = measure_replication_delay(&dc1, &dc2);
+    println!("one change was replicated in {delay:?}");
 }
 
 /// Measures how long one changed intention takes to reach the secondary while thousands of others stay unchanged.
 fn measure_replication_delay(dc1: &Http, dc2: &Http) -> Duration {
-    let begin: Instant = wait::now();
+    let start: Instant = wait::now();
     put_intention(dc1, "service-1", "destination-1", &json!({ "Action": "deny" }));
     wait::until("the secondary to replicate the change", || {
         let is_denied = !is_allowed(dc2, "service-1", "destination-1");
         wait::holds(is_denied, || "the connection is still allowed".into())
     });
-    begin.elapsed()
+    start.elapsed()
 }
 
 /// Tests Consul's `authorize` endpoint, plus the two checks that Consul leaves as a `TODO`: the client's trust domain,
@@ -309,62 +338,77 @@ fn authorize_checks_intentions_the_trust_domain_and_revocation() {
     let client = client_with_token(cluster.any(), &cluster.token);
     put_intention(&client, "web", "db", &json!({ "Action": "allow" }));
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/web", None, 200).json();
-    let (uri, serial) = (leaf["ServiceURI"].clone(), leaf["SerialNumber"].clone());
+    let uri = leaf["ServiceURI"].clone();
+    let serial = leaf["SerialNumber"].clone();
+
     let authorize = |body: Value| {
-        let answer = send(&client, "POST", "/v1/agent/connect/authorize", Some(&body), 200).json();
-        let reason = answer["Reason"].as_str().expect("the authorize response has no Reason").to_owned();
-        (answer["Authorized"].as_bool().expect("the response has no boolean decision"), reason)
+        let response = send(&client, "POST", "/v1/agent/connect/authorize", Some(&body), 200).json();
+        let reason = response["Reason"].as_str().expect("the authorize response has no Reason").to_owned();
+        (response["Authorized"].as_bool().expect("the response has no boolean decision"), reason)
     };
-    let question = json!({ "Target": "db", "ClientCertURI": uri, "ClientCertSerial": serial });
+    let request = json!({ "Target": "db", "ClientCertURI": uri, "ClientCertSerial": serial });
     let with = |name: &str, value: Value| {
-        let mut question = question.clone();
-        question[name] = value;
-        question
+        let mut request = request.clone();
+        request[name] = value;
+        request
     };
+
     let reason = "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)";
-    assert_eq!(authorize(question.clone()), (true, reason.to_owned()));
+    assert_eq!(authorize(request.clone()), (true, reason.to_owned()));
     assert_eq!(authorize(with("ClientCert", leaf["CertPEM"].clone())), (true, reason.to_owned()));
-    let (is_allowed, why) = authorize(with("Target", json!("cache")));
-    assert_eq!((is_allowed, why.as_str()), (false, "Default behavior configured by ACLs"));
+
+    let (is_allowed, denial) = authorize(with("Target", json!("cache")));
+    assert_eq!((is_allowed, denial.as_str()), (false, "Default behavior configured by ACLs"));
     assert!(
         !authorize(with("Namespace", json!("other"))).0,
         "expected a denial, because db in another namespace is a different service"
     );
-    let (is_allowed, why) = authorize(with("ClientCertURI", json!("spiffe://x.consul/ns/default/dc/dc1/svc/web")));
-    assert!(!is_allowed && why.contains("trust domain x.consul"), "{why}");
+
+    let (is_allowed, denial) = authorize(with("ClientCertURI", json!("spiffe://x.consul/ns/default/dc/dc1/svc/web")));
+    assert!(!is_allowed && denial.contains("trust domain x.consul"), "{denial}");
+
     let mut other = with("ClientCert", leaf["CertPEM"].clone());
     other["ClientCertSerial"] = json!("33:9b");
-    let (is_allowed, why) = authorize(other);
-    assert!(!is_allowed && why.contains("does not match ClientCertSerial"), "{why}");
-    for (wrong, message) in [
+    let (is_allowed, denial) = authorize(other);
+    assert!(!is_allowed && denial.contains("does not match ClientCertSerial"), "{denial}");
+
+    for (invalid, message) in [
         (json!({ "ClientCertURI": "spiffe://a/b" }), "Target service must be specified"),
         (with("ClientCertURI", json!("web")), "ClientCertURI is not a valid identity"),
         (with("ClientCert", json!("no certificate")), "ClientCert does not begin with a certificate"),
         (with("ClientCertSerial", json!("zz")), "a serial number must be 1 to 20 pairs"),
     ] {
-        let refused = send(&client, "POST", "/v1/agent/connect/authorize", Some(&wrong), 400);
+        let refused = send(&client, "POST", "/v1/agent/connect/authorize", Some(&invalid), 400);
         assert!(refused.body.contains(message), "{}", refused.body);
     }
 
     let listed = cluster.carrack(&["leaf", "list", "--service", "web", "--format", "json"]);
     assert_eq!(listed.expect_json()[0]["SerialNumber"], serial);
+
     let serial = serial.as_str().expect("the serial number is not a string");
     let revoked = cluster.carrack(&["leaf", "revoke", serial, "--reason", "lost laptop"]);
     assert!(revoked.expect_output().contains("is revoked"));
-    let (is_allowed, why) = authorize(question.clone());
-    assert!(!is_allowed && why.ends_with("is revoked: lost laptop"), "{why}");
+
+    let (is_allowed, denial) = authorize(request.clone());
+    assert!(!is_allowed && denial.ends_with("is revoked: lost laptop"), "{denial}");
     assert_eq!(
         authorize(json!({ "Target": "db", "ClientCertURI": uri })),
         (true, reason.to_owned()),
         "expected a request without a serial number to match no revocation"
     );
-    let (is_allowed, why) = authorize(json!({ "Target": "db", "ClientCertURI": uri, "ClientCert": leaf["CertPEM"] }));
+    let (is_allowed, denial) =
+        authorize(json!({ "Target": "db", "ClientCertURI": uri, "ClientCert": leaf["CertPEM"] }));
     assert!(
-        !is_allowed && why.contains("is revoked"),
-        "expected a denial for the revoked serial number in ClientCert: {why}"
+        !is_allowed && denial.contains("is revoked"),
+        "expected a denial for the revoked serial number in ClientCert: {denial}"
     );
-    let shown = cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json();
-    assert_eq!((shown[0]["Reason"].as_str(), shown[0]["SerialNumber"].as_str()), (Some("lost laptop"), Some(serial)));
+
+    let revocations = cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_json();
+    assert_eq!(
+        (revocations[0]["Reason"].as_str(), revocations[0]["SerialNumber"].as_str()),
+        (Some("lost laptop"), Some(serial))
+    );
+
     let unknown = cluster.carrack(&["leaf", "revoke", "33:9b"]);
     assert!(unknown.errors.contains("no unexpired leaf with this serial"), "{}", unknown.errors);
 }
@@ -380,6 +424,7 @@ fn consul_config_entries_are_applied_from_files() {
         std::fs::write(&path, text).expect("failed to write the file");
         path.display().to_string()
     });
+
     let apply = |paths: &[&str]| {
         let line: Vec<&str> = ["intention", "apply"].into_iter().chain(paths.iter().copied()).collect();
         cluster.any().command(&cluster.token, &line).run()
@@ -389,10 +434,12 @@ fn consul_config_entries_are_applied_from_files() {
         applied.contains("Replaced the intentions for the service db with the intentions from the file."),
         "{applied}"
     );
+
     let client = client_with_token(cluster.any(), &cluster.token);
     let listed = client.read("/v1/connect/intentions").expect("failed to list the intentions");
     let pairs = listed.as_array().expect("the value is not a JSON array").iter();
-    let pairs: Vec<_> = pairs.map(|it| (it["SourceName"].clone(), it["DestinationName"].clone())).collect();
+    let pairs: Vec<_> =
+        pairs.map(|intention| (intention["SourceName"].clone(), intention["DestinationName"].clone())).collect();
     assert_eq!(pairs, [(json!("web"), json!("db")), (json!("*"), json!("api"))]);
 
     std::fs::write(&paths[0], "Name = db\n").expect("failed to write the file");

@@ -20,15 +20,18 @@ use crate::backups::{Operator, expect_failure};
 
 #[test]
 fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless() {
-    let (secrets, mut cluster) = (TempDir::new().unwrap(), Cluster::form(3));
+    let secrets = TempDir::new().unwrap();
+    let mut cluster = Cluster::form(3);
     let [first, second] = ["first", "second"].map(|name| write_wrapping_key(&secrets.path().join(name)));
     let needles = plaintext_keys(&mut cluster);
+
     migrate_under_load(&mut cluster, (&first, None));
     migrate_under_load(&mut cluster, (&second, Some(&first)));
     assert!(cluster.carrack(&["status"]).expect_output().contains("Key encryption"));
 
     // A running server keeps working without its wrapping key, and every server reports that it could not restart.
-    let (path, moved) = (secrets.path().join("second"), secrets.path().join("moved"));
+    let path = secrets.path().join("second");
+    let moved = secrets.path().join("moved");
     fs::rename(&path, &moved).unwrap();
     wait_for_problem(
         cluster.any(),
@@ -37,6 +40,7 @@ fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless()
         Some("on server c, a restart would fail"),
     );
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
+
     cluster.kill_all();
     for server in &mut cluster.servers {
         assert_no_key(&server.data_directory(), &needles);
@@ -51,6 +55,7 @@ fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless()
         server.start(Start::Again);
     }
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
+
     wait_for_problem(cluster.any(), &cluster.token, "keys_not_encrypted", Some("but these do not: a, b."));
     cluster.time_until_issuing("web");
     assert!(cluster.any().data_directory().join("keys/sealing.key").exists());
@@ -59,12 +64,16 @@ fn three_servers_encrypt_their_keys_under_load_and_a_copy_of_a_disk_is_useless()
 #[test]
 fn the_keys_of_a_level_3_datacenter_are_encrypted_when_the_upgrade_finishes() {
     let scratch = TempDir::new().unwrap();
-    let (mut server, home) = (Server::new("a", scratch.path()), scratch.path().join("a"));
+    let mut server = Server::new("a", scratch.path());
+    let home = scratch.path().join("a");
     tar::Archive::new(GzDecoder::new(&include_bytes!("../stored/format-3.tar.gz")[..])).unpack(&home).unwrap();
     let token = fs::read_to_string(home.join("token")).unwrap().trim().to_owned();
-    let (data, key) = (server.data_directory(), write_wrapping_key(&scratch.path().join("key")));
+    let data = server.data_directory();
+    let key = write_wrapping_key(&scratch.path().join("key"));
     let identity = || fs::read_to_string(data.join("identity.toml")).unwrap();
-    let (released_identity, sealing_key) = (identity(), fs::read(data.join("keys/sealing.key")).unwrap());
+    let released_identity = identity();
+    let sealing_key = fs::read(data.join("keys/sealing.key")).unwrap();
+
     set_wrapping_keys(&mut server, (&key, None));
     server.start(Start::Again);
     server.wait_until_ready();
@@ -74,6 +83,7 @@ fn the_keys_of_a_level_3_datacenter_are_encrypted_when_the_upgrade_finishes() {
     wait::until("the upgrade to finish", || server.carrack(&token, &["upgrade", "finish"]).output_or_reason());
     wait_for_problem(&server, &token, "keys_not_encrypted", None);
     assert_eq!(server.status(&token).unwrap()["Members"][0]["KeyEncryption"], "file");
+
     server.kill();
     // Every earlier release refuses an identity file whose format is not 1.
     assert!(identity().contains("format = 2"), "{}", identity());
@@ -90,6 +100,7 @@ fn a_backup_opens_without_the_wrapping_key_and_is_recovered_without_a_plaintext_
     let [lost, new] = ["lost", "new"].map(|name| write_wrapping_key(&operator.directory().join(name)));
     let mut cluster = Cluster::form_with(2, &["--recovery-recipient", &operator.recipient, "--wrapping-key", &lost]);
     let backup = operator.save(&cluster, "dc1.snap");
+
     cluster.kill_all();
     fs::remove_file(operator.path("lost")).unwrap();
     let needles = Needles::of_any_key();
@@ -99,6 +110,7 @@ fn a_backup_opens_without_the_wrapping_key_and_is_recovered_without_a_plaintext_
     set_wrapping_keys(&mut server, (&lost, None));
     let recover = |server: &Server| server.recover_command(&backup, &operator.path("recovery.key")).run();
     expect_failure(&recover(&server), "cannot read the wrapping key");
+
     set_wrapping_keys(&mut server, (&new, None));
     let encrypted = recover(&server);
     assert!(encrypted.code == Some(0) && !encrypted.errors.contains("plaintext"), "{encrypted:?}");
@@ -128,12 +140,14 @@ fn config_init_generates_a_wrapping_key_and_never_replaces_one() {
     let init = |out: &str| {
         let flags = ["--out", out, "--server-address=a,b,c", "--without-recovery", "--wrapping-key", &location];
         Carrack::new([&["config", "init"], &flags[..]].concat()).directory(scratch.path()).run().expect_output();
+
         let config = format!("--config={out}/server.toml");
         let validate = ["config", "validate", "--strict", &config, "--advertise-address=localhost", "--data-dir=data"];
         Carrack::new(validate).directory(scratch.path()).run().expect_output();
         assert!(fs::read_to_string(scratch.path().join(out).join("server.toml")).unwrap().contains(&location));
         fs::read_to_string(&key).unwrap()
     };
+
     assert_eq!(init("first"), init("second"));
 }
 

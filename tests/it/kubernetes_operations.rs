@@ -27,12 +27,14 @@ impl Setup {
     fn new(mut config: Value) -> Self {
         let (kubernetes, reviewer) = Kubernetes::with_reviewer();
         config["Host"] = json!(kubernetes.address.to_string());
-        (config["CACert"], config["ServiceAccountJWT"]) = (json!(kubernetes.ca), json!(reviewer));
+        config["CACert"] = json!(kubernetes.ca);
+        config["ServiceAccountJWT"] = json!(reviewer);
         let setup = Self {
             cluster: Cluster::form(1),
             kubernetes,
             directory: tempfile::tempdir().expect("failed to create a temporary directory"),
         };
+
         let method = json!({ "Name": "k8s", "Type": "kubernetes", "DisplayName": "Production", "MaxTokenTTL": "1h", "Config": config });
         setup.put("/v1/acl/auth-method", &method);
         let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });
@@ -63,9 +65,9 @@ impl Setup {
 
     #[track_caller]
     fn method(&self, arguments: &[&str]) -> CommandResult {
-        let ended = self.cluster.carrack(&[&["acl", "auth-method"], arguments].concat());
-        assert_eq!(ended.code, Some(0), "{ended:?}");
-        ended
+        let result = self.cluster.carrack(&[&["acl", "auth-method"], arguments].concat());
+        assert_eq!(result.code, Some(0), "{result:?}");
+        result
     }
 
     #[track_caller]
@@ -99,12 +101,15 @@ fn renewing_the_reviewer_token_keeps_the_other_settings() {
     let updated = setup.method(&["update", "k8s", "--kubernetes-service-account-jwt", &setup.file("short", &short)]);
     assert!(updated.output.contains("expires at") && !updated.output.contains(&short), "{updated:?}");
     assert!(setup.problems().contains("of the auth method `k8s` expires at"), "{}", setup.problems());
+
     let actual = setup.read(METHOD);
-    (expected["Config"]["ServiceAccountJWT"], expected["ModifyIndex"]) = (json!(short), actual["ModifyIndex"].clone());
+    expected["Config"]["ServiceAccountJWT"] = json!(short);
+    expected["ModifyIndex"] = actual["ModifyIndex"].clone();
     assert_eq!(actual, expected);
 
     let long = setup.file("long", &setup.kubernetes.expiring_token("carrack", "reviewer", 365 * 86_400));
-    let (host, ca) = (setup.kubernetes.address.to_string(), setup.file("ca", &setup.kubernetes.ca));
+    let host = setup.kubernetes.address.to_string();
+    let ca = setup.file("ca", &setup.kubernetes.ca);
     let create = ["create", "--name=k8s", "--type=kubernetes", "--kubernetes-host", &host, "--kubernetes-ca-cert", &ca];
     let replaced = setup.method(&[&create[..], &["--kubernetes-service-account-jwt", &long]].concat());
     assert!(replaced.errors.contains("dropped these settings: DisplayName, MaxTokenTTL, Timeout;"), "{replaced:?}");
@@ -118,10 +123,11 @@ fn renewing_the_reviewer_token_keeps_the_other_settings() {
 }
 
 #[test]
-fn a_login_shows_the_note_of_the_server_and_the_reason_of_kubernetes() {
+fn a_login_prints_the_servers_note_and_the_kubernetes_rejection_reason() {
     let setup = Setup::new(json!({ "MapNamespaces": true, "ConsulNamespaceOverrides": { "shop": "" } }));
     let namespace = setup.login("shop", "web")["Namespace"].clone();
     assert_eq!(namespace.as_str().unwrap_or("default"), "default");
+
     let login = |audiences: &[&str]| {
         let token = setup.file("pod", &setup.kubernetes.token("shop", "web", audiences));
         setup.cluster.any().carrack("", &["login", "--method=k8s", "--bearer-token-file", &token])
@@ -129,6 +135,7 @@ fn a_login_shows_the_note_of_the_server_and_the_reason_of_kubernetes() {
     setup.kubernetes.annotate("shop", "web", "consul.hashicorp.com/service-name", "bank");
     let annotated = login(&[]);
     assert!(annotated.code == Some(0) && annotated.errors.contains("AllowServiceNameAnnotation"), "{annotated:?}");
+
     let refused = login(&["https://vault.example.org"]);
     assert!(refused.errors.contains("is invalid for the target audiences"), "{refused:?}");
 }
@@ -137,25 +144,30 @@ fn a_login_shows_the_note_of_the_server_and_the_reason_of_kubernetes() {
 fn failing_namespaces_do_not_affect_the_others() {
     let setup = Setup::new(json!({}));
     setup.kubernetes.allow("carrack", "reviewer", &["patch configmaps"]);
+
     // Create more service accounts than the server checks in one batch, in a namespace that sorts before `shop`.
     let accounts: Vec<String> = (0..20).map(|number| format!("account-{number:02}")).collect();
     for account in &accounts {
         setup.login("broken-a", account);
     }
     let secret = setup.login("shop", "web")["SecretID"].as_str().expect("the token has no SecretID").to_owned();
+
     setup.kubernetes.fail(Some(Fault::Namespaces("broken", 403)));
     setup.kubernetes.delete_account("shop", "web");
     let config = setup.file("config", r#"{"PublishServerCATo": ["broken-a", "broken-b", "shop"]}"#);
     setup.method(&["update", "k8s", "--config", &config]);
+
     wait::until("the healthy namespace to be served, and each failure to be named", || {
-        let own = setup.cluster.any().client().with_token(&secret).send("GET", "/v1/acl/token/self", None)?;
-        wait::holds(own.status == 403, || own.body.clone())?;
+        let response = setup.cluster.any().client().with_token(&secret).send("GET", "/v1/acl/token/self", None)?;
+        wait::holds(response.status == 403, || response.body.clone())?;
         wait::holds(!setup.kubernetes.config_map("shop", "carrack-server-ca").is_null(), || "no ConfigMap".into())?;
+
         let problems = setup.problems();
         let names_accounts = accounts.iter().all(|account| problems.contains(&format!("broken-a/{account}")));
         let names_namespaces = problems.contains("namespace broken-a") && problems.contains("namespace broken-b");
         wait::holds(names_accounts && names_namespaces, || problems)
     });
+
     setup.kubernetes.fail(None);
     wait::until("the problems to clear", || {
         let problems = setup.problems();
@@ -169,9 +181,11 @@ fn status_names_each_federated_bundle_that_cannot_be_refreshed() {
     let url = format!("https://{}/bundle", free_address());
     let document = setup.cluster.carrack(&["bundle", "show"]).expect_output();
     let file = setup.file("bundle", &document);
+
     for domain in ["a.example", "b.example"] {
         setup.cluster.carrack(&["bundle", "federate", domain, &url, "--bundle", &file]).expect_output();
     }
+
     wait::until("the status to report both bundles", || {
         let problems = setup.problems();
         wait::holds(problems.contains("a.example cannot be") && problems.contains("b.example cannot be"), || problems)
@@ -181,13 +195,16 @@ fn status_names_each_federated_bundle_that_cannot_be_refreshed() {
 #[test]
 fn a_displaced_or_removed_agent_logs_in_again_when_restarted() {
     let mut setup = Setup::new(json!({}));
-    let (mut first, mut second) = (setup.agent("first", "web"), setup.agent("second", "web"));
+    let mut first = setup.agent("first", "web");
+    let mut second = setup.agent("second", "web");
+
     let selector = r#"serviceaccount.namespace == "shop" and serviceaccount.name == "web""#;
     let advice = first.run_until_exit(None).errors;
     assert!(
         advice.contains(&format!("--selector '{selector}' --bind-type node --bind-name '${{pod.uid}}'")),
         "{advice}"
     );
+
     // The mock Kubernetes API reports the same pod for both tokens, so both agents get the same node name.
     let rule = json!({ "AuthMethod": "k8s", "BindType": "node", "BindName": "${pod.uid}", "Selector": selector });
     setup.put("/v1/acl/binding-rule", &rule);
@@ -196,6 +213,7 @@ fn a_displaced_or_removed_agent_logs_in_again_when_restarted() {
         agent.wait_until_ready();
     }
     assert!(second.log().contains("this agent displaces"), "{}", second.log());
+
     second.kill();
     first.kill();
     first.start(None);

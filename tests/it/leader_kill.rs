@@ -22,8 +22,10 @@ fn kill_leaders_under_load(kills: usize) {
     let mut cluster = Cluster::form(3);
     let load = Load::start(&cluster, CLIENTS);
     load.wait_for_one_after(wait::now());
+
     let mut gaps: Vec<Duration> = (0..kills).map(|_| kill_and_restart_the_leader(&mut cluster, &load)).collect();
     let received = load.stop();
+
     let logs = cluster.issuance_logs();
     for (log, server) in logs.iter().zip(&cluster.servers) {
         log.check_chain();
@@ -39,6 +41,7 @@ fn kill_leaders_under_load(kills: usize) {
             );
         }
     }
+
     gaps.sort();
     print_measurements(&received.len(), &logs[0], &gaps);
 }
@@ -49,6 +52,7 @@ fn kill_and_restart_the_leader(cluster: &mut Cluster, load: &Load) -> Duration {
     let killed_at = wait::now();
     cluster.server(&leader).kill();
     let gap = load.wait_for_one_after(killed_at);
+
     cluster.server(&leader).start(Start::Again);
     cluster.server(&leader).wait_until_ready();
     cluster.wait_until_caught_up();
@@ -57,7 +61,8 @@ fn kill_and_restart_the_leader(cluster: &mut Cluster, load: &Load) -> Duration {
 
 #[expect(clippy::print_stdout, reason = "the measurements are part of the test's output")]
 fn print_measurements(received: &usize, log: &IssuanceLog, gaps: &[Duration]) {
-    let (median, longest) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+    let median = gaps[gaps.len() / 2];
+    let longest = gaps[gaps.len() - 1];
     println!("{received} certificates received, {} recorded, {} leaders killed", log.length, gaps.len());
     println!("from a kill to the next certificate: median {median:.1?}, longest {longest:.1?}");
 }

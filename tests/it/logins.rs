@@ -15,6 +15,7 @@ fn service_account_jwt(directory: &Path, namespace: &str, account: &str) -> Stri
     });
     let parts = [r#"{"alg":"RS256","typ":"JWT"}"#.to_owned(), claims.to_string()];
     let text = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+
     let path = |name: &str| directory.join(name).display().to_string();
     fs::write(path("signed"), &text).expect("failed to write the file");
     expect_openssl(&["dgst", "-sha256", "-sign", &path("platform.key"), "-out", &path("signature"), &path("signed")]);
@@ -37,6 +38,7 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
         &path("platform.key"),
     ]);
     expect_openssl(&["pkey", "-in", &path("platform.key"), "-pubout", "-out", &path("platform.pub")]);
+
     let config = json!({
         "BoundAudiences": ["carrack"], "BoundIssuer": "https://kubernetes.default.svc",
         "ClaimMappings": { "/kubernetes.io/namespace": "namespace", "/kubernetes.io/serviceaccount/name": "account" },
@@ -53,6 +55,7 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     let binding =
         ["--bind-type", "service", "--bind-name", "${value.account}", "--selector", "value.namespace == shop"];
     manage(&[&["acl", "binding-rule", "create", "--method", "kubernetes"], &binding[..]].concat());
+
     let test = ["acl", "binding-rule", "test", "--method", "kubernetes", "--bearer-token-file"];
     assert!(manage(&[&test[..], &[&path("pod")]].concat()).contains("the service web"));
     assert!(manage(&[&test[..], &[&path("other")]].concat()).contains("the rule's selector does not match this login"));
@@ -61,6 +64,7 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     let login = ["login", "--method", "kubernetes", "--bearer-token-file"];
     let refused = without_token(&[&login[..], &[&path("other")]].concat()).output_or_reason().unwrap_err();
     assert!(refused.contains("carrack acl binding-rule test"), "{refused}");
+
     let sink = path("run/token");
     without_token(&[&login[..], &[&path("pod"), "--token-sink-file", &sink, "--meta", "pod=web-1"]].concat())
         .expect_output();
@@ -71,6 +75,7 @@ fn a_pod_logs_in_and_gets_the_leaf_of_its_service_and_no_other() {
     cluster.wait_until_known(&secret);
     leaf("web").expect_output();
     leaf("api").output_or_reason().unwrap_err();
+
     cluster.any().carrack(&secret, &["logout"]).expect_output();
     leaf("web").output_or_reason().unwrap_err();
 }

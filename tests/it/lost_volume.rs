@@ -18,6 +18,7 @@ fn bootstrap_with_peer(server: &mut Server, other: &str) {
 fn a_server_that_lost_its_volume_does_not_bootstrap_a_second_ca() {
     let cluster = Cluster::form(1);
     let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
+
     let mut lost = Server::new("lost", scratch.path());
     bootstrap_with_peer(&mut lost, &cluster.servers[0].grpc.to_string());
     wait::until("the bootstrap to be refused", || {
@@ -42,9 +43,11 @@ fn a_server_that_lost_its_volume_does_not_bootstrap_a_second_ca() {
 fn the_node_name_is_read_from_the_data_directory() {
     let cluster = Cluster::form(1);
     let directory = cluster.servers[0].data_directory().display().to_string();
-    let shown = Carrack::new(["config", "show", "--listen-address", "127.0.0.1", "--data-dir", &directory])
+
+    let output = Carrack::new(["config", "show", "--listen-address", "127.0.0.1", "--data-dir", &directory])
         .run()
         .expect_output();
+
     let name = format!("node_name = \"{}\"", cluster.servers[0].name);
-    assert!(shown.contains(&name), "{name} is missing from the output: {shown}");
+    assert!(output.contains(&name), "{name} is missing from the output: {output}");
 }

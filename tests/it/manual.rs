@@ -40,6 +40,7 @@ impl Terminal {
         let programs = directory.path().join("programs");
         fs::create_dir(&programs).expect("failed to create the directory");
         std::os::unix::fs::symlink(binary::carrack(), programs.join("carrack")).expect("failed to create the symlink");
+
         // `cargo run --features quick-start -- ...` runs the binary under test, and `dev` gets free ports.
         let offset = free_offset(&dev_ports());
         let cargo = format!(
@@ -52,16 +53,17 @@ impl Terminal {
 
     /// Runs a block in bash, which exits at the first failing command.
     fn start(&self, name: &str, block: &str) -> RunningBlock {
-        let place = self.directory.path();
+        let directory = self.directory.path();
         let path = std::env::var("PATH").expect("PATH is not set");
-        let output = place.join(name);
+        let output = directory.join(name);
         let file = File::create(&output).expect("failed to create the output file");
         let errors = file.try_clone().expect("failed to clone the file handle");
+
         // `Carrack::of` keeps this machine's carrack settings out of the environment.
         let mut command =
-            Carrack::of(Path::new("bash"), ["-e", "-o", "pipefail", "-c", block]).directory(place).into_command();
+            Carrack::of(Path::new("bash"), ["-e", "-o", "pipefail", "-c", block]).directory(directory).into_command();
         command.envs(raft_timing::variables());
-        command.env("PATH", format!("{}:{path}", place.join("programs").display()));
+        command.env("PATH", format!("{}:{path}", directory.join("programs").display()));
         command.stdout(file).stderr(errors).stdin(Stdio::null()).process_group(0);
         RunningBlock { child: command.spawn().expect("failed to start bash"), output }
     }
@@ -94,16 +96,19 @@ impl Drop for RunningBlock {
 fn the_first_commands_of_the_readme_work() {
     let blocks = shell_blocks(include_str!("../../README.md"));
     let [dev, second] = &blocks[..] else { panic!("expected two shell blocks in the README: {blocks:?}") };
+
     let terminal = Terminal::open();
     let mut dev = terminal.start("first", &format!("exec {dev}"));
     wait::until("the datacenters to be ready", || {
         wait::holds(dev.text().contains("\nCtrl-C stops it.\n"), || dev.text())
     });
+
     let printed = terminal.start("second", second).expect_success();
     for expected in ["Trust domain", "api.pem: OK", "\"ActiveRootID\"", " finished: all ", " 0 failed"] {
         assert!(printed.contains(expected), "{expected} is missing from the output:\n{printed}");
     }
     assert!(!printed.contains("note:") && !printed.contains("no agent renews"), "{printed}");
+
     kill_process(Pid::from_child(&dev.child), Signal::INT).expect("failed to send SIGINT to carrack dev");
     let printed = dev.expect_success();
     assert!(!printed.contains("ERROR"), "{printed}");
@@ -113,11 +118,14 @@ fn the_first_commands_of_the_readme_work() {
 fn the_servers_guide_forms_a_three_server_datacenter() {
     let blocks = shell_blocks(include_str!("../../docs/guides/servers.md"));
     let [block] = &blocks[..] else { panic!("expected one shell block in the guide: {blocks:?}") };
+
     // Derive the loopback addresses from the process ID, so that concurrent test runs do not collide.
     let [high, low] = [std::process::id() / 250 % 250, std::process::id() % 250].map(|part| part + 2);
     let block = block.replace("127.0.1.", &format!("127.{high}.{low}."));
+
     let terminal = Terminal::open();
     let printed = terminal.start("output", &block).expect_success();
+
     for expected in ["web/web.pem: OK", "Leaves             1 in the issuance log"] {
         assert!(printed.contains(expected), "{expected} is missing from the output:\n{printed}");
     }
@@ -129,6 +137,7 @@ fn the_servers_guide_forms_a_three_server_datacenter() {
 fn the_example_policy_grants_what_the_access_control_guide_says() {
     let blocks = shell_blocks(include_str!("../../docs/guides/access-control.md"));
     let [block] = &blocks[..] else { panic!("expected one shell block in the guide: {blocks:?}") };
+
     let cluster = Cluster::form(1);
     let environment = format!("export CARRACK_HTTP_ADDR=http://{} CARRACK_TOKEN={}", cluster.any().http, cluster.token);
     let terminal = Terminal::open();
@@ -150,6 +159,7 @@ fn the_example_policy_grants_what_the_access_control_guide_says() {
         let arguments: Vec<&str> = line.split(' ').chain(["--format", "json"]).collect();
         let command = cluster.any().command(token["SecretID"].as_str().unwrap(), &arguments);
         let result = command.directory(terminal.directory.path()).run();
+
         let expected = if is_allowed { (Some(0), None) } else { (Some(1), Some("permission_denied".to_owned())) };
         assert_eq!((result.code, result.error_code()), expected, "{result:?}");
     }

@@ -26,7 +26,7 @@ impl Canary {
     }
 
     fn is_in(&self, text: &str) -> bool {
-        self.fragments.iter().any(|mark| text.contains(mark))
+        self.fragments.iter().any(|fragment| text.contains(fragment))
     }
 }
 
@@ -46,6 +46,7 @@ fn no_message_repeats_any_kind_of_misplaced_secret() {
 fn misplace_secrets(kinds_per_argument: usize) {
     let cluster = Cluster::form_with(1, &["--log-level", LOG_FILTER]);
     let server = cluster.any();
+
     let leaf = server.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
     let key = leaf.expect("failed to issue a leaf certificate")["PrivateKeyPEM"]
         .as_str()
@@ -61,6 +62,7 @@ fn misplace_secrets(kinds_per_argument: usize) {
         Canary::new(age, [age[20..40].to_owned()]),
         Canary::new(&join, [join[20..60].to_owned()]),
     ];
+
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut runs = 0;
     for (path, arguments) in inputs(&Cli::command()) {
@@ -71,39 +73,46 @@ fn misplace_secrets(kinds_per_argument: usize) {
                     // running.
                     continue;
                 }
+
                 let line = line(&path, argument, &arguments, &secret.text);
                 let line: Vec<&str> = line.iter().map(String::as_str).collect();
-                let ended = server.command(&cluster.token, &line).directory(directory.path());
+                let command = server.command(&cluster.token, &line).directory(directory.path());
                 // Keep the command away from any real data directory on this machine.
-                let ended = ended.env("CARRACK_DATA_DIR", "none").env("CARRACK_AGENT_DATA_DIR", "none").run();
-                let what = format!("{} {}", path.join(" "), argument.get_id());
-                assert!(!secret.is_in(&ended.errors), "{what}: {}", ended.errors);
+                let result = command.env("CARRACK_DATA_DIR", "none").env("CARRACK_AGENT_DATA_DIR", "none").run();
+
+                let case = format!("{} {}", path.join(" "), argument.get_id());
+                assert!(!secret.is_in(&result.errors), "{case}: {}", result.errors);
                 runs += 1;
             }
         }
     }
     assert!(runs > 200, "expected more than 200 commands to run, got {runs}");
+
     check_misplaced_key_files(server, &cluster.token, directory.path(), &key, &lines);
+
     let log = server.log();
-    let repeats = |line: &&str| secrets.iter().any(|secret| secret.is_in(line));
-    let found: Vec<&str> = log.lines().filter(repeats).take(10).collect();
+    let has_secret = |line: &&str| secrets.iter().any(|secret| secret.is_in(line));
+    let found: Vec<&str> = log.lines().filter(has_secret).take(10).collect();
     assert!(found.is_empty(), "the server's log contains secrets: {found:#?}");
 }
 
 /// Returns the path of every subcommand, with those of its arguments that take a value.
 fn inputs(command: &Command) -> Vec<(Vec<String>, Vec<Arg>)> {
     let mut found = Vec::new();
-    let takes = |argument: &&Arg| {
+    let takes_value = |argument: &&Arg| {
         argument.get_action().takes_values()
             && !ADDRESS_ARGUMENTS.contains(&argument.get_id().as_str())
             && !argument.is_global_set()
     };
-    for inner in command.get_subcommands().filter(|inner| !EXCLUDED_COMMANDS.contains(&inner.get_name())) {
-        let name = inner.get_name().to_owned();
-        let own: Vec<Arg> = inner.get_arguments().filter(takes).cloned().collect();
+
+    for subcommand in command.get_subcommands().filter(|subcommand| !EXCLUDED_COMMANDS.contains(&subcommand.get_name()))
+    {
+        let name = subcommand.get_name().to_owned();
+        let own: Vec<Arg> = subcommand.get_arguments().filter(takes_value).cloned().collect();
         found.push((vec![name.clone()], own));
-        let below = inputs(inner).into_iter();
-        found.extend(below.map(|(path, arguments)| ([vec![name.clone()], path].concat(), arguments)));
+
+        let nested = inputs(subcommand).into_iter();
+        found.extend(nested.map(|(path, arguments)| ([vec![name.clone()], path].concat(), arguments)));
     }
     found
 }
@@ -112,11 +121,14 @@ fn inputs(command: &Command) -> Vec<(Vec<String>, Vec<Arg>)> {
 fn line(path: &[String], secret_in: &Arg, arguments: &[Arg], secret: &str) -> Vec<String> {
     let mut line = path.to_vec();
     for argument in arguments {
-        let value = match argument.get_id() == secret_in.get_id() {
-            true => secret,
-            false if argument.is_required_set() => "x",
-            false => continue,
+        let value = if argument.get_id() == secret_in.get_id() {
+            secret
+        } else if argument.is_required_set() {
+            "x"
+        } else {
+            continue;
         };
+
         match argument.get_long() {
             Some(long) => line.push(format!("--{long}={value}")),
             None => line.push(value.to_owned()),
@@ -132,6 +144,7 @@ fn check_misplaced_key_files(server: &Server, token: &str, directory: &Path, key
     write("whole.key", key);
     write("carrack.toml", &format!("password = '''{key}'''\ndata_dir = \"d\"\n"));
     write("broken.toml", &format!("data_dir = {}\n", key.replace('\n', " ")));
+
     for arguments in [
         &["sign", "--csr", "one-line.key"][..],
         &["sign", "--csr", "whole.key"],
@@ -145,9 +158,10 @@ fn check_misplaced_key_files(server: &Server, token: &str, directory: &Path, key
         &["config", "validate", "--config", "broken.toml"],
         &["status", "--cacert", "one-line.key"],
     ] {
-        let ended = server.command(token, arguments).directory(directory).run();
-        let is_repeated = fragments.iter().any(|mark| ended.errors.contains(mark) || ended.output.contains(mark));
-        assert!(!is_repeated, "{arguments:?}: {}{}", ended.output, ended.errors);
-        assert_ne!(ended.code, Some(0), "{arguments:?}: {}", ended.output);
+        let result = server.command(token, arguments).directory(directory).run();
+        let is_leaked =
+            fragments.iter().any(|fragment| result.errors.contains(fragment) || result.output.contains(fragment));
+        assert!(!is_leaked, "{arguments:?}: {}{}", result.output, result.errors);
+        assert_ne!(result.code, Some(0), "{arguments:?}: {}", result.output);
     }
 }

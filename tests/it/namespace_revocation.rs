@@ -24,14 +24,14 @@ fn a_deleted_namespaces_certificates_are_revoked_in_every_datacenter() {
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let clusters = [&primary, &secondary];
     let deleted = clusters.map(|cluster| issue(cluster, "shop"));
-    let kept = clusters.map(|cluster| issue(cluster, "other"));
+    let unaffected = clusters.map(|cluster| issue(cluster, "other"));
 
     primary.carrack(&["namespace", "delete", "shop", "--force"]).expect_output();
 
     for cluster in clusters {
         wait::until("the namespace's certificates to be revoked", || {
             let revoked = cluster.carrack(&["leaf", "revoked", "--format", "json"]).output_or_reason()?;
-            assert!(!kept.iter().any(|serial| revoked.contains(serial)), "{revoked}");
+            assert!(!unaffected.iter().any(|serial| revoked.contains(serial)), "{revoked}");
             wait::holds(deleted.iter().all(|serial| revoked.contains(serial)), || revoked)
         });
     }

@@ -24,19 +24,23 @@ fn a_deleted_token_stays_deleted_when_an_old_copy_starts_while_its_peers_are_dow
         let status = sign_jwt(&mut cluster, "b", &secret);
         wait::holds(status == 200, || status.to_string())
     });
+
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     copy_and_restart(&mut cluster, "b", copy.path());
     cluster.server("c").stop();
     let deleted = cluster.carrack(&["acl", "token", "delete", &accessor]);
     assert!(deleted.code == Some(0), "{deleted:?}");
+
     restore_copy(&mut cluster, "b", copy.path());
     cluster.server("a").stop();
+
     // Servers b and c form a majority, and neither has the token's deletion in its Raft log.
     for name in ["b", "c"] {
         cluster.server(name).start(Start::Again);
     }
     wait_until_self_reported(&mut cluster, "b");
     wait_until_reported_by(&mut cluster, "c", "b");
+
     cluster.server("a").start(Start::Again);
     for name in ["a", "c"] {
         cluster.server(name).wait_until_ready();
@@ -45,6 +49,7 @@ fn a_deleted_token_stays_deleted_when_an_old_copy_starts_while_its_peers_are_dow
     assert_ne!(sign(&mut cluster, "b", &secret), 200, "the server with the old copy issued a certificate");
     assert_eq!(sign_jwt(&mut cluster, "b", &secret), 503, "expected the server with the old copy to refuse JWT-SVIDs");
     wait_until_reported_by(&mut cluster, "a", "b");
+
     wipe_and_rejoin(&mut cluster, "b");
     assert_eq!(sign(&mut cluster, "b", &secret), 403, "expected server b to refuse the deleted token");
 }
@@ -56,14 +61,17 @@ fn an_old_copy_among_running_peers_is_not_ready_and_is_reported() {
     let name = cluster.followers().remove(0);
     copy_and_restart(&mut cluster, &name, copy.path());
     create_token(&cluster);
+
     restore_copy(&mut cluster, &name, copy.path());
     cluster.server(&name).start(Start::Again);
+
     wait_until_self_reported(&mut cluster, &name);
     let leader = cluster.servers.iter().filter(|server| server.name != name).find_map(|server| {
         let status = server.status(&cluster.token).ok()?;
         status["Leader"]["NodeName"].as_str().map(str::to_owned)
     });
     wait_until_reported_by(&mut cluster, &leader.expect("the other servers have no leader"), &name);
+
     // The old copy of the data directory is still detected after another restart.
     cluster.server(&name).stop();
     cluster.server(&name).start(Start::Again);
@@ -74,14 +82,17 @@ fn an_old_copy_among_running_peers_is_not_ready_and_is_reported() {
 fn a_single_server_datacenter_restarts_from_a_copy() {
     let mut cluster = Cluster::form(1);
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
+
     cluster.server("a").stop();
     copy_directory(&cluster.server("a").data_directory(), copy.path());
     cluster.server("a").start(Start::Again);
     cluster.server("a").wait_until_ready();
     let (_, secret) = create_token(&cluster);
+
     restore_copy(&mut cluster, "a", copy.path());
     cluster.server("a").start(Start::Again);
     cluster.server("a").wait_until_ready();
+
     assert_eq!(sign(&mut cluster, "a", &secret), 403, "expected the server not to know a token created after the copy");
     create_token(&cluster);
 }
@@ -94,6 +105,7 @@ fn all_restored_recovers_a_lost_majority_and_keeps_the_newest_data() {
         copy_and_restart(&mut cluster, name, copy.path());
     }
     let (_, secret) = create_token(&cluster);
+
     cluster.server("a").stop();
     for (name, copy) in &copies {
         restore_copy(&mut cluster, name, copy.path());
@@ -105,12 +117,15 @@ fn all_restored_recovers_a_lost_majority_and_keeps_the_newest_data() {
         }
         names.iter().for_each(|name| cluster.server(name).wait_until_ready());
     }
+
     cluster.wait_until_known(&secret);
+
     cluster.kill_all();
     for server in &mut cluster.servers {
         server.flags.retain(|flag| flag != "--all-restored");
         server.start(Start::Again);
     }
+
     cluster.server("c").wait_until_ready();
     wait::until("c to issue", || {
         let status = sign(&mut cluster, "c", &secret);
@@ -126,11 +141,12 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     let put = |cluster: &Cluster, path: &str, body: Value| {
-        let answer = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(&body));
-        let answer = answer.expect("the server did not respond");
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        answer.json()
+        let response = cluster.any().client().with_token(&cluster.token).send("PUT", path, Some(&body));
+        let response = response.expect("the server did not respond");
+        assert_eq!(response.status, 200, "{}", response.body);
+        response.json()
     };
     let expiring = |cluster: &Cluster| put(cluster, "/v1/acl/token", json!({ "ExpirationTTL": "1h" }));
     let token = expiring(&primary);
@@ -141,14 +157,16 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
     let wait_until_revoked = |serial: &str| {
         let client = secondary.any().client().with_token(&secondary.token);
         wait::until("the secondary to replicate the revocation", || {
-            let answer = client.read(&format!("/v1/carrack/revocation?stale&serial={serial}"))?;
-            wait::holds(answer["Revoked"] == true, || answer.to_string())
+            let response = client.read(&format!("/v1/carrack/revocation?stale&serial={serial}"))?;
+            wait::holds(response["Revoked"] == true, || response.to_string())
         });
     };
+
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     copy_and_restart(&mut primary, "a", copy.path());
     (0..20).for_each(|_| drop(expiring(&primary)));
-    let (lost, missed) = ("01".repeat(20), "02".repeat(20));
+    let lost = "01".repeat(20);
+    let missed = "02".repeat(20);
     revoke(&primary, &lost);
     wait_until_revoked(&lost);
     secondary.wait_until_known(expiring(&primary)["SecretID"].as_str().expect("the token has no SecretID"));
@@ -162,10 +180,11 @@ fn a_secondary_that_reconnects_late_to_a_restored_primary_replicates_deletions_a
     revoke(&primary, &missed);
     (0..60).for_each(|_| drop(expiring(&primary)));
     wan.heal();
+
     let client = secondary.any().client().with_token(text("SecretID"));
     wait::until("the secondary to forget the deleted token", || {
-        let answer = client.send("GET", "/v1/acl/token/self?stale", None)?;
-        wait::holds(answer.status == 403, || format!("{} {}", answer.status, answer.body))
+        let response = client.send("GET", "/v1/acl/token/self?stale", None)?;
+        wait::holds(response.status == 403, || format!("{} {}", response.status, response.body))
     });
     wait_until_revoked(&missed);
     assert!(secondary.any().log().matches(DIGEST_MISMATCH).count() >= 2, "{}", secondary.any().log_tail());
@@ -176,6 +195,7 @@ fn a_secondary_drops_tokens_that_a_restored_primary_lacks() {
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     primary.server("a").stop();
     copy_directory(&primary.server("a").data_directory(), copy.path());
@@ -183,16 +203,18 @@ fn a_secondary_drops_tokens_that_a_restored_primary_lacks() {
     primary.server("a").wait_until_ready();
     let (_, forgotten) = create_token(&primary);
     secondary.wait_until_known(&forgotten);
+
     restore_copy(&mut primary, "a", copy.path());
     primary.server("a").start(Start::Again);
     primary.server("a").wait_until_ready();
-    let (_, kept) = create_token(&primary);
+    let (_, new_token) = create_token(&primary);
+
     let client = secondary.any().client().with_token(&forgotten);
     wait::until("the secondary to forget a token that the primary does not have", || {
-        let answer = client.send("GET", "/v1/acl/token/self?stale", None)?;
-        wait::holds(answer.status == 403, || format!("{} {}", answer.status, answer.body))
+        let response = client.send("GET", "/v1/acl/token/self?stale", None)?;
+        wait::holds(response.status == 403, || format!("{} {}", response.status, response.body))
     });
-    secondary.wait_until_known(&kept);
+    secondary.wait_until_known(&new_token);
 }
 
 /// The secondary issues under a root that was created after the primary's data directory was copied.
@@ -201,16 +223,19 @@ fn a_halt_reaches_a_secondary_with_newer_roots_and_one_rotation_resynchronizes_i
     let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     let copy = tempfile::tempdir().expect("failed to create a temporary directory");
     primary.server("a").stop();
     copy_directory(&primary.server("a").data_directory(), copy.path());
     primary.server("a").start(Start::Again);
     primary.server("a").wait_until_ready();
     rotate_both(&primary, &secondary, 2);
+
     restore_copy(&mut primary, "a", copy.path());
     primary.server("a").start(Start::Again);
     primary.server("a").wait_until_ready();
     primary.carrack(&["ca", "halt"]).expect_output();
+
     for (cluster, problem) in
         [(&secondary, "rejects the primary's roots"), (&primary, "`dc2` issues certificates under a root")]
     {
@@ -221,6 +246,7 @@ fn a_halt_reaches_a_secondary_with_newer_roots_and_one_rotation_resynchronizes_i
             wait::holds(status["Halted"] == true && is_named, || status.to_string())
         });
     }
+
     primary.carrack(&["ca", "unhalt"]).expect_output();
     rotate_both(&primary, &secondary, 3);
 }
@@ -241,12 +267,14 @@ pub(crate) fn copy_directory(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("failed to create the directory");
     let mode = fs::metadata(from).expect("failed to read the directory's metadata").permissions();
     fs::set_permissions(to, mode).expect("failed to set the directory's mode");
+
     for entry in fs::read_dir(from).expect("failed to read the directory") {
         let entry = entry.expect("failed to read the directory");
         let to = to.join(entry.file_name());
-        match entry.file_type().expect("failed to read the file type").is_dir() {
-            true => copy_directory(&entry.path(), &to),
-            false => drop(fs::copy(entry.path(), to).expect("failed to copy the file")),
+        if entry.file_type().expect("failed to read the file type").is_dir() {
+            copy_directory(&entry.path(), &to);
+        } else {
+            fs::copy(entry.path(), to).expect("failed to copy the file");
         }
     }
 }
@@ -258,6 +286,7 @@ fn copy_and_restart(cluster: &mut Cluster, name: &str, copy: &Path) {
     copy_directory(&server.data_directory(), copy);
     server.start(Start::Again);
     server.wait_until_ready();
+
     let own = incarnations(server).own;
     for other in cluster.servers.iter().filter(|other| other.name != name) {
         wait::until(&format!("{} to record the new incarnation of {name}", other.name), || {
@@ -278,6 +307,7 @@ fn restore_copy(cluster: &mut Cluster, name: &str, copy: &Path) {
     server.stop();
     server.wipe();
     copy_directory(copy, &server.data_directory());
+
     // The server refuses a data directory that other users can access.
     let mode = fs::Permissions::from_mode(0o700);
     fs::set_permissions(server.data_directory(), mode).expect("failed to set the directory's mode");
@@ -290,6 +320,7 @@ fn wait_until_self_reported(cluster: &mut Cluster, name: &str) {
         let ready = client.send("GET", "/readyz", None)?;
         wait::holds(ready.body.contains(OLD_COPY), || ready.body.clone()).map(|()| ready)
     });
+
     assert_eq!(ready.status, 503);
     assert!(ready.body.contains("carrack members remove") && ready.body.contains("--join"), "{}", ready.body);
 }
@@ -313,6 +344,7 @@ fn wait_until_reported_by(cluster: &mut Cluster, name: &str, copy: &str) {
 fn wipe_and_rejoin(cluster: &mut Cluster, name: &str) {
     let removed = cluster.carrack(&["members", "remove", name]);
     assert!(removed.code == Some(0), "{removed:?}");
+
     let token = cluster.join_token(name);
     cluster.server(name).stop();
     cluster.server(name).wipe();
@@ -329,6 +361,7 @@ fn create_token(cluster: &Cluster) -> (String, String) {
         let created = client.send("PUT", "/v1/acl/token", Some(&body))?;
         wait::holds(created.status == 200, || created.body.clone()).map(|()| created)
     });
+
     let text =
         |field: &str| created.json()[field].as_str().expect("the token has no AccessorID or no SecretID").to_owned();
     cluster.wait_until_caught_up();

@@ -30,6 +30,7 @@ fn a_server_at_its_connection_limit_keeps_issuing() {
     limited.start(Start::Again);
     limited.wait_until_ready();
     cluster.wait_until_caught_up();
+
     let limited = &cluster.servers[0];
     let status = limited.status(&cluster.token).expect("the server did not respond to the status request");
     let id = format!(
@@ -44,6 +45,7 @@ fn a_server_at_its_connection_limit_keeps_issuing() {
         let open = idle.iter().filter(|stream| is_open(stream)).count();
         wait::holds(open > 0 && open < OPEN_FILES, || format!("{open} connections are open"))
     });
+
     let full_at = written_at(limited);
     let signer = wait::until("the gRPC port to respond", || Signer::of(limited).map_err(|error| format!("{error:#}")));
     wait::until("the server to write a file while at its connection limit", || {

@@ -31,11 +31,13 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
     let token = send(&dc1, "PUT", "/v1/acl/token?dc=dc2", &json!({}), 200);
     let intention = "/v1/connect/intentions/exact?source=a&destination=b";
     send(&dc1, "PUT", &format!("{intention}&dc=dc2"), &json!({ "Action": "allow" }), 200);
+
     let token = format!("/v1/acl/token/{}", token["AccessorID"].as_str().expect("the token has no AccessorID"));
     for path in ["/v1/acl/policy/name/operator", &token, intention] {
         send(&dc1, "GET", path, &Value::Null, 200);
         wait::until("dc2 to replicate the write", || dc2.read(path));
     }
+
     let plan = send(&dc1, "GET", "/v1/carrack/ca/rotation", &Value::Null, 200);
     assert_eq!(send(&dc1, "GET", "/v1/carrack/ca/rotation?dc=dc2", &Value::Null, 200), plan);
 
@@ -51,15 +53,18 @@ fn a_request_with_dc_reaches_the_secondary_and_global_writes_reach_the_primary()
         let created = send(&dc1, "PUT", "/v1/acl/token", &json!({ "Local": true, "Policies": policies }), 200);
         secondary.any().client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"))
     };
-    let (weak, operator) = (local(json!([])), local(json!([{ "Name": "operator" }])));
+    let unprivileged = local(json!([]));
+    let operator = local(json!([{ "Name": "operator" }]));
     let unknown = secondary.any().client().with_token("99999999-8888-7777-6666-555555555555");
     let malformed = json!(["not an object"]);
+
     for path in ["/v1/connect/ca/configuration?dc=dc1", "/v1/carrack/ca/root-request?dc=dc1"] {
-        for client in [&secondary.any().client(), &unknown, &weak] {
+        for client in [&secondary.any().client(), &unknown, &unprivileged] {
             send(client, "PUT", path, &malformed, 403);
         }
         send(&operator, "PUT", path, &malformed, 400);
     }
+
     let configuration = json!({ "Provider": "consul", "Config": { "LeafCertTTL": "48h" } });
     send(&operator, "PUT", "/v1/connect/ca/configuration?dc=dc1", &configuration, 200);
     send(&agent.client(), "POST", "/v1/agent/connect/authorize?ns=default", &malformed, 403);

@@ -49,9 +49,11 @@ fn a_rotation_activates_by_itself_after_three_refresh_intervals() {
         cluster.any().client().read("/v1/carrack/bundle").expect("failed to read the bundle")["spiffe_refresh_hint"],
         1
     );
+
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     let last =
         status(cluster.any(), &cluster.token).expect("failed to read the server's status")["LastRotation"].take();
+
     // Compare the rotation's timestamps, which are in cluster time as recorded in the Raft log. The leader's estimate
     // of cluster time may be slightly ahead.
     let second_of_day = |field: &str| {
@@ -68,18 +70,21 @@ fn the_wait_is_shown_and_can_be_skipped_and_rollbacks_do_not_wait() {
     expect_planned_wait(&cluster);
     assert_eq!(carrack(&cluster, &["ca", "rotate", "--plan", "--format", "json"])["PartnerWait"], "3h");
     assert!(!cluster.carrack(&["ca", "rotate", "--plan", "--skip-partner-wait"]).expect_output().contains("waits 3h"));
+
     for command in ["resume", "rotate"] {
         let id = rotate(&cluster, &[]);
         let until = wait_for_partner_wait(&cluster);
-        let shown = cluster.carrack(&["ca", "status"]).expect_output();
-        assert!(shown.contains(&until) && shown.contains("ca resume --skip-partner-wait"), "{shown}");
+        let output = cluster.carrack(&["ca", "status"]).expect_output();
+        assert!(output.contains(&until) && output.contains("ca resume --skip-partner-wait"), "{output}");
         cluster.carrack(&["ca", command, "--skip-partner-wait"]).expect_output();
         assert_eq!(wait_until_over(&cluster, id), "finished");
     }
+
     // Issue a leaf under the current root, so that the root stays in the trust bundle after it retires and a rollback
     // is possible.
     crate::agent::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &["--skip-partner-wait"])), "finished");
+
     cluster.carrack(&["ca", "rollback"]).expect_output();
     wait::until("the rollback to finish", || {
         let status = status(cluster.any(), &cluster.token)?;
@@ -94,8 +99,10 @@ fn one_polled_follower_delays_rotations_across_a_leader_change_until_a_server_is
     let follower = cluster.followers().pop().expect("the cluster has no follower");
     restart_as_polled(cluster.server(&follower));
     expect_planned_wait(&cluster);
+
     rotate(&cluster, &[]);
     wait_for_partner_wait(&cluster);
+
     cluster.server(&leader).kill();
     cluster.leader();
     wait_for_partner_wait(&cluster);
@@ -114,6 +121,7 @@ fn a_polled_secondary_delays_rotations_in_the_primary() {
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     restart_as_polled(&mut secondary.servers[0]);
     expect_planned_wait(&primary);
+
     rotate(&primary, &[]);
     wait_for_partner_wait(&primary);
 }
@@ -124,17 +132,22 @@ fn a_revoked_issuer_names_the_remaining_steps_and_its_rotation_does_not_wait() {
     crate::agent::expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     let ca = carrack(&cluster, &["status", "--format", "json"])["Ca"].take();
     let text = |value: &Value| value.as_str().expect("the ID is not a string").to_owned();
-    let (root, issuer) = (text(&ca["ActiveRootId"]), text(&ca["Issuers"][0]["Id"]));
+    let root = text(&ca["ActiveRootId"]);
+    let issuer = text(&ca["Issuers"][0]["Id"]);
+
     let step = format!("`carrack ca revoke --root {root} --force`");
     let names_step = |arguments: &[&str]| {
         let output = cluster.carrack(arguments).expect_output();
         output.contains(&step) && output.contains("without ClientCert")
     };
     let is_in_status = || [names_step(&["status", "--format", "json"]), names_step(&["ca", "status"])];
+
     assert!(names_step(&["ca", "revoke", "--issuer", &issuer, "--force"]));
     assert_eq!(is_in_status(), [true; 2]);
+
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     assert_eq!(is_in_status(), [true; 2]);
+
     cluster.carrack(&["ca", "revoke", "--root", &root, "--force"]).expect_output();
     assert_eq!(is_in_status(), [false; 2]);
 }
@@ -147,9 +160,11 @@ fn each_server_publishes_one_jwt_key_without_a_request_and_keeps_it_across_resta
         let set = keys(&cluster)?;
         wait::holds(set["keys"].as_array().is_some_and(|keys| keys.len() == 2), || set.to_string()).map(|()| set)
     });
+
     cluster.kill_all();
     // The servers restart one by one, so the first one starts without a quorum.
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
+
     for server in &cluster.servers {
         let arguments = ["jwt", "get", "web", "--audience", "db"];
         wait::until("a JWT-SVID", || server.carrack(&cluster.token, &arguments).output_or_reason());

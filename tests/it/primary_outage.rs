@@ -23,6 +23,7 @@ async fn send(client: &Http, method: &str, path: &str) -> anyhow::Result<HttpRes
 /// Bootstraps ACLs in the primary and waits for the token to replicate. Returns a client of the secondary that uses it.
 async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow::Result<Http> {
     let created = send(&primary.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
+
     let replica = &secondary.nodes[0].running().context().replica;
     until("the secondary knows the token", || replica.state().state.access().acl().token_count() == 1).await?;
     Ok(secondary.nodes[0].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID")))
@@ -30,18 +31,19 @@ async fn bootstrap_acls(primary: &Datacenter, secondary: &Datacenter) -> anyhow:
 
 /// Restarts every server with its clock set `day` days ahead of real time.
 async fn restart_on_day(datacenter: &mut Datacenter, day: i64) -> anyhow::Result<()> {
-    for place in &mut datacenter.nodes {
-        place.stop().await;
-        place.clock.set_ahead(day * DAY);
+    for node in &mut datacenter.nodes {
+        node.stop().await;
+        node.clock.set_ahead(day * DAY);
     }
-    for place in &mut datacenter.nodes {
-        place.start(StartMode::Restart).await?;
+
+    for node in &mut datacenter.nodes {
+        node.start(StartMode::Restart).await?;
     }
     datacenter.leader().await.map(drop)
 }
 
 fn all_have_issuers(datacenter: &Datacenter) -> bool {
-    datacenter.nodes.iter().all(|place| place.running().context().issuance_service.issuer().is_some())
+    datacenter.nodes.iter().all(|node| node.running().context().issuance_service.issuer().is_some())
 }
 
 /// Waits until the secondary's request to the primary for a new issuer has failed. Returns the status fields `Problems`
@@ -49,9 +51,10 @@ fn all_have_issuers(datacenter: &Datacenter) -> bool {
 async fn problems(datacenter: &Datacenter, client: &Http) -> anyhow::Result<(String, Value)> {
     let context = datacenter.nodes[0].running().context();
     until("an issuer request to the primary has failed", || {
-        context.secondary.borrow().as_ref().is_some_and(|known| !known.unsigned.is_empty())
+        context.secondary.borrow().as_ref().is_some_and(|view| !view.unsigned.is_empty())
     })
     .await?;
+
     let status = send(client, "GET", "/v1/carrack/status").await?.json();
     Ok((status["Problems"].to_string(), status["Secondary"].clone()))
 }
@@ -71,6 +74,7 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     assert_eq!(secondary.nodes[0].running().context().issuance_service.issuer(), issuer);
     let leaf = send(&client, "GET", LEAF).await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
+
     let (message, secondary_status) = problems(&secondary, &client).await?;
     assert!(
         message.contains(
@@ -85,8 +89,9 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
         "{message}"
     );
     assert_eq!(secondary_status["UnsignedIssuers"][0]["NodeName"], "a", "{secondary_status}");
-    let left = secondary_status["IssuesForSeconds"].as_i64().expect("IssuesForSeconds is not a number");
-    assert!((63 * DAY..=65 * DAY).contains(&left), "{secondary_status}");
+    let seconds_left = secondary_status["IssuesForSeconds"].as_i64().expect("IssuesForSeconds is not a number");
+    assert!((63 * DAY..=65 * DAY).contains(&seconds_left), "{secondary_status}");
+
     until("the metric counts one unsigned issuer", || {
         let metrics = secondary.nodes[0].running().context().metrics.encode(Timestamp::EPOCH);
         metrics.is_ok_and(|text| text.contains("carrack_federation_unsigned_issuers 1"))
@@ -100,9 +105,11 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     assert_eq!(refused.status, 503, "{}", refused.body);
     let reason = "no valid issuer under the active root, and only the primary datacenter `dc1` can sign a new issuer";
     assert!(refused.body.contains(reason), "{}", refused.body);
+
     let ready = send(&client, "GET", "/readyz").await?;
     assert_eq!(ready.status, 503);
     assert!(ready.body.contains(reason), "{}", ready.body);
+
     let (message, secondary_status) = problems(&secondary, &client).await?;
     assert!(message.contains("datacenter `dc1` cannot be reached"), "{message}");
     assert_eq!(
@@ -116,9 +123,10 @@ async fn issuers_that_expire_while_the_primary_is_down_are_reported_and_replaced
     until("the secondary has a new issuer", || all_have_issuers(&secondary)).await?;
     let leaf = send(&client, "GET", "/v1/agent/connect/ca/leaf/other").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
+
     let context = secondary.nodes[0].running().context();
     until("the issuer request is no longer reported as failed", || {
-        context.secondary.borrow().as_ref().is_some_and(|known| known.unsigned.is_empty())
+        context.secondary.borrow().as_ref().is_some_and(|view| view.unsigned.is_empty())
     })
     .await?;
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
@@ -132,16 +140,19 @@ async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> any
     let settings = [("acl.token_staleness_max", "24h")];
     let mut secondary = Datacenter::form_secondary(1, "dc2", &settings, &primary).await?;
     let global = bootstrap_acls(&primary, &secondary).await?;
+
     let identity = json!({ "Local": true, "ServiceIdentities": [{ "ServiceName": "web" }] });
     let local = global.send_async("PUT", "/v1/acl/token", Some(&identity)).await.map_err(anyhow::Error::msg)?;
     assert_eq!(local.status, 200, "{}", local.body);
     let local = global.with_token(local.json()["SecretID"].as_str().expect("the token has no SecretID"));
+
     let status = send(&global, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["TokenStalenessMax"], "24h", "{status}");
     primary.nodes[0].stop().await;
 
     restart_on_day(&mut secondary, 2).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
+
     for path in ["/v1/agent/connect/ca/leaf/api", "/v1/acl/token/self", "/v1/carrack/status"] {
         let refused = send(&global, "GET", path).await?;
         assert_eq!(refused.status, 403, "{path}: {}", refused.body);
@@ -158,6 +169,7 @@ async fn a_secondary_past_token_staleness_max_accepts_only_local_tokens() -> any
         replica.state().state.federation().replication_progress(Table::Tokens).last_contact >= now
     })
     .await?;
+
     let leaf = send(&global, "GET", "/v1/agent/connect/ca/leaf/api").await?;
     assert_eq!(leaf.status, 200, "{}", leaf.body);
     Ok(())
@@ -179,14 +191,19 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     let settings = [("ca.halt_staleness_max", "24h")];
     let mut secondary = Datacenter::form_secondary(1, "dc2", &settings, &primary).await?;
     let client = bootstrap_acls(&primary, &secondary).await?;
+
     let clock = SkewedClock::default();
     let (agent, workload, _directory) = agent(&secondary, &client, &clock).await?;
     let workload = workload.with_token(client.token().expect("the client has no token"));
     let cached = wait_for_leaf(&workload, "web").await?;
+
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["HaltStalenessMax"], "24h", "{status}");
-    let left = status["Secondary"]["IssuesForSeconds"].as_i64().expect("IssuesForSeconds is not a number");
-    assert!((DAY - 600..=DAY).contains(&left), "expected ca.halt_staleness_max to limit IssuesForSeconds: {status}");
+    let seconds_left = status["Secondary"]["IssuesForSeconds"].as_i64().expect("IssuesForSeconds is not a number");
+    assert!(
+        (DAY - 600..=DAY).contains(&seconds_left),
+        "expected ca.halt_staleness_max to limit IssuesForSeconds: {status}"
+    );
     primary.nodes[0].stop().await;
 
     // Stop the server before the agent's clock advances, or the agent could still renew its certificate.
@@ -194,16 +211,20 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     clock.set_ahead(2 * DAY);
     restart_on_day(&mut secondary, 2).await?;
     until("the secondary has a valid issuer", || all_have_issuers(&secondary)).await?;
+
     let (message, code) = refusal(&client, "api").await?;
     assert!(message.starts_with(NO_CONTACT) && message.contains("may have halted issuing"), "{message}");
     assert_eq!(code, "halt_unknown");
+
     let ready = send(&client, "GET", "/readyz").await?;
     assert_eq!((ready.status, ready.body.contains(NO_CONTACT)), (503, true), "{}", ready.body);
+
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert!(status["Problems"].to_string().contains(NO_CONTACT), "{status}");
     assert_eq!((&status["Halted"], &status["Secondary"]["HaltUnknown"]), (&Value::from(false), &Value::from(true)));
     let status = send(&client, "GET", "/v1/carrack/ca").await?.json();
     assert!(status["HaltUnknown"].as_str().is_some_and(|reason| reason.starts_with(NO_CONTACT)), "{status}");
+
     let metrics = secondary.nodes[0].running().context().metrics.encode(Timestamp::EPOCH)?;
     assert!(metrics.contains(r#"carrack_issuance_rejections_total{reason="halt_unknown"}"#), "{metrics}");
 
@@ -217,8 +238,10 @@ async fn a_secondary_past_halt_staleness_max_stops_issuing_until_it_reaches_the_
     primary.nodes[0].start(StartMode::Restart).await?;
     wait_for_leaf(&client, "api").await?;
     wait_for_leaf(&workload, "api").await?;
+
     let status = send(&client, "GET", "/v1/carrack/status").await?.json();
     assert_eq!(status["Secondary"]["HaltUnknown"], Value::from(false));
+
     agent.stop().await;
     Ok(())
 }
@@ -231,6 +254,7 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
     wait_for_leaf(&client, "web").await?;
     let in_primary = primary.nodes[0].client().with_token(client.token().expect("the client has no token"));
     let replica = &secondary.nodes[0].running().context().replica;
+
     for halted in [true, false] {
         let set = send_body(&in_primary, "PUT", "/v1/carrack/halt", &json!({ "Halted": halted })).await?;
         assert_eq!(set.status, 200, "{}", set.body);
@@ -244,6 +268,7 @@ async fn a_halt_in_the_primary_stops_issuance_in_a_secondary_until_it_is_lifted(
             assert_eq!(code, "halted");
         }
     }
+
     wait_for_leaf(&client, "api").await?;
     Ok(())
 }
@@ -253,6 +278,7 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
     let mut primary = Datacenter::form(1).await?;
     let mut secondary = Datacenter::form_secondary(1, "dc2", &[], &primary).await?;
     let issuer = secondary.nodes[0].running().context().issuance_service.issuer();
+
     // The renewal time is derived from the issuer's key, and lies between 45% and 55% of its one-year lifetime.
     restart_on_day(&mut primary, 160).await?;
     restart_on_day(&mut secondary, 160).await?;
@@ -262,6 +288,7 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
         issuer,
         "the issuer was renewed too early"
     );
+
     restart_on_day(&mut primary, 205).await?;
     restart_on_day(&mut secondary, 205).await?;
     let context = secondary.nodes[0].running().context();
@@ -269,6 +296,7 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
         context.issuance_service.issuer().is_some_and(|renewed| Some(renewed) != issuer)
     })
     .await?;
+
     let state = context.replica.state().state.clone();
     let live = state.issuance().issuers().filter(|issuer| issuer.phase == IssuerPhase::Live).map(|issuer| issuer.id);
     assert_eq!(live.collect::<Vec<_>>(), context.issuance_service.issuer().into_iter().collect::<Vec<_>>());
@@ -279,8 +307,10 @@ async fn an_issuer_is_renewed_by_the_primary_after_half_of_its_lifetime() -> any
 async fn agent(datacenter: &Datacenter, client: &Http, clock: &SkewedClock) -> anyhow::Result<(Agent, Http, TempDir)> {
     let created = send_body(client, "PUT", "/v1/carrack/agent-token", &json!({ "NodeName": "n1" })).await?.json();
     let token = created["Token"].as_str().expect("the response has no join token").parse()?;
-    let (directory, http) = (TempDir::new()?, free_address());
+    let directory = TempDir::new()?;
+    let http = free_address();
     assert_eq!(datacenter.nodes.len(), 1);
+
     let options = AgentOptions {
         data_dir: directory.path().join("agent"),
         http,
@@ -304,9 +334,9 @@ async fn send_body(client: &Http, method: &str, path: &str, body: &Value) -> any
 async fn wait_for_leaf(client: &Http, service: &str) -> anyhow::Result<Value> {
     let path = format!("/v1/agent/connect/ca/leaf/{service}");
     for _ in 0..600 {
-        let answer = send(client, "GET", &path).await?;
-        if answer.status == 200 {
-            return Ok(answer.json());
+        let response = send(client, "GET", &path).await?;
+        if response.status == 200 {
+            return Ok(response.json());
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
@@ -321,6 +351,7 @@ async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_r
     let created = send(&datacenter.nodes[0].client(), "PUT", "/v1/acl/bootstrap").await?.json();
     let secret = created["SecretID"].as_str().expect("the token has no SecretID").to_owned();
     let client = datacenter.nodes[0].client().with_token(&secret);
+
     let clock = SkewedClock::default();
     let (agent, workload, _directory) = agent(&datacenter, &client, &clock).await?;
     let workload = workload.with_token(&secret);
@@ -328,13 +359,14 @@ async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_r
 
     datacenter.nodes[0].stop().await;
     clock.set_ahead(10 * DAY);
+
     let refused = async {
         loop {
-            let answer = send(&workload, "GET", LEAF).await?;
-            if answer.status == 503 && answer.body.contains("this agent has just started or resumed") {
+            let response = send(&workload, "GET", LEAF).await?;
+            if response.status == 503 && response.body.contains("this agent has just started or resumed") {
                 return anyhow::Ok(());
             }
-            assert_ne!(answer.status, 200, "the agent served a leaf cached before the suspend: {}", answer.body);
+            assert_ne!(response.status, 200, "the agent served a leaf cached before the suspend: {}", response.body);
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -345,6 +377,7 @@ async fn an_agent_suspended_past_certificate_expiry_serves_no_expired_leaf_and_r
     assert_ne!(before["SerialNumber"], after["SerialNumber"]);
     let valid_after = after["ValidAfter"].as_str().expect("the leaf has no ValidAfter");
     assert!(valid_after > before["ValidBefore"].as_str().expect("the leaf has no ValidBefore"), "{valid_after}");
+
     agent.stop().await;
     Ok(())
 }

@@ -56,6 +56,7 @@ impl Proxy {
         let identity = format!("{account}.serviceaccount.identity.linkerd.{trust_domain}");
         let key = AwsLcKeyFactory.generate(KeyKind::EcP256).expect("failed to generate a key");
         let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
+
         let name = Identity::LinkerdDns(identity.as_str().into());
         let csr =
             build_csr(&*signer, &RequestedName::Leaf(&name)).expect("failed to build the CSR").as_bytes().to_vec();
@@ -70,8 +71,8 @@ impl Proxy {
         }
     }
 
-    fn chain(answer: &CertifyResponse) -> Vec<CertificateDer<'static>> {
-        let all = std::iter::once(&answer.leaf_certificate).chain(&answer.intermediate_certificates);
+    fn chain(response: &CertifyResponse) -> Vec<CertificateDer<'static>> {
+        let all = std::iter::once(&response.leaf_certificate).chain(&response.intermediate_certificates);
         all.map(|der| CertificateDer::from(der.to_vec())).collect()
     }
 
@@ -110,6 +111,7 @@ fn put_method(cluster: &Cluster, name: &str, kubernetes: &Kubernetes, reviewer: 
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Name": name, "Type": "kubernetes", "Config": config });
+
     let client = cluster.any().client().with_token(&cluster.token);
     let created = client.send("PUT", "/v1/acl/auth-method", Some(&method)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
@@ -124,11 +126,13 @@ fn problems(cluster: &Cluster) -> String {
 async fn connect(address: SocketAddr, service: String, anchors: Arc<RootCertStore>) -> Result<Channel, String> {
     let config = ClientConfig::builder().with_root_certificates(anchors).with_no_client_auth();
     let tls = TlsConnector::from(Arc::new(config));
+
     let connector = tower::service_fn(move |_: Uri| {
-        let (tls, name) =
-            (tls.clone(), ServerName::try_from(service.clone()).expect("the service name is not a valid DNS name"));
+        let tls = tls.clone();
+        let name = ServerName::try_from(service.clone()).expect("the service name is not a valid DNS name");
         async move { tls.connect(name, TcpStream::connect(address).await?).await.map(TokioIo::new) }
     });
+
     let endpoint = Endpoint::from_static("https://identity.invalid").timeout(Duration::from_secs(30));
     endpoint.connect_with_connector(connector).await.map_err(|error| format!("{error:?}"))
 }
@@ -136,28 +140,32 @@ async fn connect(address: SocketAddr, service: String, anchors: Arc<RootCertStor
 /// Runs an mTLS handshake between two proxies. The client verifies the server's name, and both verify the peer's chain.
 async fn mtls_handshake(server: (&Proxy, &CertifyResponse), client: (&Proxy, &CertifyResponse)) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
-    let ((server, server_response), (client, client_response)) = (server, client);
+    let (server, server_response) = server;
+    let (client, client_response) = client;
+
     let verifier = WebPkiClientVerifier::builder(server.anchors.clone()).build().map_err(|error| text(&error))?;
     let server_config = ServerConfig::builder().with_client_cert_verifier(verifier);
     let server_config = server_config
         .with_single_cert(Proxy::chain(server_response), server.private_key())
         .map_err(|error| text(&error))?;
+
     let client_config = ClientConfig::builder().with_root_certificates(client.anchors.clone());
     let client_config = client_config
         .with_client_auth_cert(Proxy::chain(client_response), client.private_key())
         .map_err(|error| text(&error))?;
     let name = ServerName::try_from(server.identity.clone()).map_err(|error| text(&error))?;
-    let (one, other) = duplex(64 * 1024);
+
+    let (server_stream, client_stream) = duplex(64 * 1024);
     let accepting = async {
-        let mut stream = TlsAcceptor::from(Arc::new(server_config)).accept(one).await?;
+        let mut stream = TlsAcceptor::from(Arc::new(server_config)).accept(server_stream).await?;
         stream.write_all(b"!").await?;
         stream.flush().await
     };
-    let opening = async {
-        let mut answer = [0];
-        TlsConnector::from(Arc::new(client_config)).connect(name, other).await?.read_exact(&mut answer).await
+    let connecting = async {
+        let mut response = [0];
+        TlsConnector::from(Arc::new(client_config)).connect(name, client_stream).await?.read_exact(&mut response).await
     };
-    tokio::try_join!(accepting, opening).map(drop).map_err(|error| text(&error))
+    tokio::try_join!(accepting, connecting).map(drop).map_err(|error| text(&error))
 }
 
 #[test]
@@ -168,33 +176,39 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     kubernetes.create_account("shop", "api");
     let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain");
+
     let anchors = anchors(&cluster);
     let service = format!("linkerd-identity.linkerd.serviceaccount.identity.linkerd.{trust_domain}");
     let channel = wait::until("a TLS connection to the identity service", || {
         runtime().block_on(connect(address, service.clone(), anchors.clone()))
     });
+
     let certify = |request: CertifyRequest| -> Result<CertifyResponse, Status> {
         runtime().block_on(IdentityClient::new(channel.clone()).certify(request)).map(tonic::Response::into_inner)
     };
-    let refused = |request: CertifyRequest, code: Code, words: &str| {
-        let status = certify(request).expect_err(words);
-        assert!(status.code() == code && status.message().contains(words), "{words}: {status:?}");
+    let refused = |request: CertifyRequest, code: Code, phrase: &str| {
+        let status = certify(request).expect_err(phrase);
+        assert!(status.code() == code && status.message().contains(phrase), "{phrase}: {status:?}");
     };
-    let (web, api) = (Proxy::new("web.shop", trust_domain, &anchors), Proxy::new("api.shop", trust_domain, &anchors));
+
+    let web = Proxy::new("web.shop", trust_domain, &anchors);
+    let api = Proxy::new("api.shop", trust_domain, &anchors);
     let token = kubernetes.token("shop", "web", &[AUDIENCE]);
 
     refused(web.certify_request(&token), Code::Unavailable, "carrack acl auth-method create --type kubernetes");
     assert!(problems(&cluster).contains("Linkerd proxies cannot get certificates"), "{}", problems(&cluster));
+
     create_k8s_method(&cluster, &kubernetes, &reviewer);
     // An auth method for another Kubernetes cluster is ignored, although its name sorts first.
     let (other_cluster, other_reviewer) = Kubernetes::with_reviewer();
     let warning = put_method(&cluster, "another", &other_cluster, &other_reviewer);
     assert!(warning.contains("only the oldest, `k8s`; set linkerd.auth_method"), "{warning}");
 
-    let of_web = certify(web.certify_request(&token)).expect("failed to get a certificate with the pod's token");
-    let of_api = certify(api.certify_request(&kubernetes.token("shop", "api", &[AUDIENCE])))
+    let web_response = certify(web.certify_request(&token)).expect("failed to get a certificate with the pod's token");
+    let api_response = certify(api.certify_request(&kubernetes.token("shop", "api", &[AUDIENCE])))
         .expect("failed to get a certificate with the api pod's token");
-    let expires_at = of_web.valid_until.as_ref().expect("the response has no valid_until").seconds;
+
+    let expires_at = web_response.valid_until.as_ref().expect("the response has no valid_until").seconds;
     let now =
         i64::try_from(std::time::UNIX_EPOCH.elapsed().expect("the system clock is before the Unix epoch").as_secs())
             .expect("the Unix time does not fit in i64");
@@ -202,11 +216,15 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
         (now + 86_000..=now + 86_460).contains(&expires_at),
         "expected expiry one day after {now}, got {expires_at}"
     );
-    runtime().block_on(mtls_handshake((&web, &of_web), (&api, &of_api))).expect("the mTLS handshake failed");
+
+    runtime()
+        .block_on(mtls_handshake((&web, &web_response), (&api, &api_response)))
+        .expect("the mTLS handshake failed");
+
     let other = Proxy::new("db.shop", trust_domain, &anchors);
     let as_other = Proxy { identity: other.identity.clone(), ..Proxy::new("web.shop", trust_domain, &anchors) };
     runtime()
-        .block_on(mtls_handshake((&as_other, &of_web), (&api, &of_api)))
+        .block_on(mtls_handshake((&as_other, &web_response), (&api, &api_response)))
         .expect_err("web's certificate was accepted for the name db");
 
     refused(other.certify_request(&token), Code::FailedPrecondition, "requested identity did not match provided token");
@@ -227,6 +245,7 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
         Code::InvalidArgument,
         "",
     );
+
     kubernetes.delete_account("shop", "api");
     refused(
         api.certify_request(&kubernetes.token("shop", "web", &[AUDIENCE])),
@@ -239,9 +258,11 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
     assert!(export.contains(&web.identity) && export.contains("review k8s "), "{export}");
 
     assert!(!problems(&cluster).contains("Linkerd"), "{}", problems(&cluster));
+
     kubernetes.fail(Some(Fault::Status(401)));
     refused(web.certify_request(&token), Code::Unavailable, "its reviewer token");
     assert!(problems(&cluster).contains("its reviewer token"), "{}", problems(&cluster));
+
     kubernetes.fail(None);
     cluster.carrack(&["acl", "auth-method", "delete", "k8s"]).expect_output();
     assert!(
@@ -249,6 +270,7 @@ fn linkerd_proxies_get_certificates_with_their_pod_token_and_complete_mtls() {
         "{}",
         problems(&cluster)
     );
+
     // A second auth method for the same Kubernetes cluster is accepted for Linkerd as soon as it has authenticated a
     // known service account.
     put_method(&cluster, "another", &kubernetes, &reviewer);
@@ -263,6 +285,7 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     let cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string(), "--istio-auth-method", "k8s"]);
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     assert!(problems(&cluster).contains("istio.auth_method names the auth method `k8s`, which does not exist"));
+
     create_k8s_method(&cluster, &kubernetes, &reviewer);
     let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain");
@@ -273,27 +296,32 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     let channel = runtime()
         .block_on(connect(address, "localhost".into(), store(&server_ca)))
         .expect("failed to connect to the Istio port with TLS");
+
     let key = AwsLcKeyFactory.generate(KeyKind::Rsa2048).expect("failed to generate a key");
     let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
-    let request_chain = |named: &str, token: &str, seconds: i64| {
+    let request_chain = |account: &str, token: &str, seconds: i64| {
         let name = Identity::Spiffe(
-            format!("spiffe://{trust_domain}/ns/shop/sa/{named}").parse().expect("failed to parse the SPIFFE ID"),
+            format!("spiffe://{trust_domain}/ns/shop/sa/{account}").parse().expect("failed to parse the SPIFFE ID"),
         );
         let csr = build_csr(&*signer, &RequestedName::Leaf(&name)).expect("failed to build the CSR");
         let csr = pem::encode(pem::CERTIFICATE_REQUEST, &csr);
+
         let mut request = Request::new(IstioCertificateRequest { csr, validity_duration: seconds });
         if !token.is_empty() {
             let bearer =
                 format!("Bearer {token}").parse().expect("the bearer token is not a valid gRPC metadata value");
             request.metadata_mut().insert("authorization", bearer);
         }
+
         let response =
             runtime().block_on(IstioCertificateServiceClient::new(channel.clone()).create_certificate(request));
-        response.map(|answer| answer.into_inner().cert_chain)
+        response.map(|response| response.into_inner().cert_chain)
     };
+
     let token = kubernetes.token("shop", "web", &["istio-ca"]);
     let chain = request_chain("web", &token, 3600).expect("failed to get a certificate with the pod's token");
     assert!(chain.len() >= 3 && chain.iter().all(|pem| pem.ends_with("-----END CERTIFICATE-----\n")), "{chain:?}");
+
     let (roots, served) = chain.split_last().expect("the certificate chain is empty");
     let der = |pem: &String| {
         CertificateDer::from(
@@ -306,6 +334,7 @@ fn istio_agents_get_the_identity_of_their_service_account() {
     verifier
         .verify_client_cert(&served[0], &served[1..], UnixTime::now())
         .expect("the chain does not verify against the roots in its last element");
+
     let facts = CertificateFacts::read(&served[0]).expect("failed to parse the leaf certificate");
     assert_eq!(facts.uris, [format!("spiffe://{trust_domain}/ns/shop/sa/web")]);
     let lifetime = facts.not_after.since(facts.not_before);
@@ -314,13 +343,14 @@ fn istio_agents_get_the_identity_of_their_service_account() {
         "expected the requested lifetime of one hour, got {lifetime:?}"
     );
 
-    let refused = |named: &str, token: &str, code: Code| {
-        let status = request_chain(named, token, 0).expect_err("the server accepted a request that it must refuse");
+    let refused = |account: &str, token: &str, code: Code| {
+        let status = request_chain(account, token, 0).expect_err("the server accepted a request that it must refuse");
         assert_eq!(status.code(), code, "{status:?}");
     };
     refused("api", &token, Code::PermissionDenied);
     refused("web", "", Code::Unauthenticated);
     refused("web", &kubernetes.token("shop", "web", &["carrack"]), Code::Unauthenticated);
+
     // No ACL token, not even the management token, may request a certificate for an Istio identity.
     let name = Identity::Spiffe(
         format!("spiffe://{trust_domain}/ns/shop/sa/web").parse().expect("failed to parse the SPIFFE ID"),

@@ -47,16 +47,19 @@ impl Host {
         let cluster = Cluster::form_with(1, &["--trust-domain", "ours.test"]);
         let directory = tempfile::tempdir().expect("failed to create a temporary directory");
         let socket = directory.path().join("agent.sock");
+
         let selector = format!("unix.uid == {}", getuid().as_raw());
         for service in ["api", "web"] {
             let rule = ["--method", "unix", "--selector", &selector, "--bind-type", "service", "--bind-name", service];
             cluster.carrack(&[&["acl", "binding-rule", "create"], &rule[..]].concat()).expect_output();
         }
         cluster.carrack(&["intention", "create", "--allow", "api", "web"]).expect_output();
+
         let mut agent = Agent::new("n1", directory.path());
         agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
         agent.start(Some(&cluster.agent_token("n1")));
         agent.wait_until_ready();
+
         Self { cluster, agent, socket, directory }
     }
 
@@ -102,6 +105,7 @@ fn connect(address: SocketAddr) -> TcpStream {
 fn greet(address: SocketAddr) -> Result<(TcpStream, String), String> {
     let stream = TcpStream::connect(address).map_err(|error| error.to_string())?;
     stream.set_read_timeout(Some(READ_TIMEOUT)).expect("failed to set the read timeout");
+
     let mut name = String::new();
     BufReader::new(&stream).read_line(&mut name).map_err(|error| error.to_string())?;
     Ok((stream, name.trim_end().to_owned()))
@@ -115,12 +119,17 @@ fn assert_reset(stream: &mut impl Read) {
 #[test]
 fn an_upstream_is_balanced_across_its_live_addresses() {
     let host = Host::form();
-    let (web, listen, refusing) = (host.credential("web"), free_address(), free_address());
+    let web = host.credential("web");
+    let listen = free_address();
+    let refusing = free_address();
     let silent = TcpListener::bind("127.0.0.1:0").expect("failed to bind a free port");
     let silent = silent.local_addr().expect("failed to get the listener's address");
-    let (impostor, one, two) = (host.credential("db").serve("db"), web.serve("one"), web.serve("two"));
+    let impostor = host.credential("db").serve("db");
+    let one = web.serve("one");
+    let two = web.serve("two");
     let remotes = format!("{refusing},{silent},{impostor},{one},localhost:{}", two.port());
     let _api = host.proxy("api", &format!("--upstream web={listen}@{remotes}"));
+
     let mut reached = BTreeSet::new();
     let mut reach = |expected: &[&str]| {
         wait::until("every live address to be used", || {
@@ -128,7 +137,9 @@ fn an_upstream_is_balanced_across_its_live_addresses() {
             wait::holds(reached.iter().eq(expected), || format!("{reached:?}"))
         });
     };
+
     reach(&["one", "two"]);
+
     web.serve_at(refusing, "recovered");
     reach(&["one", "recovered", "two"]);
 }
@@ -136,11 +147,14 @@ fn an_upstream_is_balanced_across_its_live_addresses() {
 #[test]
 fn localhost_reaches_a_program_on_either_loopback_address() {
     let host = Host::form();
-    let (inbound, outbound) = (free_address(), free_address());
+    let inbound = free_address();
+    let outbound = free_address();
     let _api = host.proxy("api", &format!("--upstream web={outbound}@{inbound}"));
+
     let web = host.proxy("web", &format!("--listen {inbound} --to localhost:{}", start_echo_server().port()));
     EchoClient::connect(outbound).expect("failed to reach a program on 127.0.0.1 through the proxy");
     drop(web);
+
     // Skip the rest of the test if this machine has IPv6 disabled.
     let Ok(program) = TcpListener::bind(("::1", free_address().port())) else {
         eprintln!("skipped: the IPv6 half of this test, because ::1 cannot be bound");
@@ -148,6 +162,7 @@ fn localhost_reaches_a_program_on_either_loopback_address() {
     };
     let port = program.local_addr().expect("failed to get the listener's address").port();
     let _web = host.proxy("web", &format!("--listen {inbound} --to localhost:{port}"));
+
     let mut client = connect(outbound);
     std::thread::spawn(move || program.accept().and_then(|(mut stream, _)| stream.write_all(b"6")));
     client.read_exact(&mut [0]).expect("failed to reach a program on ::1 through the proxy");

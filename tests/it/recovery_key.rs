@@ -28,6 +28,7 @@ fn the_recovery_key_restores_the_root_after_every_server_is_lost() {
     let new = Cluster::form_with(1, &trust_domain);
     let refused = new.carrack(&["ca", "export", "--out", &export_path]);
     assert!(refused.code == Some(1) && refused.errors.contains("--without-recovery"), "{refused:?}");
+
     let changes = [format!("PrivateKey=@{}", key_file.display()), format!("RootCert=@{}", certificate.display())];
     new.carrack(&["ca", "config", &changes[0], &changes[1]]).expect_output();
     wait::until("the original root to be active again", || {

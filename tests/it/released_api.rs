@@ -57,8 +57,8 @@ fn is_subset(part: &Value, whole: &Value) -> bool {
     items(part).iter().all(|item| items(whole).contains(item))
 }
 
-fn find_parameter<'a>(parameters: &'a Value, wanted: &Value) -> Option<&'a Value> {
-    items(parameters).iter().find(|parameter| parameter["name"] == wanted["name"] && parameter["in"] == wanted["in"])
+fn find_parameter<'a>(parameters: &'a Value, target: &Value) -> Option<&'a Value> {
+    items(parameters).iter().find(|parameter| parameter["name"] == target["name"] && parameter["in"] == target["in"])
 }
 
 struct Comparison<'a> {

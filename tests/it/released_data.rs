@@ -48,6 +48,7 @@ impl Fixture {
         server.start(Start::Again);
         server.wait_until_ready();
         let client = server.client().with_token(&self.read("token"));
+
         // Compare only records that do not expire, because the fixture's login tokens have expired since it was
         // written.
         let permanent = |list: &Value| -> Vec<Value> {
@@ -57,18 +58,18 @@ impl Fixture {
         let expected: Value =
             serde_json::from_str(&self.read("responses.json")).expect("responses.json is not valid JSON");
         for (path, records) in expected.as_object().expect("responses.json is not a JSON object") {
-            let (found, records) =
-                (permanent(&client.read(path).expect("failed to read a list route")), permanent(records));
+            let found = permanent(&client.read(path).expect("failed to read a list route"));
+            let records = permanent(records);
             assert!(!records.is_empty() && found.len() == records.len(), "{path}: {found:?}");
+
             for (found, record) in found.iter().zip(&records) {
                 // A later release may add fields.
-                record
-                    .as_object()
-                    .expect("the record is not a JSON object")
-                    .iter()
-                    .for_each(|(name, value)| assert_eq!(found[name], *value));
+                for (name, value) in record.as_object().expect("the record is not a JSON object") {
+                    assert_eq!(found[name], *value);
+                }
             }
         }
+
         let bundle = client.send("GET", "/v1/connect/ca/roots?pem=true", None).expect("failed to fetch the roots").body;
         assert_eq!(bundle.trim(), self.read("roots.pem"));
         wait::until("a certificate", || client.read("/v1/agent/connect/ca/leaf/web"));

@@ -22,6 +22,7 @@ async fn call(from: &Datacenter, to: &str, path: &str, caller: AttestedCaller) -
         body: bytes::Bytes::new(),
         caller: Some(caller),
     };
+
     let response = from.nodes[0].running().context().others.call(to, request, Duration::from_secs(60)).await;
     Ok(response.map_err(|error| anyhow::anyhow!("{error:?}"))?.status.as_u16())
 }
@@ -32,17 +33,24 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     let created = dc1.nodes[0].client().send_async("PUT", "/v1/acl/bootstrap", None).await;
     let secret =
         created.map_err(anyhow::Error::msg)?.json()["SecretID"].as_str().expect("the token has no SecretID").parse()?;
+
     let dc2 = Datacenter::form_secondary(1, "dc2", &[], &dc1).await?;
     let dc3 = Datacenter::form_secondary(1, "dc3", &[], &dc1).await?;
     let state = |datacenter: &Datacenter| datacenter.nodes[0].running().context().replica.state().state.clone();
     until("every datacenter to know the token and the others", || {
         let states = [&dc1, &dc2, &dc3].map(state);
-        states.iter().all(|it| it.access().acl().token_count() == 1 && it.federation().datacenters().count() == 2)
-            && states[0].federation().datacenters().all(|it| states[0].cluster().forwards_digests_to(it))
+        states
+            .iter()
+            .all(|state| state.access().acl().token_count() == 1 && state.federation().datacenters().count() == 2)
+            && states[0]
+                .federation()
+                .datacenters()
+                .all(|datacenter| states[0].cluster().forwards_digests_to(datacenter))
     })
     .await?;
 
-    let (digest, server) = (AttestedCaller::TokenDigest(secret_digest(&secret)), AttestedCaller::Server);
+    let digest = AttestedCaller::TokenDigest(secret_digest(&secret));
+    let server = AttestedCaller::Server;
     for (from, to, path, caller, expected) in [
         (&dc1, "dc2", "/v1/acl/tokens", digest, 200),
         (&dc2, "dc1", "/v1/acl/tokens", digest, 403),
@@ -65,6 +73,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
             tokio::time::sleep(Duration::from_millis(100)).await;
             status = call(from, to, path, caller).await;
         }
+
         assert_eq!(status?, expected, "{to} {path} {caller:?}");
     }
 
@@ -72,7 +81,7 @@ async fn only_a_secondary_accepts_a_token_digest_and_only_from_its_primary() -> 
     let secondary = primary
         .federation()
         .datacenters()
-        .find(|it| it.name.as_str() == "dc2")
+        .find(|datacenter| datacenter.name.as_str() == "dc2")
         .expect("dc2 is missing from the federation");
     let reader = Reader::Datacenter(secondary.name.clone(), secondary.cluster);
     assert!(
@@ -87,9 +96,10 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
     let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let [dc1, dc2] = [&primary, &secondary].map(|it| it.any().client().with_token(&primary.token));
+    let [dc1, dc2] = [&primary, &secondary].map(|cluster| cluster.any().client().with_token(&primary.token));
     let path = "/v1/carrack/remote/status?dc=dc2";
     assert_eq!(wait::until("the status of dc2", || dc1.read(path))["Datacenter"], "dc2");
+
     for (name, datacenter, is_local, expected) in
         [("a", "dc2", false, 200), ("b", "dc1", false, 403), ("c", "dc2", true, 403)]
     {
@@ -97,6 +107,7 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
         assert_eq!(dc1.send("PUT", "/v1/acl/policy", Some(&policy)).unwrap().status, 200);
         let token = json!({ "Policies": [{ "Name": name }], "Local": is_local });
         let token = dc1.send("PUT", "/v1/acl/token", Some(&token)).unwrap().json();
+
         let client = dc1.with_token(token["SecretID"].as_str().unwrap());
         assert_eq!(client.send("GET", path, None).unwrap().status, expected, "{name}");
     }
@@ -107,6 +118,7 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
         let level = dc1.read("/v1/carrack/federation")?["Datacenters"][0]["FeatureLevel"].clone();
         wait::holds(level == FeatureLevel::SUPPORTED.0, || level.to_string())
     });
+
     let created = dc1.send("PUT", "/v1/acl/policy?dc=dc2", Some(&json!({ "Name": "global" }))).unwrap();
     let request = created.header("x-carrack-request-id").unwrap();
     let record = crate::audit::one(&primary, &["--request-id", request]);
@@ -120,6 +132,7 @@ fn remote_status_needs_the_permission_in_that_datacenter_and_a_revoked_server_ge
             wait::holds(response.status != 200 && response.body.contains("has revoked"), || response.body)
         });
     }
+
     let prefix = primary.carrack(&["leaf", "revoke", "abcdef12", "--until", "2099-01-01T00:00:00Z"]);
     assert!(prefix.code == Some(2) && prefix.errors.contains("complete serial number"), "{prefix:?}");
 }

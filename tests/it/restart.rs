@@ -20,6 +20,7 @@ fn a_datacenter_keeps_its_state_across_a_crash_under_load_and_a_clean_stop() {
     let mut cluster = Cluster::form(3);
     let secret = create_policy_and_token(&cluster);
     let before = visible_state(&cluster);
+
     let load = Load::start(&cluster, CLIENTS);
     load.wait_for_count(RECEIVED_BEFORE);
     cluster.kill_all();
@@ -36,6 +37,7 @@ fn a_datacenter_keeps_its_state_across_a_crash_under_load_and_a_clean_stop() {
     for server in &mut cluster.servers {
         assert!(server.stop().success(), "{} did not exit cleanly\n{}", server.name, server.log_tail());
     }
+
     start_all(&mut cluster);
     assert_eq!(visible_state(&cluster), before);
     assert!(cluster.issuance_logs() == logs, "a clean stop changed the issuance log");
@@ -51,21 +53,27 @@ fn a_follower_or_leader_that_restarts_at_new_addresses_is_reachable_there() {
         cluster.server(&name).stop();
         // Wait for a leader among the remaining servers. That leader knows only the stopped server's old address.
         cluster.leader();
+
         let server = cluster.server(&name);
-        (server.raft, server.grpc, server.http) = (free_address(), free_address(), free_address());
-        let (raft, grpc) = (server.raft.to_string(), server.grpc.to_string());
+        server.raft = free_address();
+        server.grpc = free_address();
+        server.http = free_address();
+        let raft = server.raft.to_string();
+        let grpc = server.grpc.to_string();
         server.start(Start::Again);
         server.wait_until_ready();
+
         for observer in &cluster.servers {
             wait::until(&format!("{} to record the new address of {name}", observer.name), || {
                 let members = observer.client().with_token(&cluster.token).read("/v1/carrack/members?stale")?;
                 let members = members.as_array().ok_or("the response is not a list of members")?;
                 let member = members.iter().find(|member| member["NodeName"] == name.as_str());
                 let member = member.ok_or_else(|| format!("{name} is not a member"))?;
-                let is_there = member["RaftAddress"] == raft.as_str() && member["GrpcAddress"] == grpc.as_str();
-                wait::holds(is_there, || member.to_string())
+                let is_updated = member["RaftAddress"] == raft.as_str() && member["GrpcAddress"] == grpc.as_str();
+                wait::holds(is_updated, || member.to_string())
             });
         }
+
         let issued = sign(&cluster, 0, &cluster.token);
         assert_eq!(issued.status, 200, "{}", issued.body);
         cluster.issuance_logs();
@@ -88,9 +96,11 @@ fn create_policy_and_token(cluster: &Cluster) -> String {
     let policy = json!({ "Name": "web", "Rules": "service \"web\" { policy = \"write\" }" });
     let created = client.send("PUT", "/v1/acl/policy", Some(&policy)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
+
     let token = json!({ "Description": "of web", "Policies": [{ "Name": "web" }] });
     let created = client.send("PUT", "/v1/acl/token", Some(&token)).expect("the server did not respond");
     assert_eq!(created.status, 200, "{}", created.body);
+
     cluster.wait_until_caught_up();
     created.json()["SecretID"].as_str().expect("the token has no SecretID").to_owned()
 }
@@ -98,7 +108,7 @@ fn create_policy_and_token(cluster: &Cluster) -> String {
 /// Returns each server's tokens, policies, roots, IDs and issuers.
 fn visible_state(cluster: &Cluster) -> Vec<Vec<Value>> {
     let paths = ["/v1/acl/tokens?stale", "/v1/acl/policies?stale", "/v1/connect/ca/roots?stale"];
-    let of = |position: usize| {
+    let state_of = |position: usize| {
         let server = &cluster.servers[position];
         let client = server.client().with_token(&cluster.token);
         let read = |path: &&str| wait::until(path, || client.read(path));
@@ -106,7 +116,8 @@ fn visible_state(cluster: &Cluster) -> Vec<Vec<Value>> {
         let ids = json!([status["ClusterId"], status["NodeId"], status["TrustDomain"], status["Ca"]["Issuers"]]);
         paths.iter().map(read).chain([ids]).collect()
     };
-    (0..cluster.servers.len()).map(of).collect()
+
+    (0..cluster.servers.len()).map(state_of).collect()
 }
 
 fn expect_all_recorded(logs: &[IssuanceLog], received: &[Received]) {

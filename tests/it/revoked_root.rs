@@ -14,7 +14,9 @@ use crate::{
 #[test]
 fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
     for is_rolled_back in [false, true] {
-        let (cluster, directory) = (Cluster::form(1), tempfile::tempdir().unwrap());
+        let cluster = Cluster::form(1);
+        let directory = tempfile::tempdir().unwrap();
+
         // Issuing a certificate keeps the active root in the trust bundle after a rotation.
         let issue = |service: &str| {
             cluster.wait_until_all_issue();
@@ -32,15 +34,17 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
         let (first, good) = issue("api");
         rotate();
         let (second, stolen) = issue("web");
+
         if !is_rolled_back {
             rotate();
             assert_eq!(revoke(&second.to_uppercase()).errors, "");
             assert!(!is_accepted(&stolen) && problems(&cluster).is_empty());
             continue;
         }
+
         cluster.carrack(&["ca", "rollback"]).expect_output();
-        let wait_for_rotation = |what: &str, field: &str| {
-            wait::until(what, || {
+        let wait_for_rotation = |description: &str, field: &str| {
+            wait::until(description, || {
                 let status = carrack(&cluster, &["ca", "status", "--format", "json"]);
                 wait::holds(status["Rotation"].is_null() && status["LastRotation"][field] == first, || {
                     status.to_string()
@@ -48,9 +52,11 @@ fn a_revoked_root_is_rejected_once_its_cross_signer_is_removed_too() {
             });
         };
         wait_for_rotation("the rollback to finish", "RootID");
+
         let warning = revoke(&second).errors;
         assert!(warning.contains(&format!("root {first} is in the trust bundle")), "{warning}");
         wait_for_rotation("the leader to replace the cross-signer", "FormerRootID");
+
         // `ca revoke --force` keeps the first root trusted while `good` is in use. `stolen` therefore still verifies,
         // through the cross-signed certificate that leads to the first root.
         assert!(is_accepted(&good) && is_accepted(&stolen));

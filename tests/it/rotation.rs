@@ -50,13 +50,13 @@ pub(crate) fn wait_until_over(cluster: &Cluster, id: u64) -> String {
     })
 }
 
-/// Waits until one of the rotation's `Waits` contains `what`.
+/// Waits until one of the rotation's `Waits` contains `reason`.
 #[track_caller]
-fn wait_until_blocked_by(cluster: &Cluster, what: &str) {
-    wait::until(what, || {
+fn wait_until_blocked_by(cluster: &Cluster, reason: &str) {
+    wait::until(reason, || {
         let status = status(cluster.any(), &cluster.token)?;
         let waits = status["Rotation"]["Waits"].to_string();
-        wait::holds(waits.contains(what), || format!("{} {waits}", status["Rotation"]["Phase"]))
+        wait::holds(waits.contains(reason), || format!("{} {waits}", status["Rotation"]["Phase"]))
     });
 }
 
@@ -100,6 +100,7 @@ pub(crate) fn wait_for_leaf_under(client: &Http, service: &str, root: &Der) -> V
         let root = CertificateFacts::read(root.as_bytes()).expect("failed to parse the root certificate");
         issuer.authority_key_id == root.key_id
     };
+
     wait::until("a leaf under the active root", || {
         let leaf = expect_leaf(client, service);
         wait::holds(issued_under(&leaf), || "the leaf is still under the previous root".into())?;
@@ -120,6 +121,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     // rollback is possible.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
     wait_until_blocked_by(&cluster, "is paused before activation");
+
     let refused = cluster.any().command(&cluster.token, &["ca", "rotate"]).run();
     assert_eq!(refused.code, Some(1), "{}", refused.errors);
     assert!(reports_in_progress(&refused.errors, id), "{}", refused.errors);
@@ -128,6 +130,7 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
         let active: Vec<bool> = roots(&client, ROOTS).iter().map(|(is_active, _)| *is_active).collect();
         wait::holds(active == [true, false], || format!("{active:?}"))
     });
+
     carrack(&cluster, &["ca", "rollback", "--format", "json"]);
     assert_eq!(wait_until_over(&cluster, id), "abandoned");
     wait::until("the bundle to contain only the original root", || {
@@ -138,19 +141,23 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     // The next rotation completes even though the leader is killed during it.
     let id = rotate(&cluster, &["--key-type", "ec-p384", "--pause-before", "activate"]);
     wait_until_blocked_by(&cluster, "is paused before activation");
+
     let leader = cluster.leader();
     cluster.server(&leader).kill();
     wait::until("a new leader to resume the rotation", || cluster.carrack(&["ca", "resume"]).output_or_reason());
     cluster.server(&leader).start(Start::Again);
     assert_eq!(wait_until_over(&cluster, id), "finished");
+
     let (_, new) = wait::until("the agent to receive the new active root", || {
         let new = roots(&client, ROOTS).into_iter().find(|(is_active, root)| *is_active && root != former);
         new.ok_or_else(|| "the former root is active".into())
     });
     assert_eq!(key_kind(&new), "ec-p384");
+
     let second = wait_for_leaf_under(&client, "web", &new);
     assert!(leads_to(&second, &new) && leads_to(&second, former), "expected the leaf to verify against both roots");
     assert!(leads_to(&first, former) && !leads_to(&first, &new));
+
     let text = cluster.carrack(&["ca", "status"]).expect_output();
     for part in [&*format!("rotation {id} finished"), "active since", "retired since", "not removed yet: "] {
         assert!(text.contains(part), "{part}: {text}");
@@ -162,12 +169,17 @@ fn a_root_is_rotated_and_rolled_back_and_every_leaf_verifies() {
     assert!(leads_to(&back, former));
     let bundle = roots(&client, ROOTS);
     assert!(bundle.iter().any(|(_, root)| leads_to(&second, root)));
+
     // The leader finishes the rollback in a separate step, after it has activated the previous root.
-    let log = wait::until("the rollback to finish", || {
-        let log = cluster.any().client().with_token(&cluster.token).read(&format!("{STATUS}?consistent"))?;
-        wait::holds(log["Rotation"].is_null(), || log.to_string()).map(|()| log)
+    let ca_status = wait::until("the rollback to finish", || {
+        let ca_status = cluster.any().client().with_token(&cluster.token).read(&format!("{STATUS}?consistent"))?;
+        wait::holds(ca_status["Rotation"].is_null(), || ca_status.to_string()).map(|()| ca_status)
     });
-    assert_eq!((&log["LastRotation"]["Phase"], &log["Activation"]), (&"rolled back".into(), &3.into()), "{log}");
+    assert_eq!(
+        (&ca_status["LastRotation"]["Phase"], &ca_status["Activation"]),
+        (&"rolled back".into(), &3.into()),
+        "{ca_status}"
+    );
 }
 
 #[test]
@@ -177,23 +189,29 @@ fn a_rotation_completes_in_two_datacenters() {
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let client = secondary.any().client().with_token(&secondary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected exactly one root, which is active") };
+
     let id = rotate(&primary, &["--key-type", "rsa-2048"]);
     assert_eq!(wait_until_over(&primary, id), "finished");
     wait::until("the secondary to issue under the new root", || {
         let status = status(secondary.any(), &secondary.token)?;
         wait::holds(status["Activation"] == 2, || status.to_string())
     });
+
     let bundle = roots(&client, BUNDLE);
     let (_, new) = bundle.iter().find(|(is_active, _)| *is_active).expect("no root is active");
     assert_eq!(key_kind(new), "rsa-2048");
     let leaf = wait_for_leaf_under(&client, "web", new);
     assert!(leads_to(&leaf, new) && leads_to(&leaf, former));
+
     // `ca status` in the secondary reports that roots are rotated in the primary.
     let output = secondary.carrack(&["ca", "status"]).expect_output();
     assert!(output.contains("Roots are rotated in the primary datacenter dc1"), "{output}");
     wait::until("the primary to see the activation in dc2", || {
         let status = status(primary.any(), &primary.token)?;
-        let dc2 = status["Datacenters"].as_array().and_then(|all| all.iter().find(|it| it["Name"] == "dc2")).cloned();
+        let dc2 = status["Datacenters"]
+            .as_array()
+            .and_then(|all| all.iter().find(|datacenter| datacenter["Name"] == "dc2"))
+            .cloned();
         let dc2 = dc2.ok_or("dc2 is not shown")?;
         wait::holds(dc2["Activation"] == 2, || dc2.to_string())
     });
@@ -209,6 +227,7 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
         let roots = status["Roots"].as_array().into_iter().flatten();
         roots.filter(|root| root["Phase"] == "active").map(|root| root["ID"].clone()).next().expect("no root is active")
     };
+
     // Issue a leaf under the first root, so that the root stays in the trust bundle after a rotation.
     expect_leaf(&cluster.any().client().with_token(&cluster.token), "web");
     let first = active();
@@ -222,6 +241,7 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
     wait_until_blocked_by(&cluster, "is paused before activation");
     let refused = run(&["ca", "rotate", "--plan"]);
     assert!(refused.code == Some(1) && reports_in_progress(&refused.errors, paused), "{}", refused.errors);
+
     assert!(run(&["ca", "rollback"]).expect_output().contains("before it activated its new root"));
     let output = run(&["ca", "rollback"]).expect_output();
     assert!(
@@ -234,6 +254,7 @@ fn a_repeated_rollback_changes_nothing_and_an_earlier_rotation_needs_its_id() {
 
     run(&["ca", "rollback", &finished.to_string()]).expect_output();
     wait::until("the first root to be active again", || wait::holds(active() == first, || active().to_string()));
+
     for _ in 0..2 {
         assert!(run(&["ca", "rollback"]).expect_output().contains("Nothing was changed"));
         assert_eq!(active(), first);
@@ -249,9 +270,11 @@ fn a_watch_reports_a_manually_renewed_leaf_and_does_not_wait_for_it() {
     let out = directory.path().display().to_string();
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     run(&["leaf", "get", "api", "--out", &out]);
+
     let watched = run(&["ca", "rotate", "--watch"]);
     assert!(watched.contains("no agent renews"), "{watched}");
     assert!(watched.contains("`carrack leaf get api --out "), "{watched}");
+
     run(&["leaf", "get", "api", "--out", &out]);
     let status = run(&["ca", "status"]);
     assert!(!status.contains("no agent renews"), "{status}");
@@ -263,11 +286,13 @@ fn a_watch_reports_a_manually_renewed_leaf_and_does_not_wait_for_it() {
 fn two_operators_change_two_settings_at_once() {
     let cluster = Cluster::form(1);
     let set = |change: String| cluster.carrack(&["ca", "config", &change]).expect_output();
+
     for round in 1..=5 {
         std::thread::scope(|scope| {
             scope.spawn(|| set(format!("LeafCertTTL={}h", 20 + round)));
             scope.spawn(|| set(format!("CSRMaxPerSecond={}", 100 + round)));
         });
+
         let config = &carrack(&cluster, &["ca", "config", "--format", "json"])["Config"];
         let found = (&config["LeafCertTTL"], &config["CSRMaxPerSecond"]);
         assert_eq!(found, (&format!("{}h", 20 + round).into(), &(100 + round).into()));
@@ -282,6 +307,7 @@ fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
     // After this rotation, the primary has recorded that the secondary datacenter received the active root.
     assert_eq!(wait_until_over(&cluster, rotate(&cluster, &[])), "finished");
     secondary.servers[0].stop();
+
     let run = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     let cut_off = "datacenter dc2 cannot verify peers of another datacenter";
     for is_cut_off in [false, true] {
@@ -290,6 +316,7 @@ fn a_datacenter_cut_off_by_forced_activation_is_reported_before_and_after() {
         let status = run(&["ca", "status"]);
         assert!(status.contains("`carrack ca rotate --force-activate`"), "{status}");
         assert_eq!(status.contains(cut_off), is_cut_off, "{status}");
+
         let forced = run(&["ca", "rotate", "--force-activate"]);
         assert!(forced.contains("not waited for: datacenter dc2"), "{forced}");
         assert_eq!(forced.contains(cut_off), is_cut_off, "{forced}");

@@ -44,6 +44,7 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
         ]
         .concat(),
     );
+
     let mut needles = Needles::of_any_key();
     needles.add_uuid("the management token", &cluster.token);
     add_join_tokens(&cluster, &mut needles);
@@ -51,25 +52,30 @@ fn secrets_appear_only_in_key_files_and_in_the_response_that_created_them() {
     misplace_secrets(&cluster, &mut needles);
     issue(&cluster, &mut needles);
     wait_for_snapshots(&cluster);
+
     for server in &mut cluster.servers {
         assert!(server.stop().success(), "{}", server.log_tail());
         // Read the files while the server is stopped: a running server deletes files that a snapshot has made obsolete.
         add_keys(&server.data_directory(), &mut needles);
         server.start(Start::Again);
     }
+
     // A restarted server lists its issuer before a leader is elected.
     for server in &mut cluster.servers {
         server.wait_until_ready();
     }
     cluster.wait_until_all_issue();
+
     assert_the_configuration_has_no_key(&cluster);
     for server in &cluster.servers {
         assert_responses_are_clean(&cluster, server.client(), &accessor, &needles);
     }
+
     for server in &mut cluster.servers {
         server.kill();
     }
     assert_audit_logs_have_the_requests(&cluster);
+
     for server in &cluster.servers {
         let audit = read_audit_log(server);
         assert!(
@@ -135,6 +141,7 @@ fn create_tokens(cluster: &Cluster, needles: &mut Needles) -> String {
     for (number, server) in (0..9_u128).zip(cluster.servers.iter().cycle()) {
         let secret = Uuid::from_u128(0x5ec2_e700_4000_8000_9abc_def0_1234_5600 + number * 0x1_0101).to_string();
         needles.add_uuid("a token's secret", &secret);
+
         let body = json!({
             "SecretID": secret,
             "Description": format!("number {number}"),
@@ -145,12 +152,14 @@ fn create_tokens(cluster: &Cluster, needles: &mut Needles) -> String {
         assert_eq!((created.status, created.header("cache-control")), (200, Some("no-store")), "{}", created.body);
         assert_eq!(created.json()["SecretID"], *secret);
         accessor = created.json()["AccessorID"].as_str().expect("the token has no AccessorID").to_owned();
+
         let changed = json!({ "SecretID": secret, "Description": "changed" });
         let changed = client
             .send("PUT", &format!("/v1/acl/token/{accessor}"), Some(&changed))
             .expect("the server did not respond");
         assert_eq!(changed.status, 200, "{}", changed.body);
         assert!(changed.json()["SecretID"].as_str().is_none_or(str::is_empty), "{}", changed.body);
+
         let own =
             server.client().with_token(&secret).read("/v1/acl/token/self").expect("the server rejected the token");
         assert!(own["SecretID"].as_str().is_none_or(str::is_empty), "{own}");
@@ -163,6 +172,7 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
     let client = cluster.any().client().with_token(&cluster.token);
     let secret = "6f9619ff-8b86-4d01-b42d-00cf4fc964ff";
     needles.add_uuid("a misplaced secret", secret);
+
     for path in [
         format!("/v1/acl/token/{secret}"),
         format!("/v1/acl/policy/{secret}"),
@@ -172,10 +182,11 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
         format!("/v1/acl/tokens?token={secret}"),
         format!("/v1/acl/tokens?policy={secret}"),
     ] {
-        let answer = client.send("GET", &path, None).expect("the server did not respond");
-        assert_ne!(answer.status, 500, "{path}: {}", answer.body);
-        assert_eq!(needles.found_in(answer.body.as_bytes()), Vec::<&str>::new(), "{path}: {}", answer.body);
+        let response = client.send("GET", &path, None).expect("the server did not respond");
+        assert_ne!(response.status, 500, "{path}: {}", response.body);
+        assert_eq!(needles.found_in(response.body.as_bytes()), Vec::<&str>::new(), "{path}: {}", response.body);
     }
+
     // Failed and denied writes are in the audit log, with their path.
     let acl = ["acl/token", "acl/policy", "acl/role", "acl/auth-method", "acl/binding-rule"];
     for path in acl.into_iter().chain(["carrack/members", "carrack/agents", "connect/intentions", "namespace"]) {
@@ -183,16 +194,19 @@ fn misplace_secrets(cluster: &Cluster, needles: &mut Needles) {
             client.send("DELETE", &format!("/v1/{path}/{secret}"), None).expect("the server did not respond");
         }
     }
+
     let (_, key) = key_and_request(cluster, "canary");
     needles.add_key("the key of a configuration", key.as_bytes());
     let body = json!({ "Provider": "consul", "Config": { "PrivateKey": key, "RootCert": "x" } });
     let refused = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("the server did not respond");
     assert_eq!(refused.status, 400, "{}", refused.body);
     assert_eq!(needles.found_in(refused.body.as_bytes()), Vec::<&str>::new(), "{}", refused.body);
+
     // An imported root key is stored sealed, and must not appear anywhere in plaintext.
     let body = json!({ "Provider": "consul", "Config": { "PrivateKey": key } });
     let imported = client.send("PUT", "/v1/connect/ca/configuration", Some(&body)).expect("the server did not respond");
     assert_eq!((imported.status, imported.header("x-carrack-rotation").is_some()), (200, true), "{}", imported.body);
+
     let body = json!({ "Csr": key });
     let refused = client.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the server did not respond");
     assert_eq!(refused.status, 400, "{}", refused.body);
@@ -224,22 +238,26 @@ fn issue(cluster: &Cluster, needles: &mut Needles) {
             .flat_map(|task| task.join().expect("a thread that requests certificates panicked"))
             .collect::<Vec<_>>()
     });
+
     for leaf in leaves {
         needles.add_key(
             "a leaf's key",
             leaf["PrivateKeyPEM"].as_str().expect("the response has no private key").as_bytes(),
         );
     }
+
     let (csr, _) = key_and_request(cluster, "own");
     let client = cluster.any().client().with_token(&cluster.token);
     let signed =
         client.send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) }))).expect("the server did not respond");
     assert_eq!(signed.status, 200, "{}", signed.body);
+
     for server in &cluster.servers {
-        let (client, request) =
-            (server.client().with_token(&cluster.token), json!({ "Service": "web", "Audience": ["a"] }));
+        let client = server.client().with_token(&cluster.token);
+        let request = json!({ "Service": "web", "Audience": ["a"] });
         let signed = client.send("PUT", "/v1/carrack/jwt-svid", Some(&request)).expect("the server did not respond");
         assert_eq!(signed.status, 200, "{}", signed.body);
+
         let signer = Signer::of(server).expect("failed to connect to the gRPC port");
         signer.sign(&cluster.token, &csr).expect("failed to issue a leaf certificate");
     }
@@ -265,12 +283,14 @@ fn assert_the_configuration_has_no_key(cluster: &Cluster) {
 /// Requests the GET routes with the management token, and asserts that no response contains a secret.
 fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, needles: &Needles) {
     let management = client.with_token(&cluster.token);
-    let (mut read, id) = (0, create_intentions(&management));
+    let mut response_count = 0;
+    let id = create_intentions(&management);
     let (role, rule) = create_role_and_rule(&management);
     let requested = management.send("PUT", "/v1/carrack/ca/root-request", None).expect("the server did not respond");
     assert_eq!(requested.status, 200, "{}", requested.body);
+
     // These routes return a secret by design: a newly generated key, or the token that the caller presented.
-    let has_secret = |path: &str| ["/leaf/{service}", "/lookup-self"].iter().any(|end| path.ends_with(end));
+    let has_secret = |path: &str| ["/leaf/{service}", "/lookup-self"].iter().any(|suffix| path.ends_with(suffix));
     for route in ROUTES.iter().filter(|route| route.method == "GET" && !has_secret(route.path)) {
         let path = route.path.replace("/namespace/{name}", "/namespace/team-a");
         let path = path.replace("/dns-delegation/{name}", "/dns-delegation/team-a").replace("{mount}", "pki");
@@ -290,48 +310,55 @@ fn assert_responses_are_clean(cluster: &Cluster, client: Http, accessor: &str, n
             _ => path,
         };
         assert!(!path.contains('{'), "{path}: add a replacement for this path parameter above");
+
         for query in ["", "pretty", "stale", "pem=true"] {
             let query = format!("{}{query}", if path.contains('?') { '&' } else { '?' });
-            let answer = management.send("GET", &format!("{path}{query}"), None).expect("the server did not respond");
-            assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-            let whole = format!("{:?}\n{}", answer.headers, answer.body);
-            assert_eq!(needles.found_in(whole.as_bytes()), Vec::<&str>::new(), "{path}{query}");
-            read += 1;
+            let response = management.send("GET", &format!("{path}{query}"), None).expect("the server did not respond");
+            assert_eq!(response.status, 200, "{path}: {}", response.body);
+            let headers_and_body = format!("{:?}\n{}", response.headers, response.body);
+            assert_eq!(needles.found_in(headers_and_body.as_bytes()), Vec::<&str>::new(), "{path}{query}");
+            response_count += 1;
         }
     }
-    assert!(read > 50, "expected more than 50 responses, got {read}");
+
+    assert!(response_count > 50, "expected more than 50 responses, got {response_count}");
 }
 
 /// Creates a role, an auth method and a binding rule, and returns the IDs of the role and the rule. The role and the
 /// method are named `global-management`, which the caller substitutes for `{name}` in routes.
 fn create_role_and_rule(management: &Http) -> (String, String) {
     let name = "global-management";
-    let make = |path: &str, body: &Value| {
-        let answer = management.send("PUT", path, Some(body)).expect("the server did not respond");
-        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-        answer.json()["ID"].as_str().unwrap_or_default().to_owned()
+    let create = |path: &str, body: &Value| {
+        let response = management.send("PUT", path, Some(body)).expect("the server did not respond");
+        assert_eq!(response.status, 200, "{path}: {}", response.body);
+        response.json()["ID"].as_str().unwrap_or_default().to_owned()
     };
+
     management.send("PUT", "/v1/namespace", Some(&json!({ "Name": "team-a" }))).expect("the server did not respond");
     let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys" });
-    make("/v1/acl/auth-method", &json!({ "Name": name, "Type": "jwt", "Config": config }));
+    create("/v1/acl/auth-method", &json!({ "Name": name, "Type": "jwt", "Config": config }));
     let rule = json!({ "AuthMethod": name, "BindType": "service", "BindName": "web" });
+
     // This function runs once per server, so the role may already exist.
     let role = management.send("GET", "/v1/acl/role/name/global-management", None).expect("the server did not respond");
     let role = (role.status == 200).then(|| role.json()["ID"].as_str().unwrap_or_default().to_owned());
-    (role.unwrap_or_else(|| make("/v1/acl/role", &json!({ "Name": name }))), make("/v1/acl/binding-rule", &rule))
+    (role.unwrap_or_else(|| create("/v1/acl/role", &json!({ "Name": name }))), create("/v1/acl/binding-rule", &rule))
 }
 
 /// Creates an intention through each API, so that every intention route finds one. Returns the ID of the one created
 /// through Consul's deprecated API.
 fn create_intentions(management: &Http) -> String {
     let send = |method: &str, path: &str, body: Value| {
-        let answer = management.send(method, path, Some(&body)).expect("the server did not respond");
-        assert_eq!(answer.status, 200, "{method} {path}: {}", answer.body);
-        answer.json()
+        let response = management.send(method, path, Some(&body)).expect("the server did not respond");
+        assert_eq!(response.status, 200, "{method} {path}: {}", response.body);
+        response.json()
     };
-    let (allow, sources) = (json!({ "Action": "allow" }), json!([{ "Name": "web", "Action": "deny" }]));
+
+    let allow = json!({ "Action": "allow" });
+    let sources = json!([{ "Name": "web", "Action": "deny" }]);
     send("PUT", "/v1/connect/intentions/exact?source=web&destination=db", allow);
     send("PUT", "/v1/config", json!({ "Kind": "service-intentions", "Name": "global-management", "Sources": sources }));
+
     // This function runs once per server, so delete the intention from the previous call.
     send("DELETE", "/v1/connect/intentions/exact?source=api&destination=db", Value::Null);
     let draft = json!({ "SourceName": "api", "DestinationName": "db", "Action": "deny" });
@@ -348,15 +375,18 @@ fn assert_files_are_clean(data: &Path, needles: &Needles) {
             assert_eq!(mode, 0o600, "{}", path.display());
             continue;
         }
+
         assert_eq!(mode & 0o022, 0, "{} is writable by group or others", path.display());
         let found = needles.found_in(&fs::read(&path).expect("failed to read the file"));
         assert_eq!(found, Vec::<&str>::new(), "the file {} contains secrets", path.display());
         searched.push(path);
     }
+
     for part in ["log", "snapshots", "identity.toml", "server-ca.pem"] {
         let is_searched = searched.iter().any(|path| path.starts_with(data.join(part)));
         assert!(is_searched, "no file of {part} was searched: {searched:?}");
     }
+
     for directory in [data, &keys] {
         let mode = fs::metadata(directory).expect("failed to read the file's metadata").permissions().mode() & 0o7777;
         assert_eq!(mode, 0o700, "{}", directory.display());

@@ -49,6 +49,7 @@ fn a_server_ca_rotation_disconnects_no_server_agent_or_client() {
     fs::copy(cluster.any().data_directory().join("server-ca.pem"), &old_ca).expect("failed to copy the file");
     let before = wait_until_replaced(&cluster, 3);
     let token = cluster.join_token("d");
+
     // One server and the agent are down when the rotation starts.
     cluster.server("c").stop();
     assert!(agent.stop());
@@ -63,13 +64,16 @@ fn a_server_ca_rotation_disconnects_no_server_agent_or_client() {
     cluster.server("c").start(Start::Again);
     let after = wait_until_replaced(&cluster, 3);
     assert_ne!(before, after);
+
     cluster.server("c").wait_until_ready();
     agent.start(None);
     agent.wait_until_ready();
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
+
     list_members_over_https(&cluster, &old_ca).expect("a client that trusts only the old root failed to connect");
-    let now = cluster.any().data_directory().join("server-ca.pem");
-    list_members_over_https(&cluster, &now).expect("a client that trusts the new root failed to connect");
+    let new_ca = cluster.any().data_directory().join("server-ca.pem");
+    list_members_over_https(&cluster, &new_ca).expect("a client that trusts the new root failed to connect");
+
     cluster.start_joining_with("d", token);
     cluster.wait_until_voting("d");
     wait_until_replaced(&cluster, 4);
@@ -80,11 +84,13 @@ fn revoking_a_server_replaces_the_server_ca_root_once() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
     let before = wait_until_replaced(&cluster, 3);
+
     cluster.server("c").stop();
     let output = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "c"]).expect_output();
     assert!(output.contains("The server CA of this datacenter has a new root"), "{output}");
     let after = wait_until_replaced(&cluster, 2);
     assert_ne!(before, after);
+
     let again = cluster.server("a").carrack(&token, &["ca", "revoke", "--server", "dc1/3"]).expect_output();
     assert!(again.contains("Revoked in every datacenter"), "{again}");
     assert_eq!(wait_until_replaced(&cluster, 2), after, "a repeated revocation replaced the new root");
@@ -102,27 +108,30 @@ fn revoking_a_server_replaces_the_server_ca_root_once() {
 async fn an_operator_replaces_an_expired_server_ca() -> anyhow::Result<()> {
     const ELEVEN_YEARS: i64 = 11 * 365 * 86_400;
     let mut datacenter = Datacenter::form(1).await?;
-    let place = &mut datacenter.nodes[0];
-    let created = block_in_place(|| place.client().send("PUT", "/v1/acl/bootstrap", None))
+    let node = &mut datacenter.nodes[0];
+    let created = block_in_place(|| node.client().send("PUT", "/v1/acl/bootstrap", None))
         .expect("the server did not respond")
         .json();
     let token = created["SecretID"].as_str().expect("the ACL bootstrap response has no SecretID");
-    place.stop().await;
-    place.clock.set_ahead(ELEVEN_YEARS);
-    place.start(carrack_startup::StartMode::Restart).await?;
-    let context = place.running().context();
+
+    node.stop().await;
+    node.clock.set_ahead(ELEVEN_YEARS);
+    node.start(carrack_startup::StartMode::Restart).await?;
+    let context = node.running().context();
     until("the server CA to expire", || {
         let applied = context.replica.state();
         expired_at(&applied.state, applied.cluster_time()).is_some()
     })
     .await?;
 
-    let (route, body) = ("/v1/carrack/ca/server-ca-rotation", serde_json::json!({}));
-    let rotate = || block_in_place(|| place.client().with_token(token).send("PUT", route, Some(&body)));
+    let route = "/v1/carrack/ca/server-ca-rotation";
+    let body = serde_json::json!({});
+    let rotate = || block_in_place(|| node.client().with_token(token).send("PUT", route, Some(&body)));
     let replaced = rotate().expect("the server did not respond");
     assert_eq!(replaced.status, 200, "{}", replaced.body);
     assert!(replaced.json()["Warning"].to_string().contains("Each agent must join again"), "{}", replaced.body);
     assert_eq!(rotate().expect("the server did not respond").json()["IsNew"], false);
+
     until("a server certificate under the new root", || {
         let state = context.replica.state().state.clone();
         let active = state.roots().server().active().map(|root| root.material.id);

@@ -35,6 +35,7 @@ fn servers_join_issue_and_fail_over_with_a_round_trip_of_200_ms() {
 fn status_reports_latency_without_a_leader_and_its_advice_works() {
     let links = Wan::new(Duration::ZERO);
     let mut cluster = Cluster::form_over(2, &links);
+
     links.set_delay(Duration::from_millis(600));
     let problem = wait::until("status to report the latency", || {
         let status = cluster.any().status(&cluster.token)?;
@@ -42,6 +43,7 @@ fn status_reports_latency_without_a_leader_and_its_advice_works() {
         let mut problems = status["Problems"].as_array().into_iter().flatten().filter_map(|problem| problem.as_str());
         problems.find(|problem| problem.contains("latency")).map(str::to_owned).ok_or_else(|| status.to_string())
     });
+
     let word_after = |text: &str| {
         let (_, rest) =
             problem.split_once(text).unwrap_or_else(|| panic!("`{text}` is missing from the problem: {problem}"));

@@ -19,6 +19,7 @@ fn form() -> (Cluster, Agent, TempDir, std::path::PathBuf) {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let socket = directory.path().join("run/agent.sock");
+
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
     agent.start(Some(&cluster.agent_token("n1")));
@@ -41,7 +42,11 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         bind(&cluster, service);
     }
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
-    let (program, inbound, outbound, wrong) = (start_echo_server(), free_address(), free_address(), free_address());
+
+    let program = start_echo_server();
+    let inbound = free_address();
+    let outbound = free_address();
+    let wrong = free_address();
     let metrics = free_address();
     let listen_flags = ["--listen", &inbound.to_string(), "--to", &program.to_string()];
     let web = Proxy::start("web", &socket, &[&listen_flags[..], &["--listen-metrics", &metrics.to_string()]].concat());
@@ -56,8 +61,10 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         assert!(EchoClient::connect(outbound).is_err());
         wait::holds(web.log().contains("denied a client connection"), || web.log())
     });
+
     manage(&["intention", "create", "--allow", "api", "web"]);
-    let mut talk = wait::until("the client to be allowed", || EchoClient::connect(outbound));
+    let mut connection = wait::until("the client to be allowed", || EchoClient::connect(outbound));
+
     // The upstream `db` points to the proxy of `web`, so the identity check fails.
     EchoClient::connect(wrong).map(drop).unwrap_err();
     wait::until("the proxy to log the identity mismatch", || {
@@ -70,19 +77,20 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
         wait::holds(status["LastRotation"]["ID"] == rotated["ID"], || status["Rotation"].to_string())
     });
-    talk.echo("still here").expect("the root rotation broke an open connection");
+    connection.echo("still here").expect("the root rotation broke an open connection");
     wait::until("a new connection under the new root", || EchoClient::connect(outbound));
 
     manage(&["intention", "create", "--deny", "api", "web"]);
-    let error = talk.receive_line().expect_err("expected the open connection to be reset");
+    let error = connection.receive_line().expect_err("expected the open connection to be reset");
     assert!(error.contains("reset"), "{error}: {}", web.log());
     assert!(web.log().contains("because the client is now denied"), "{}", web.log());
-    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("the server did not respond").body;
-    assert!(counted.contains("carrack_proxy_bytes_total{direction=\"in\""), "{counted}");
+
+    let metrics_text = Http::new(metrics).send("GET", "/metrics", None).expect("the server did not respond").body;
+    assert!(metrics_text.contains("carrack_proxy_bytes_total{direction=\"in\""), "{metrics_text}");
 
     // Delete the binding rules and login tokens. The agent then rejects the proxies, which log the reason.
-    let listed = |what: &[&str]| {
-        let all = cluster.carrack(&[what, &["list", "--format", "json"]].concat()).expect_json();
+    let listed = |resource: &[&str]| {
+        let all = cluster.carrack(&[resource, &["list", "--format", "json"]].concat()).expect_json();
         all.as_array().expect("the value is not a JSON array").clone()
     };
     for rule in listed(&["acl", "binding-rule"]) {
@@ -91,6 +99,7 @@ fn two_programs_talk_through_proxies_until_an_intention_denies_it() {
     for token in listed(&["acl", "token"]).iter().filter(|token| token["AuthMethod"] == "unix") {
         manage(&["acl", "token", "delete", token["AccessorID"].as_str().expect("the response has no ID")]);
     }
+
     wait::until("the proxy to log why it cannot authorize a client", || {
         drop(EchoClient::connect(outbound));
         let log = web.log();
@@ -108,10 +117,14 @@ fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
     let (cluster, mut agent, _directory, socket) = form();
     bind(&cluster, "web");
     cluster.carrack(&["intention", "create", "--allow", "web", "web"]).expect_output();
-    let (program, inbound, outbound) = (start_echo_server().to_string(), free_address().to_string(), free_address());
+
+    let program = start_echo_server().to_string();
+    let inbound = free_address().to_string();
+    let outbound = free_address();
     let upstream = format!("web={outbound}@{inbound}");
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program, "--upstream", &upstream]);
-    let mut talk = wait::until("a connection", || EchoClient::connect(outbound));
+    let mut connection = wait::until("a connection", || EchoClient::connect(outbound));
+
     // A restarted agent has no cached certificate, and a halted CA issues none.
     cluster.carrack(&["ca", "halt"]).expect_output();
     agent.kill();
@@ -119,9 +132,10 @@ fn a_denial_closes_an_open_connection_while_the_agent_cannot_issue() {
     wait::until("the proxy to be refused a certificate", || {
         wait::holds(proxy.log().contains("halted"), || proxy.log())
     });
-    talk.echo("still open").expect("the proxy closed a connection that is still allowed");
+    connection.echo("still open").expect("the proxy closed a connection that is still allowed");
+
     cluster.carrack(&["intention", "create", "--deny", "web", "web"]).expect_output();
-    wait::until("the connection to be reset", || wait::holds(talk.echo("again").is_err(), || proxy.log()));
+    wait::until("the connection to be reset", || wait::holds(connection.echo("again").is_err(), || proxy.log()));
 }
 
 #[test]
@@ -129,6 +143,7 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
     let (cluster, mut agent, _directory, socket) = form();
     bind(&cluster, "web");
     let _proxy = Proxy::start("web", &socket, &["--listen", &free_address().to_string(), "--to", "127.0.0.1:1"]);
+
     let wait_for_leaves = |count: usize| {
         wait::until("the proxy's certificate", || {
             let listed = cluster.carrack(&["leaf", "list", "--wide"]).expect_output();
@@ -136,9 +151,11 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
         });
     };
     wait_for_leaves(1);
+
     agent.kill();
     agent.start(None);
     wait_for_leaves(2);
+
     cluster.carrack(&["ca", "rotate"]).expect_output();
     let status = wait::until("only the abandoned certificate to remain", || {
         let status = cluster.carrack(&["ca", "status"]).expect_output();
@@ -151,14 +168,17 @@ fn a_rotation_is_not_watched_for_leaves_that_a_restarted_agent_has_abandoned() {
 #[test]
 fn a_program_has_no_identity_until_a_binding_rule_matches() {
     let (cluster, agent, _directory, socket) = form();
-    let (program, inbound) = (start_echo_server().to_string(), free_address().to_string());
+    let program = start_echo_server().to_string();
+    let inbound = free_address().to_string();
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program]);
+
     wait::until("the proxy to log that no binding rule matches", || {
         let log = proxy.log();
         let is_logged =
             log.contains("no binding rule of the auth method `unix`") && log.contains("carrack acl binding-rule test");
         wait::holds(is_logged, || log)
     });
+
     bind(&cluster, "api");
     wait::until("the proxy to log that its identity is api", || {
         wait::holds(proxy.log().contains("/svc/api, not web"), || proxy.log())
@@ -168,6 +188,7 @@ fn a_program_has_no_identity_until_a_binding_rule_matches() {
         "expected the log to suggest the next command: {}",
         proxy.log()
     );
+
     bind(&cluster, "web");
     // The existing login token grants only `api`. Delete it, so that the next login grants both services.
     let tokens = cluster.carrack(&["acl", "token", "list", "--format", "json"]).expect_json();
@@ -195,21 +216,25 @@ fn a_program_has_no_identity_until_a_binding_rule_matches() {
 #[test]
 fn socket_clients_get_the_identity_from_the_pods_bearer_token() {
     let (cluster, mut agent, directory, socket) = form();
-    let (platform, management) = (Platform::new(), cluster.any().client().with_token(&cluster.token));
+    let platform = Platform::new();
+    let management = cluster.any().client().with_token(&cluster.token);
     let rule = json!({ "AuthMethod": "pods", "BindType": "service", "BindName": "${value.name}" });
     for (path, body) in [("/v1/acl/auth-method", platform.method("pods", &["name"])), ("/v1/acl/binding-rule", rule)] {
-        let answer = management.send("PUT", path, Some(&body)).expect("the server did not respond");
-        assert_eq!(answer.status, 200, "{}", answer.body);
+        let response = management.send("PUT", path, Some(&body)).expect("the server did not respond");
+        assert_eq!(response.status, 200, "{}", response.body);
     }
-    let signed = directory.path().join("signed");
-    std::fs::write(&signed, platform.token(json!({ "name": "web" })) + "\n").expect("failed to write the file");
+
+    let token_file = directory.path().join("signed");
+    std::fs::write(&token_file, platform.token(json!({ "name": "web" })) + "\n").expect("failed to write the file");
     assert!(agent.stop());
-    let signed = signed.display().to_string();
-    let flags = ["--socket-auth-method", "pods", "--socket-bearer-token-file", &signed];
+    let token_file = token_file.display().to_string();
+    let flags = ["--socket-auth-method", "pods", "--socket-bearer-token-file", &token_file];
     agent.flags.extend(flags.map(str::to_owned));
     agent.start(None);
     agent.wait_until_ready();
-    let (program, inbound) = (start_echo_server().to_string(), free_address().to_string());
+
+    let program = start_echo_server().to_string();
+    let inbound = free_address().to_string();
     let proxy = Proxy::start("web", &socket, &["--listen", &inbound, "--to", &program]);
     wait::until("the proxy to get the identity web", || {
         wait::holds(proxy.log().contains("proxy of web"), || proxy.log() + &agent.log())

@@ -16,14 +16,17 @@ use crate::backups::expect_failure;
 #[test]
 fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {
     let scratch = tempfile::tempdir().unwrap();
-    let (mut server, home) = (Server::new("a", scratch.path()), scratch.path().join("a"));
+    let mut server = Server::new("a", scratch.path());
+    let home = scratch.path().join("a");
     tar::Archive::new(GzDecoder::new(&include_bytes!("../stored/format-3.tar.gz")[..])).unpack(&home).unwrap();
     let token = fs::read_to_string(home.join("token")).unwrap().trim().to_owned();
     server.start(Start::Again);
+
     let create_rule = |selector: &str, name: &str| {
         let command = ["acl", "binding-rule", "create", "--method=unix", "--bind-type=service"];
         server.carrack(&token, &[&command[..], &["--selector", selector, "--bind-name", name]].concat())
     };
+
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let put_method = |account: &str| {
         let config = json!({
@@ -33,6 +36,7 @@ fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {
         let method = json!({ "Name": "nodes", "Type": "kubernetes", "Config": config });
         server.client().with_token(&token).send("PUT", "/v1/acl/auth-method", Some(&method)).unwrap().body
     };
+
     wait::until("a rule without a unit", || create_rule("unix.user == \"systemd.unit\"", "web").output_or_reason());
     expect_failure(&create_rule("systemd.unit != \"a.service\"", "web"), "upgrade finish");
     expect_failure(&create_rule("", "${systemd.unit}"), "upgrade finish");
@@ -44,6 +48,7 @@ fn rules_for_units_and_node_agent_accounts_wait_for_feature_level_4() {
     });
     assert!(put_method("agent").contains("NAMESPACE/NAME"));
     assert!(put_method("carrack/agent").contains("lacks the cluster-wide permission to get pods and list pods"));
+
     kubernetes.allow("carrack", "reviewer", &["get pods", "list pods"]);
     assert!(put_method("carrack/agent").contains(r#""NodeAgentAccounts":["carrack/agent"]"#));
 }

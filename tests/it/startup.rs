@@ -28,6 +28,7 @@ fn a_server_restarts_with_its_recorded_address_unless_its_port_changed() {
     for address in [&mut server.raft, &mut server.grpc, &mut server.wan] {
         address.set_ip(Ipv4Addr::UNSPECIFIED.into());
     }
+
     set_flags(&mut server, &["--without-recovery", "--advertise-address", "localhost"]);
     server.start(Start::Bootstrap);
     server.wait_until_ready();
@@ -54,10 +55,12 @@ fn a_restart_waits_for_the_lock_of_a_process_that_is_exiting() {
     let mut cluster = Cluster::form(1);
     let server = cluster.server("a");
     server.kill();
+
     let lock = std::fs::File::open(server.data_directory().join("lock")).expect("failed to open the lock file");
     lock.lock().expect("failed to lock the data directory");
     server.start(Start::Again);
     wait_for_log(server, "waiting for another process to release the data directory");
+
     lock.unlock().expect("failed to unlock the data directory");
     server.wait_until_ready();
 }
@@ -68,9 +71,11 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
     let token = cluster.join_token("b");
     let server = cluster.server("a");
     assert!(!server.log().contains("has no effect"), "{}", server.log_tail());
+
     server.stop();
     set_flags(server, &["--trust-domain", "other.example", "--leaf-cert-ttl", "2h", "--halt-staleness-max", "1h"]);
     server.start(Start::Join(&token));
+
     for text in [
         "the join token (--join) has no effect",
         "trust_domain (--trust-domain) has no effect: the configured value is `other.example`",
@@ -91,6 +96,7 @@ fn a_restart_warns_about_tokens_and_settings_without_effect() {
 fn a_secondary_joins_through_server_address_when_the_tokens_address_is_unreachable() {
     let primary = Cluster::form_with(1, &["--advertise-grpc", &free_address().to_string()]);
     let token = primary.federation_token("dc2");
+
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut secondary = Server::new("b", directory.path());
     set_flags(&mut secondary, &["--without-recovery", "--server-address", &primary.any().grpc.to_string()]);
@@ -106,13 +112,17 @@ fn a_secondary_joins_through_server_address_when_the_tokens_address_is_unreachab
 
 #[test]
 fn a_token_of_a_different_cluster_gets_no_advice_about_the_network() {
-    let (mut issuing, other) = (Cluster::form(1), Cluster::form(1));
+    let mut issuing = Cluster::form(1);
+    let other = Cluster::form(1);
     let token = issuing.agent_token("n1");
     issuing.server("a").stop();
+
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let data = directory.path().join("data").display().to_string();
-    let (http, wrong) = (free_address().to_string(), other.any().grpc.to_string());
+    let http = free_address().to_string();
+    let wrong = other.any().grpc.to_string();
     let flags = ["agent", "--data-dir", &data, "--listen-http", &http, "--join", &token, "--server-address", &wrong];
     let errors = Carrack::new(flags).run().errors;
+
     assert!(errors.contains("no server could be verified") && errors.contains("different cluster"), "{errors}");
 }

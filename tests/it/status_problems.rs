@@ -41,6 +41,7 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
     let token = &primary.token;
     let status = wait::until("a status", || primary.any().status(token));
     let root = status["Ca"]["ActiveRootId"].as_str().expect("no root is active");
+
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let out = directory.path().to_str().expect("the path is not valid UTF-8");
     primary.carrack(&["leaf", "get", "web", "--out", out]).expect_output();
@@ -49,8 +50,10 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
 
     let unknown = primary.carrack(&["ca", "revoke", "--server", "dc2/nobody"]);
     assert!(unknown.errors.contains("there is no server `nobody` in datacenter dc2"), "{}", unknown.errors);
+
     let revoked = primary.carrack(&["ca", "revoke", "--server", "dc2/b", "--format", "json"]).expect_json();
     assert_eq!(revoked["NodeID"], 2);
+
     let servers = || primary.servers.iter().chain(&secondary.servers[..1]);
     for server in servers() {
         wait_for_problem(server, token, &format!("the compromised root {root}"), true);
@@ -66,6 +69,7 @@ fn every_server_reports_a_compromised_root_until_it_leaves_the_bundle() {
         wait_for_problem(server, token, &revoke, true);
         wait_for_metric(server, "carrack_active_root_compromised 0");
     }
+
     primary.carrack(&["ca", "revoke", "--root", root, "--force"]).expect_output();
     for server in servers() {
         wait_for_metric(server, "carrack_compromised_roots 0");
@@ -80,6 +84,7 @@ fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
     let status = wait::until("a status", || primary.any().status(token));
     let until = status["Members"][0]["CertificateExpiry"].as_str().expect("the member has no CertificateExpiry");
     let revoke_leaf = |serial| ["leaf", "revoke", serial, "--until", until, "--format", "json"];
+
     // Run the commands on every server of the primary, because only one of them receives the secondary's confirmation
     // directly.
     for server in &primary.servers {
@@ -96,6 +101,7 @@ fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
             );
         }
     }
+
     for cluster in [&primary, &secondary] {
         let listed = cluster.carrack(&["federation", "list", "--format", "json"]).expect_json();
         assert!(listed[0]["LastContact"].is_string(), "{listed}");
@@ -108,14 +114,16 @@ fn a_halt_and_a_revocation_name_the_datacenter_that_has_not_confirmed() {
 }
 
 #[test]
-fn a_setting_that_differs_is_reported_in_both_datacenters_and_a_removed_datacenter_says_so() {
+fn a_mismatched_setting_is_reported_in_both_datacenters_and_a_removed_datacenter_reports_its_removal() {
     let (_wan, primary, mut secondary) = two_datacenters(1, 2);
     let token = &primary.token;
+
     let changed = secondary.server("b");
     changed.stop();
     changed.flags.extend(["--default-intention-policy", "allow", "--jwt-issuer", "https://b.example"].map(Into::into));
     changed.flags.push("--renewals-per-second=5".into());
     changed.start(Start::Again);
+
     wait_for_problem(
         primary.any(),
         token,
@@ -145,9 +153,12 @@ fn a_setting_that_differs_is_reported_in_both_datacenters_and_a_removed_datacent
 #[test]
 fn a_secondary_joins_through_external_addresses_and_keeps_them_after_a_restart() {
     // Nothing listens at the addresses that the primary advertises.
-    let (grpc, wan) = (free_address().to_string(), free_address().to_string());
+    let grpc = free_address().to_string();
+    let wan = free_address().to_string();
     let primary = Cluster::form_with(1, &["--advertise-grpc", &grpc, "--advertise-wan", &wan]);
-    let (grpc, wan) = (primary.any().grpc.to_string(), primary.any().wan.to_string());
+
+    let grpc = primary.any().grpc.to_string();
+    let wan = primary.any().wan.to_string();
     let create = ["federation", "token", "--datacenter", "dc2", "--format", "json"];
     let external = ["--external-address", &grpc, "--external-wan-address", &wan];
     let created = primary.carrack(&[&create[..], &external].concat()).expect_json();
@@ -158,6 +169,7 @@ fn a_secondary_joins_through_external_addresses_and_keeps_them_after_a_restart()
     secondary.start(Start::BootstrapSecondary(created["Token"].as_str().expect("the response has no join token")));
     secondary.wait_until_ready();
     wait::until("the management token", || secondary.status(&primary.token));
+
     secondary.stop();
     primary.carrack(&["ca", "halt"]).expect_output();
     secondary.flags.clear();

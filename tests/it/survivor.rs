@@ -26,6 +26,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
     let token = cluster.token.clone();
     cluster.any().carrack(&token, &["intention", "create", "web", "db", "--allow"]).expect_output();
     cluster.wait_until_caught_up();
+
     for name in ["a", "b", "c"] {
         cluster.server(name).stop();
     }
@@ -51,11 +52,12 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
         let members: Option<Vec<Value>> = serde_json::from_str(&listed.output).ok();
         wait::holds(members.is_some_and(|members| members.len() == 1), || format!("{listed:?}"))
     });
+
     let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let leaf = scratch.path().display().to_string();
     cluster.servers[2].carrack(&token, &["leaf", "get", "web", "--out", &leaf]).expect_output();
-    let kept = cluster.servers[2].carrack(&token, &["intention", "list"]).expect_output();
-    assert!(kept.contains("web"), "{kept}");
+    let intentions = cluster.servers[2].carrack(&token, &["intention", "list"]).expect_output();
+    assert!(intentions.contains("web"), "{intentions}");
     wait::until("the go-on-alone file to be deleted", || {
         wait::holds(!marker.exists(), || "the file still exists".into())
     });
@@ -64,6 +66,7 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
     crate::audit::one(&cluster, &["--action", "cluster.recover"]);
     cluster.add("d");
     cluster.wait_until_voting("d");
+
     cluster.server("c").stop();
     cluster.server("c").start(Start::Again);
     cluster.server("c").wait_until_ready();
@@ -75,15 +78,19 @@ fn the_last_server_recovers_alone_once_and_new_servers_join_it() {
 fn recovery_is_refused_while_a_peer_responds_at_a_new_address() {
     let mut cluster = Cluster::form(2);
     cluster.kill_all();
+
     let moved = cluster.server("a");
-    (moved.raft, moved.grpc) = (free_address(), free_address());
+    moved.raft = free_address();
+    moved.grpc = free_address();
     moved.start(Start::Again);
     wait_until_listening(moved);
     let address = moved.grpc.to_string();
+
     let last = cluster.server("b");
     fs::write(last.data_directory().join("go-on-alone"), "").expect("failed to write the file");
     last.flags.extend(["--server-address".to_owned(), address.clone()]);
     last.start(Start::Again);
+
     assert!(!last.wait_for_exit().success());
     assert!(last.log().contains(&format!("reachable at {address}, so it is not lost")), "{}", last.log_tail());
 }

@@ -19,6 +19,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
         let line = table.lines().find(|line| line.contains(row)).unwrap_or_else(|| panic!("{table}"));
         line.split_whitespace().nth(column).expect("the table row has too few columns").to_owned()
     };
+
     let long = "description-".repeat(20);
     run(&format!("acl policy create --name readers --description {long} --rules operator=\"read\""));
     run(&format!("acl role create --name team --description {long} --policy readers"));
@@ -30,6 +31,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
         .with_token(&cluster.token)
         .read("/v1/agent/connect/ca/leaf/web")
         .expect("failed to issue a leaf certificate");
+
     let lists = ["acl token list", "acl policy list", "acl role list", "intention list", "leaf list", "audit list"];
     for command in lists.into_iter().chain(["ca roots", "members list", "federation list", "jwt keys", "status"]) {
         let table = on_terminal(command);
@@ -43,6 +45,7 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
         run(&format!("acl {kind} delete {id}"));
         assert!(!run(&format!("acl {kind} list")).contains(&id));
     }
+
     for id in ["abcdef01-0000-4000-8000-000000000001", "abcdef01-0000-4000-8000-000000000002"] {
         let body = serde_json::json!({ "AccessorID": id });
         cluster
@@ -55,12 +58,15 @@ fn tables_fit_120_columns_and_commands_accept_their_shortened_ids() {
     let refused = cluster.carrack(&["acl", "token", "delete", "abcdef01"]);
     assert!(refused.code == Some(2) && refused.errors.contains("2 IDs start with"), "{}", refused.errors);
 
-    let (serial, accessor, root) =
-        (cell("leaf list", "web", 0), cell("leaf list", "web", 3), cell("ca roots", "yes", 0));
+    let serial = cell("leaf list", "web", 0);
+    let accessor = cell("leaf list", "web", 3);
+    let root = cell("ca roots", "yes", 0);
     assert_eq!([serial.len(), accessor.len(), root.len()], [11, 8, 11]);
     assert!(run(&format!("leaf list --root {root} --accessor {accessor}")).contains(&serial));
+
     run(&format!("leaf revoke {serial}"));
     assert!(run("leaf revoked").contains(&serial));
+
     // Issue another leaf: a root whose certificates are all revoked would be removed from the trust bundle immediately.
     cluster
         .any()

@@ -11,11 +11,14 @@ fn a_server_that_joins_later_can_read_a_secret_and_audits_the_read() {
     let token = cluster.carrack(&["acl", "token", "create", "--format", "json"]).expect_json();
     let [accessor, secret] = ["AccessorID", "SecretID"].map(|field| token[field].as_str().unwrap());
     let management = cluster.token.clone();
+
     let joined = cluster.add("b");
     joined.kill();
     joined.start(Start::Again);
+
     let client = joined.client().with_token(&management);
     assert_eq!(wait::until("the token", || client.read(&format!("/v1/acl/token/{accessor}")))["SecretID"], secret);
+
     let contains =
         |text: &str| Command::new("grep").args(["-rqF", text]).arg(joined.data_directory()).status().unwrap().success();
     assert!(contains("token.read-secret") && !contains(secret));

@@ -38,17 +38,23 @@ fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let get = |cluster: &Cluster| {
         let arguments = ["jwt", "get", "web", "--audience", "sts.example.org"];
-        let got = wait::until("a JWT-SVID", || cluster.carrack(&arguments).output_or_reason());
-        got.trim().to_owned()
+        let output = wait::until("a JWT-SVID", || cluster.carrack(&arguments).output_or_reason());
+        output.trim().to_owned()
     };
+
     let mut keys = Vec::new();
     for cluster in [&primary, &secondary] {
         let token = get(cluster);
         let key = jwt_part(&token, 0)["kid"].as_str().expect("the JWT header has no key ID").to_owned();
         for publisher in [&primary, &secondary] {
-            let all = published_key_ids(publisher.any()).expect("failed to read the JWKS without a token");
-            assert!(all.contains(&key), "the published keys {all:?} of {} do not include {key}", publisher.any().name);
+            let key_ids = published_key_ids(publisher.any()).expect("failed to read the JWKS without a token");
+            assert!(
+                key_ids.contains(&key),
+                "the published keys {key_ids:?} of {} do not include {key}",
+                publisher.any().name
+            );
         }
+
         let claims = jwt_part(&token, 1);
         assert_eq!(claims["aud"], json!(["sts.example.org"]));
         assert_eq!(
@@ -68,6 +74,7 @@ fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
             server.wait_until_ready();
         }
     }
+
     let again: Vec<Value> = [&primary, &secondary].map(|cluster| jwt_part(&get(cluster), 0)["kid"].clone()).into();
     assert_eq!(json!(again), json!(keys));
 
@@ -75,10 +82,11 @@ fn jwt_keys_are_published_in_every_datacenter_and_survive_a_restart() {
     primary.carrack(&["jwt", "revoke", &keys[1]]).expect_output();
     for publisher in [&primary, &secondary] {
         wait::until("the revoked key to be removed from the JWKS", || {
-            let all = published_key_ids(publisher.any())?;
-            wait::holds(!all.contains(&keys[1]), || format!("{all:?}"))
+            let key_ids = published_key_ids(publisher.any())?;
+            wait::holds(!key_ids.contains(&keys[1]), || format!("{key_ids:?}"))
         });
     }
+
     let next = jwt_part(&get(&secondary), 0)["kid"].clone();
     assert_ne!(next, json!(keys[1]));
 }
@@ -91,6 +99,7 @@ pub(crate) fn agent(cluster: &Cluster, directory: &Path, services: &[&str]) -> A
     agent.flags = vec!["--listen-socket".into(), directory.join("agent.sock").display().to_string()];
     agent.start(token["Token"].as_str());
     agent.wait_until_ready();
+
     let selector = format!("unix.uid == {}", getuid().as_raw());
     for service in services {
         let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
@@ -117,13 +126,15 @@ fn a_program_gets_jwt_svids_at_the_socket_and_verifies_those_of_others() {
         .block_on(socket::connect(&directory.path().join("agent.sock")))
         .expect("failed to connect to the agent's socket");
     let mut client: Client = SpiffeWorkloadApiClient::new(channel);
+
     let audience = vec!["db".to_owned()];
     let request = JwtsvidRequest { audience, spiffe_id: String::new() };
     let svids = wait::until("the SVIDs", || {
-        let answered = runtime.block_on(client.fetch_jwtsvid(workload_request(request.clone())));
-        answered.map(|answer| answer.into_inner().svids).map_err(|status| status.to_string())
+        let result = runtime.block_on(client.fetch_jwtsvid(workload_request(request.clone())));
+        result.map(|response| response.into_inner().svids).map_err(|status| status.to_string())
     });
     assert_eq!(svids.iter().map(|svid| svid.hint.as_str()).collect::<Vec<_>>(), ["api", "web"]);
+
     let mut validate = |audience: &str, svid: &str| {
         let request = ValidateJwtsvidRequest { audience: audience.into(), svid: svid.into() };
         runtime.block_on(client.validate_jwtsvid(workload_request(request))).map(tonic::Response::into_inner)
@@ -131,6 +142,7 @@ fn a_program_gets_jwt_svids_at_the_socket_and_verifies_those_of_others() {
     let valid = validate("db", &svids[1].svid).expect("a JWT-SVID from the local trust domain was rejected");
     assert_eq!(valid.spiffe_id, svids[1].spiffe_id);
     assert!(valid.claims.expect("the response has no claims").fields.contains_key("exp"));
+
     let refused = validate("cache", &svids[1].svid).expect_err("a JWT-SVID for another audience was accepted");
     assert_eq!((refused.code(), refused.message().contains("another audience")), (Code::InvalidArgument, true));
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
@@ -143,43 +155,50 @@ fn two_trust_domains_federate_by_exchanging_bundles() {
         let flags = ["--trust-domain", trust_domain, "--listen-bundle", &bundle.to_string()];
         (Cluster::form_with(1, &flags), bundle)
     };
-    let ((here, _), (there, address)) = (form("here.org"), form("there.org"));
+    let (local, _) = form("here.org");
+    let (partner, address) = form("there.org");
+
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("there.json");
     let manage = |cluster: &Cluster, arguments: &[&str]| cluster.carrack(arguments);
-    fs::write(&file, manage(&there, &["bundle", "show"]).expect_output()).expect("failed to write the file");
+    fs::write(&file, manage(&partner, &["bundle", "show"]).expect_output()).expect("failed to write the file");
+
     // The bundle list must show a JWT key of `there.org` below, so wait until its server has one.
     wait::until("a JWT signing key in there.org", || {
-        manage(&there, &["jwt", "get", "web", "--audience", "a"]).output_or_reason()
-    });
-    let url = format!("https://{address}/v1/carrack/bundle");
-    let known = ["--spiffe-id", "spiffe://there.org/agent/server/dc/dc1", "--bundle", &file.display().to_string()];
-    manage(&here, &[&["bundle", "federate", "there.org", &url], &known[..]].concat()).expect_output();
-    wait::until("the federated bundle to have a root and a JWT key", || {
-        let all = manage(&here, &["bundle", "list", "--format", "json"]).expect_json();
-        wait::holds(all[0]["JWTKeys"] == 1 && all[0]["Roots"] == 1, || all.to_string())
-    });
-    // A bundle endpoint whose SPIFFE ID differs from the configured one is rejected.
-    let wrong = ["--spiffe-id", "spiffe://there.org/agent/server/dc/dc9"];
-    manage(&here, &[&["bundle", "federate", "there.org", &url], &wrong[..]].concat()).expect_output();
-    wait::until("the bundle list to report the SPIFFE ID mismatch", || {
-        let all = manage(&here, &["bundle", "list", "--format", "json"]).expect_json();
-        wait::holds(all[0]["Trouble"].to_string().contains("was expected"), || all.to_string())
+        manage(&partner, &["jwt", "get", "web", "--audience", "a"]).output_or_reason()
     });
 
-    let agent = agent(&here, directory.path(), &["web"]);
+    let url = format!("https://{address}/v1/carrack/bundle");
+    let known = ["--spiffe-id", "spiffe://there.org/agent/server/dc/dc1", "--bundle", &file.display().to_string()];
+    manage(&local, &[&["bundle", "federate", "there.org", &url], &known[..]].concat()).expect_output();
+    wait::until("the federated bundle to have a root and a JWT key", || {
+        let bundles = manage(&local, &["bundle", "list", "--format", "json"]).expect_json();
+        wait::holds(bundles[0]["JWTKeys"] == 1 && bundles[0]["Roots"] == 1, || bundles.to_string())
+    });
+
+    // A bundle endpoint whose SPIFFE ID differs from the configured one is rejected.
+    let wrong = ["--spiffe-id", "spiffe://there.org/agent/server/dc/dc9"];
+    manage(&local, &[&["bundle", "federate", "there.org", &url], &wrong[..]].concat()).expect_output();
+    wait::until("the bundle list to report the SPIFFE ID mismatch", || {
+        let bundles = manage(&local, &["bundle", "list", "--format", "json"]).expect_json();
+        wait::holds(bundles[0]["Trouble"].to_string().contains("was expected"), || bundles.to_string())
+    });
+
+    let agent = agent(&local, directory.path(), &["web"]);
     let runtime = runtime();
     let channel = runtime
         .block_on(socket::connect(&directory.path().join("agent.sock")))
         .expect("failed to connect to the agent's socket");
     let mut client: Client = SpiffeWorkloadApiClient::new(channel);
+
     let first = wait::until("an SVID", || {
         let stream = runtime.block_on(client.fetch_x509svid(workload_request(X509svidRequest {})));
         let mut stream = stream.map_err(|status| status.to_string())?.into_inner();
         runtime.block_on(stream.message()).map_err(|status| status.to_string())?.ok_or_else(|| agent.log())
     });
     assert_eq!(first.federated_bundles.keys().collect::<Vec<_>>(), ["spiffe://there.org"]);
-    let token = manage(&there, &["jwt", "get", "web", "--audience", "a"]).expect_output();
+
+    let token = manage(&partner, &["jwt", "get", "web", "--audience", "a"]).expect_output();
     let request = ValidateJwtsvidRequest { audience: "a".into(), svid: token.trim().into() };
     let valid = runtime
         .block_on(client.validate_jwtsvid(workload_request(request)))
@@ -194,20 +213,23 @@ fn intentions_are_suggested_from_observed_connections() {
     let agent = agent(&cluster, directory.path(), &[]);
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots without a token");
     let trust_domain = roots["TrustDomain"].as_str().expect("the response has no trust domain").to_owned();
+
     let authorize = |source: &str, destination: &str| {
         let client = format!("spiffe://{trust_domain}/ns/default/dc/dc1/svc/{source}");
         let request = json!({ "Target": destination, "ClientCertURI": client });
-        let answer =
+        let response =
             agent.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&request));
-        let answer = answer.expect("the server did not respond");
-        serde_json::from_str::<Value>(&answer.body).expect("the text is not valid JSON")["Authorized"].clone()
+        let response = response.expect("the server did not respond");
+        serde_json::from_str::<Value>(&response.body).expect("the text is not valid JSON")["Authorized"].clone()
     };
     let manage = |arguments: &[&str]| cluster.carrack(arguments);
+
     manage(&["intention", "create", "--deny", "web", "cache"]).expect_output();
     assert_eq!(authorize("web", "db"), true);
     wait::until("the agent to receive the intention", || {
         wait::holds(authorize("web", "cache") == false, || agent.log())
     });
+
     let edges = wait::until("the agent's report", || {
         let edges = manage(&["edges", "--format", "json"]).expect_json();
         wait::holds(edges.as_array().is_some_and(|edges| edges.len() == 2), || edges.to_string())?;
@@ -218,9 +240,11 @@ fn intentions_are_suggested_from_observed_connections() {
         edges[0]["LastDecider"].as_str().expect("LastDecider is not a string").contains("Matched L4 intention"),
         "{edges}"
     );
+
     assert_eq!(manage(&["intention", "suggest"]).expect_output(), "carrack intention create --allow web db\n");
     manage(&["intention", "suggest", "--write"]).expect_output();
     assert!(manage(&["intention", "suggest"]).expect_output().contains("Every client that was seen has an intention"));
+
     let metrics = agent.client().send("GET", "/metrics", None).expect("the server did not respond").body;
     let line = format!(
         "carrack_agent_flows_total{{source=\"spiffe://{trust_domain}/ns/default/dc/dc1/svc/web\",destination=\"db\""

@@ -59,6 +59,7 @@ fn certificates_file_names_and_arguments_cannot_forge_or_reorder_output() {
     let certificate = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, certificate.der()).unwrap();
+
     assert_sanitized(&Carrack::new(["ca", "inspect", file.path().to_str().unwrap()]).run().expect_output());
 
     assert_sanitized(&Carrack::new(["ca", "inspect", HOSTILE]).run().errors);
@@ -80,6 +81,7 @@ fn tokens_rules_and_certificates_are_read_in_every_encoding() {
         fs::write(path, bytes).unwrap();
         cluster.any().command(&reference, &["acl", "token", "list"]).run().expect_output();
     }
+
     // A comment in ACL rules must end at a lone CR, or it would hide the rule on the next line.
     let rules = "# comment\nacl = \"read\"\n";
     for (number, bytes) in encodings(rules).into_iter().enumerate() {
@@ -88,6 +90,7 @@ fn tokens_rules_and_certificates_are_read_in_every_encoding() {
         let create = ["--format", "json", "acl", "policy", "create", "--name", &name, "--rules", &reference];
         assert_eq!(command(&create).run().expect_json()["Rules"], rules);
     }
+
     let roots = command(&["ca", "roots", "--pem"]).run().expect_output();
     fs::write(path, &roots).unwrap();
     let expected = Carrack::new(["ca", "inspect", path]).run().expect_output();

@@ -32,17 +32,18 @@ fn vault_request(server: &Server, token: Option<&str>, method: &str, path: &str,
 }
 
 #[track_caller]
-fn assert_refused(answer: &HttpResponse, status: u16, words: &str) {
-    let errors = answer.json()["errors"].clone();
+fn assert_refused(response: &HttpResponse, status: u16, phrase: &str) {
+    let errors = response.json()["errors"].clone();
     let has_message =
-        errors.as_array().is_some_and(|errors| errors.len() == 1) && errors[0].to_string().contains(words);
-    assert!(answer.status == status && has_message, "{words}: {} {}", answer.status, answer.body);
+        errors.as_array().is_some_and(|errors| errors.len() == 1) && errors[0].to_string().contains(phrase);
+    assert!(response.status == status && has_message, "{phrase}: {} {}", response.status, response.body);
 }
 
 /// Forms a cluster with the auth method `kubernetes`. Its binding rule maps each service account in the namespace
 /// `shop` to the service of the same name.
 fn cluster_with_auth_method(kubernetes: &Kubernetes, reviewer: &str, size: usize) -> Cluster {
     let cluster = Cluster::form(size);
+
     let config = json!({
         "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer,
         "BoundAudiences": ["carrack"],
@@ -50,6 +51,7 @@ fn cluster_with_auth_method(kubernetes: &Kubernetes, reviewer: &str, size: usize
     let method = json!({ "Name": "kubernetes", "Type": "kubernetes", "MaxTokenTTL": "10m", "Config": config });
     let rule = json!({ "AuthMethod": "kubernetes", "Selector": "serviceaccount.namespace == shop",
         "BindType": "service", "BindName": "${serviceaccount.name}" });
+
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
         let client = cluster.any().client().with_token(&cluster.token);
         let created = client.send("PUT", path, Some(&body)).expect("the server did not respond");
@@ -67,9 +69,9 @@ fn log_in(server: &Server, kubernetes: &Kubernetes, role: &str) -> HttpResponse 
 
 #[track_caller]
 fn token(server: &Server, kubernetes: &Kubernetes) -> String {
-    let answer = log_in(server, kubernetes, "web");
-    let token = answer.json()["auth"]["client_token"].as_str().map(str::to_owned);
-    token.unwrap_or_else(|| panic!("{} {}", answer.status, answer.body))
+    let response = log_in(server, kubernetes, "web");
+    let token = response.json()["auth"]["client_token"].as_str().map(str::to_owned);
+    token.unwrap_or_else(|| panic!("{} {}", response.status, response.body))
 }
 
 /// Builds the body that cert-manager sends with a CSR. Every field is a string.
@@ -90,37 +92,43 @@ impl Secret {
     fn issue(server: &Server, kubernetes: &Kubernetes, id: &str, common_name: &str, directory: &Path) -> Self {
         fs::create_dir(directory).expect("failed to create the directory");
         let path = |name: &str| directory.join(name).display().to_string();
+
         let subject = if common_name.is_empty() { "/".to_owned() } else { format!("/CN={common_name}") };
         // The subject alternative name extension must be critical if the subject is empty (RFC 5280 section 4.2.1.6).
         let critical = if common_name.is_empty() { "critical," } else { "" };
         let names = format!("subjectAltName={critical}URI:{id}");
-        let make = ["req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", &subject, "-addext", &names];
+        let create_csr = ["req", "-new", "-newkey", "rsa:2048", "-nodes", "-subj", &subject, "-addext", &names];
         let usages = ["-addext", "keyUsage=critical,digitalSignature,keyEncipherment"];
-        expect_openssl(&[&make[..], &usages, &["-keyout", &path("tls.key"), "-out", &path("csr")]].concat());
+        expect_openssl(&[&create_csr[..], &usages, &["-keyout", &path("tls.key"), "-out", &path("csr")]].concat());
         let csr = fs::read_to_string(path("csr")).expect("failed to read the file");
+
         let token = token(server, kubernetes);
-        let answer = vault_request(server, Some(&token), "POST", SIGN, &request(&csr, common_name, id));
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        let answer = answer.json();
-        let data = &answer["data"];
-        let line = ordered_chain(data);
-        let (root, chain) = line.split_last().expect("the certificate chain is empty");
+        let response = vault_request(server, Some(&token), "POST", SIGN, &request(&csr, common_name, id));
+        assert_eq!(response.status, 200, "{}", response.body);
+
+        let response = response.json();
+        let data = &response["data"];
+        let ordered = ordered_chain(data);
+        let (root, chain) = ordered.split_last().expect("the certificate chain is empty");
         let write = |name: &str, certificates: &[Der]| {
             fs::write(path(name), pem::encode_certificates(certificates)).expect("failed to write the file");
         };
         write("ca.crt", std::slice::from_ref(root));
         write("tls.crt", chain);
         write("chain", &chain[1..]);
+
         // cert-manager checks that the certificate matches the Secret's private key.
         let of_leaf = expect_openssl(&["x509", "-in", &path("tls.crt"), "-noout", "-pubkey"]);
         assert_eq!(of_leaf, expect_openssl(&["pkey", "-in", &path("tls.key"), "-pubout"]));
+
         // cert-manager schedules renewal from the certificate's expiry, which the response's `expiration` must match.
         let facts = CertificateFacts::read(chain[0].as_bytes()).expect("failed to parse the leaf certificate");
         assert_eq!((&facts.uris[..], facts.not_after.seconds()), (&[id.to_owned()][..], seconds(&data["expiration"])));
-        assert_eq!((&answer["lease_duration"], &answer["renewable"]), (&json!(0), &json!(false)));
-        let warnings = answer["warnings"].to_string();
+        assert_eq!((&response["lease_duration"], &response["renewable"]), (&json!(0), &json!(false)));
+        let warnings = response["warnings"].to_string();
         assert!(warnings.contains("ttl 2160h exceeds the maximum certificate lifetime"), "{warnings}");
         assert_eq!(warnings.contains("does not include `web`"), !common_name.is_empty(), "{warnings}");
+
         let files = LeafFiles {
             identity: id.into(),
             roots: path("ca.crt"),
@@ -146,23 +154,27 @@ fn ordered_chain(data: &Value) -> Vec<Der> {
     let mut others = pem::decode_certificates(&texts).expect("failed to decode the PEM text");
     others.sort_by(|one, other| one.as_bytes().cmp(other.as_bytes()));
     others.dedup();
-    let mut line = pem::decode_certificates(&text(&data["certificate"])).expect("failed to decode the PEM text");
+
+    let mut ordered = pem::decode_certificates(&text(&data["certificate"])).expect("failed to decode the PEM text");
     loop {
-        let last = CertificateFacts::read(line[line.len() - 1].as_bytes()).expect("failed to parse the certificate");
-        let is_above = |other: &Der| {
+        let last =
+            CertificateFacts::read(ordered[ordered.len() - 1].as_bytes()).expect("failed to parse the certificate");
+        let is_parent = |other: &Der| {
             let facts = CertificateFacts::read(other.as_bytes()).expect("failed to parse the certificate");
             facts.subject == last.issuer && facts.key_id == last.authority_key_id
         };
-        let above: Vec<usize> = (0..others.len()).filter(|position| is_above(&others[*position])).collect();
-        match above[..] {
-            [position] => line.push(others.remove(position)),
+        let parents: Vec<usize> = (0..others.len()).filter(|position| is_parent(&others[*position])).collect();
+        match parents[..] {
+            [position] => ordered.push(others.remove(position)),
             [] => break,
             _ => panic!("the chain has a branch: {data}"),
         }
     }
-    let root = CertificateFacts::read(line[line.len() - 1].as_bytes()).expect("failed to parse the root certificate");
+
+    let root =
+        CertificateFacts::read(ordered[ordered.len() - 1].as_bytes()).expect("failed to parse the root certificate");
     assert!(others.is_empty() && root.is_self_issued(), "the chain is broken: {data}");
-    line
+    ordered
 }
 
 fn identity(cluster: &Cluster, service: &str) -> String {
@@ -177,9 +189,11 @@ fn identity(cluster: &Cluster, service: &str) -> String {
 fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let cluster = cluster_with_auth_method(&kubernetes, &reviewer, 1);
-    let (server, directory) = (cluster.any(), tempfile::tempdir().expect("failed to create a temporary directory"));
+    let server = cluster.any();
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let id = identity(&cluster, "web");
     assert_eq!(vault_request(server, None, "GET", "/v1/sys/health", &Value::Null).status, 200);
+
     let issue =
         |name: &str, common_name| Secret::issue(server, &kubernetes, &id, common_name, &directory.path().join(name));
     let first = issue("first", "");
@@ -193,6 +207,7 @@ fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
         let last = &status["LastRotation"];
         wait::holds(last["ID"] == rotation["ID"] && last["Phase"] == "finished", || status["Rotation"].to_string())
     });
+
     let second = issue("second", "web");
     let chain = fs::read_to_string(&second.files.chain).expect("failed to read the file");
     assert_eq!(chain.matches("BEGIN").count(), 2, "expected the issuer and a cross-signed certificate");
@@ -204,6 +219,7 @@ fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
     let ca_status = status().expect("failed to read the server's status");
     let unattended = ca_status["Roots"].to_string();
     assert!(unattended.contains(&first.serial) && !unattended.contains(&second.serial), "{unattended}");
+
     let former = ca_status["LastRotation"]["FormerRootID"].as_str().expect("the last rotation has no FormerRootID");
     server.carrack(&cluster.token, &["ca", "revoke", "--root", former, "--force"]).expect_output();
     let last = issue("last", "");
@@ -212,10 +228,11 @@ fn a_certificate_is_issued_and_renewed_while_the_root_is_rotated() {
         fs::read(&last.files.roots).expect("failed to read ca.crt"),
         fs::read(&first.files.roots).expect("failed to read ca.crt")
     );
+
     let bundle = directory.path().join("bundle");
-    let answer =
+    let response =
         server.client().send("GET", "/v1/connect/ca/roots?pem=true", None).expect("the server did not respond");
-    fs::write(&bundle, answer.body).expect("failed to write the file");
+    fs::write(&bundle, response.body).expect("failed to write the file");
     assert_verified(&second.files, &bundle.display().to_string());
 }
 
@@ -224,14 +241,17 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
     let (kubernetes, reviewer) = Kubernetes::with_reviewer();
     let cluster = cluster_with_auth_method(&kubernetes, &reviewer, 1);
     let server = cluster.any();
-    let (web, db) = (identity(&cluster, "web"), identity(&cluster, "db"));
-    let (token, key) = (token(server, &kubernetes), CsrKey::generate());
+    let web = identity(&cluster, "web");
+    let db = identity(&cluster, "db");
+    let token = token(server, &kubernetes);
+    let key = CsrKey::generate();
     let sign = |path: &str, names: &[San<'_>]| {
         vault_request(server, Some(&token), "POST", path, &request(&csr::pem(&key.request(names)), "", ""))
     };
+
     let uri = San::Uri(&web);
     let write = format!("write `uris: [{web}]` in the Certificate");
-    for (names, words) in [
+    for (names, phrase) in [
         (&[uri, San::Dns("web.example.org")][..], "assign it with `carrack service names web --dns web.example.org`"),
         (&[uri, San::Dns("*.example.org")], "leave it out of `dnsNames`"),
         (&[San::Dns("web.example.org")], "is not assigned to service `web`"),
@@ -241,38 +261,41 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
         (&[San::Uri("https://example.org/web")], &write),
         (&[San::Uri(&db)], "or end the Issuer's `path` with the name of the service"),
     ] {
-        assert_refused(&sign(SIGN, names), 400, words);
+        assert_refused(&sign(SIGN, names), 400, phrase);
     }
+
     assert_refused(&sign("/v1/pki/sign/db", &[San::Uri(&db)]), 403, "lacks permission 'service:write' on \\\"db\\\"");
     assert_eq!(sign(SIGN, &[]).status, 200, "a CSR without names must get the identity from the path");
     assert_eq!(sign("/v1/pki_int/sign/web", &[uri]).status, 200, "expected the server to accept any Vault mount name");
+
     let csr = csr::pem(&key.request(&[uri]));
-    for (body, words) in [
+    for (body, phrase) in [
         (json!({ "csr": "" }), "`csr` is missing"),
         (json!({ "csr": "none" }), "the CSR is invalid"),
         (json!({ "csr": csr, "ttl": "soon" }), "`ttl`"),
         (json!({ "csr": csr, "format": "der" }), "pem or pem_bundle"),
         (json!({ "csr": csr, "not_after": "2040-01-01T00:00:00Z" }), "not_after"),
     ] {
-        assert_refused(&vault_request(server, Some(&token), "PUT", SIGN, &body), 400, words);
+        assert_refused(&vault_request(server, Some(&token), "PUT", SIGN, &body), 400, phrase);
     }
+
     assert_refused(&vault_request(server, Some(&token), "GET", SIGN, &Value::Null), 405, "allowed: POST, PUT");
     let tenant = server.client().with_header("X-Vault-Token", &token).with_header("X-Vault-Namespace", "team-a");
-    let answer = tenant.send("POST", SIGN, Some(&json!({ "csr": csr }))).expect("the server did not respond");
-    assert_refused(&answer, 400, "leave `namespace` out of the Issuer");
+    let response = tenant.send("POST", SIGN, Some(&json!({ "csr": csr }))).expect("the server did not respond");
+    assert_refused(&response, 400, "leave `namespace` out of the Issuer");
 
     // Invalid logins are refused with an error that explains the cause.
     assert_refused(&log_in(server, &kubernetes, "db"), 403, "the binding rules grant only the service web");
     let app_role = json!({ "role_id": "a", "secret_id": "b" });
     let no_app_role = "AppRole is not supported; in the `auth` section of the cert-manager Issuer, use `kubernetes`";
-    for (path, body, status, words) in [
+    for (path, body, status, phrase) in [
         ("/v1/auth/approle/login", app_role, 400, no_app_role),
         ("/v1/auth/kubernetes/login", json!({ "jwt": "a" }), 400, "is missing `role`"),
         ("/v1/auth/kubernetes/login", json!({ "role": "web" }), 400, "is missing `jwt`"),
         ("/v1/auth/kubernetes/login", json!({ "role": "web", "jwt": "a.b.c" }), 400, "is not a valid JWT"),
         ("/v1/auth/k8s/login", json!({ "role": "web", "jwt": "a.b.c" }), 403, "auth method \\\"k8s\\\" not found"),
     ] {
-        assert_refused(&vault_request(server, None, "POST", path, &body), status, words);
+        assert_refused(&vault_request(server, None, "POST", path, &body), status, phrase);
     }
 
     // A revoked token is rejected, and an operator's token from `tokenSecretRef` works. Routes outside the Vault API
@@ -297,13 +320,15 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
 #[test]
 fn health_distinguishes_the_leader_followers_and_a_server_without_quorum() {
     let mut cluster = Cluster::form(3);
-    let (leader, followers) = (cluster.leader(), cluster.followers());
+    let leader = cluster.leader();
+    let followers = cluster.followers();
     let health = |server: &Server, query: &str| {
-        let answer = vault_request(server, None, "GET", &format!("/v1/sys/health{query}"), &Value::Null);
-        (answer.status, answer.json())
+        let response = vault_request(server, None, "GET", &format!("/v1/sys/health{query}"), &Value::Null);
+        (response.status, response.json())
     };
     // Older cert-manager versions send this health check query, and expect a success status in every state.
     let legacy_query = "?uninitcode=299&sealedcode=299&standbycode=299&drsecondarycode=299&performancestandbycode=299";
+
     wait::until("the leader to report active and the followers standby", || {
         let states = cluster.servers.iter().map(|server| {
             let (status, body) = health(server, "");
@@ -311,11 +336,12 @@ fn health_distinguishes_the_leader_followers_and_a_server_without_quorum() {
             (server.name == leader, status, body["standby"] == true)
         });
         let states: Vec<_> = states.collect();
-        let is_expected = |(leads, status, stands_by): &(bool, u16, bool)| {
-            if *leads { (*status, *stands_by) == (200, false) } else { (*status, *stands_by) == (429, true) }
+        let is_expected = |(is_leader, status, is_standby): &(bool, u16, bool)| {
+            if *is_leader { (*status, *is_standby) == (200, false) } else { (*status, *is_standby) == (429, true) }
         };
         wait::holds(states.iter().all(is_expected), || format!("{states:?}"))
     });
+
     let follower = cluster.server(&followers[0]);
     assert_eq!(health(follower, "?standbyok=true&perfstandbyok=true").0, 200);
     assert_eq!(health(follower, legacy_query).0, 299);
@@ -324,6 +350,7 @@ fn health_distinguishes_the_leader_followers_and_a_server_without_quorum() {
         400,
         "standbycode",
     );
+
     for name in [&leader, &followers[1]] {
         cluster.server(name).kill();
     }

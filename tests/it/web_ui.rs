@@ -58,13 +58,16 @@ fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_de
     let token = create_token(&cluster, &["--policy", "global-management"]);
     let [secret, accessor] = ["SecretID", "AccessorID"]
         .map(|field| token[field].as_str().expect("the token has no AccessorID or no SecretID"));
+
     let link = cluster.servers[0].carrack(secret, &["ui"]).expect_output();
     let path = &link.trim()[link.find("/ui/").expect("the output has no link to the web UI")..];
     let session = cookie(&get(&cluster.servers[1].client(), path));
     assert!(!link.contains(&secret[..8]) && !session.contains(&secret[..8]));
+
     for server in &cluster.servers {
         let repeated = get(&server.client(), path);
         assert!(repeated.status == 403 && repeated.header("set-cookie").is_none(), "{}", repeated.body);
+
         for view in VIEWS.map(|view| format!("/ui/{view}")) {
             assert_eq!(get(&server.client(), &view).status, 303);
             let page = get(&server.client().with_header("cookie", &session), &view);
@@ -73,21 +76,25 @@ fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_de
         }
         assert_eq!(get(&server.client().with_header("cookie", &session), "/v1/carrack/status").status, 403);
     }
+
     let logins = cluster.carrack(&["audit", "list", "--action", "ui.login", "--log", "logins", "--actor", accessor]);
     assert_eq!(logins.expect_output().matches("ui.login").count(), 1);
 
-    let is_signed_out = |cluster: &Cluster, session: &str| {
+    let wait_until_signed_out = |cluster: &Cluster, session: &str| {
         wait::until("the session to end", || {
-            let pages =
-                cluster.servers.iter().map(|it| get(&it.client().with_header("cookie", session), "/ui/").status);
+            let pages = cluster
+                .servers
+                .iter()
+                .map(|server| get(&server.client().with_header("cookie", session), "/ui/").status);
             wait::holds(Vec::from_iter(pages) == [303; 3], String::new)
         });
     };
     cluster.carrack(&["acl", "token", "delete", accessor]).expect_output();
-    is_signed_out(&cluster, &session);
+    wait_until_signed_out(&cluster, &session);
+
     let session = sign_in(cluster.any(), &cluster.token);
     cluster.carrack(&["ca", "rotate", "--server-ca"]).expect_output();
-    is_signed_out(&cluster, &session);
+    wait_until_signed_out(&cluster, &session);
 
     // The UI must keep working during an outage, when operators need it most.
     cluster.wait_until_caught_up();
@@ -102,12 +109,15 @@ fn a_link_works_once_and_its_session_works_on_every_server_until_the_token_is_de
 #[test]
 fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     let cluster = Cluster::form(1);
-    let (server, halt) = (cluster.any(), "/ui/actions/halt");
+    let server = cluster.any();
+    let halt = "/ui/actions/halt";
     let post =
         |client: &Http, path: &str, form: &str| client.post_form(path, form).expect("the server did not respond");
     let session = sign_in(server, &cluster.token);
-    let (client, other) = (from_own_page(server).with_header("cookie", &session), sign_in(server, &cluster.token));
+    let client = from_own_page(server).with_header("cookie", &session);
+    let other = sign_in(server, &cluster.token);
     let form = format!("csrf={}", csrf_token(&client));
+
     let without_origin = server.client().with_header("cookie", &session);
     for origin in ["http://other.example", "null", "http://127.0.0.1:1"] {
         assert_eq!(post(&without_origin.with_header("origin", origin), halt, &form).status, 403);
@@ -116,6 +126,7 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     assert_eq!(post(&from_own_page(server).with_header("cookie", &other), halt, &form).status, 403);
     assert_eq!(post(&server.client(), "/ui/sign-in", &format!("token={}", cluster.token)).status, 403);
     assert!(get(&client, &format!("{halt}?{form}")).body.contains("carrack ca halt"));
+
     let api = from_own_page(server).with_token(&cluster.token);
     assert_eq!(
         api.send("PUT", "/v1/carrack/halt", Some(&json!({ "Halted": true })))
@@ -138,6 +149,7 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
     assert!(save("source=-a&destination=b&review=1").body.contains("carrack intention create --allow -- -a b"));
     let invalid = save("source=a+b&destination=db&description=kept");
     assert!(invalid.status == 400 && invalid.body.contains("value=\"kept\""), "{}", invalid.body);
+
     assert_eq!(save("source=*/*&destination=*").status, 303);
     let matrix = get(&client, "/ui/intentions").body;
     assert!(
@@ -150,6 +162,7 @@ fn a_write_needs_the_origin_the_csrf_token_and_the_permission_and_is_audited() {
         (halted.status, &server.status(&cluster.token).expect("failed to read the server's status")["Halted"]),
         (303, &Value::Bool(true))
     );
+
     let request = halted.header("x-carrack-request-id").expect("the response has no request ID");
     let record = cluster.carrack(&["audit", "list", "--request-id", request, "--format", "json"]).expect_json();
     assert_eq!(
@@ -168,6 +181,7 @@ fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace()
     let cluster = Cluster::form(1);
     let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
     let client = from_own_page(cluster.any()).with_header("cookie", &sign_in(cluster.any(), team.token().unwrap()));
+
     let form = format!("csrf={}&effect=allow&source=web&destination=db", csrf_token(&client));
     assert_eq!(client.post_form("/ui/actions/save-intention", &form).unwrap().status, 303);
     let stored = team.read("/v1/connect/intentions").unwrap();
@@ -178,6 +192,7 @@ fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace()
     while let Some(link) = links.get(visited).cloned() {
         let page = get(&client, &link);
         assert!(page.status < 400, "{link}: {}", page.body);
+
         for rest in page.body.split("href=\"").skip(1) {
             let link = rest.replace("&amp;", "&").replace("&#x2f;", "/").split(['"', '#']).next().unwrap().to_owned();
             if link.starts_with("/ui/") && !links.contains(&link) && links.len() < 200 {
@@ -186,8 +201,9 @@ fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace()
         }
         visited += 1;
     }
+
     assert!(
-        ["/ui/access", "/ui/intentions/edit?"].iter().all(|it| links.iter().any(|link| link.starts_with(it))),
+        ["/ui/access", "/ui/intentions/edit?"].iter().all(|prefix| links.iter().any(|link| link.starts_with(prefix))),
         "{links:?}"
     );
 }
@@ -195,14 +211,17 @@ fn a_namespace_administrator_gets_only_usable_links_and_names_in_its_namespace()
 #[test]
 fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() {
     let cluster = Cluster::form(1);
-    let (server, directory) = (cluster.any(), tempfile::tempdir().unwrap());
+    let server = cluster.any();
+    let directory = tempfile::tempdir().unwrap();
     let operator = server.client().with_token(&cluster.token);
     let session = sign_in(server, &cluster.token);
     let client = from_own_page(server).with_header("cookie", &session);
+
     for number in 0..20 {
         let body = json!({ "Action": if number == 19 { "allow" } else { "deny" } });
         put(&operator, &format!("/v1/connect/intentions/exact?source=s{number:02}&destination=db"), &body);
     }
+
     let matrix = get(&client, "/ui/intentions").body;
     assert!(matrix.contains("sources not shown") && matrix.contains(">1 with an allow"), "{matrix}");
 
@@ -210,7 +229,7 @@ fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() 
     let review = client.post_form("/ui/actions/save-intention", &format!("{form}&description=x%03%15id%1b")).unwrap();
     assert!(review.body.contains("carrack intention create"), "{}", review.body);
     let copied = |page: &str| {
-        Vec::from_iter(page.split("data-copy=\"").skip(1).map(|it| it.split('"').next().unwrap().to_owned()))
+        Vec::from_iter(page.split("data-copy=\"").skip(1).map(|rest| rest.split('"').next().unwrap().to_owned()))
     };
     assert!(!copied(&review.body).concat().contains(char::is_control), "{}", review.body);
 
@@ -228,7 +247,8 @@ fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() 
     let _agent = agent(&cluster, "host-1", &directory);
     assert!(get(&client, "/ui/agents").body.contains("id=\"agent-host-1\""));
 
-    let (mut curl, cookies) = (Command::new("curl"), format!("Cookie: other=café; {session}"));
+    let mut curl = Command::new("curl");
+    let cookies = format!("Cookie: other=café; {session}");
     curl.args(["--silent", "--noproxy", "*", "--header", &cookies, &format!("http://{}/ui/agents", server.http)]);
     assert!(String::from_utf8_lossy(&curl.output().unwrap().stdout).contains("host-1"));
 }
@@ -236,9 +256,11 @@ fn pages_report_omitted_rows_and_keep_untrusted_text_out_of_copyable_commands() 
 #[test]
 fn the_cookie_is_secure_over_tls_and_a_setting_turns_the_ui_off() {
     let cluster = Cluster::form(1);
-    let (origin, mut curl) = (format!("https://{}", cluster.any().https), Command::new("curl"));
+    let origin = format!("https://{}", cluster.any().https);
+    let mut curl = Command::new("curl");
     curl.args(["--silent", "--show-error", "--include", "--noproxy", "*", "--header", &format!("Origin: {origin}")]);
     curl.args(["--data", &format!("token={}", cluster.token), &format!("{origin}/ui/sign-in"), "--cacert"]);
+
     let output = curl
         .arg(cluster.any().data_directory().join("server-ca.pem"))
         .output()

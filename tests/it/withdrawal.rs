@@ -17,7 +17,7 @@ pub(crate) fn problems(cluster: &Cluster) -> Vec<String> {
         .as_array()
         .expect("the value is not a JSON array")
         .iter()
-        .filter_map(|it| it["Code"].as_str());
+        .filter_map(|problem| problem["Code"].as_str());
     codes.filter(|code| code.ends_with("_trusted") || code.contains("root_")).map(str::to_owned).collect()
 }
 
@@ -51,6 +51,7 @@ fn wait_for_decision(cluster: &Cluster, leaf: &Value, expected: bool) {
         .split_inclusive("-----END CERTIFICATE-----")
         .next();
     let body = json!({ "Target": "web", "ClientCertURI": leaf["ServiceURI"], "ClientCert": pem });
+
     wait::until(&format!("`Authorized` to be {expected}"), || {
         let response = client(cluster, &cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&body))?;
         wait::holds(response.json()["Authorized"] == expected, || response.body.clone())
@@ -62,9 +63,11 @@ fn a_secondary_revokes_without_the_primary_and_forwards_that_after_a_restart() {
     let (wan, primary, mut secondary) = federation();
     let leaf = expect_leaf(&client(&secondary, &secondary.token), "api");
     wait_for_decision(&secondary, &leaf, true);
+
     wan.cut();
     let output = secondary.carrack(&["leaf", "revoke", leaf["SerialNumber"].as_str().unwrap()]).expect_output();
     assert!(output.contains("in this datacenter") && output.contains("has not received"), "{output}");
+
     secondary.server("a").kill();
     secondary.server("a").start(Start::Again);
     secondary.server("a").wait_until_ready();
@@ -74,6 +77,7 @@ fn a_secondary_revokes_without_the_primary_and_forwards_that_after_a_restart() {
         let status = secondary.any().status(&secondary.token)?.to_string();
         wait::holds(status.contains("may still accept 1 certificate"), || status.clone())
     });
+
     wan.heal();
     wait_for_decision(&primary, &leaf, false);
 }
@@ -87,18 +91,21 @@ fn a_tokens_certificates_are_revoked_in_every_datacenter_and_an_unreached_one_is
         let leaves = [&primary, &secondary].map(|cluster| expect_leaf(&client(cluster, secret), "api"));
         (token["AccessorID"].as_str().unwrap().to_owned(), leaves)
     };
-    let revoke =
-        |at: &Cluster, accessor: &str| carrack(at, &["leaf", "revoke", "--accessor", accessor, "--format", "json"]);
+    let revoke = |origin: &Cluster, accessor: &str| {
+        carrack(origin, &["leaf", "revoke", "--accessor", accessor, "--format", "json"])
+    };
+
     let (other, spared) = create_token();
-    for at in [&primary, &secondary] {
+    for origin in [&primary, &secondary] {
         let (accessor, leaves) = create_token();
-        let result = revoke(at, &accessor);
+        let result = revoke(origin, &accessor);
         assert_eq!((result["Revoked"].as_array().unwrap().len(), &result["UnreachedDatacenters"]), (2, &json!([])));
         for cluster in [&primary, &secondary] {
             leaves.iter().for_each(|leaf| wait_for_decision(cluster, leaf, false));
             spared.iter().for_each(|leaf| wait_for_decision(cluster, leaf, true));
         }
     }
+
     wan.cut();
     let result = revoke(&primary, &other);
     assert_eq!(result["Revoked"][0]["SerialNumber"], spared[0]["SerialNumber"]);
@@ -109,9 +116,11 @@ fn a_tokens_certificates_are_revoked_in_every_datacenter_and_an_unreached_one_is
 fn a_removed_datacenter_is_reported_until_it_is_dismissed_and_can_still_be_revoked() {
     let (_wan, primary, secondary) = federation();
     let leaf = expect_leaf(&client(&secondary, &secondary.token), "api");
+
     primary.carrack(&["federation", "remove", "dc2"]).expect_output();
     assert_eq!(problems(&primary), ["removed_datacenter_trusted"]);
     let removed = status(primary.any(), &primary.token).unwrap()["RemovedDatacenters"][0].take();
+
     primary.carrack(&["ca", "dismiss", "--datacenter", "dc2"]).expect_output();
     assert!(problems(&primary).is_empty());
     wait_for_decision(&primary, &leaf, true);
@@ -120,12 +129,14 @@ fn a_removed_datacenter_is_reported_until_it_is_dismissed_and_can_still_be_revok
         let refused = primary.carrack(&["ca", "revoke", "--datacenter", name]);
         assert!(refused.code != Some(0) && refused.errors.contains(error), "{refused:?}");
     }
+
     // Halt the CA to delay the root rotation. Once that rotation finishes, the issuer's revocation is no longer needed.
     primary.carrack(&["ca", "halt"]).expect_output();
     let revoked = carrack(&primary, &["ca", "revoke", "--datacenter", "dc2", "--format", "json"]);
     assert_eq!(revoked["Issuers"], removed["IssuerIDs"]);
     wait_for_decision(&primary, &leaf, false);
     assert_eq!(problems(&primary), ["root_compromised", "revoked_issuer_trusted"]);
+
     primary.carrack(&["ca", "unhalt"]).expect_output();
     wait_for_problems(&primary, &[]);
     assert_eq!(status(primary.any(), &primary.token).unwrap()["RemovedDatacenters"], json!([]));
@@ -136,8 +147,10 @@ fn a_revoked_issuer_denies_only_its_own_leaves_in_every_datacenter_without_their
     let (_wan, primary, secondary) = federation();
     let [good, stolen] = [&primary, &secondary].map(|cluster| expect_leaf(&client(cluster, &cluster.token), "api"));
     let issuer = secondary.any().status(&secondary.token).unwrap()["Ca"]["Issuers"][0]["Id"].take();
+
     primary.carrack(&["ca", "revoke", "--issuer", issuer.as_str().unwrap(), "--force"]).expect_output();
     wait_for_decision(&secondary, &stolen, false);
+
     let renewed = wait::until("the new issuer", || client(&secondary, &secondary.token).read(&leaf_path("db")));
     for cluster in [&primary, &secondary] {
         wait_for_decision(cluster, &stolen, false);
@@ -147,17 +160,20 @@ fn a_revoked_issuer_denies_only_its_own_leaves_in_every_datacenter_without_their
 
 #[test]
 fn a_login_token_is_extended_only_with_what_the_current_binding_rules_grant() {
-    let (cluster, platform) = (Cluster::form(1), Platform::new());
+    let cluster = Cluster::form(1);
+    let platform = Platform::new();
     let operator = client(&cluster, &cluster.token);
     let put = |path: &str, body: Value| operator.send("PUT", path, Some(&body)).unwrap().json();
     put("/v1/acl/auth-method", platform.method("platform", &["name"]));
     let rule = |name: &str| json!({ "AuthMethod": "platform", "BindType": "service", "BindName": name });
     let [own, shared] = ["${value.name}", "shared"].map(|name| put("/v1/acl/binding-rule", rule(name))["ID"].take());
+
     cluster.carrack(&["ca", "config", "LeafCertTTL=1h"]).expect_output();
     let [excluded, admitted] = ["api", "web"].map(|name| {
         let body = json!({ "AuthMethod": "platform", "BearerToken": platform.token(json!({ "name": name })) });
         cluster.any().client().send("POST", "/v1/acl/login", Some(&body)).unwrap().json()
     });
+
     cluster
         .carrack(&["acl", "binding-rule", "update", own.as_str().unwrap(), "--selector", "value.name == web"])
         .expect_output();
@@ -168,6 +184,7 @@ fn a_login_token_is_extended_only_with_what_the_current_binding_rules_grant() {
     let holder = |login: &Value| client(&cluster, login["SecretID"].as_str().unwrap());
     expect_leaf(&holder(&excluded), "api");
     expect_leaf(&holder(&admitted), "web");
+
     let expiry = |login: &Value| holder(login).read("/v1/acl/token/self").unwrap()["ExpirationTime"].take();
     wait::until("the extension", || wait::holds(expiry(&admitted) != admitted["ExpirationTime"], String::new));
     assert_eq!(expiry(&excluded), excluded["ExpirationTime"]);
@@ -177,10 +194,12 @@ fn a_login_token_is_extended_only_with_what_the_current_binding_rules_grant() {
 
 #[test]
 fn a_restarted_server_does_not_wait_for_agents_that_have_the_new_root_from_another_server() {
-    let (mut cluster, directory) = (Cluster::form(3), tempfile::tempdir().unwrap());
+    let mut cluster = Cluster::form(3);
+    let directory = tempfile::tempdir().unwrap();
     let agent = agent(&cluster, "n1", &directory);
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
     let follower = cluster.followers().remove(0);
+
     // Each restart of the follower begins a new grace period for agents to reconnect. The rotation can therefore finish
     // only if the follower skips that wait for agents that got the new root from another server.
     let mut id = None;
@@ -188,6 +207,7 @@ fn a_restarted_server_does_not_wait_for_agents_that_have_the_new_root_from_anoth
         cluster.server(&follower).kill();
         cluster.server(&follower).start(Start::Again);
         cluster.server(&follower).wait_until_ready();
+
         let id = *id.get_or_insert_with(|| rotate(&cluster, &[]));
         std::thread::sleep(Duration::from_secs(4));
         let status = status(cluster.any(), &cluster.token)?;
@@ -204,12 +224,14 @@ fn an_agent_of_a_busy_secondary_refuses_a_stale_token() {
     secondary.server("a").flags.extend(["--token-staleness-max".into(), "1m".into()]);
     secondary.server("a").start(Start::Again);
     secondary.server("a").wait_until_ready();
+
     let directory = tempfile::tempdir().unwrap();
     let agent = agent(&secondary, "n1", &directory);
     let create = ["acl", "token", "create", "--local", "--policy", "global-management", "--format", "json"];
     let local = client(&secondary, carrack(&secondary, &create)["SecretID"].as_str().unwrap());
     let workload = agent.client().with_token(&primary.token);
     expect_leaf(&workload, "web");
+
     wan.cut();
     let mut services = 0..;
     wait::until("the agent to refuse the token", || {
@@ -221,11 +243,14 @@ fn an_agent_of_a_busy_secondary_refuses_a_stale_token() {
 #[test]
 fn leaf_revoked_lists_more_revocations_than_one_response_has() {
     let cluster = Cluster::form(1);
-    let (operator, status) = (client(&cluster, &cluster.token), cluster.any().status(&cluster.token).unwrap());
+    let operator = client(&cluster, &cluster.token);
+    let status = cluster.any().status(&cluster.token).unwrap();
+
     for serial in 1..=1001 {
         let body =
             json!({ "SerialNumber": format!("{serial:04x}"), "NotAfter": status["Members"][0]["CertificateExpiry"] });
         assert_eq!(operator.send("PUT", "/v1/carrack/revocation", Some(&body)).unwrap().status, 200);
     }
+
     assert_eq!(carrack(&cluster, &["leaf", "revoked", "--format", "json"]).as_array().map(Vec::len), Some(1001));
 }

@@ -18,12 +18,15 @@ fn issue(cluster: &Cluster, service: &str) -> Leaf {
 
 #[test]
 fn revocations_reach_both_datacenters_and_a_secondary_revokes_while_the_primary_is_down() {
-    let (mut primary, scratch) = (Cluster::form(1), temporary_directory());
+    let mut primary = Cluster::form(1);
+    let scratch = temporary_directory();
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let (_first, in_primary) = subscribe(&primary, &scratch.path().join("dc1"));
     let (_second, in_secondary) = subscribe(&secondary, &scratch.path().join("dc2"));
-    let assert_in_both =
-        |leaf: &Leaf, expected| [&in_primary, &in_secondary].iter().for_each(|it| it.assert(leaf, expected));
+    let assert_in_both = |leaf: &Leaf, expected| {
+        [&in_primary, &in_secondary].iter().for_each(|verifier| verifier.assert(leaf, expected))
+    };
+
     for cluster in [&primary, &secondary] {
         let leaf = issue(cluster, "stolen");
         assert_in_both(&leaf, VALID);
@@ -32,31 +35,38 @@ fn revocations_reach_both_datacenters_and_a_secondary_revokes_while_the_primary_
         assert_in_both(&leaf, REVOKED);
     }
 
-    let (kept, local) = (issue(&primary, "kept"), issue(&secondary, "local"));
+    let unrevoked = issue(&primary, "kept");
+    let local = issue(&secondary, "local");
     primary.kill_all();
+
     let unconfirmed = secondary.carrack(&["leaf", "revoke", &local.serial, "--watch", "--timeout", "1s"]);
     assert_eq!(unconfirmed.code, Some(1), "{unconfirmed:?}");
     assert_contains(&unconfirmed.output, "cannot check the CRL subscribers in dc1");
     in_secondary.wait_for(&local, REVOKED);
     in_primary.assert(&local, VALID);
-    assert_in_both(&kept, VALID);
+    assert_in_both(&unrevoked, VALID);
+
     primary.server("a").start(Start::Again);
     in_primary.wait_for(&local, REVOKED);
 }
 
 #[test]
 fn a_remote_certificate_under_a_revoked_root_is_not_reported_as_missing_from_the_crls() {
-    let (primary, scratch) = (Cluster::form(1), temporary_directory());
+    let primary = Cluster::form(1);
+    let scratch = temporary_directory();
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let _subscriber = subscribe(&primary, scratch.path());
-    let (stolen, operator) = (issue(&secondary, "stolen"), client(&primary));
+    let stolen = issue(&secondary, "stolen");
+    let operator = client(&primary);
     let old_root = text(&wait::until("the roots", || operator.read("/v1/connect/ca/roots"))["ActiveRootID"]);
+
     primary.carrack(&["ca", "rotate", "--yes", "--watch"]).expect_output();
     secondary.carrack(&["leaf", "revoke", &stolen.serial]).expect_output();
     primary.carrack(&["ca", "revoke", "--root", &old_root, "--force"]).expect_output();
 
     // The status reports this later revocation only after the first one would be overdue too.
-    let (mistyped, until) = (["11"; 20].join(":"), super::recovery::in_one_hour());
+    let mistyped = ["11"; 20].join(":");
+    let until = super::recovery::in_one_hour();
     primary.carrack(&["leaf", "revoke", &mistyped, "--until", &until]).expect_output();
     wait_for_problem(&primary, "crl_incomplete", &format!("lack 1 revoked certificate, such as {mistyped}"));
 }
@@ -73,7 +83,7 @@ fn a_recovered_primary_gets_missing_crls_from_a_secondary_and_does_not_restore_a
 
     // The backup has the CRL of the revoked issuer, and lacks the CRL of its replacement.
     primary.carrack(&["ca", "revoke", "--issuer", &withdrawn.issuer, "--force"]).expect_output();
-    let [kept, stolen] = ["kept", "stolen"].map(|service| issue(&primary, service));
+    let [unrevoked, stolen] = ["kept", "stolen"].map(|service| issue(&primary, service));
     primary.carrack(&["leaf", "revoke", &stolen.serial]).expect_output();
     in_secondary.wait_for(&stolen, REVOKED);
     in_secondary.wait_for(&withdrawn, NO_CRL);
@@ -82,6 +92,7 @@ fn a_recovered_primary_gets_missing_crls_from_a_secondary_and_does_not_restore_a
     let mut recovered = Server::new("recovered", operator.directory());
     recovered.recover_command(&backup, &operator.path("recovery.key")).run().expect_output();
     recovered.start(Start::Again);
+
     secondary.kill_all();
     secondary.server("a").flags.extend(["--server-address".into(), recovered.grpc.to_string()]);
     secondary.server("a").start(Start::Again);
@@ -95,7 +106,7 @@ fn a_recovered_primary_gets_missing_crls_from_a_secondary_and_does_not_restore_a
         [in_primary, in_secondary, Verifier::download(secondary.any(), &secondary.token, operator.directory())]
     {
         verifier.assert(&withdrawn, NO_CRL);
-        verifier.wait_for(&kept, VALID);
+        verifier.wait_for(&unrevoked, VALID);
         verifier.assert(&stolen, REVOKED);
     }
 }

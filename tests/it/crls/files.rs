@@ -12,6 +12,7 @@ fn certificate_page(cluster: &Cluster, leaf: &Leaf) -> String {
     let browser = cluster.any().client().with_header("origin", &format!("http://{}", cluster.any().http));
     let signed_in = browser.post_form("/ui/sign-in", &format!("token={}", cluster.token)).expect("failed to sign in");
     let cookie = signed_in.header("set-cookie").and_then(|header| header.split(';').next());
+
     let browser = browser.with_header("cookie", cookie.expect("the response has no cookie"));
     let page = browser.send("GET", &format!("/ui/certificates/details?serial={}", leaf.serial), None);
     page.expect("the HTTP request failed").body.replace("&#x2f;", "/")
@@ -19,8 +20,10 @@ fn certificate_page(cluster: &Cluster, leaf: &Leaf) -> String {
 
 #[test]
 fn an_agent_updates_crls_during_a_halt_and_a_subscriber_that_has_not_loaded_them_is_named() {
-    let (cluster, scratch) = (Cluster::form(1), temporary_directory());
-    let (path, base) = (|name: &str| scratch.path().join(name), scratch.path().display());
+    let cluster = Cluster::form(1);
+    let scratch = temporary_directory();
+    let path = |name: &str| scratch.path().join(name);
+    let base = scratch.path().display();
     write(&path("token"), &cluster.token);
     let config = format!(
         r#"
@@ -39,12 +42,15 @@ fn an_agent_updates_crls_during_a_halt_and_a_subscriber_that_has_not_loaded_them
         "#
     );
     write(&path("agent.toml"), &config);
+
     let mut agent = Agent::new("agent", scratch.path());
     agent.flags = vec!["--config".into(), format!("{base}/agent.toml")];
     agent.start(Some(&cluster.agent_token("host")));
-    let (id, verifier) = (wait_for_acknowledgement(&cluster), Verifier(path("web")));
+    let id = wait_for_acknowledgement(&cluster);
+    let verifier = Verifier(path("web"));
     assert!(id.starts_with("agent/host/") && id.ends_with("/web"), "{id}");
-    let [first, second, third, kept] =
+
+    let [first, second, third, unrevoked] =
         ["first", "second", "third", "kept"].map(|service| Leaf::issue(cluster.any(), &cluster.token, service));
     let watch =
         |leaf: &Leaf, flags: &[&str]| cluster.carrack(&[&["leaf", "revoke", &leaf.serial, "--watch"], flags].concat());
@@ -61,10 +67,12 @@ fn an_agent_updates_crls_during_a_halt_and_a_subscriber_that_has_not_loaded_them
     cluster.carrack(&["leaf", "revoke", &second.serial]).expect_output();
     wait::until("the reload hook to fail", || wait::holds(agent.log().contains("exit status: 1"), || agent.log()));
     verifier.assert(&second, REVOKED);
+
     // After a successful hook, the acknowledgement would follow in 2 s.
     let failed = watch(&second, &["--timeout", "4s"]);
     assert_eq!(failed.code, Some(1), "{failed:?}");
     assert_contains(&failed.output, &format!("enforced by 0 of 1 CRL subscriber.\nNot enforced in dc1: {id}\n"));
+
     let page = certificate_page(&cluster, &second);
     assert_contains(&page, "0 of 1 enforce the revocation");
     assert_contains(&page, &format!("Not yet: {id}"));
@@ -87,7 +95,7 @@ fn an_agent_updates_crls_during_a_halt_and_a_subscriber_that_has_not_loaded_them
     fs::remove_file(path("broken")).expect("failed to remove the file");
     agent.start(None);
     assert_eq!(progress(&watch(&third, &["--format", "json"]).expect_output()), json!([1, 1, []]));
-    for (leaf, expected) in [(first, REVOKED), (second, REVOKED), (third, REVOKED), (kept, VALID)] {
+    for (leaf, expected) in [(first, REVOKED), (second, REVOKED), (third, REVOKED), (unrevoked, VALID)] {
         verifier.assert(leaf, expected);
     }
     verifier.assert(path("web/web.pem"), VALID);

@@ -11,13 +11,15 @@ use super::{
 
 #[test]
 fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is_removed() {
-    let (mut cluster, scratch) = (Cluster::form(1), temporary_directory());
+    let mut cluster = Cluster::form(1);
+    let scratch = temporary_directory();
     let (renewal, verifier) = subscribe(&cluster, &scratch.path().join("tls"));
     let id = wait_for_acknowledgement(&cluster);
     assert_eq!(renewal.stop(), Some(0));
     assert_contains(&cluster.carrack(&["ca", "rotate", "--plan"]).expect_output(), &id);
 
-    let (operator, new_server) = (client(&cluster), cluster.add("b").client());
+    let operator = client(&cluster);
+    let new_server = cluster.add("b").client();
     let active_root = || operator.read("/v1/connect/ca/roots").map(|mut bundle| bundle["ActiveRootID"].take());
     let first_root = wait::until("the active root", active_root);
     cluster.carrack(&["ca", "rotate"]).expect_output();
@@ -35,12 +37,15 @@ fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is
 
         let rotation = operator.read("/v1/carrack/ca")?["Rotation"].take();
         let mut waits = rotation["WaitDetails"].as_array().into_iter().flatten();
-        wait::holds(waits.any(|it| it["Kind"] == "crls" && it.to_string().contains(&id)), || rotation.to_string())
+        wait::holds(waits.any(|detail| detail["Kind"] == "crls" && detail.to_string().contains(&id)), || {
+            rotation.to_string()
+        })
     };
     wait::until("the issuer and the rotation to wait for the subscriber", check_waiting);
 
     cluster.kill_all();
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
+
     wait_for_problem(&cluster, "crl_subscribers_late", &id);
     wait::until("both waits to continue after the crash", check_waiting);
     assert_eq!(wait::until("the active root", active_root), first_root);
@@ -51,8 +56,10 @@ fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is
     cluster.carrack(&["ca", "crl-subscribers", "--remove", &id]).expect_output();
     cluster.server("b").wait_until_ready();
     wait::until("the new root to be active", || wait::holds(active_root()? != first_root, String::new));
+
     let after = Leaf::issue(&cluster.servers[1], &cluster.token, "after");
     verifier.assert(&after, NO_CRL);
+
     let _restarted = subscribe(&cluster, &verifier.0);
     verifier.wait_for(&after, VALID);
     assert_eq!(wait_for_acknowledgement(&cluster), id);
@@ -60,7 +67,8 @@ fn a_new_issuer_and_a_rotation_wait_across_a_crash_until_a_stopped_subscriber_is
 
 #[test]
 fn a_revocation_is_reported_while_its_server_is_down_and_revoking_an_issuer_withdraws_its_crl() {
-    let (mut cluster, scratch) = (Cluster::form(3), temporary_directory());
+    let mut cluster = Cluster::form(3);
+    let scratch = temporary_directory();
     let (renewal, verifier) = subscribe(&cluster, &scratch.path().join("tls"));
     let [of_a, of_b, of_c] = [0, 1, 2].map(|index| Leaf::issue(&cluster.servers[index], &cluster.token, "api"));
 
@@ -70,6 +78,7 @@ fn a_revocation_is_reported_while_its_server_is_down_and_revoking_an_issuer_with
     wait_for_problem(&cluster, "crl_incomplete", &format!("carrack ca withdraw --issuer {}", of_c.issuer));
     assert_contains(&cluster.carrack(&["status", "--quiet"]).output, &of_c.serial);
     verifier.assert(&of_c, VALID);
+
     cluster.server("c").start(Start::Again);
     verifier.wait_for(&of_c, REVOKED);
     let problems = cluster.carrack(&["status", "--quiet"]).output;

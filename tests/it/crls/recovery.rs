@@ -14,9 +14,12 @@ pub(super) fn in_one_hour() -> String {
 
 #[test]
 fn a_restarted_subscriber_keeps_a_lost_revocation_and_the_status_names_one_that_no_crl_can_list() {
-    let (operator, scratch) = (Operator::new(), temporary_directory());
-    let (mut cluster, directory) = (operator.form(1), scratch.path().join("web"));
+    let operator = Operator::new();
+    let scratch = temporary_directory();
+    let mut cluster = operator.form(1);
+    let directory = scratch.path().join("web");
     let (renewal, verifier) = subscribe(&cluster, &directory);
+
     let stolen = Leaf::issue(cluster.any(), &cluster.token, "stolen");
     let backup = operator.save(&cluster, "old.snap");
     let unrecorded = Leaf::issue(cluster.any(), &cluster.token, "unrecorded");
@@ -27,6 +30,7 @@ fn a_restarted_subscriber_keeps_a_lost_revocation_and_the_status_names_one_that_
     cluster.carrack(&["leaf", "revoke", &unrecorded.serial, "--until", &in_one_hour()]).expect_output();
     let _restarted = subscribe(&cluster, &directory);
     wait_for_acknowledgement(&cluster);
+
     verifier.wait_for(Leaf::issue(cluster.any(), &cluster.token, "new"), VALID);
     verifier.assert(&stolen, REVOKED);
     verifier.assert(&unrecorded, VALID);

@@ -75,7 +75,7 @@ fn withdrawing_a_removed_servers_issuer_needs_force_for_a_certificate_in_use() {
     let scratch = temporary_directory();
     cluster.carrack(&["intention", "create", "--allow", "api", "web"]).expect_output();
     let (_renewal, verifier) = subscribe(&cluster, &scratch.path().join("tls"));
-    let [kept, orphaned] = [0, 1].map(|index| Leaf::issue(&cluster.servers[index], &cluster.token, "api"));
+    let [unaffected, orphaned] = [0, 1].map(|index| Leaf::issue(&cluster.servers[index], &cluster.token, "api"));
 
     cluster.carrack(&["members", "remove", "b"]).expect_output();
     cluster.servers.truncate(1);
@@ -93,7 +93,7 @@ fn withdrawing_a_removed_servers_issuer_needs_force_for_a_certificate_in_use() {
     verifier.wait_for(&orphaned, NO_CRL);
     wait_for_gnutls(&verifier, &orphaned, false);
     wait_for_denial(&client(&cluster), &orphaned, "dc1");
-    verifier.assert(&kept, VALID);
+    verifier.assert(&unaffected, VALID);
     wait_until_healthy(&cluster);
 
     let listed = cluster.carrack(&["ca", "revoked", "--format", "json"]).expect_json();

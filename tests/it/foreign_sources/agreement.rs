@@ -38,6 +38,7 @@ impl Generator {
             let test = generator.pick(&["Exact", "Prefix", "Suffix", "Contains"]);
             json!({ "Header": [{ "Name": name, test: generator.pick(values), "Invert": generator.below(4) == 0 }] })
         };
+
         let http = match self.below(6) {
             0 => json!({ "PathPrefix": self.pick(&["/", "/admin", "/v1/"]) }),
             1 => json!({ "PathExact": self.pick(&["/secret", "/admin/v1"]) }),
@@ -81,7 +82,9 @@ fn explain(federation: &Federation, source: &str, request: &[(&str, String)]) ->
 fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
     let federation = Federation::form("allow");
     let own_id = |service: &str| format!("spiffe://ours.test/ns/default/dc/dc1/svc/{service}");
-    let (mut generator, mut outcomes) = (Generator(0), BTreeSet::new());
+    let mut generator = Generator(0);
+    let mut outcomes = BTreeSet::new();
+
     for round in 0..ROUNDS {
         // `marker` is a source that only this round's config entry allows. Once the agent allows it, the agent has
         // received the whole entry.
@@ -89,6 +92,7 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
         let sources = ["api", "*", PARTNER_API, PARTNER_WORKLOAD].into_iter().filter_map(|name| generator.source(name));
         let sources: Vec<Value> = sources.chain([json!({ "Name": marker, "Action": "allow" })]).collect();
         let entry = json!({ "Kind": "service-intentions", "Name": "web", "Sources": sources });
+
         let server = federation.ours.any().client().with_token(&federation.ours.token);
         let written = server.send("PUT", "/v1/config", Some(&entry)).expect("the HTTP request failed");
         assert_eq!(written.status, 200, "{}", written.body);
@@ -97,9 +101,9 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
         for source in ["api", "other", PARTNER_API, PARTNER_WORKLOAD] {
             let client = if source.starts_with("spiffe:") { source.to_owned() } else { own_id(source) };
             let is_allowed = explain(&federation, source, &[])["Allowed"] == true;
-            let question = json!({ "Target": "web", "ClientCertURI": client });
+            let body = json!({ "Target": "web", "ClientCertURI": client });
             assert_eq!(
-                federation.authorize(&question),
+                federation.authorize(&body),
                 [is_allowed; 2],
                 "wrong authorize decision for {source} under {entry}"
             );
@@ -112,11 +116,13 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
             for _ in 0..REQUESTS_PER_CLIENT {
                 let segments: Vec<&str> = (0..=generator.below(3)).map(|_| generator.pick(&SEGMENTS)).collect();
                 let path = format!("/{}{}", segments.join("/"), generator.pick(&["", "?a=/admin"]));
-                let (method, host) = (generator.pick(&METHODS), generator.pick(&HOSTS));
+                let method = generator.pick(&METHODS);
+                let host = generator.pick(&HOSTS);
                 let roles: Vec<&str> = (0..generator.below(3)).map(|_| generator.pick(&ROLES)).collect();
                 let mut request =
                     vec![("method", method.into()), ("path", path.clone()), ("header", format!("Host: {host}"))];
                 request.extend(roles.iter().map(|role| ("header", format!("X-Role: {role}"))));
+
                 let explained = explain(&federation, source, &request);
                 let decided = federation.ext_authz(&client, Some(as_envoy_sends_it(method, &path, host, &roles)));
                 assert_eq!(decided, Ok(explained["Allowed"] == true), "{source}: {request:?}: {explained}");
@@ -124,5 +130,6 @@ fn explain_authorize_and_ext_authz_agree_on_random_rules_and_requests() {
             }
         }
     }
+
     assert_eq!(outcomes.len(), 8, "expected each client to be both allowed and denied: {outcomes:?}");
 }

@@ -39,8 +39,8 @@ fn agent_with_socket(cluster: &Cluster, directory: &TempDir) -> (Agent, PathBuf)
 }
 
 #[track_caller]
-fn expect_usage_error(ended: &CommandResult, reason: &str) {
-    assert!(ended.code == Some(2) && ended.errors.contains(reason), "{ended:?}");
+fn expect_usage_error(result: &CommandResult, reason: &str) {
+    assert!(result.code == Some(2) && result.errors.contains(reason), "{result:?}");
 }
 
 #[test]
@@ -48,8 +48,9 @@ fn binding_rules_bind_names_in_the_named_namespace() {
     let cluster = cluster_with_team();
     let rule = |line: &str| manage(&cluster, &format!("acl binding-rule {line} --format json"));
     let create = "create --method unix --bind-type service --bind-name web";
-    let (own, other) =
-        (json_field(rule(&format!("{create} --namespace team-a")), "ID"), json_field(rule(create), "ID"));
+    let own = json_field(rule(&format!("{create} --namespace team-a")), "ID");
+    let other = json_field(rule(create), "ID");
+
     let names = |line: &str| {
         let rules = rule(line).expect_json();
         let names = rules
@@ -61,6 +62,7 @@ fn binding_rules_bind_names_in_the_named_namespace() {
         names.sort();
         names
     };
+
     assert_eq!(names("list"), ["team-a/web", "web"]);
     assert_eq!(names("list --namespace team-a"), ["team-a/web"]);
     assert_eq!(names("list --namespace default"), ["web"]);
@@ -69,23 +71,30 @@ fn binding_rules_bind_names_in_the_named_namespace() {
     for change in [format!("update {other} --bind-name api"), format!("delete {other}")] {
         expect_usage_error(&rule(&format!("{change} --namespace team-a")), "is not in the namespace `team-a`");
     }
+
     let node = rule("create --method unix --bind-type node --bind-name n1 --namespace team-a");
     expect_usage_error(&node, "cannot bind a node");
+
     rule(&format!("delete {own} --namespace team-a")).expect_output();
     assert_eq!(names("list"), ["web"]);
 }
 
 #[test]
 fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
+    let cluster = cluster_with_team();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let (_agent, socket) = agent_with_socket(&cluster, &directory);
+
     let selector = format!("unix.uid == {}", getuid().as_raw());
     for service in ["web", "api"] {
         let create = words("--namespace team-a acl binding-rule create --method unix --bind-type service");
         cluster.carrack(&[&create[..], &["--selector", &selector, "--bind-name", service]].concat()).expect_output();
     }
     manage(&cluster, "--namespace team-a intention create --allow api web").expect_output();
-    let (program, inbound, outbound) = (start_echo_server(), free_address(), free_address());
+
+    let program = start_echo_server();
+    let inbound = free_address();
+    let outbound = free_address();
     let start = |service: &str, line: String| {
         let proxy = Proxy::start(service, &socket, &words(&format!("--namespace team-a {line}")));
         let ready = format!("proxy of team-a/{service}");
@@ -95,6 +104,7 @@ fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
     let _web = start("web", format!("--listen {inbound} --to {program}"));
     let upstreams = format!("--upstream web={outbound}@{inbound} --upstream default/db={}@{inbound}", free_address());
     let api = start("api", upstreams);
+
     wait::until("a connection through both proxies", || EchoClient::connect(outbound));
     wait::until("the list of upstreams", || wait::holds(api.log().contains("=> default/db at"), || api.log()));
     assert!(!api.log().contains("note:"), "{}", api.log());
@@ -103,38 +113,42 @@ fn proxies_use_the_named_namespace_for_their_service_and_upstreams() {
 #[test]
 fn envoy_bootstrap_pins_upstreams_to_the_named_namespace() {
     let bootstrap = |line: &str| Carrack::new(words(&format!("envoy bootstrap {line}=127.0.0.1:1@127.0.0.1:2")));
-    let pins = |ended: &CommandResult, namespace: &str| {
+    let pins = |result: &CommandResult, namespace: &str| {
         // The printed SPIFFE ID matcher is a regular expression in JSON, in which `-` is escaped.
-        ended.output.replace('\\', "").contains(&format!("/ns/{namespace}/dc/[^/]+/svc/web"))
+        result.output.replace('\\', "").contains(&format!("/ns/{namespace}/dc/[^/]+/svc/web"))
     };
+
     for command in [
         bootstrap("--namespace team-a api --upstream web"),
         bootstrap("api --upstream web").env("CONSUL_NAMESPACE", "team-a"),
     ] {
-        let ended = command.run();
-        assert!(pins(&ended, "team-a") && ended.errors.is_empty(), "{ended:?}");
-        assert_eq!(ended.expect_json()["node"]["id"], "team-a/api");
+        let result = command.run();
+        assert!(pins(&result, "team-a") && result.errors.is_empty(), "{result:?}");
+        assert_eq!(result.expect_json()["node"]["id"], "team-a/api");
     }
+
     for (line, has_hint) in [
         ("team-a/api --upstream web", true),
         ("team-a/api --upstream default/web", false),
         ("--namespace team-a api --upstream default/web", false),
         ("api --upstream web", false),
     ] {
-        let ended = bootstrap(line).run();
-        assert!(pins(&ended, "default"), "{ended:?}");
-        assert_eq!(ended.errors.contains("the upstream `web` resolves to default/web"), has_hint, "{ended:?}");
+        let result = bootstrap(line).run();
+        assert!(pins(&result, "default"), "{result:?}");
+        assert_eq!(result.errors.contains("the upstream `web` resolves to default/web"), has_hint, "{result:?}");
     }
 }
 
 #[test]
 fn printed_service_names_mean_the_same_service_when_typed_back() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
+    let cluster = cluster_with_team();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let rules = "acl = \"write\" service_prefix \"\" { policy = \"write\" intentions = \"write\" }";
     let create = words("--namespace team-a acl policy create --name administrators --rules");
     cluster.carrack(&[&create[..], &[rules]].concat()).expect_output();
     let token = manage(&cluster, "--namespace team-a acl token create --policy administrators --format json");
     let administrator = json_field(token, "SecretID");
+
     let sources = ["default/web", "team-a/web", "default/*", "team-a/*", "*/*"];
     for source in sources {
         manage(&cluster, &format!("intention create --allow {source} team-a/db --description {source}"))
@@ -147,13 +161,18 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
         let table = run("intention match team-a/db").expect_output();
         let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|row| row.split_whitespace().collect()).collect();
         assert_eq!(rows.len(), sources.len(), "{table}");
+
         for row in rows {
-            let (source, destination, meant) = (row[0], row[1], row[4]);
-            let line = format!("intention create --allow {source} {destination} --description {meant} --format json");
+            let source = row[0];
+            let destination = row[1];
+            let expected_source = row[4];
+            let line = format!(
+                "intention create --allow {source} {destination} --description {expected_source} --format json"
+            );
             let written = run(&line).expect_json();
             let field =
                 |name: &str| written[name].as_str().expect("the field is missing or is not a string").to_owned();
-            assert_eq!(format!("{}/{}", field("SourceNS"), field("SourceName")), meant, "{table}");
+            assert_eq!(format!("{}/{}", field("SourceNS"), field("SourceName")), expected_source, "{table}");
         }
         assert_eq!(table.lines().any(|row| row.starts_with("web ")), token == &cluster.token && flag.is_empty());
     }
@@ -161,14 +180,16 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
     let get = |name: &str| format!("leaf get {name} --out {} --format json", directory.path().display());
     let identity = json_field(manage(&cluster, &format!("--namespace team-a {}", get("default/web"))), "SpiffeID");
     assert!(identity.contains("/ns/default/"), "{identity}");
+
     for line in [get("default/web"), "acl token create --service-identity default/web".into()] {
-        let ended = cluster.any().carrack(&administrator, &words(&line));
+        let result = cluster.any().carrack(&administrator, &words(&line));
         assert_eq!(
-            ended.code,
+            result.code,
             Some(1),
-            "expected the command to fail instead of treating default/web as team-a/web: {ended:?}"
+            "expected the command to fail instead of treating default/web as team-a/web: {result:?}"
         );
     }
+
     for kind in ["token create", "role create --name web"] {
         manage(&cluster, &format!("--namespace team-a acl {kind} --service-identity web")).expect_output();
     }
@@ -180,24 +201,29 @@ fn printed_service_names_mean_the_same_service_when_typed_back() {
 
 #[test]
 fn certificates_are_exported_and_revoked_only_in_the_named_namespace() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
+    let cluster = cluster_with_team();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let [own, other] = ["team-a/web", "default/web"].map(|service| {
         let out = directory.path().join(service);
         manage(&cluster, &format!("leaf get {service} --out {} --format json", out.display())).expect_json()
     });
+
     let text = |leaf: &serde_json::Value, field: &str| {
         leaf[field].as_str().expect("the field is missing or is not a string").to_owned()
     };
     let within = |line: &str| manage(&cluster, &format!("--namespace team-a {line}"));
+
     let exported = within("issuance export").expect_output();
     assert!(exported.lines().count() == 1 && exported.contains("/ns/team-a/"), "{exported}");
 
     for selection in [text(&other, "SerialNumber"), format!("--spiffe-id {}", text(&other, "SpiffeID"))] {
         expect_usage_error(&within(&format!("leaf revoke {selection}")), "is not in the namespace `team-a`");
     }
+
     let accessor = json_field(manage(&cluster, "acl token read self --format json"), "AccessorID");
     let revoked = within(&format!("leaf revoke --accessor {accessor}")).expect_output();
     assert!(revoked.contains("/ns/team-a/") && !revoked.contains("/ns/default/"), "{revoked}");
+
     within(&format!("leaf revoke {}", text(&own, "SerialNumber"))).expect_output();
     let all = manage(&cluster, "leaf revoked --format json").expect_json();
     assert_eq!(all.as_array().map(Vec::len), Some(1), "{all}");
@@ -205,10 +231,13 @@ fn certificates_are_exported_and_revoked_only_in_the_named_namespace() {
 
 #[test]
 fn probes_use_the_named_namespace() {
-    let (cluster, directory) = (cluster_with_team(), TempDir::new().expect("failed to create a temporary directory"));
+    let cluster = cluster_with_team();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let (agent, _) = agent_with_socket(&cluster, &directory);
+
     let probes = format!("web@{0},default/api@{0}", agent.http);
     manage(&cluster, &format!("--namespace team-a ca status --watch --probe {probes}")).expect_output();
+
     for service in ["team-a/web", "default/api"] {
         wait::until("the probe's certificate", || {
             let leaves = manage(&cluster, &format!("leaf list --service {service} --format json")).expect_json();

@@ -21,6 +21,7 @@ impl PartnerCa {
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let root = CertifiedIssuer::self_signed(params, KeyPair::generate().expect("failed to generate a key"))
             .expect("failed to self-sign the root certificate");
+
         set_bundle(host, trust_domain, &root.pem());
         Self(root)
     }
@@ -30,11 +31,14 @@ impl PartnerCa {
     }
 
     fn issue_until(&self, id: &str, not_after: OffsetDateTime) -> Credential {
-        let (mut params, key) = (CertificateParams::default(), KeyPair::generate().expect("failed to generate a key"));
+        let mut params = CertificateParams::default();
+        let key = KeyPair::generate().expect("failed to generate a key");
         params.distinguished_name.push(DnType::OrganizationName, "workload");
         params.subject_alt_names = vec![SanType::URI(id.try_into().expect("the SPIFFE ID is not ASCII"))];
-        (params.is_ca, params.not_after) = (IsCa::ExplicitNoCa, not_after);
+        params.is_ca = IsCa::ExplicitNoCa;
+        params.not_after = not_after;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+
         let leaf = params.signed_by(&key, &self.0).expect("failed to sign the leaf certificate");
         Credential { chain: vec![leaf.der().clone()], key: PrivateKeyDer::Pkcs8(key.serialize_der().into()) }
     }
@@ -49,9 +53,12 @@ fn set_bundle(host: &Host, trust_domain: &str, text: &str) {
 #[test]
 fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
     let host = Host::form();
-    let (partner, third) = (PartnerCa::federate(&host, "partner.test"), PartnerCa::federate(&host, "third.test"));
+    let partner = PartnerCa::federate(&host, "partner.test");
+    let third = PartnerCa::federate(&host, "third.test");
     host.run(&format!("intention create --allow {BILLING} web"));
-    let (inbound, metrics) = (free_address(), free_address());
+
+    let inbound = free_address();
+    let metrics = free_address();
     let mut line = format!("--listen {inbound} --to {} --listen-metrics {metrics}", start_echo_server());
     let upstreams = [
         (BILLING, partner.issue(BILLING), true),
@@ -69,6 +76,7 @@ fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
         (listen, is_accepted)
     });
     let web = host.proxy("web", &line);
+
     wait::until("the partner's client to be allowed", || partner.issue(BILLING).reach(inbound));
     for (index, (listen, is_accepted)) in upstreams.into_iter().enumerate() {
         assert_eq!(
@@ -78,18 +86,20 @@ fn a_partner_is_accepted_only_by_its_full_id_and_its_own_bundle() {
             web.log()
         );
     }
+
     // The service `api` of the local trust domain may reach `web`.
     let own_api = "spiffe://ours.test/ns/default/dc/dc1/svc/api";
     for client in [partner.issue(PARTNER_API), partner.issue(own_api), third.issue(BILLING)] {
         assert!(client.reach(inbound).is_err(), "{:?}", client.facts(0).uris);
     }
-    let counted = Http::new(metrics).send("GET", "/metrics", None).expect("failed to fetch the metrics").body;
+
+    let metrics_text = Http::new(metrics).send("GET", "/metrics", None).expect("failed to fetch the metrics").body;
     for labels in [
         format!(r#"direction="in",peer="{BILLING}",outcome="allowed""#),
         format!(r#"direction="in",peer="{PARTNER_API}",outcome="denied""#),
         format!(r#"direction="out",peer="{PARTNER_WEB}",outcome="allowed""#),
     ] {
-        assert!(counted.contains(&labels), "{labels}: {counted}");
+        assert!(metrics_text.contains(&labels), "{labels}: {metrics_text}");
     }
 }
 
@@ -101,15 +111,21 @@ fn connections_with_a_partner_are_reset_when_its_root_is_withdrawn() {
         &|| set_bundle(&host, "partner.test", r#"{"keys": []}"#),
         &|| drop(host.run("bundle delete partner.test")),
     ];
+
     for withdraw in withdrawals {
         let billing = PartnerCa::federate(&host, "partner.test").issue(BILLING);
         host.run(&format!("intention create --allow {BILLING} web"));
-        let (inbound, outbound, program, remote) =
-            (free_address(), free_address(), start_echo_server(), billing.serve(""));
+
+        let inbound = free_address();
+        let outbound = free_address();
+        let program = start_echo_server();
+        let remote = billing.serve("");
         let _web =
             host.proxy("web", &format!("--listen {inbound} --to {program} --upstream {BILLING}={outbound}@{remote}"));
+
         let mut client = wait::until("the partner's client to be allowed", || billing.reach(inbound));
         let (mut program, _) = greet(outbound).expect("failed to connect to the partner trust domain's server");
+
         withdraw();
         assert_reset(&mut client);
         assert_reset(&mut program);
@@ -120,13 +136,16 @@ fn connections_with_a_partner_are_reset_when_its_root_is_withdrawn() {
 #[test]
 fn a_connection_is_reset_when_the_upstreams_certificate_expires() {
     let host = Host::form();
-    let (partner, listen) = (PartnerCa::federate(&host, "partner.test"), free_address());
+    let partner = PartnerCa::federate(&host, "partner.test");
+    let listen = free_address();
+
     let (api, mut open) = wait::until("a connection within the certificate's lifetime", || {
         let now = std::time::UNIX_EPOCH.elapsed().expect("the system clock is before the Unix epoch");
         let remote = partner.issue_until(BILLING, OffsetDateTime::UNIX_EPOCH + now + Duration::from_secs(6)).serve("");
         let api = host.proxy("api", &format!("--upstream {BILLING}={listen}@{remote}"));
         Ok((api, greet(listen)?.0))
     });
+
     assert_reset(&mut open);
     api.wait_for_log("the upstream's certificate has expired");
 }

@@ -21,8 +21,10 @@ struct Route {
 impl Route {
     fn start(host: &Host) -> Self {
         let program = TcpListener::bind("127.0.0.1:0").expect("failed to bind a free port");
-        let (inbound, outbound, to) =
-            (free_address(), free_address(), program.local_addr().expect("failed to get the listener's address"));
+        let inbound = free_address();
+        let outbound = free_address();
+        let to = program.local_addr().expect("failed to get the listener's address");
+
         let api = host.proxy("api", &format!("--upstream web={outbound}@{inbound}"));
         let web = host.proxy("web", &format!("--listen {inbound} --to {to}"));
         Self { program, inbound, outbound, proxies: [api, web] }
@@ -38,7 +40,8 @@ impl Route {
 
     /// Returns the client's end and the server's end of a connection that has carried data.
     fn open(&self) -> [TcpStream; 2] {
-        let (mut client, mut server) = (connect(self.outbound), self.accept());
+        let mut client = connect(self.outbound);
+        let mut server = self.accept();
         client.write_all(b"half").expect("the client failed to write");
         server.read_exact(&mut [0; 4]).expect("the server failed to read");
         [client, server]
@@ -49,12 +52,14 @@ impl Route {
 fn resets_and_half_closes_are_passed_on_in_both_directions() {
     let host = Host::form();
     let route = Route::start(&host);
+
     for side in [0, 1] {
         let open = || {
-            let mut ends = route.open();
-            ends.rotate_left(side);
-            ends
+            let mut streams = route.open();
+            streams.rotate_left(side);
+            streams
         };
+
         // Closing a socket that has unread data sends a reset.
         let [mut near, mut far] = open();
         far.write_all(b"unread").expect("failed to write to the connection");
@@ -67,6 +72,7 @@ fn resets_and_half_closes_are_passed_on_in_both_directions() {
         let [mut near, mut far] = open();
         near.shutdown(Shutdown::Write).expect("failed to half-close the connection");
         assert_eq!(far.read(&mut [0]).expect("the stream ended with an error instead of EOF"), 0);
+
         let writer = thread::spawn(move || far.write_all(&vec![7; LARGE_BYTES]));
         assert_eq!(
             near.read_to_end(&mut Vec::new()).expect("the stream ended with an error instead of EOF"),
@@ -81,10 +87,12 @@ fn a_tls_stream_without_close_notify_is_delivered_and_then_reset() {
     let host = Host::form();
     let route = Route::start(&host);
     let mut client = host.credential("api").connect(route.inbound);
+
     let writer = thread::spawn(move || client.write_all(&vec![7; LARGE_BYTES]).and_then(|()| client.flush()));
     let mut received = Vec::new();
     let error =
         route.accept().read_to_end(&mut received).expect_err("the stream ended with a clean EOF instead of a reset");
+
     assert_eq!((error.kind(), received.len()), (ErrorKind::ConnectionReset, LARGE_BYTES));
     writer.join().expect("the writer thread panicked").expect("the client failed to write all of its data");
 }
@@ -94,13 +102,15 @@ fn both_programs_see_a_reset_when_a_proxy_exits_or_denies() {
     let host = Host::form();
     for (side, signal) in [(0, Signal::KILL), (1, Signal::KILL), (0, Signal::TERM), (1, Signal::TERM)] {
         let route = Route::start(&host);
-        let mut ends = route.open();
+        let mut streams = route.open();
         route.proxies[side].signal(signal);
-        ends.iter_mut().for_each(assert_reset);
+        streams.iter_mut().for_each(assert_reset);
     }
+
     let route = Route::start(&host);
-    let mut ends = route.open();
+    let mut streams = route.open();
+
     host.run("intention create --deny api web");
-    ends.iter_mut().for_each(assert_reset);
+    streams.iter_mut().for_each(assert_reset);
     assert_reset(&mut connect(route.outbound));
 }

@@ -5,14 +5,21 @@ use super::*;
 #[test]
 fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down() {
     let mut host = Host::form();
-    let (stolen, unseen, good) = (host.credential("web"), host.credential("web"), host.credential("web").serve("good"));
-    let (to_stolen, to_unseen, to_any) = (free_address(), free_address(), free_address());
-    let (thief, other_thief) = (stolen.serve("stolen"), unseen.serve("unseen"));
+    let stolen = host.credential("web");
+    let unseen = host.credential("web");
+    let good = host.credential("web").serve("good");
+    let to_stolen = free_address();
+    let to_unseen = free_address();
+    let to_any = free_address();
+    let thief = stolen.serve("stolen");
+    let other_thief = unseen.serve("unseen");
+
     let upstreams = format!(
         "--upstream web={to_stolen}@{thief} --upstream web={to_unseen}@{other_thief} --upstream web={to_any}@{thief},{good}"
     );
     let api = host.proxy("api", &upstreams);
     let (mut open, _) = greet(to_stolen).expect("failed to connect before the certificate was revoked");
+
     for credential in [&unseen, &stolen] {
         host.run(&format!("leaf revoke {}", credential.facts(0).serial));
     }
@@ -28,17 +35,20 @@ fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down
         }
     };
     check();
+
     host.agent.kill();
     api.wait_for_log("cannot receive trust bundles and revocations");
     check();
 
     // The proxy receives new revocations after the agent has restarted.
     host.agent.start(None);
-    let (later, listen) = (host.credential("web"), free_address());
+    let later = host.credential("web");
+    let listen = free_address();
     drop(api);
     let _api = host.proxy("api", &format!("--upstream web={listen}@{},{thief}", later.serve("later")));
     let (mut open, name) = greet(listen).expect("failed to connect to an upstream with a valid certificate");
     assert_eq!(name, "later");
+
     host.agent.kill();
     host.run(&format!("leaf revoke {}", later.facts(0).serial));
     host.agent.start(None);
@@ -49,15 +59,20 @@ fn a_revoked_upstream_is_disconnected_and_stays_rejected_while_the_agent_is_down
 #[test]
 fn an_upstream_under_a_revoked_issuer_is_disconnected() {
     let host = Host::form();
-    let (stolen, to_stolen, to_new, new) = (host.credential("web"), free_address(), free_address(), free_address());
+    let stolen = host.credential("web");
+    let to_stolen = free_address();
+    let to_new = free_address();
+    let new = free_address();
     let api =
         host.proxy("api", &format!("--upstream web={to_stolen}@{} --upstream web={to_new}@{new}", stolen.serve("")));
     let (mut open, _) = greet(to_stolen).expect("failed to connect before the issuer was revoked");
+
     let issuer = stolen.facts(1).public_key.id;
     host.run(&format!("ca revoke --issuer {issuer} --force"));
     assert_reset(&mut open);
     api.wait_for_log(&format!("the issuing CA with key ID {issuer} is revoked"));
     greet(to_stolen).expect_err("the proxy accepted a certificate from a revoked issuer");
+
     // The status still lists the revoked issuer, so request a certificate to find out whether its replacement is
     // active.
     let client = host.cluster.any().client().with_token(&host.cluster.token);
@@ -69,15 +84,18 @@ fn an_upstream_under_a_revoked_issuer_is_disconnected() {
 #[test]
 fn an_upstream_under_a_revoked_root_is_disconnected() {
     let host = Host::form();
-    let (stolen, listen) = (host.credential("web"), free_address());
+    let stolen = host.credential("web");
+    let listen = free_address();
     let _api = host.proxy("api", &format!("--upstream web={listen}@{}", stolen.serve("")));
     let (mut open, _) = greet(listen).expect("failed to connect while the root was still valid");
+
     host.run("ca rotate");
     let former = wait::until("the rotation to finish", || {
         let status = host.cluster.any().client().with_token(&host.cluster.token).read("/v1/carrack/ca?stale")?;
         status["LastRotation"]["FormerRootID"].as_str().map(str::to_owned).ok_or_else(|| status.to_string())
     });
     greet(listen).expect("the proxy rejected a certificate under a retired root that is still trusted");
+
     host.run(&format!("ca revoke --root {former} --force"));
     assert_reset(&mut open);
     greet(listen).expect_err("the proxy accepted a root that is no longer in the trust bundle");

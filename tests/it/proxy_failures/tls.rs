@@ -22,10 +22,9 @@ pub(super) struct Credential {
 
 impl Credential {
     pub(super) fn read(files: &LeafFiles) -> Self {
-        let (chain, key) = (
-            fs::read(&files.leaf).expect("failed to read the certificate chain"),
-            fs::read(&files.key).expect("failed to read the key file"),
-        );
+        let chain = fs::read(&files.leaf).expect("failed to read the certificate chain");
+        let key = fs::read(&files.key).expect("failed to read the key file");
+
         let chain =
             CertificateDer::pem_slice_iter(&chain).collect::<Result<_, _>>().expect("failed to decode the PEM text");
         Self { chain, key: PrivateKeyDer::from_pem_slice(&key).expect("failed to decode the PEM text") }
@@ -45,8 +44,10 @@ impl Credential {
         let config =
             ServerConfig::builder().with_no_client_auth().with_single_cert(self.chain.clone(), self.key.clone_key());
         let config = Arc::new(config.expect("the key does not match the certificate"));
+
         let listener = TcpListener::bind(address).expect("failed to bind a free port");
         let address = listener.local_addr().expect("failed to get the listener's address");
+
         thread::spawn(move || {
             for socket in listener.incoming().flatten() {
                 let mut stream = StreamOwned::new(
@@ -62,7 +63,7 @@ impl Credential {
         address
     }
 
-    /// Opens a TLS connection, sends a newline, and returns the connection once the `repeating_program` behind
+    /// Opens a TLS connection, sends a newline, and returns the connection once the echo server behind
     /// `address` has responded.
     pub(super) fn reach(&self, address: SocketAddr) -> Result<StreamOwned<ClientConnection, TcpStream>, String> {
         let mut stream = self.connect(address);
@@ -75,6 +76,7 @@ impl Credential {
         let config = config
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())
             .expect("the key does not match the certificate");
+
         let session = ClientConnection::new(Arc::new(config), ServerName::IpAddress(address.ip().into()));
         StreamOwned::new(session.expect("failed to create the TLS connection"), super::connect(address))
     }

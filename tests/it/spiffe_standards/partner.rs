@@ -46,6 +46,7 @@ impl Partner {
         root.distinguished_name.push(DnType::CommonName, name);
         root.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         root.key_usages = vec![KeyUsagePurpose::KeyCertSign];
+
         Self {
             root: CertifiedIssuer::self_signed(root, KeyPair::generate().expect("failed to generate a key"))
                 .expect("failed to self-sign the root certificate"),
@@ -88,14 +89,16 @@ impl Partner {
         let mut leaf =
             CertificateParams::new([name.to_owned()]).expect("the name is not a valid subject alternative name");
         if name.starts_with("spiffe://") {
-            leaf.subject_alt_names = vec![SanType::URI(name.try_into().expect("a URI"))];
+            leaf.subject_alt_names = vec![SanType::URI(name.try_into().expect("the SPIFFE ID is not a valid URI"))];
         }
         leaf.is_ca = IsCa::ExplicitNoCa;
         leaf.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+
         let chain =
             vec![leaf.signed_by(certified, &self.root).expect("failed to sign the leaf certificate").der().clone()];
         let key =
             default_provider().key_provider.load_private_key(PrivateKeyDer::Pkcs8(signing.serialize_der().into()));
+
         let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
             .with_protocol_versions(&[version])
             .expect("the TLS version is not supported")
@@ -104,6 +107,7 @@ impl Partner {
                 chain,
                 key.expect("failed to load the signing key"),
             ))));
+
         Endpoint::start(TlsAcceptor::from(Arc::new(config)))
     }
 }
@@ -120,8 +124,9 @@ pub(super) struct Endpoint {
 impl Endpoint {
     fn start(tls: TlsAcceptor) -> Self {
         let listener = runtime().block_on(TcpListener::bind("127.0.0.1:0")).expect("failed to bind a free port");
-        let (address, responses) =
-            (listener.local_addr().expect("failed to get the listener's address"), Responses::default());
+        let address = listener.local_addr().expect("failed to get the listener's address");
+        let responses = Responses::default();
+
         let served = responses.clone();
         let task = runtime().spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
@@ -130,6 +135,7 @@ impl Endpoint {
                 tokio::spawn(respond(tls.clone(), stream, served.clone()));
             }
         });
+
         Self { address, responses, task }
     }
 
@@ -166,6 +172,7 @@ async fn respond(tls: TlsAcceptor, stream: TcpStream, responses: Responses) -> i
     let mut stream = BufReader::new(tls.accept(stream).await?);
     let mut request = String::new();
     while !request.ends_with("\r\n\r\n") && stream.read_line(&mut request).await? > 0 {}
+
     let path = request.split(' ').nth(1).unwrap_or_default();
     let response = responses.lock().expect("the mutex of the responses is poisoned").get(path).cloned();
     stream.write_all(response.as_deref().unwrap_or("HTTP/1.1 404 Not Found\r\n\r\n").as_bytes()).await?;
