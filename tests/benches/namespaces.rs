@@ -57,11 +57,13 @@ pub(crate) fn compare(
     if arguments.namespaces == 0 {
         return Ok(Vec::new());
     }
+
     let server = cluster.any().client().with_token(&cluster.token);
     let name = name(MEASURED);
     let paths = [("its tokens", "tokens"), ("its roles", "roles"), ("its policies", "policies")];
     let lists = paths.map(|(what, list)| (what, format!("/v1/acl/{list}?ns={name}&stale")));
     fill(cluster, arguments, MEASURED..MEASURED + 1)?;
+
     let measure = || -> anyhow::Result<Vec<(usize, Latencies)>> {
         let mut results = vec![(1, time(|| decision.1.send("POST", decision.0, Some(&decision.2)))?.1)];
         for (_, path) in &lists {
@@ -70,16 +72,18 @@ pub(crate) fn compare(
         }
         Ok(results)
     };
+
     let alone = measure()?;
     fill(cluster, arguments, MEASURED + 1..arguments.namespaces)?;
     let among_all = measure()?;
+
     let labels = std::iter::once("a decision").chain(paths.map(|(what, _)| what));
-    let both = labels.zip(alone).zip(among_all);
-    both.map(|((what, (rows, alone)), (rows_after, among_all))| {
+    let mut comparisons = Vec::new();
+    for ((what, (rows, alone)), (rows_after, among_all)) in labels.zip(alone).zip(among_all) {
         ensure!(rows == rows_after, "the row count of `{what}` changed from {rows} to {rows_after}");
-        Ok(Comparison { what, rows, alone, among_all })
-    })
-    .collect()
+        comparisons.push(Comparison { what, rows, alone, among_all });
+    }
+    Ok(comparisons)
 }
 
 fn name(number: usize) -> String {
@@ -90,43 +94,52 @@ fn time(measure: impl Fn() -> Result<carrack_tests::http::HttpResponse, String>)
     let mut latencies = Vec::with_capacity(SAMPLES);
     let mut last = Value::Null;
     for _ in 0..SAMPLES {
-        let began = Instant::now();
+        let started = Instant::now();
         let response = measure().map_err(anyhow::Error::msg)?;
-        latencies.push(began.elapsed());
+        latencies.push(started.elapsed());
         ensure!(response.status == 200, "{} {}", response.status, response.body);
         last = response.json();
     }
+
     Ok((last, Latencies::new(latencies)))
 }
 
 /// Creates the namespaces in `numbers`, with their roles and tokens.
 fn fill(cluster: &Cluster, arguments: &NamespacesArguments, numbers: std::ops::Range<usize>) -> anyhow::Result<()> {
-    let each = (arguments.tokens / arguments.namespaces, arguments.roles / arguments.namespaces);
-    let (next, end) = (Arc::new(AtomicUsize::new(numbers.start)), numbers.end);
+    let tokens = arguments.tokens / arguments.namespaces;
+    let roles = arguments.roles / arguments.namespaces;
+    let next = Arc::new(AtomicUsize::new(numbers.start));
+    let end = numbers.end;
+
     let writers = (0..WRITERS.min(numbers.len())).map(|number| {
         let server = &cluster.servers[number % cluster.servers.len()];
-        runtime().spawn(write(server.client().with_token(&cluster.token), next.clone(), end, each))
+        runtime().spawn(write(server.client().with_token(&cluster.token), next.clone(), end, tokens, roles))
     });
+
     for writer in writers.collect::<Vec<_>>() {
         runtime().block_on(writer)??;
     }
     Ok(())
 }
 
-async fn write(client: Http, next: Arc<AtomicUsize>, end: usize, each: (usize, usize)) -> anyhow::Result<()> {
+/// Creates the namespaces from `next` up to `end`, each with this many `tokens` and `roles`.
+async fn write(client: Http, next: Arc<AtomicUsize>, end: usize, tokens: usize, roles: usize) -> anyhow::Result<()> {
     loop {
         let number = next.fetch_add(1, Ordering::Relaxed);
         if number >= end {
             return Ok(());
         }
+
         let name = name(number);
         put(&client, "/v1/namespace", &json!({ "Name": name })).await?;
-        for role in 0..each.1 {
+
+        for role in 0..roles {
             let identities = json!([{ "ServiceName": format!("service-{role}") }]);
             let role = json!({ "Name": format!("role-{role}"), "ServiceIdentities": identities });
             put(&client, &format!("/v1/acl/role?ns={name}"), &role).await?;
         }
-        for token in 0..each.0 {
+
+        for token in 0..tokens {
             let identities = json!([{ "ServiceName": format!("service-{token}") }]);
             put(&client, &format!("/v1/acl/token?ns={name}"), &json!({ "ServiceIdentities": identities })).await?;
         }
@@ -159,13 +172,13 @@ impl Comparison {
 pub(crate) fn table(compared: &[Comparison]) -> Table {
     let mut table = Table::new();
     table.set_header(["request in one namespace", "rows", "alone p50 ms", "among all p50 ms", "ratio"]);
-    for one in compared {
+    for comparison in compared {
         table.add_row([
-            one.what.to_owned(),
-            one.rows.to_string(),
-            format!("{:.3}", one.alone.percentile_ms(50)),
-            format!("{:.3}", one.among_all.percentile_ms(50)),
-            format!("{:.2}", one.ratio()),
+            comparison.what.to_owned(),
+            comparison.rows.to_string(),
+            format!("{:.3}", comparison.alone.percentile_ms(50)),
+            format!("{:.3}", comparison.among_all.percentile_ms(50)),
+            format!("{:.2}", comparison.ratio()),
         ]);
     }
     table

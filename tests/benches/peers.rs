@@ -87,7 +87,8 @@ struct Deployment {
 }
 
 pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
-    let (contenders, mut figures) = (find_contenders(arguments)?, Figures::default());
+    let contenders = find_contenders(arguments)?;
+    let mut figures = Figures::default();
     for run in 1..=arguments.runs.get() {
         for Contender { product, program, title } in &contenders {
             progress(&format!("run {run} of {}: {title}", arguments.runs));
@@ -99,11 +100,13 @@ pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
             measure(&deployment?, arguments, &mut |row, value| figures.add(title, row, value))
                 .with_context(|| format!("cannot measure {title}"))?;
         }
+
         let (new_key, csr) = limits::cryptography_micros()?;
         figures.add("machine", "P-256 key generation and signature, µs", new_key);
         figures.add("machine", "P-256 verification and signature, µs", csr);
         figures.add("machine", "durable appends/s", limits::syncs(tempfile::tempdir()?.path())?);
     }
+
     figures.print(arguments.json)?;
     let Some(path) = &arguments.chart else { return Ok(()) };
     let clients = arguments.clients.first().map_or(CLIENTS, |clients| clients.get());
@@ -118,10 +121,12 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
         let program = binary::carrack().into();
         contenders.push(Contender { product: Product::Carrack, program, title: "carrack".into() });
     }
+
     for path in &arguments.compare_with {
         let program = path.canonicalize().with_context(|| format!("cannot find --compare-with {}", path.display()))?;
         contenders.push(Contender { product: Product::Carrack, title: program.display().to_string(), program });
     }
+
     let peers = [(Product::Vault, "vault"), (Product::Bao, "bao"), (Product::Consul, "consul")];
     for (product, name) in peers.into_iter().filter(|(product, _)| is_selected(*product)) {
         let Some(program) = program::on_path(name) else {
@@ -129,14 +134,18 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
             progress(&format!("skipping `{name}`, which is not on PATH"));
             continue;
         };
+
         let output = Command::new(&program).arg("version").env("CHECKPOINT_DISABLE", "1").output();
         let output = output.with_context(|| format!("cannot run {}", program.display()))?;
         ensure!(output.status.success(), "`{name} version` failed: {}", String::from_utf8_lossy(&output.stderr));
+
         // The output starts like "Vault v2.0.1, built".
         let version = String::from_utf8_lossy(&output.stdout);
-        let title = Vec::from_iter(version.split_whitespace().take(2).map(|it| it.trim_matches(['v', ',']))).join(" ");
+        let title =
+            Vec::from_iter(version.split_whitespace().take(2).map(|word| word.trim_matches(['v', ',']))).join(" ");
         contenders.push(Contender { product, program, title });
     }
+
     Ok(contenders)
 }
 
@@ -145,12 +154,14 @@ fn start_carrack(program: &std::path::Path) -> anyhow::Result<Deployment> {
     let leader = cluster.leader_server();
     let mut addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.http));
     addresses.sort_by_key(|address| *address != leader.http);
+
     let tokens = create_tokens(&leader.client().with_token(&cluster.token))?;
     let encode = |token: &String| {
         let body = json!({ "Csr": load::csr(&cluster, "bench") });
         http_load::request("PUT", "/v1/carrack/sign", token, &body.to_string())
     };
     let csrs = Vec::from_iter(tokens.iter().cycle().take(CSRS).map(encode));
+
     Ok(Deployment {
         processes: cluster.servers.iter().map(Server::process_id).collect(),
         new_key: Workload { addresses: addresses.clone(), requests: leaf_requests(tokens) },
@@ -164,10 +175,13 @@ fn measure(deployment: &Deployment, arguments: &PeersArguments, add: &mut dyn Fn
     if let Some(leaves) = arguments.rotation {
         return rotation::measure(deployment, leaves.get(), add);
     }
-    let (processes, duration) = (&deployment.processes, Duration::from_secs(arguments.seconds.get()));
+
+    let processes = &deployment.processes;
+    let duration = Duration::from_secs(arguments.seconds.get());
     thread::sleep(SETTLE);
     add("idle CPU per server, %", mean_cpu_percent(processes, duration)?);
     add("idle memory per server, MiB", mean_memory_mib(processes)?);
+
     for (name, workload) in [(NEW_KEY, Some(&deployment.new_key)), (CSR, deployment.csr.as_ref())] {
         let Some(workload) = workload else { continue };
         workload.run(CLIENTS, WARM_UP)?.require_success()?;
@@ -175,6 +189,7 @@ fn measure(deployment: &Deployment, arguments: &PeersArguments, add: &mut dyn Fn
             let before = cpu_seconds(processes)?;
             let round = workload.run(clients, duration)?.require_success()?;
             let cpu_micros = (cpu_seconds(processes)? - before) * 1e6 / round.latencies.count() as f64;
+
             add(&row(name, clients, "certificates/s"), round.rate());
             add(&row(name, clients, "p99, ms"), round.latencies.percentile_ms(99));
             add(&row(name, clients, "CPU per certificate, µs"), cpu_micros);

@@ -33,23 +33,30 @@ pub(crate) struct PodsArguments {
 pub(crate) fn run(arguments: &PodsArguments) -> anyhow::Result<()> {
     let cluster = Cluster::form(3);
     let kubernetes = PodCluster::start(&cluster)?;
+
     let mut agents = Vec::new();
     for (number, server) in (0..arguments.nodes).zip(cluster.servers.iter().cycle()) {
-        let (node, address) = (format!("n{number}"), server.grpc.to_string());
+        let node = format!("n{number}");
+        let address = server.grpc.to_string();
         let token = kubernetes.log_in_agent(&cluster, &node, "agent", &node)?.parse()?;
         let roots = ServerRoots::from_pem(&fs::read_to_string(server.data_directory().join("server-ca.pem"))?)?;
         let credential = runtime().block_on(join_agent(&address, &token))?;
         agents.push((node, AgentsClient::new(runtime().block_on(connect_agent(&address, roots, &credential))?)));
     }
+
     let mut logins = Vec::new();
     for (number, (node, client)) in (0..arguments.pods).zip(agents.iter().cycle()) {
         let pod_uid = kubernetes.create_pod(&format!("web-{number}"), "web", node)?;
         let mut client = client.clone();
         logins.push(async move { client.log_in_pod(PodCaller { auth_method: METHOD.into(), pod_uid }).await });
     }
-    let (before, started) = (pod_requests(&kubernetes)?, Instant::now());
+
+    let before = pod_requests(&kubernetes)?;
+    let started = Instant::now();
     let count = runtime().block_on(try_join_all(logins))?.len();
-    let (seconds, after) = (started.elapsed().as_secs_f64(), pod_requests(&kubernetes)?);
+    let seconds = started.elapsed().as_secs_f64();
+    let after = pod_requests(&kubernetes)?;
+
     let mut table = Table::new();
     table.set_header(["logins", "nodes", "seconds for all", "lists of pods", "reads of one pod"]);
     let [lists, reads] = [0, 1].map(|verb| (after[verb] - before[verb]).to_string());
@@ -59,7 +66,7 @@ pub(crate) fn run(arguments: &PodsArguments) -> anyhow::Result<()> {
 
 /// Returns the API server's own counts of LIST and GET requests for pods.
 fn pod_requests(kubernetes: &PodCluster) -> anyhow::Result<[u64; 2]> {
-    let metrics = kubernetes.administrator.send("GET", "/metrics", None).map_err(|why| anyhow!(why))?.body;
+    let metrics = kubernetes.administrator.send("GET", "/metrics", None).map_err(|error| anyhow!(error))?.body;
     let counters = metrics
         .lines()
         .filter(|line| line.starts_with("apiserver_request_total{") && line.contains("resource=\"pods\""));

@@ -34,7 +34,9 @@ pub(crate) struct PostQuantumArguments {
 }
 
 pub(crate) fn run(arguments: &PostQuantumArguments) -> anyhow::Result<()> {
-    let (classical, post_quantum, mut figures) = (KeyKind::EcP256, KeyKind::MlDsa65, Figures::default());
+    let classical = KeyKind::EcP256;
+    let post_quantum = KeyKind::MlDsa65;
+    let mut figures = Figures::default();
     for _ in 0..arguments.runs.get() {
         for (ca, leaf) in [(classical, classical), (post_quantum, classical), (post_quantum, post_quantum)] {
             measure(ca, leaf, &mut |row, value| figures.add(&format!("{ca} CA, {leaf} leaf"), row, value))?;
@@ -48,6 +50,7 @@ fn measure(ca: KeyKind, leaf: KeyKind, add: &mut dyn FnMut(&str, f64)) -> anyhow
     let cluster = Cluster::form_with(3, &["--private-key-type", ca.consul_type(), "--private-key-bits", &bits]);
     let directory = tempfile::tempdir()?;
     let files = LeafFiles::generate_with_key_type(&cluster, "bench", leaf.as_str(), directory.path());
+
     let body = json!({ "Csr": load::csr_with_key(&cluster, "bench", leaf) }).to_string();
     let request = http_load::request("PUT", "/v1/carrack/sign", &cluster.token, &body);
     let addresses = cluster.servers.iter().map(|server| server.http).collect();
@@ -56,14 +59,17 @@ fn measure(ca: KeyKind, leaf: KeyKind, add: &mut dyn FnMut(&str, f64)) -> anyhow
     add("certificates/s", workload.run(CLIENTS, MEASUREMENT)?.require_success()?.rate());
     drop(cluster);
 
-    let (chain, key, roots) =
-        (fs::read_to_string(files.leaf)?, fs::read_to_string(files.key)?, fs::read_to_string(files.roots)?);
+    let chain = fs::read_to_string(files.leaf)?;
+    let key = fs::read_to_string(files.key)?;
+    let roots = fs::read_to_string(files.roots)?;
     let peer = || (Credential::from_pem(&chain, &key), roots.as_str());
     let peers = PeerPair::new(peer(), peer())?;
     add("handshake, bytes", peers.handshake()? as f64);
+
     let started = wait::now();
     (0..HANDSHAKES).try_for_each(|_| peers.handshake().map(drop))?;
     add("handshake, µs", ((wait::now() - started) / HANDSHAKES).as_micros() as f64);
+
     add(
         "leaf and issuer, bytes",
         pem::decode_certificates(&chain)?.iter().map(|der| der.as_bytes().len() as f64).sum(),

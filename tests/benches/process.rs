@@ -48,8 +48,10 @@ pub(crate) fn usage(process: u32) -> anyhow::Result<Usage> {
     let ticks = |position: usize| -> anyhow::Result<f64> {
         Ok(fields.get(position).context("the stat file has too few fields")?.parse()?)
     };
+
     let io = fs::read_to_string(format!("/proc/{process}/io")).unwrap_or_default();
     let written = io.lines().find_map(|line| line.strip_prefix("write_bytes: "));
+
     Ok(Usage {
         cpu_seconds: (ticks(11)? + ticks(12)?) / TICKS_PER_SECOND,
         bytes_written: written.map_or(Ok(0.0), str::parse)?,

@@ -73,16 +73,19 @@ impl Drop for Killed {
 }
 
 pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
-    let (cluster, directory) = (Cluster::form(1), tempfile::tempdir()?);
+    let cluster = Cluster::form(1);
+    let directory = tempfile::tempdir()?;
     let socket = directory.path().join("agent.sock");
     let agent = started_agent(&cluster, directory.path(), &socket);
     let sink = Sink::start(&[])?;
+
     let mut measured = Vec::new();
     let inbound = free_address();
     let own = Proxy::start("web", &socket, &["--listen", &inbound.to_string(), "--to", &sink.address.to_string()]);
     measured.push(("carrack", inbound, own.process_id()));
     let others = others(&cluster, directory.path(), sink.address)?;
     measured.extend(others.iter().map(|(proxy_name, address, process)| (*proxy_name, *address, process.0.id())));
+
     let outbound: Vec<SocketAddr> = measured.iter().map(|_| free_address()).collect();
     let upstreams: Vec<String> =
         measured.iter().zip(&outbound).map(|((_, address, _), local)| format!("web={local}@{address}")).collect();
@@ -91,6 +94,7 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
     for proxy in [&own, &client] {
         wait::until("a proxy to have its leaf", || wait::holds(proxy.log().contains("proxy of"), || proxy.log()));
     }
+
     let mut lines = Vec::new();
     for _ in 0..arguments.repeat {
         for ((proxy_name, _, process), local) in measured.iter().zip(&outbound) {
@@ -100,9 +104,11 @@ pub(crate) fn run(arguments: &ProxyArguments) -> anyhow::Result<()> {
             lines.push(RoundResult { proxy_name, megabytes: megabytes / seconds(arguments), cpu_seconds });
         }
     }
+
     let client_id = id_of(&cluster, "api")?;
     let decisions = http_load::runtime()?.block_on(decide(&socket, &client_id, arguments))?;
     drop(agent);
+
     print(&lines, decisions, &gateway::measure(directory.path(), arguments)?, arguments)
 }
 
@@ -117,6 +123,7 @@ fn started_agent(cluster: &Cluster, directory: &Path, socket: &Path) -> Agent {
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
     agent.start(token["Token"].as_str());
     agent.wait_until_ready();
+
     let selector = format!("unix.uid == {}", getuid().as_raw());
     for service in ["web", "api"] {
         let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
@@ -142,6 +149,7 @@ fn others(
     cluster.any().carrack(&cluster.token, &["leaf", "get", "web", "--out", &path("tls")]).expect_output();
     let [leaf, key, roots] = ["tls/web.pem", "tls/web.key", "tls/roots.pem"].map(path);
     fs::write(path("both.pem"), [fs::read(&leaf)?, fs::read(&key)?].concat())?;
+
     let [haproxy, nginx] = [free_address(), free_address()];
     let haproxy_text = format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 1m\n timeout server 1m\nfrontend in\n bind {haproxy} ssl crt {} ca-file {roots} \
@@ -156,6 +164,7 @@ fn others(
     );
     fs::write(path("haproxy.cfg"), haproxy_text)?;
     fs::write(path("nginx.conf"), nginx_text)?;
+
     let mut started = Vec::new();
     for (proxy_name, address, flag, file) in
         [("HAProxy", haproxy, "-f", "haproxy.cfg"), ("nginx", nginx, "-c", "nginx.conf")]
@@ -163,6 +172,7 @@ fn others(
         if proxy_name == "nginx" && !PathBuf::from(NGINX_STREAM).exists() {
             continue;
         }
+
         let log = fs::File::create(path(&format!("{file}.log")))?;
         let mut command = Command::new(proxy_name.to_lowercase());
         let process = command.args([flag, &path(file)]).stdout(Stdio::null()).stderr(log).spawn();
@@ -173,6 +183,7 @@ fn others(
             TcpStream::connect(address).map_err(|error| error.to_string())
         });
     }
+
     Ok(started)
 }
 
@@ -186,7 +197,9 @@ impl Sink {
     /// The server first sends `greeting` on each connection.
     fn start(greeting: &'static [u8]) -> anyhow::Result<Self> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
-        let (address, bytes) = (listener.local_addr()?, Arc::<AtomicU64>::default());
+        let address = listener.local_addr()?;
+        let bytes = Arc::<AtomicU64>::default();
+
         let counted = bytes.clone();
         thread::spawn(move || {
             for mut stream in listener.incoming().flatten() {
@@ -204,6 +217,7 @@ impl Sink {
                 });
             }
         });
+
         Ok(Self { address, bytes })
     }
 
@@ -217,10 +231,12 @@ impl Sink {
     ) -> anyhow::Result<f64> {
         let end = wait::now() + Duration::from_secs(arguments.seconds);
         let before = self.bytes.load(Ordering::Relaxed);
+
         let writers = (0..arguments.connections).map(|_| {
             let preface = preface();
             thread::spawn(move || -> std::io::Result<()> {
-                let (mut stream, block) = (TcpStream::connect(address)?, vec![7; BLOCK_BYTES]);
+                let mut stream = TcpStream::connect(address)?;
+                let block = vec![7; BLOCK_BYTES];
                 stream.write_all(&preface)?;
                 while wait::now() < end {
                     stream.write_all(&block)?;
@@ -231,12 +247,14 @@ impl Sink {
             })
         });
         let writers: Vec<_> = writers.collect();
+
         for writer in writers {
             writer
                 .join()
                 .map_err(|_| anyhow::anyhow!("a writer has panicked"))?
                 .context("failed to write through a proxy")?;
         }
+
         let received = self.bytes.load(Ordering::Relaxed) - before;
         ensure!(received > 0, "the sink received no data through {address}");
         Ok(f64::from(u32::try_from(received / 1_000_000)?))
@@ -253,9 +271,11 @@ async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyh
             ..AttributeContext::default()
         }),
     };
+
     let end = tokio::time::Instant::now() + Duration::from_secs(arguments.seconds);
     let streams = (0..arguments.streams).map(|_| {
-        let (mut client, request) = (AuthorizationClient::new(channel.clone()), request.clone());
+        let mut client = AuthorizationClient::new(channel.clone());
+        let request = request.clone();
         tokio::spawn(async move {
             let mut decided = 0_u32;
             while tokio::time::Instant::now() < end {
@@ -269,6 +289,7 @@ async fn decide(socket: &Path, client: &str, arguments: &ProxyArguments) -> anyh
             Ok(decided)
         })
     });
+
     let mut all = 0.0;
     for stream in streams.collect::<Vec<_>>() {
         all += f64::from(stream.await??);
@@ -294,6 +315,7 @@ fn print(
             json!({ "rounds": rounds.collect::<Vec<_>>(), "decisions_per_second": decisions, "gateways": gateways });
         return Ok(writeln!(std::io::stdout(), "{all:#}")?);
     }
+
     let mut table = Table::new();
     table.set_header(["proxy", "MB/s", "CPU s/GB"]);
     for line in lines {
@@ -303,6 +325,7 @@ fn print(
             format!("{:.2}", line.cpu_seconds),
         ]);
     }
+
     writeln!(
         std::io::stdout(),
         "{table}\n{} streams at the agent's socket: {decisions:.0} decisions/s",

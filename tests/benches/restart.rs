@@ -39,34 +39,41 @@ pub(crate) struct RestartArguments {
 }
 
 pub(crate) fn run(arguments: &RestartArguments) -> anyhow::Result<()> {
-    let (mut cluster, mut figures) = (Cluster::form(3), Figures::default());
+    let mut cluster = Cluster::form(3);
+    let mut figures = Figures::default();
     let mut add = |row: &str, value| figures.add("carrack", row, value);
+
     fill(&cluster, arguments.certificates.get(), &mut add)?;
     for server in &cluster.servers {
         add("memory per server, MiB", memory(server.process_id())?.resident_mib);
     }
+
     for _ in 0..arguments.kills {
-        let (leader, load) = (cluster.leader(), Load::start(&cluster, FAILOVER_CLIENTS));
+        let leader = cluster.leader();
+        let load = Load::start(&cluster, FAILOVER_CLIENTS);
         load.wait_for_one_after(wait::now());
+
         let killed_at = wait::now();
         cluster.server(&leader).kill();
         let exited_at = wait::now();
         let failover = exited_at - killed_at + load.wait_for_one_after(exited_at);
         add("next certificate after the leader is killed, s", failover.as_secs_f64());
         load.stop();
+
         add("restart, s", restart(&mut cluster, &leader));
         add("memory after a restart, MiB", memory(cluster.server(&leader).process_id())?.resident_mib);
     }
+
     figures.print(arguments.json)
 }
 
 /// Starts a stopped server, and returns the seconds until it is ready and has caught up.
 pub(crate) fn restart(cluster: &mut Cluster, name: &str) -> f64 {
-    let began = wait::now();
+    let started = wait::now();
     cluster.server(name).start(Start::Again);
     cluster.server(name).wait_until_ready();
     cluster.wait_until_caught_up();
-    began.elapsed().as_secs_f64()
+    started.elapsed().as_secs_f64()
 }
 
 /// Issues certificates at full load, and reports the latency, the failures and the elections in that time.
@@ -74,19 +81,24 @@ pub(crate) fn fill(cluster: &Cluster, certificates: usize, add: &mut dyn FnMut(&
     progress(&format!("issuing {certificates} certificates"));
     let term =
         || cluster.any().status(&cluster.token).map_err(Error::msg)?["Term"].as_f64().context("the status has no Term");
-    let (workload, first_term) = (Workload::for_cluster(cluster)?, term()?);
+    let workload = Workload::for_cluster(cluster)?;
+    let first_term = term()?;
+
     let (rounds, snapshots) = thread::scope(|scope| {
         let filling = scope.spawn(|| workload.fill(certificates));
         let snapshots = watch_snapshots(&cluster.servers, || filling.is_finished())?;
         anyhow::Ok((filling.join().ok().context("the load generator panicked")??, snapshots))
     })?;
+
     // Report only the second half of the load rounds, because the servers hold few certificates in the first half.
     let measured = &rounds[rounds.len() / 2..];
-    let (mut normal, mut during_snapshots) = (Vec::new(), Vec::new());
-    for (began, latency) in measured.iter().flat_map(|round| &round.samples) {
-        let overlaps = snapshots.iter().any(|snapshot| *began < snapshot.end && snapshot.start < *began + *latency);
+    let mut normal = Vec::new();
+    let mut during_snapshots = Vec::new();
+    for (started, latency) in measured.iter().flat_map(|round| &round.samples) {
+        let overlaps = snapshots.iter().any(|snapshot| *started < snapshot.end && snapshot.start < *started + *latency);
         if overlaps { &mut during_snapshots } else { &mut normal }.push(*latency);
     }
+
     let seconds: f64 = measured.iter().map(|round| round.seconds).sum();
     add("certificates/s", (normal.len() + during_snapshots.len()) as f64 / seconds);
     add("p99, ms", Latencies::new(normal).percentile_ms(99));
@@ -100,7 +112,8 @@ pub(crate) fn fill(cluster: &Cluster, certificates: usize, add: &mut dyn FnMut(&
 
 /// Returns the periods in which any server had an unfinished snapshot file.
 fn watch_snapshots(servers: &[Server], is_done: impl Fn() -> bool) -> anyhow::Result<Vec<Range<Instant>>> {
-    let (mut periods, mut since) = (Vec::new(), None);
+    let mut periods = Vec::new();
+    let mut since = None;
     while !is_done() {
         let mut is_writing = false;
         for server in servers {
@@ -109,6 +122,7 @@ fn watch_snapshots(servers: &[Server], is_done: impl Fn() -> bool) -> anyhow::Re
                 is_writing |= name.starts_with("snapshot-") && name.ends_with(".unfinished");
             }
         }
+
         if is_writing {
             since.get_or_insert_with(Instant::now);
         } else {
@@ -116,6 +130,7 @@ fn watch_snapshots(servers: &[Server], is_done: impl Fn() -> bool) -> anyhow::Re
         }
         thread::sleep(SNAPSHOT_POLL_INTERVAL);
     }
+
     periods.extend(since.map(|since| since..Instant::now()));
     Ok(periods)
 }

@@ -107,21 +107,26 @@ fn create_replicated_tokens(datacenters: &[Cluster]) -> anyhow::Result<Vec<Strin
 /// Uses a new federation that holds as many certificates as before the first rotation, because size affects the rate.
 fn time_direct_issuance(arguments: &RotationArguments) -> anyhow::Result<f64> {
     progress("issuing directly");
-    let (datacenters, leaves) = (form_federation(arguments), arguments.leaves.get());
+    let datacenters = form_federation(arguments);
+    let leaves = arguments.leaves.get();
     let addresses = datacenters.iter().flat_map(|cluster| &cluster.servers).map(|server| server.http).collect();
     let workload = Workload { addresses, requests: leaf_requests(create_replicated_tokens(&datacenters)?) };
     workload.fill(leaves)?;
-    let began = wait::now();
+
+    let started = wait::now();
     let issued: usize = workload.fill(leaves)?.iter().map(|round| round.latencies.count()).sum();
-    Ok(began.elapsed().as_secs_f64() * leaves as f64 / issued as f64)
+    Ok(started.elapsed().as_secs_f64() * leaves as f64 / issued as f64)
 }
 
 fn measure_rotations(arguments: &RotationArguments) -> anyhow::Result<Figures> {
-    let (datacenters, directory, leaves) = (form_federation(arguments), tempfile::tempdir()?, arguments.leaves.get());
+    let datacenters = form_federation(arguments);
+    let directory = tempfile::tempdir()?;
+    let leaves = arguments.leaves.get();
     let operator = datacenters[0].any().client().with_token(&datacenters[0].token);
     let requests = leaf_requests(create_replicated_tokens(&datacenters)?);
     let hosts = datacenters.iter().cycle().take(arguments.agents.get()).enumerate();
     let agents = Vec::from_iter(hosts.map(|(number, cluster)| start_agent(cluster, number, directory.path())));
+
     progress("filling the agents' caches");
     http_load::runtime()?.block_on(fill_caches(&agents, &requests, leaves))?;
     let _vault = arguments.vault.then(|| move_to_vault(&operator)).transpose()?;
@@ -149,10 +154,12 @@ fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
     let vault = VaultServer::start(&program::find("vault", "vault=1.21.4")?);
     vault.mount("connect-root");
     vault.allow("carrack", "path \"*\" { capabilities = [\"read\", \"list\", \"update\"] }");
+
     let config = json!({ "Address": vault.address, "RootPKIPath": "connect-root", "Token": vault.token("carrack") });
     let body = json!({ "Provider": "vault", "Config": config });
     let response = server.send("PUT", "/v1/connect/ca/configuration", Some(&body)).map_err(anyhow::Error::msg)?;
     ensure!(response.status == 200, "{} {}", response.status, response.body);
+
     wait::until_within("the root to be in Vault", TIMEOUT, || {
         let status = server.read("/v1/carrack/ca?stale")?;
         wait::holds(status["Rotation"].is_null() && status["LastRotation"].is_object(), || status.to_string())
@@ -162,27 +169,31 @@ fn move_to_vault(server: &Http) -> anyhow::Result<VaultServer> {
 
 /// Rotates the root, and records the seconds from the request to each stage.
 fn rotate(datacenters: &[Cluster], arguments: &RotationArguments, figures: &mut Figures) -> anyhow::Result<()> {
-    let clients = Vec::from_iter(datacenters.iter().map(|it| it.any().client().with_token(&it.token)));
+    let clients = Vec::from_iter(datacenters.iter().map(|cluster| cluster.any().client().with_token(&cluster.token)));
     let read = |client: &Http| client.read("/v1/carrack/ca?stale").map_err(anyhow::Error::msg);
-    let began = wait::now();
+
+    let started = wait::now();
     let rotation = put(&clients[0], "/v1/carrack/ca/rotation", &json!({ "KeyType": arguments.key_type }))?;
     let mut wait_for = |stage: &str, is_reached: &dyn Fn() -> anyhow::Result<bool>| {
         while !is_reached()? {
-            ensure!(began.elapsed() < TIMEOUT, "timed out before this stage: {stage}");
+            ensure!(started.elapsed() < TIMEOUT, "timed out before this stage: {stage}");
             thread::sleep(POLL_INTERVAL);
         }
-        figures.add(COLUMN, &format!("{stage}, s"), began.elapsed().as_secs_f64());
+        figures.add(COLUMN, &format!("{stage}, s"), started.elapsed().as_secs_f64());
         Ok(())
     };
+
     let is_finished = |status: &Value| status["LastRotation"]["ID"] == rotation["ID"];
     wait_for("the new root is active", &|| {
         read(&clients[0]).map(|status| is_finished(&status) || status["Rotation"]["ActivatedAt"].is_string())
     })?;
     wait_for("the rotation has finished", &|| Ok(is_finished(&read(&clients[0])?)))?;
+
     if arguments.taint {
         let former = read(&clients[0])?["LastRotation"]["FormerRootID"].take();
         put(&clients[0], "/v1/carrack/ca/taint", &json!({ "RootID": former }))?;
     }
+
     wait_for("every certificate is renewed", &|| {
         Ok(clients.iter().map(|client| in_use_under_retired(&read(client)?)).sum::<anyhow::Result<u64>>()? == 0)
     })

@@ -66,7 +66,8 @@ pub(crate) struct ScaleArguments {
 pub(crate) fn run(arguments: &ScaleArguments) -> anyhow::Result<()> {
     let mut figures = Figures::default();
     let result = arguments.factors.iter().try_for_each(|factor| {
-        let (column, idle) = (format!("{factor} x"), Duration::from_secs(arguments.idle_seconds));
+        let column = format!("{factor} x");
+        let idle = Duration::from_secs(arguments.idle_seconds);
         measure(usize::from(*factor), idle, &mut |row, value| figures.add(&column, row, value))
     });
     // Print the partial results even if the benchmark failed, because they took minutes to measure.
@@ -85,17 +86,17 @@ fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> any
 
     progress("joining secondaries");
     let _secondaries = ["dc2", "dc3"].map(|name| {
-        let began = wait::now();
+        let started = wait::now();
         let secondary = Cluster::form_secondary(1, name, &primary);
         wait_until_replicated(&secondary);
-        add("catch-up of a new secondary, s", began.elapsed().as_secs_f64());
+        add("catch-up of a new secondary, s", started.elapsed().as_secs_f64());
         secondary
     });
 
     progress("joining agents");
-    let began = wait::now();
+    let started = wait::now();
     let fleet = Fleet::connect(&primary, AGENTS * factor, Arc::default())?;
-    add("agents joined and connected/s", (AGENTS * factor) as f64 / began.elapsed().as_secs_f64());
+    add("agents joined and connected/s", (AGENTS * factor) as f64 / started.elapsed().as_secs_f64());
     fill(&primary, CERTIFICATES * factor, add)?;
 
     progress("measuring the idle cost and reads");
@@ -106,14 +107,14 @@ fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> any
     READS.iter().try_for_each(|path| time_reads(&operator, path, "", add))?;
 
     progress("rotating the root");
-    let began = wait::now();
+    let started = wait::now();
     let rotation = put(&operator, "/v1/carrack/ca/rotation", &json!({}))?;
     wait::until("the new root to be active", || {
         let status = operator.read("/v1/carrack/ca")?;
         let is_active = status["Rotation"]["ActivatedAt"].is_string() || status["LastRotation"]["ID"] == rotation["ID"];
         wait::holds(is_active, || status.to_string())
     });
-    add("rotation until the new root is active, s", began.elapsed().as_secs_f64());
+    add("rotation until the new root is active, s", started.elapsed().as_secs_f64());
     READS[..2].iter().try_for_each(|path| time_reads(&operator, path, " while the old root drains", add))?;
     fleet.disconnect()?;
 
@@ -125,10 +126,10 @@ fn measure(factor: usize, idle: Duration, add: &mut dyn FnMut(&str, f64)) -> any
 
 fn time_reads(client: &Http, path: &str, condition: &str, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     for _ in 0..REQUESTS_PER_READ {
-        let began = wait::now();
+        let started = wait::now();
         let response = client.send("GET", path, None).map_err(Error::msg)?;
         ensure!(response.status == 200, "GET {path}: {} {}", response.status, response.body);
-        add(&format!("`{path}`{condition}, ms"), began.elapsed().as_secs_f64() * 1e3);
+        add(&format!("`{path}`{condition}, ms"), started.elapsed().as_secs_f64() * 1e3);
     }
     Ok(())
 }
@@ -139,7 +140,9 @@ fn wait_until_replicated(secondary: &Cluster) {
         let federation = client.read("/v1/carrack/federation?stale")?;
         let streams = federation["Secondary"]["Streams"].as_array().ok_or("no streams are listed")?;
         let is_complete = |table: &str| {
-            streams.iter().any(|it| it["Table"] == table && it["Reading"] == false && it["Revision"].as_u64() > Some(0))
+            streams.iter().any(|stream| {
+                stream["Table"] == table && stream["Reading"] == false && stream["Revision"].as_u64() > Some(0)
+            })
         };
         wait::holds(is_complete("tokens") && is_complete("intentions"), || federation.to_string())
     });

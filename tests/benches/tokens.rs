@@ -73,9 +73,11 @@ pub(crate) fn run(arguments: &TokensArguments) -> anyhow::Result<()> {
         delay => Cluster::form_primary(3, &Wan::new(Duration::from_millis(delay))),
     };
     let syncs = limits::syncs(&primary.any().data_directory())?;
+
     let mut restarted = Cluster::form_secondary(3, "dc2", &primary);
     restarted.kill_all();
     let (revision, filled) = fill(&primary, arguments)?;
+
     let mut resyncs = Vec::new();
     let token = primary.federation_token("dc3");
     let directory = tempfile::tempdir()?;
@@ -85,16 +87,18 @@ pub(crate) fn run(arguments: &TokensArguments) -> anyhow::Result<()> {
     resyncs.push(measure_resync("fresh, 1 server", &[&fresh], &primary.token, revision)?);
     let deleted = runtime().block_on(deletions(&primary, &fresh))?;
     fresh.kill();
+
     restarted.servers.iter_mut().for_each(|server| server.start(Start::Again));
     let servers: Vec<&Server> = restarted.servers.iter().collect();
     resyncs.push(measure_resync("was away, 3 servers", &servers, &primary.token, revision)?);
+
     print(arguments.json, syncs, filled, &resyncs, &deleted)
 }
 
 /// Creates the tokens in the primary over HTTP. Returns the revision of the last token, and the tokens per second.
 #[expect(clippy::cast_precision_loss, reason = "an approximate rate is enough")]
 fn fill(primary: &Cluster, arguments: &TokensArguments) -> anyhow::Result<(u64, f64)> {
-    let began = wait::now();
+    let started = wait::now();
     let next = Arc::new(AtomicUsize::new(0));
     let clients = (0..arguments.clients).map(|number| {
         let server = &primary.servers[number % primary.servers.len()];
@@ -105,11 +109,12 @@ fn fill(primary: &Cluster, arguments: &TokensArguments) -> anyhow::Result<(u64, 
         ))
     });
     let clients: Vec<_> = clients.collect();
+
     let mut last = 0;
     for client in clients {
         last = last.max(runtime().block_on(client)??);
     }
-    Ok((last, arguments.tokens as f64 / began.elapsed().as_secs_f64()))
+    Ok((last, arguments.tokens as f64 / started.elapsed().as_secs_f64()))
 }
 
 pub(crate) async fn create_service_tokens(client: Http, next: Arc<AtomicUsize>, count: usize) -> anyhow::Result<u64> {
@@ -119,6 +124,7 @@ pub(crate) async fn create_service_tokens(client: Http, next: Arc<AtomicUsize>, 
         if number >= count {
             return Ok(last);
         }
+
         let body = json!({
             "Description": format!("of service {number}"),
             "ServiceIdentities": [{ "ServiceName": format!("service-{number}") }],
@@ -146,26 +152,29 @@ fn measure_resync(name: &'static str, servers: &[&Server], token: &str, revision
     let counts: Vec<usize> = servers.iter().map(|server| resync_count(server)).collect();
     let mut before: Vec<(Memory, Usage)> = vec![Default::default(); servers.len()];
     let leader = wait::until_within("a full resync of the tokens to start", TIMEOUT, || {
-        let begun = servers.iter().zip(&counts).position(|(server, count)| resync_count(server) > *count);
-        if begun.is_none() {
+        let resyncing = servers.iter().zip(&counts).position(|(server, count)| resync_count(server) > *count);
+        if resyncing.is_none() {
             for (server, before) in servers.iter().zip(&mut before) {
                 let process = server.process_id();
                 *before = measure(process).map_err(|error| error.to_string())?;
             }
         }
-        begun.ok_or_else(|| "no server has logged a new resync".into())
+        resyncing.ok_or_else(|| "no server has logged a new resync".into())
     });
-    let (began, server) = (wait::now(), servers[leader]);
+
+    let started = wait::now();
+    let server = servers[leader];
     let client = server.client().with_token(token);
     wait::until_within("all tokens to be replicated", TIMEOUT, || {
         let federation = client.read("/v1/carrack/federation?stale")?;
         let streams = federation["Secondary"]["Streams"].as_array().ok_or("no streams are listed")?;
         let tokens =
             streams.iter().find(|stream| stream["Table"] == "tokens").ok_or("the tokens stream is not listed")?;
-        let is_all = tokens["Reading"] == false && tokens["Revision"].as_u64() >= Some(revision);
-        wait::holds(is_all, || tokens.to_string())
+        let is_complete = tokens["Reading"] == false && tokens["Revision"].as_u64() >= Some(revision);
+        wait::holds(is_complete, || tokens.to_string())
     });
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started.elapsed().as_secs_f64();
+
     let (after, used) = measure(server.process_id())?;
     let tokens = client.read("/v1/acl/tokens?stale").map_err(anyhow::Error::msg)?;
     let tokens = tokens.as_array().context("the token list is not a JSON array")?.len();
@@ -186,20 +195,23 @@ async fn deletions(primary: &Cluster, secondary: &Server) -> anyhow::Result<Dele
     for _ in 0..DELETIONS {
         let created = create_token(&primary_client, &json!({ "Description": "doomed" })).await?;
         let text = |field: &str| created[field].as_str().map(str::to_owned).context("the new token lacks an ID field");
-        let (accessor, secondary_client) = (text("AccessorID")?, secondary.client().with_token(&text("SecretID")?));
+        let accessor = text("AccessorID")?;
+        let secondary_client = secondary.client().with_token(&text("SecretID")?);
         wait_for_status(&secondary_client, 200).await?;
-        let began = Instant::now();
+
+        let started = Instant::now();
         let delete = async {
             let response = primary_client.send_async("DELETE", &format!("/v1/acl/token/{accessor}"), None).await;
             let status = response.map_err(anyhow::Error::msg)?.status;
             ensure!(status == 200, "cannot delete a token: status {status}");
-            Ok(began.elapsed())
+            Ok(started.elapsed())
         };
-        let refuse = async { wait_for_status(&secondary_client, 403).await.map(|()| began.elapsed()) };
+        let refuse = async { wait_for_status(&secondary_client, 403).await.map(|()| started.elapsed()) };
         let (answered, refused) = tokio::try_join!(delete, refuse)?;
         deleted.answered.push(answered);
         deleted.refused.push(refused);
     }
+
     deleted.answered.sort_unstable();
     deleted.refused.sort_unstable();
     Ok(deleted)
@@ -272,7 +284,9 @@ fn print(
     deleted: &DeletionLatencies,
 ) -> anyhow::Result<()> {
     let at = |percent: usize| (percentile(&deleted.answered, percent), percentile(&deleted.refused, percent));
-    let ((answered_50, refused_50), (answered_99, refused_99)) = (at(50), at(99));
+    let (answered_50, refused_50) = at(50);
+    let (answered_99, refused_99) = at(99);
+
     if as_json {
         let figures = json!({
             "durable_appends_per_second": syncs,
@@ -284,6 +298,7 @@ fn print(
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
+
     println!("limits: {syncs:.0} durable appends/s; the primary created {filled:.0} tokens/s\n");
     let mut table = Table::new();
     table.set_header([
@@ -298,10 +313,11 @@ fn print(
         "MiB after",
         "peak above before",
     ]);
-    for one in resyncs {
-        table.add_row(one.to_row(syncs));
+    for resync in resyncs {
+        table.add_row(resync.to_row(syncs));
     }
     println!("{table}");
+
     println!("\nlatency of {DELETIONS} token deletions in the primary:");
     println!("  response from the primary p50 {answered_50:.2} ms, p99 {answered_99:.2} ms");
     println!("  refused in the secondary  p50 {refused_50:.2} ms, p99 {refused_99:.2} ms");

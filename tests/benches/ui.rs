@@ -47,19 +47,22 @@ pub(crate) fn run(arguments: &UiArguments) -> anyhow::Result<()> {
     let server = cluster.any();
     let intentions = create_intentions(&server.client().with_token(&cluster.token), arguments.intentions)?;
     let certificates = issue_at_least(&cluster, arguments.certificates)?;
+
     let browser = server.client().with_header("origin", &format!("http://{}", server.http));
     let signed_in =
         browser.post_form("/ui/sign-in", &format!("token={}", cluster.token)).map_err(anyhow::Error::msg)?;
-    let cookie = signed_in.header("set-cookie").and_then(|it| it.split(';').next()).context("signing in failed")?;
+    let cookie =
+        signed_in.header("set-cookie").and_then(|header| header.split(';').next()).context("signing in failed")?;
     let browser = browser.with_header("cookie", cookie);
+
     println!("{certificates} certificates, {intentions} intentions");
     println!("{:40} {:>9} {:>9}", "page", "median ms", "max ms");
     for page in PAGES.map(|page| format!("/ui/{page}")) {
         let request = |_| {
-            let began = wait::now();
+            let started = wait::now();
             let response = browser.send("GET", &page, None).map_err(anyhow::Error::msg)?;
             ensure!(response.status == 200, "{page}: {}", response.body);
-            Ok(began.elapsed())
+            Ok(started.elapsed())
         };
         let times = Latencies::new((0..REQUESTS).map(request).collect::<anyhow::Result<_>>()?);
         println!("{page:40} {:9.1} {:9.1}", times.percentile_ms(50), times.percentile_ms(99));
@@ -72,7 +75,7 @@ pub(crate) fn create_intentions(operator: &Http, count: usize) -> anyhow::Result
     let destinations = count.div_ceil(SOURCES_PER_DESTINATION);
     for destination in 0..destinations {
         let sources =
-            (0..SOURCES_PER_DESTINATION).map(|it| json!({ "Name": format!("client-{it}"), "Action": "allow" }));
+            (0..SOURCES_PER_DESTINATION).map(|number| json!({ "Name": format!("client-{number}"), "Action": "allow" }));
         let name = format!("service-{destination}");
         let entry = json!({ "Kind": "service-intentions", "Name": name, "Sources": Vec::from_iter(sources) });
         put(operator, "/v1/config", &entry)?;

@@ -11,13 +11,16 @@ pub(super) fn render(figures: &Figures, rows: &[String]) -> String {
     let bars = |row| figures.row(row).filter_map(|(title, samples)| Some((title, samples?)));
     let largest = rows.iter().flat_map(|row| bars(row)).map(|(_, samples)| samples.range().1).fold(1.0, f64::max);
     let x = |value: f64| LABEL_WIDTH + value / largest * BAR_WIDTH_MAX;
-    let (mut elements, mut y) = (Vec::new(), 0.0);
+
+    let mut elements = Vec::new();
+    let mut y = 0.0;
     for row in rows {
         y += LINE_HEIGHT;
         elements.push(format!(r#"<text x="12" y="{y}" font-weight="bold">{row}</text>"#));
         for (title, samples) in bars(row) {
             y += LINE_HEIGHT;
-            let (median, (min, max)) = (samples.median(), samples.range());
+            let median = samples.median();
+            let (min, max) = samples.range();
             let color = if title == "carrack" { "#4c8fe0" } else { "#aab2bd" };
             let title = title.replace('&', "&amp;").replace('<', "&lt;");
             elements.extend([
@@ -29,6 +32,7 @@ pub(super) fn render(figures: &Figures, rows: &[String]) -> String {
         }
         y += LINE_HEIGHT;
     }
+
     format!(
         r#"<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{y}" font-family="sans-serif" font-size="14">
 <rect width="100%" height="100%" fill="white"/>

@@ -42,6 +42,7 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
             })
         })?;
     }
+
     let first = Http::new(http[0]);
     let management = text(&servers.retry(|| put(&first, "/v1/acl/bootstrap", &json!({})))?, "/SecretID")?;
     let operator = first.with_token(&management);
@@ -49,10 +50,13 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
     for client in http.map(|address| Http::new(address).with_token(&tokens[0])) {
         servers.retry(|| client.read("/v1/agent/connect/ca/leaf/ready").map_err(Error::msg))?;
     }
+
     let ca = operator.read("/v1/connect/ca/configuration").map_err(Error::msg)?;
     ensure!(ca["Config"]["CSRMaxPerSecond"] == 0, "Consul's signing rate limit is still enabled: {ca}");
+
     let leader = operator.read("/v1/status/leader").map_err(Error::msg)?;
     http.swap(0, raft.iter().position(|address| leader == address.to_string()).context("Consul has no leader")?);
+
     Ok(Deployment {
         processes: servers.ids(),
         new_key: Workload { addresses: http.into(), requests: leaf_requests(tokens) },

@@ -35,17 +35,21 @@ async fn read_leaf(server: &Http, service: &str, index: &str) -> anyhow::Result<
 
 pub(super) fn measure(deployment: &Deployment, leaves: usize, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
     let token = deployment.management_token.as_ref().context("only carrack and Consul renew leaves; use --only")?;
-    let servers = Vec::from_iter(deployment.new_key.addresses.iter().map(|it| Http::new(*it).with_token(token)));
+    let servers =
+        Vec::from_iter(deployment.new_key.addresses.iter().map(|address| Http::new(*address).with_token(token)));
+
     let mut configuration = servers[0].read(CONFIGURATION).map_err(Error::msg)?;
     // A new key makes both products rotate their root.
     configuration["Config"]["PrivateKey"] =
         expect_openssl(&["ecparam", "-name", "prime256v1", "-genkey", "-noout"]).into();
+
     runtime().block_on(async {
         let first = stream::iter(servers.iter().cycle().take(leaves)).map(async |server| {
             let service = new_service();
             read_leaf(server, &service, "0").await.map(|leaf| (server, service, leaf))
         });
         let first: Vec<_> = first.buffer_unordered(CLIENTS).try_collect().await?;
+
         let watches = try_join_all(first.into_iter().map(async |(server, service, (serial, mut index))| {
             loop {
                 match read_leaf(server, &service, &index).await? {
@@ -54,6 +58,7 @@ pub(super) fn measure(deployment: &Deployment, leaves: usize, add: &mut dyn FnMu
                 }
             }
         }));
+
         let rotation = async {
             sleep(SETTLE).await;
             let start = (wait::now(), cpu_seconds(&deployment.processes)?);
@@ -62,8 +67,9 @@ pub(super) fn measure(deployment: &Deployment, leaves: usize, add: &mut dyn FnMu
             ensure!(response.status == 200, "{CONFIGURATION}: {} {}", response.status, response.body);
             Ok(start)
         };
-        let (_, (began, cpu_before)) = timeout(TIMEOUT, futures::future::try_join(watches, rotation)).await??;
-        add("every client has a new certificate, s", began.elapsed().as_secs_f64());
+
+        let (_, (started, cpu_before)) = timeout(TIMEOUT, futures::future::try_join(watches, rotation)).await??;
+        add("every client has a new certificate, s", started.elapsed().as_secs_f64());
         add("CPU per certificate, µs", (cpu_seconds(&deployment.processes)? - cpu_before) * 1e6 / leaves as f64);
         Ok(())
     })

@@ -17,7 +17,8 @@ use crate::{
 const TOKEN_HEADER: &str = "X-Vault-Token";
 
 pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
-    let (mut servers, addresses) = (ServerProcesses::new()?, [(); SERVERS].map(|()| free_address()));
+    let mut servers = ServerProcesses::new()?;
+    let addresses = [(); SERVERS].map(|()| free_address());
     for (number, address) in addresses.iter().enumerate() {
         let cluster_address = free_address();
         servers.start(program, &["server", "-config"], |data| {
@@ -31,6 +32,7 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
             })
         })?;
     }
+
     let leader = Http::new(addresses[0]);
     let keys = servers.retry(|| put(&leader, "/v1/sys/init", &json!({ "secret_shares": 1, "secret_threshold": 1 })))?;
     let unseal = json!({ "key": text(&keys, "/keys/0")? });
@@ -38,6 +40,7 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
     let operator = leader.with_header(TOKEN_HEADER, &text(&keys, "/root_token")?);
     let autopilot = json!({ "server_stabilization_time": "1s" });
     servers.retry(|| put(&operator, "/v1/sys/storage/raft/autopilot/configuration", &autopilot))?;
+
     let join = json!({ "leader_api_addr": format!("http://{}", addresses[0]) });
     for standby in addresses[1..].iter().copied().map(Http::new) {
         servers.retry(|| put(&standby, "/v1/sys/storage/raft/join", &join))?;
@@ -49,10 +52,12 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
         ensure!(members.filter(|member| member["voter"] == true).count() == SERVERS, "too few voters: {raft}");
         Ok(())
     })?;
+
     let token = configure_pki(&operator)?;
     let encode = move |path, body: Value| request_with_header("PUT", path, (TOKEN_HEADER, &token), &body.to_string());
     let csrs = (0..CSRS).map(|_| Ok(encode("/v1/pki/sign/bench", json!({ "csr": csr()? }))));
     let csrs = csrs.collect::<anyhow::Result<Vec<_>>>()?;
+
     // Vault's standby servers forward every write, so the active server is the fastest target.
     let workload = |requests| Workload { addresses: vec![addresses[0]], requests };
     Ok(Deployment {
@@ -69,6 +74,7 @@ fn configure_pki(operator: &Http) -> anyhow::Result<String> {
     put(operator, "/v1/sys/mounts/pki", &json!({ "type": "pki" }))?;
     let root = json!({ "common_name": "bench", "key_type": "ec", "key_bits": 256, "ttl": "720h" });
     put(operator, "/v1/pki/root/generate/internal", &root)?;
+
     let role = json!({
         "key_type": "ec",
         "key_bits": 256,
@@ -79,6 +85,7 @@ fn configure_pki(operator: &Http) -> anyhow::Result<String> {
         "generate_lease": false,
     });
     put(operator, "/v1/pki/roles/bench", &role)?;
+
     put(operator, "/v1/sys/policies/acl/bench", &json!({ "policy": r#"path "pki/*" { capabilities = ["update"] }"# }))?;
     text(&put(operator, "/v1/auth/token/create", &json!({ "policies": ["bench"] }))?, "/auth/client_token")
 }

@@ -40,11 +40,14 @@ pub(super) struct GatewayRound {
 }
 
 pub(super) fn measure(directory: &Path, arguments: &ProxyArguments) -> anyhow::Result<Vec<GatewayRound>> {
-    let (sink, responder) = (Sink::start(b"x")?, start_responder()?);
-    let (to_sink, routes, [own, other]) =
-        (sink.address, directory.join("routes.toml"), [(); 2].map(|()| free_address()));
+    let sink = Sink::start(b"x")?;
+    let responder = start_responder()?;
+    let to_sink = sink.address;
+    let routes = directory.join("routes.toml");
+    let [own, other] = [(); 2].map(|()| free_address());
     fs::write(&routes, format!("[routes]\n'{SINK_NAME}' = '{to_sink}'\n'{RESPONDER_NAME}' = '{responder}'"))?;
     let gateway = Proxy::start_gateway(own, &routes, &[]);
+
     let configuration = directory.join("sni.cfg");
     let text = format!(
         "defaults\n mode tcp\n timeout connect 5s\n timeout client 1m\n timeout server 1m\nfrontend in\n bind {other}\n \
@@ -55,11 +58,13 @@ pub(super) fn measure(directory: &Path, arguments: &ProxyArguments) -> anyhow::R
     fs::write(&configuration, text)?;
     // Skip HAProxy if it is not installed.
     let haproxy = Command::new("haproxy").arg("-f").arg(&configuration).stdout(Stdio::null()).spawn().ok().map(Killed);
+
     let mut routers = vec![("carrack gateway", own, gateway.process_id())];
     if let Some(Killed(process)) = &haproxy {
         wait::until("HAProxy to listen", || TcpStream::connect(other).map_err(|error| error.to_string()));
         routers.push(("HAProxy", other, process.id()));
     }
+
     let mut rounds = Vec::new();
     for &(router, address, process) in routers.iter().cycle().take(routers.len() * arguments.repeat) {
         let started = usage(process)?.cpu_seconds;
@@ -79,7 +84,8 @@ pub(super) fn measure(directory: &Path, arguments: &ProxyArguments) -> anyhow::R
 
 /// Starts a server that responds to a ClientHello with one byte, and closes the connection.
 fn start_responder() -> io::Result<SocketAddr> {
-    let (listener, hello_bytes) = (TcpListener::bind(("127.0.0.1", 0))?, client_hello(RESPONDER_NAME).len());
+    let listener = TcpListener::bind(("127.0.0.1", 0))?;
+    let hello_bytes = client_hello(RESPONDER_NAME).len();
     for _ in 0..CLIENTS {
         let listener = listener.try_clone()?;
         thread::spawn(move || {
@@ -97,17 +103,20 @@ fn start_responder() -> io::Result<SocketAddr> {
 fn open_connections(address: SocketAddr, arguments: &ProxyArguments) -> anyhow::Result<f64> {
     let deadline = wait::now() + Duration::from_secs(arguments.seconds);
     let client = move || -> anyhow::Result<u32> {
-        let (mut hello, mut count) = (client_hello(RESPONDER_NAME), 0_u32);
+        let mut hello = client_hello(RESPONDER_NAME);
+        let mut count = 0_u32;
         while wait::now() < deadline {
             count += 1;
             hello[RANDOM_OFFSET..][..4].copy_from_slice(&count.to_be_bytes());
-            let (mut stream, mut response) = (TcpStream::connect(address)?, Vec::new());
+            let mut stream = TcpStream::connect(address)?;
+            let mut response = Vec::new();
             stream.write_all(&hello)?;
             stream.read_to_end(&mut response)?;
             anyhow::ensure!(response == b"x", "a connection through {address} got no response");
         }
         Ok(count)
     };
+
     let clients: Vec<_> = (0..CLIENTS).map(|_| thread::spawn(client)).collect();
     clients.into_iter().map(|client| Ok(f64::from(client.join().ok().context("a client has panicked")??))).sum()
 }

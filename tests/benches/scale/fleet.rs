@@ -42,17 +42,21 @@ impl Fleet {
     pub(crate) fn connect(cluster: &Cluster, agents: usize, tracker: Arc<StreamTracker>) -> anyhow::Result<Self> {
         OpenFileLimit::raise();
         let roots = &ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
-        let (operator, secret) = (&cluster.leader_server().client().with_token(&cluster.token), cluster.token.parse()?);
+        let operator = &cluster.leader_server().client().with_token(&cluster.token);
+        let secret = cluster.token.parse()?;
+
         let join = |number: usize| async move {
             let body = json!({ "NodeName": format!("host-{number}") });
             let created =
                 operator.send_async("PUT", "/v1/carrack/agent-token", Some(&body)).await.map_err(Error::msg)?;
             ensure!(created.status == 200, "cannot create an agent token: {}", created.body);
+
             let server = cluster.servers[number % cluster.servers.len()].grpc.to_string();
             let credential = join_agent(&server, &text(&created.json(), "/Token")?.parse()?).await?;
             let source = Ipv4Addr::from_bits(Ipv4Addr::new(127, 1, 0, 1).to_bits() + u32::try_from(number)?);
             connect_agent_over(Arc::new(LoopbackHost(source)), &server, roots.clone(), &credential).await
         };
+
         runtime().block_on(async {
             let mut streams = JoinSet::new();
             let mut channels = stream::iter(0..agents).map(join).buffer_unordered(CLIENTS);
@@ -60,6 +64,7 @@ impl Fleet {
                 let destination = format!("service-{}", streams.len() % DESTINATIONS);
                 streams.spawn(follow(channel, secret, vec![destination], tracker.clone()));
             }
+
             timeout(wait::DEFAULT_TIMEOUT, tracker.complete(agents))
                 .await
                 .context("the agents did not receive their state")??;
@@ -78,7 +83,8 @@ struct LoopbackHost(Ipv4Addr);
 
 impl Network for LoopbackHost {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<BoxedStream>> {
-        let (source, address) = (SocketAddr::from((self.0, 0)), address.parse());
+        let source = SocketAddr::from((self.0, 0));
+        let address = address.parse();
         Box::pin(async move {
             let socket = TcpSocket::new_v4()?;
             socket.bind(source)?;
