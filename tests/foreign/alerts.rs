@@ -25,16 +25,19 @@ fn test_rules(file: &Path) {
 #[test]
 fn promtool_accepts_the_rules_and_each_problem_fires_exactly_one_alert() {
     test_rules(&packaged("alerts.test.yaml"));
+
     let case = |code: &ProblemCode| {
         let series = format!("carrack_problems{{code=\"{}\"}}", code.as_str());
         let alerts = |time, count| json!({ "expr": "count(ALERTS{alertstate=\"firing\"}) or vector(0)", "eval_time": time, "exp_samples": [{ "value": count }] });
         json!({ "interval": "1m", "input_series": [{ "series": series, "values": "0 0 1x20 0x5" }], "promql_expr_test": [alerts("1m", 0), alerts("20m", 1), alerts("25m", 0)] })
     };
+
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("all.json");
     let tests =
         json!({ "rule_files": [packaged("alerts.yaml")], "tests": Vec::from_iter(ProblemCode::ALL.iter().map(case)) });
     fs::write(&file, tests.to_string()).expect("failed to write a test file");
+
     test_rules(&file);
 }
 
@@ -57,7 +60,9 @@ impl Prometheus {
             "scrape_configs": [{ "job_name": "carrack", "static_configs": [{ "targets": targets }] }],
         });
         fs::write(directory.join("prometheus.yml"), config.to_string()).expect("failed to write a test file");
-        let (address, mut command) = (free_address(), Command::new("prometheus"));
+
+        let address = free_address();
+        let mut command = Command::new("prometheus");
         command.args([
             "--config.file=prometheus.yml",
             "--storage.tsdb.path=series",
@@ -107,6 +112,7 @@ fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
     let text = dashboard_queries().join(" ") + &rules;
     let words = text.split(|character: char| !character.is_ascii_alphanumeric() && character != '_');
     let metrics: BTreeSet<&str> = words.filter(|word| word.starts_with("carrack_")).collect();
+
     assert!(metrics.len() > 15, "{metrics:?}");
     for metric in metrics {
         assert!(reference.contains(&format!("\n| `{metric}` |")), "{metric} is missing from docs/reference/metrics.md");
@@ -116,10 +122,11 @@ fn every_metric_in_the_dashboard_and_the_rules_is_in_the_generated_reference() {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn prometheus_fires_the_right_alert_for_each_failure() {
-    let (directory, wan) =
-        (tempfile::tempdir().expect("failed to create a temporary directory"), Wan::new(Duration::ZERO));
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let wan = Wan::new(Duration::ZERO);
     let mut primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     let backups = directory.path().join("backups");
     let server = primary.server("a");
     server.stop();
@@ -128,6 +135,7 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
         .extend(["--backup-directory", &backups.display().to_string(), "--backup-interval", "5s"].map(Into::into));
     server.start(Start::Again);
     primary.wait_until_all_issue();
+
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&primary.agent_token("host")));
     agent.wait_until_ready();
@@ -136,6 +144,7 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
         .with_token(&primary.token)
         .read("/v1/agent/connect/ca/leaf/web")
         .expect("failed to get a leaf from the agent");
+
     let targets = primary.servers.iter().chain(&secondary.servers).map(|server| server.http).chain([agent.http]);
     let prometheus = Prometheus::start(directory.path(), &Vec::from_iter(targets.map(|address| address.to_string())));
     wait::until("five scrapes", || wait::holds(prometheus.query("up == 1")?.len() == 5, String::new));
@@ -151,6 +160,7 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
     wait::until("the root to retire", || primary.carrack(&["ca", "taint", "--root", root]).output_or_reason());
     let tainted = ["CarrackRootCompromised dc1", "CarrackRootCompromised dc2"];
     prometheus.expect_alerts(&tainted);
+
     primary.carrack(&["ca", "revoke", "--root", root, "--force"]).expect_output();
     prometheus.expect_alerts(&[]);
 
@@ -161,6 +171,7 @@ fn prometheus_fires_the_right_alert_for_each_failure() {
     fs::rename(&backups, backups.with_extension("moved")).expect("failed to rename the backup directory");
     fs::write(&backups, "").expect("failed to replace the backup directory with a file");
     primary.server("c").kill();
+
     prometheus.expect_alerts(&[
         "CarrackBackupFailing dc1",
         "CarrackPrimaryUnreachable dc2",

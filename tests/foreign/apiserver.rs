@@ -46,6 +46,7 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
         "ServiceAccountJWT": token("reviewer", "carrack", &[]), "BoundAudiences": ["carrack"],
         "PublishServerCATo": ["shop"],
     }});
+
     // The `reviewer` service account has no permissions yet, so carrack rejects the auth method and prints the RBAC
     // resources to apply. If Kubernetes responds too slowly, the auth method is stored unchecked and the response has a
     // note, so retry.
@@ -53,12 +54,14 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
         let response = put("/v1/acl/auth-method", &method);
         wait::holds(response.header("x-carrack-note").is_none(), || format!("{response:?}")).map(|()| response)
     });
+
     let (_, resources) = refused.body.split_once("\n\n").expect("the error message has no RBAC resources");
     kubernetes.apply(resources).expect("failed to apply the recommended RBAC resources");
     wait::until("the reviewer's permissions to take effect", || {
         let written = put("/v1/acl/auth-method", &method);
         wait::holds(written.status == 200 && written.header("x-carrack-note").is_none(), || format!("{written:?}"))
     });
+
     let rule = json!({ "AuthMethod": "k8s", "BindType": "service", "BindName": "${serviceaccount.name}" });
     assert_eq!(put("/v1/acl/binding-rule", &rule).status, 200);
 
@@ -69,12 +72,14 @@ fn a_pod_can_log_in_until_its_service_account_is_deleted() {
     let jwt = token("web", "shop", &["--audience", "carrack"]);
     let login = log_in(&jwt);
     assert_eq!(login.status, 200, "{}", login.body);
+
     let pod = cluster
         .any()
         .client()
         .with_token(login.json()["SecretID"].as_str().expect("the login response has no SecretID"));
     let leaf = pod.read("/v1/agent/connect/ca/leaf/web").expect("failed to get a leaf for web with the login token");
     assert!(leaf["ServiceURI"].as_str().is_some_and(|uri| uri.ends_with("/svc/web")), "{leaf}");
+
     let wrong_audience = log_in(&token("web", "shop", &["--audience", "vault"]));
     assert_eq!(wrong_audience.status, 403, "{}", wrong_audience.body);
 

@@ -44,7 +44,7 @@ fn number_from_environment(name: &str) -> Option<usize> {
 
 /// Restarts each server with a wrapping key, and in its own group.
 fn prepare_servers(datacenters: &mut [Cluster], directory: &Path) {
-    for (number, server) in datacenters.iter_mut().flat_map(|it| &mut it.servers).enumerate() {
+    for (number, server) in datacenters.iter_mut().flat_map(|cluster| &mut cluster.servers).enumerate() {
         server.stop();
         server.program = Some(launcher(directory, number));
         set_wrapping_keys(server, (&write_wrapping_key(&directory.join(format!("key-{number}"))), None));
@@ -106,15 +106,19 @@ fn check_writes(datacenters: &[Cluster], workloads: &Workloads) {
             let client = server.client().with_token(&cluster.token);
             wait::until("every acknowledged intention", || {
                 let all = client.read("/v1/connect/intentions?stale")?;
-                let found = all.as_array().into_iter().flatten().filter_map(|it| it["DestinationName"].as_str());
-                let (found, mut lost) = (BTreeSet::from_iter(found), workloads.destinations());
+                let found =
+                    all.as_array().into_iter().flatten().filter_map(|intention| intention["DestinationName"].as_str());
+                let found = BTreeSet::from_iter(found);
+                let mut lost = workloads.destinations();
                 lost.retain(|destination| !found.contains(destination.as_str()));
                 wait::holds(lost.is_empty(), || format!("{} lacks {lost:?}", server.name))
             });
             assert!(!server.log().contains("panicked"), "{}", server.log());
         }
+
         let logs = cluster.issuance_logs();
-        let (recorded, mut lost) = (logs[0].by_serial(), workloads.serials_from(number));
+        let recorded = logs[0].by_serial();
+        let mut lost = workloads.serials_from(number);
         lost.retain(|serial| !recorded.contains_key(serial.as_str()));
         assert!(lost.is_empty(), "the issuance log lacks {lost:?}");
     }
@@ -139,12 +143,14 @@ fn a_federation_loses_no_write_and_accepts_nothing_revoked() {
     let seed = number_from_environment("CARRACK_CHAOS_SEED").unwrap_or_else(|| std::process::id() as usize);
     println!("CARRACK_CHAOS_SEED={seed}");
 
-    let (directory, primary) = (tempfile::tempdir().unwrap(), Cluster::form(3));
+    let directory = tempfile::tempdir().unwrap();
+    let primary = Cluster::form(3);
     primary.carrack(&["intention", "create", "--allow", workloads::SERVICE, "db"]).expect_output();
     let secondary = Cluster::form_secondary(3, "dc2", &primary);
     let mut datacenters = [primary, secondary];
     prepare_servers(&mut datacenters, directory.path());
-    let servers = datacenters.iter().map(|it| it.servers.len()).sum::<usize>();
+
+    let servers = datacenters.iter().map(|cluster| cluster.servers.len()).sum::<usize>();
     let numbers = servers..servers + datacenters.len() * AGENTS_PER_DATACENTER;
     let (mut agents, programs): (Vec<_>, Vec<_>) =
         numbers.clone().map(|number| start_agent(&datacenters[number % 2], directory.path(), number)).unzip();

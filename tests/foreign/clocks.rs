@@ -26,11 +26,13 @@ impl Clock {
     pub(crate) fn wrong_by(offset: &str) -> Self {
         let clock = Self { directory: tempfile::tempdir().expect("failed to create a temporary directory") };
         clock.set(offset);
+
         let library = std::env::var(LIBRARY_VARIABLE).unwrap_or_else(|_| LIBRARY.into());
         assert!(
             Path::new(&library).exists(),
             "{library} is missing: `apt install faketime`, or set {LIBRARY_VARIABLE}"
         );
+
         let lines = format!(
             "export FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_NO_CACHE=1 FAKETIME_TIMESTAMP_FILE='{}'\nLD_PRELOAD='{library}' exec '{}' \"$@\"",
             clock.file().display(),
@@ -68,8 +70,11 @@ fn expect_new_leaf_is_valid(cluster: &Cluster) {
     let out = directory.path().join("leaf");
     let out_path = out.display().to_string();
     cluster.carrack(&["leaf", "get", "web", "--out", &out_path]).expect_output();
+
     let path = |name: &str| out.join(name).display().to_string();
-    let (roots, chain, leaf) = (path("roots.pem"), path("chain.pem"), path("web.pem"));
+    let roots = path("roots.pem");
+    let chain = path("chain.pem");
+    let leaf = path("web.pem");
     expect_openssl(&["verify", "-CAfile", &roots, "-untrusted", &chain, &leaf]);
 }
 
@@ -92,8 +97,10 @@ fn wait_until_ahead(cluster: &Cluster, seconds: std::ops::Range<u64>) {
 fn leaves_are_valid_immediately_after_every_clock_was_two_hours_ahead() {
     let wrong = Clock::wrong_by("+2h");
     let cluster = Cluster::form_with_binary(&wrong.program(), 3);
+
     wrong.set_right();
     wait_until_ahead(&cluster, 7000..7300);
+
     expect_new_leaf_is_valid(&cluster);
     let status = cluster.carrack(&["status"]).expect_output();
     assert!(status.contains("ahead of the servers' clocks, which were wrong for a while"), "{status}");
@@ -135,6 +142,7 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     let create = ["acl", "token", "create", "--description", "for a day", "--ttl", "24h", "--format", "json"];
     let token = cluster.carrack(&create).expect_json();
     let initial_year = year(&cluster);
+
     for server in &mut cluster.servers {
         server.stop();
     }
@@ -145,6 +153,7 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     cluster.leader();
     let is_years_later = || year(&cluster) >= initial_year + 2;
     wait::until("the cluster time to jump", || wait::holds(is_years_later(), || "the year has not advanced".into()));
+
     wrong.set_right();
     wait_until_ahead(&cluster, 799 * 86_400..801 * 86_400);
 
@@ -158,6 +167,7 @@ fn a_clock_jump_of_years_blocks_issuance_and_expiry_until_set_back() {
     for server in &mut cluster.servers {
         server.wait_until_ready();
     }
+
     wait::until("a server to issue again", || {
         let client = cluster.any().client().with_token(&cluster.token);
         let response = client.send("GET", "/v1/agent/connect/ca/leaf/web", None)?;

@@ -46,6 +46,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     consul.register_db(old_db);
     let old_web_proxy = consul::proxy(consul.address, &web, "web", &["-upstream", &format!("db:{}", old_web.port())]);
     wait::until("Consul's proxies", || EchoClient::connect(old_web));
+
     let routes = Arc::new(RwLock::new(vec![old_web]));
     let current = routes.clone();
     let load =
@@ -57,8 +58,10 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
 
     let cluster = consul.form_carrack(3);
     assert_eq!(consul.import_snapshot(&cluster, &[]).expect_json()["Root"], "active");
+
     let directory = tempfile::tempdir().unwrap();
-    let (mut agent, socket) = (Agent::new("n1", directory.path()), directory.path().join("agent.sock"));
+    let mut agent = Agent::new("n1", directory.path());
+    let socket = directory.path().join("agent.sock");
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
@@ -85,10 +88,12 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
             "web",
         ])
         .expect_output();
+
     let upstreams =
         [format!("--upstream=db={new_web}@{new_db}"), format!("--upstream=db={new_web_to_old_db}@{old_db}")];
     let _new_web_proxy = Proxy::start("web", &socket, &[&upstreams[0], &upstreams[1]]);
     wait::until("the new proxy of web", || EchoClient::connect(new_web).and(EchoClient::connect(new_web_to_old_db)));
+
     route(&[old_web, new_web, new_web_to_old_db]);
     route(&[old_web, new_web]);
     drop(old_db_proxy);
@@ -105,6 +110,7 @@ fn services_move_one_at_a_time_without_a_failed_handshake() {
     load.wait_for(100);
     load.expect_no_failure();
     assert_ne!(active_root(&cluster.any().client()), consul_root);
+
     assert!(cluster.carrack(&["ca", "status"]).expect_output().contains("carrack import finish"));
     assert!(cluster.carrack(&["import", "finish"]).expect_output().contains("stays trusted"));
     assert!(cluster.carrack(&["ca", "roots", "--pem"]).expect_output().contains(&consul_root));
@@ -119,6 +125,7 @@ fn decisions(address: SocketAddr, secret: &str) -> Option<Vec<Value>> {
     let checks = named.chain([("acl", ""), ("operator", "")]).flat_map(|(kind, name)| {
         ["read", "write"].map(|access| json!({ "Resource": kind, "Segment": name, "Access": access }))
     });
+
     let response =
         Http::new(address).with_token(secret).send("POST", "/v1/internal/acl/authorize", Some(&checks.collect()));
     let response = response.expect("the server did not respond");
@@ -130,6 +137,7 @@ fn assert_same_decisions(consul: &Consul, cluster: &Cluster, secrets: &[String])
     for secret in secrets {
         assert_eq!(decisions(cluster.any().http, secret), decisions(consul.address, secret));
     }
+
     let names = ["web", "db", "vault", "other"];
     for (source, destination) in names.into_iter().flat_map(|source| names.map(|destination| (source, destination))) {
         let path = format!("/v1/connect/intentions/check?source={source}&destination={destination}");
@@ -154,6 +162,7 @@ fn consul_and_carrack_make_the_same_decisions_after_every_import() {
         policy("limits", r#"service "vault" { policy = "deny" } service_prefix "db-" { policy = "read" }"#, &["dc1"]);
     policy("elsewhere", r#"operator = "write""#, &["dc2"]);
     let role = consul.put("acl/role", json!({ "Name": "team", "Policies": [{ "Name": "all" }, { "Name": "limits" }] }));
+
     let accessor = "11111111-2222-4333-8444-555555555555";
     let secrets = [
         json!({ "Roles": [{ "Name": "team" }], "ExpirationTTL": "2h" }),
@@ -170,6 +179,7 @@ fn consul_and_carrack_make_the_same_decisions_after_every_import() {
         refused.contains(&format!("--bootstrap --datacenter dc1 --trust-domain {}", consul.trust_domain)),
         "{refused}"
     );
+
     let cluster = consul.form_carrack(1);
     let plan = consul.import_snapshot(&cluster, &["--plan"]).expect_json();
     assert_eq!(
@@ -184,6 +194,7 @@ fn consul_and_carrack_make_the_same_decisions_after_every_import() {
     assert!(live["Root"] == "missing" && live["Losses"].to_string().contains("--snapshot"), "{live}");
     assert!(secrets.iter().all(|secret| decisions(cluster.any().http, secret).is_some()));
     assert_same_decisions(&consul, &cluster, &secrets);
+
     assert!(cluster.carrack(&["import", "finish"]).expect_output().contains("not in the trust bundle"));
     let again = consul.import_snapshot(&cluster, &[]).expect_json();
     assert_eq!((&again["Changes"], &again["Counts"]["token"]["Create"]), (&json!([]), &json!(0)));
@@ -200,6 +211,7 @@ fn consul_and_carrack_make_the_same_decisions_after_every_import() {
         &format!("connect/intentions/{deny}"),
         json!({ "SourceName": "*", "DestinationName": "db", "Action": "deny", "SourceType": "consul" }),
     );
+
     consul.import_snapshot(&cluster, &[]).expect_json();
     assert_same_decisions(&consul, &cluster, &secrets);
     assert_eq!(consul.import_live(&cluster)["Changes"], json!([]));
@@ -229,6 +241,7 @@ fn an_uppercase_access_level_stops_the_import_because_consul_grants_less_for_it(
         assert_eq!(consul.import_snapshot(&cluster, &[]).errors.contains("conflict"), name == "upper");
         decisions(consul.address, &secret)
     });
+
     assert_ne!(lowercase, uppercase);
 }
 
@@ -242,9 +255,11 @@ fn a_root_in_vault_is_imported_without_a_snapshot() {
         let body = json!({ "common_name": mount, "ttl": "87000h", "key_type": "ec", "key_bits": 256 });
         vault.send_request("POST", &format!("{mount}/root/generate/internal"), Some(&body)).unwrap();
     }
+
     let config = json!({ "address": vault.address, "token": vault.token("ca"), "root_pki_path": "root", "intermediate_pki_path": "issuing" });
     let consul = Consul::start(json!({ "ca_provider": "vault", "ca_config": config }));
     let cluster = consul.form_carrack(1);
+
     assert_eq!(consul.import_live(&cluster)["Root"], "active");
     assert_eq!(active_root(&cluster.any().client()), active_root(&consul.client));
 }

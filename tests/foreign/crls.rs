@@ -25,7 +25,10 @@ const REJECTIONS: [&str; 3] = ["400 Bad Request", " alert", "fail_verify_error"]
 #[expect(clippy::print_stdout, reason = "the delays are reported, because a test must not depend on them")]
 fn revoke(verifiers: &Verifiers, stolen: &Peer, command: &[&str]) {
     verifiers.probes.check_accepted(stolen).expect("the certificate was rejected before its revocation");
-    let (good, started, mut rejections) = (verifiers.issue(0), wait::now(), BTreeMap::new());
+    let good = verifiers.issue(0);
+    let started = wait::now();
+    let mut rejections = BTreeMap::new();
+
     verifiers.mesh.run(command);
     wait::until("every verifier to reject the certificate", || {
         let results = verifiers.probes.results(stolen);
@@ -36,6 +39,7 @@ fn revoke(verifiers: &Verifiers, stolen: &Peer, command: &[&str]) {
         }
         wait::holds(rejections.len() == results.len(), || format!("{results:?}"))
     });
+
     println!("{}: {rejections:#?}", command.join(" "));
     verifiers.probes.check_accepted(&good).expect("a valid certificate was rejected");
 }
@@ -45,11 +49,13 @@ fn verifiers_reject_a_revoked_leaf_issuer_and_root() {
     let mut verifiers = Verifiers::start(Cluster::form(2), None);
     verifiers.opt_in();
     let [leaf, under_issuer, under_root] = [0, 1, 0].map(|server| verifiers.issue(server));
-    let (issuer, root) = (verifiers.signer(&under_issuer, "Issuer"), verifiers.signer(&under_root, "Root"));
+    let issuer = verifiers.signer(&under_issuer, "Issuer");
+    let root = verifiers.signer(&under_root, "Root");
 
     revoke(&verifiers, &leaf, &["leaf", "revoke", &leaf.serial]);
     let watched = verifiers.mesh.run(&["leaf", "revoke", &leaf.serial, "--watch"]);
     assert!(watched.contains("enforced by 4 of 4 CRL subscribers"), "{watched}");
+
     revoke(&verifiers, &under_issuer, &["ca", "revoke", "--issuer", &issuer, "--force"]);
     rotate(&verifiers.mesh.cluster);
     revoke(&verifiers, &under_root, &["ca", "revoke", "--root", &root, "--force"]);
@@ -80,9 +86,11 @@ fn pkilint_and_openssl_accept_the_crls() {
             wait::holds(output.contains(expected), || output).map(|()| crls)
         })
     };
+
     let before = wait_for_verdict("web.pem: OK");
     cluster.carrack(&["leaf", "revoke", &peer.serial]).expect_output();
     let all = before + &wait_for_verdict("certificate revoked");
+
     let crls = BTreeSet::from_iter(all.split_inclusive("-----END X509 CRL-----\n"));
     assert_eq!(crls.len(), 3, "expected the root's CRL, and the issuer's with and without an entry: {all}");
     for crl in crls {

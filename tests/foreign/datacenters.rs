@@ -21,6 +21,7 @@ fn roots(cluster: &Cluster, directory: &Path, name: &str) -> String {
         let response = cluster.any().client().send("GET", "/v1/connect/ca/roots?pem=true", None)?;
         wait::holds(response.status == 200, || response.body.clone()).map(|()| response.body)
     });
+
     let file = directory.join(name);
     fs::write(&file, response).expect("failed to write the roots");
     file.to_str().expect("the path is not valid UTF-8").to_owned()
@@ -33,8 +34,9 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     let wan = Wan::new(DELAY);
     let mut primary = Cluster::form_primary(3, &wan);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let (web, api) =
-        (LeafFiles::generate(&primary, "web", directory), LeafFiles::generate(&secondary, "api", directory));
+
+    let web = LeafFiles::generate(&primary, "web", directory);
+    let api = LeafFiles::generate(&secondary, "api", directory);
     assert!(web.identity.contains("/dc/dc1/") && api.identity.contains("/dc/dc2/"), "{web:?} {api:?}");
     let before = roots(&primary, directory, "dc1-before.pem");
     assert_verified(&web, &roots(&secondary, directory, "dc2-before.pem"));
@@ -47,6 +49,7 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     server.kill();
     server.start(Start::Again);
     server.wait_until_ready();
+
     let during = LeafFiles::generate(&secondary, "during", directory);
     assert_verified(&web, &roots(&secondary, directory, "dc2-during.pem"));
     for leaf in [&api, &during] {
@@ -56,14 +59,15 @@ fn leaves_of_either_datacenter_verify_at_the_other_before_during_and_after_an_ou
     wan.heal();
     primary.servers.iter_mut().for_each(Server::resume);
     primary.wait_until_all_issue();
+
     let after =
         [LeafFiles::generate(&primary, "after", directory), LeafFiles::generate(&secondary, "after-too", directory)];
-    let (of_primary, of_secondary) =
-        (roots(&primary, directory, "dc1-after.pem"), roots(&secondary, directory, "dc2-after.pem"));
+    let primary_roots = roots(&primary, directory, "dc1-after.pem");
+    let secondary_roots = roots(&secondary, directory, "dc2-after.pem");
     for leaf in [&api, &during, &after[1]] {
-        assert_verified(leaf, &of_primary);
+        assert_verified(leaf, &primary_roots);
     }
     for leaf in [&web, &after[0]] {
-        assert_verified(leaf, &of_secondary);
+        assert_verified(leaf, &secondary_roots);
     }
 }

@@ -71,11 +71,14 @@ impl Mesh {
     #[track_caller]
     fn edited_envoy(&self, service: &str, arguments: &[&str], edit: impl FnOnce(&mut Value)) -> Envoy {
         let admin = free_address();
-        let place = ["--admin", &admin.to_string(), "--socket", &self.socket.display().to_string()];
+        let address_flags = ["--admin", &admin.to_string(), "--socket", &self.socket.display().to_string()];
         let mut configuration =
-            Carrack::new([&["envoy", "bootstrap", service], &place[..], arguments].concat()).run().expect_json();
+            Carrack::new([&["envoy", "bootstrap", service], &address_flags[..], arguments].concat())
+                .run()
+                .expect_json();
         edit(&mut configuration);
         let file = self.write(&format!("{service}-{}.json", admin.port()), &configuration.to_string());
+
         let log = PathBuf::from(&file).with_extension("log");
         let python = Python::with_clients().expect("failed to install the third-party clients");
         let mut command = Command::new(python.path().with_file_name("envoy"));
@@ -83,6 +86,7 @@ impl Mesh {
         let process = command.stderr(File::create(&log).expect("failed to create a log file")).spawn();
         let mut envoy =
             Envoy { process: Killed(process.expect("failed to start Envoy")), admin: Http::new(admin), log };
+
         wait::until("Envoy to be ready", || {
             assert!(matches!(envoy.process.0.try_wait(), Ok(None)), "Envoy has exited: {}", envoy.log());
             wait::holds(envoy.count("listener_manager.workers_started")? == 1, || envoy.log())

@@ -31,11 +31,13 @@ impl Fixture {
         let disk =
             SmallDisk::mount(server.data_directory().parent().expect("the data directory has no parent"), 128 * MIB);
         server.program = Some(disk.program().to_owned());
+
         server.flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
         server.flags.push("--without-recovery".into());
         server.start(Start::Bootstrap);
         server.flags.pop();
         server.wait_until_ready();
+
         let token = wait::until("the ACL bootstrap token", || {
             server.carrack("", &["acl", "bootstrap", "--format", "json"]).output_or_reason()
         });
@@ -74,6 +76,7 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut fixture = Fixture::start_server(directory.path(), &["--raft-snapshot-threshold", "100"]);
     let existing = fixture.create_policy().expect("failed to create a policy although the disk has free space");
+
     fixture.disk.fill_until_free(20 * MIB);
     let refused = wait::until("a new policy to be rejected with 503", || match fixture.create_policy() {
         Err(error) if error.starts_with("503") => Ok(error),
@@ -87,8 +90,10 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
         assert_eq!(changed.status, 200, "{changed:?}");
         wait::holds(fixture.snapshot_index() > before, || "the snapshot index has not advanced".into())
     });
+
     let deleted = fixture.client().send("DELETE", &existing, None).expect("the server did not respond");
     assert_eq!(deleted.status, 200, "{deleted:?}");
+
     fixture.disk.remove_filler();
     wait::until("a new policy", || fixture.create_policy());
     assert!(fixture.server.stop().success(), "{}", fixture.server.log_tail());
@@ -98,12 +103,14 @@ fn below_the_disk_reserve_creation_fails_but_snapshots_and_deletions_work() {
 fn a_server_exits_on_a_full_disk_and_restarts_without_data_loss() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut fixture = Fixture::start_server(directory.path(), &["--disk-reserve", "0MiB"]);
+
     let mut acknowledged = Vec::new();
     fixture.disk.fill_until_free(MIB);
     while let Ok(path) = fixture.create_policy() {
         acknowledged.push(path);
     }
     assert!(!acknowledged.is_empty(), "{}", fixture.server.log_tail());
+
     let exit_status = fixture.server.wait_for_exit();
     assert_eq!(exit_status.code(), Some(STORE_FAILED), "{}", fixture.server.log_tail());
     assert!(fixture.server.log().contains("No space left on device"), "{}", fixture.server.log_tail());
@@ -132,7 +139,8 @@ fn elections_work_below_the_disk_reserve_and_a_leader_with_a_full_disk_is_replac
     let mut cluster = Cluster::form(3);
     let disks: BTreeMap<String, SmallDisk> =
         cluster.servers.iter_mut().map(|server| (server.name.clone(), move_to_a_small_disk(server))).collect();
-    let (secret, policy) = (cluster.token.clone(), json!({ "Name": "kept" }));
+    let secret = cluster.token.clone();
+    let policy = json!({ "Name": "kept" });
     let put = |cluster: &Cluster, path: &str, body: &Value, status: u16| {
         wait::until(&format!("{status} for {path}"), || {
             let response = cluster.any().client().with_token(&secret).send("PUT", path, Some(body))?;
@@ -140,11 +148,13 @@ fn elections_work_below_the_disk_reserve_and_a_leader_with_a_full_disk_is_replac
             wait::holds(is_expected, || format!("{response:?}")).map(|()| response)
         })
     };
+
     cluster.wait_until_caught_up();
     let created = put(&cluster, "/v1/acl/policy", &policy, 200).json();
     let path = format!("/v1/acl/policy/{}", created["ID"].as_str().expect("the policy has no ID"));
     let change =
         |cluster: &Cluster, text: &str| put(cluster, &path, &json!({ "Name": "kept", "Description": text }), 200);
+
     disks.values().for_each(|disk| disk.fill_until_free(20 * MIB));
     put(&cluster, "/v1/acl/token", &json!({}), 503);
 

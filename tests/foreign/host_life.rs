@@ -66,6 +66,7 @@ impl Host {
         self.reboot();
         let expected = format!("the join token in the command line is for `{node}`");
         assert!(self.agent.log().contains(&expected), "{}", self.agent.log());
+
         self.agent.kill();
         let mut renamed = Agent::new(node, directory.path());
         (renamed.http, renamed.program) = (self.agent.http, self.agent.program.take());
@@ -78,16 +79,19 @@ impl Host {
     fn clone_disk(&mut self, directory: &TempDir) {
         self.agent.kill();
         let mut clone = Agent::new("clone", directory.path());
-        let (from, to) = (self.agent.data_directory(), clone.data_directory());
+        let from = self.agent.data_directory();
+        let to = clone.data_directory();
         std::fs::create_dir_all(to.parent().expect("the data directory has no parent"))
             .expect("failed to create a directory");
         assert!(Command::new("cp").arg("-a").arg(from).arg(&to).status().expect("failed to run cp").success());
+
         self.start_agent();
         clone.start(Some(&self.token));
         clone.wait_until_ready();
         self.wait_for_status("the status to report the cloned agent", |status| {
             status.contains("two processes run with")
         });
+
         assert!(clone.stop(), "the cloned agent did not exit cleanly");
         std::fs::remove_dir_all(&to).expect("failed to remove a directory");
         clone.start(Some(&self.cluster.agent_token("web-3")));
@@ -107,6 +111,7 @@ impl Host {
         });
         let ready = self.agent.client().send("GET", "/readyz", None).expect("the HTTP request failed");
         assert!(ready.status == 503 && ready.body.contains("this host's clock is about"), "{ready:?}");
+
         clock.set_right();
         self.agent.wait_until_ready();
     }
@@ -117,6 +122,7 @@ impl Host {
         for (old, new) in [("a", "d"), ("b", "e"), ("c", "f")] {
             self.cluster.add(new);
             let last = self.cluster.servers.last().expect("the new server is missing from the cluster");
+
             // Removal by node ID can be retried after an election, and while the removal is in progress.
             let id = wait::until("the old server's node ID", || self.cluster.servers[0].status(&token))["NodeId"]
                 .to_string();

@@ -51,6 +51,7 @@ pub(crate) fn add_agent(cluster: Cluster, services: &[&str]) -> (Cluster, Agent,
     agent.flags = vec!["--listen-socket".into(), socket.display().to_string()];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
+
     for service in services {
         let selector = format!("unix.uid == {}", getuid().as_raw());
         let rule = ["--selector", &selector, "--bind-type", "service", "--bind-name", service];
@@ -76,11 +77,13 @@ fn spiffes_python_client_follows_a_rotation() {
     let link = directory.path().join("link");
     std::os::unix::fs::symlink(directory.path(), &link).expect("failed to create a symlink");
     let linked_socket = link.join(socket.file_name().expect("the socket path has no file name"));
-    let (address, ready_file) = (format!("unix://{}", linked_socket.display()), directory.path().join("rotate"));
+    let address = format!("unix://{}", linked_socket.display());
+    let ready_file = directory.path().join("rotate");
+
     let result = std::thread::scope(|scope| {
-        let patience = wait::DEFAULT_TIMEOUT.as_secs().to_string();
+        let timeout = wait::DEFAULT_TIMEOUT.as_secs().to_string();
         let file = ready_file.display().to_string();
-        let script = scope.spawn(move || python.run(include_str!("spiffe_follows.py"), &[&address, &file, &patience]));
+        let script = scope.spawn(move || python.run(include_str!("spiffe_follows.py"), &[&address, &file, &timeout]));
         wait::until("the client to have its first leaf", || {
             // If the script has exited early, stop waiting so that its own error is reported.
             wait::holds(ready_file.exists() || script.is_finished(), || agent.log())
@@ -88,6 +91,7 @@ fn spiffes_python_client_follows_a_rotation() {
         rotate(&cluster);
         script.join().expect("the Python script's thread panicked")
     });
+
     assert!(result.expect("the Python SPIFFE client failed").ends_with("/ns/default/dc/dc1/svc/web"));
     assert!(!agent.log().contains("panicked"), "{}", agent.log());
 }
@@ -105,15 +109,19 @@ fn verify_and_count_roots(svid: &X509Svid, bundles: &X509BundleSet) -> usize {
     let bundle = bundles.get(svid.spiffe_id().trust_domain()).expect("the SVID's trust domain has no bundle");
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(bundle.authorities().iter().map(|root| CertificateDer::from(root.as_bytes())));
-    let (count, provider) = (roots.len(), Arc::new(default_provider()));
+    let count = roots.len();
+    let provider = Arc::new(default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone()).build();
-    let chain: Vec<_> = svid.cert_chain().iter().map(|one| CertificateDer::from(one.as_bytes().to_vec())).collect();
+
+    let chain: Vec<_> =
+        svid.cert_chain().iter().map(|certificate| CertificateDer::from(certificate.as_bytes().to_vec())).collect();
     let verified = verifier.expect("failed to build a verifier from the bundle").verify_client_cert(
         &chain[0],
         &chain[1..],
         UnixTime::now(),
     );
     verified.expect("the leaf does not verify against the bundle");
+
     let key = PrivateKeyDer::try_from(svid.private_key().as_bytes().to_vec())
         .expect("failed to parse the SVID's private key");
     CertifiedKey::from_der(chain, key, &provider).expect("the private key does not match the leaf");
@@ -126,9 +134,11 @@ fn spiffes_rust_client_follows_a_rotation() {
     for line in example.lines().skip(1) {
         assert!(include_str!("identities.rs").contains(line), "this line of the guide is not tested: {line}");
     }
+
     let (cluster, agent, _directory, socket) = form(&["web"]);
     let socket = format!("unix://{}", socket.display());
     let runtime = tokio::runtime::Runtime::new().expect("failed to create a runtime");
+
     let (source, first, roots) =
         runtime.block_on(identity(&socket)).expect("failed to fetch an X.509-SVID from the agent");
     assert!(first.spiffe_id().path().ends_with("/dc/dc1/svc/web"), "{}", first.spiffe_id());
@@ -136,10 +146,8 @@ fn spiffes_rust_client_follows_a_rotation() {
 
     rotate(&cluster);
     wait::until("the client to have a new leaf and both roots", || {
-        let (svid, roots) = (
-            source.svid().expect("the X509Source has no SVID"),
-            source.bundle_set().expect("the X509Source has no bundles"),
-        );
+        let svid = source.svid().expect("the X509Source has no SVID");
+        let roots = source.bundle_set().expect("the X509Source has no bundles");
         let count = verify_and_count_roots(&svid, &roots);
         wait::holds(svid.leaf() != first.leaf() && count == 2, || format!("{count} roots\n{}", agent.log()))
     });
@@ -157,6 +165,7 @@ fn spiffes_rust_client_follows_a_rotation() {
             .validate_jwt_token("cache", signed.token())
             .await
             .expect_err("the JWT-SVID was accepted for the wrong audience");
+
         let keys = client.fetch_jwt_bundles().await.expect("failed to fetch the JWT bundles");
         let keys = keys.get(first.spiffe_id().trust_domain()).expect("the local trust domain has no JWT bundle");
         assert!(keys.find_jwt_authority(signed.key_id()).is_some(), "{} is not among {keys:?}", signed.key_id());
@@ -175,6 +184,7 @@ impl Service {
         let log = socket.with_file_name(format!("{name}.log"));
         let output = File::create(&log).expect("failed to create a log file");
         let errors = output.try_clone().expect("failed to clone the file handle");
+
         let mut command = python.command();
         command
             .args(["-u", "-c", &[include_str!("spiffe_tls.py"), program].concat()])
@@ -225,6 +235,7 @@ fn python_services_use_mtls_during_a_rotation_and_reject_another_service() {
     let [mut api, mut db] = ["api", "db"].map(client);
     api.send_line("before");
     api.wait_for_output("hello before");
+
     db.send_line("let me in");
     // The client sees either the server's TLS alert or a closed connection, so accept any OpenSSL error.
     db.wait_for_output("OpenSSL.SSL.");

@@ -35,10 +35,12 @@ struct Host {
 impl Host {
     fn new() -> Self {
         let read = |path| fs::read_to_string(path).expect("failed to read /proc");
-        let (mounts, own) = (read("/proc/mounts"), read("/proc/self/cgroup"));
+        let mounts = read("/proc/mounts");
+        let own = read("/proc/self/cgroup");
         let mount = mounts.lines().find_map(|line| line.split_once(" cgroup2 ")?.0.split(' ').nth(1));
         let own = own.lines().find_map(|line| line.strip_prefix("0::/"));
         let (mount, own) = mount.zip(own).expect("cgroup2 is not mounted");
+
         let directory = TempDir::with_prefix("carrack").expect("failed to create a temporary directory");
         fs::write(directory.path().join("request"), [0; 5]).expect("failed to write a test file");
         let root = Path::new(mount).join(own).join(directory.path().file_name().expect("the directory has no name"));
@@ -54,9 +56,11 @@ impl Host {
     /// Starts an agent in its own cgroup namespace, whose root is `cgroup`.
     fn start_agent(&self, token: &str, cgroup: &str, flag: &str) -> Agent {
         let directory = TempDir::new_in(self.directory.path()).expect("failed to create a temporary directory").keep();
-        let (program, procs) = (directory.join("run"), self.cgroup(cgroup).join("cgroup.procs"));
+        let program = directory.join("run");
+        let procs = self.cgroup(cgroup).join("cgroup.procs");
         let carrack = binary::carrack().display();
         script::write(&program, &format!("echo $$ >'{}' && exec unshare --cgroup '{carrack}' \"$@\"", procs.display()));
+
         let mut agent = Agent::new("agent", &directory);
         agent.program = Some(program);
         agent.flags = vec![format!("--listen-socket={}", self.directory.path().join("socket").display()), flag.into()];
@@ -80,12 +84,15 @@ impl Host {
         command.args(["-c", FETCH]).arg(self.cgroup(cgroup));
         command.args(["socket", "request"].map(|name| self.directory.path().join(name))).arg(launcher);
         let mut curl = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("failed to start `sh`");
-        let (mut output, mut header) = (curl.stdout.take().expect("curl has no output"), [0; 5]);
+
+        let mut output = curl.stdout.take().expect("curl has no output");
+        let mut header = [0; 5];
         let message = output.read_exact(&mut header).and_then(|()| {
             let [_, length @ ..] = header;
             let mut message = vec![0; u32::from_be_bytes(length) as usize];
             output.read_exact(&mut message).map(|()| String::from_utf8_lossy(&message).into_owned())
         });
+
         let headers = curl.kill().and_then(|()| curl.wait_with_output()).expect("failed to stop curl").stderr;
         let headers = String::from_utf8_lossy(&headers).replace("%20", " ");
         let message = message.map_err(|_| headers)?;
@@ -116,7 +123,8 @@ impl Drop for Host {
 }
 
 fn container(driver: &str, class: &str, uid: &str) -> String {
-    let (id, escaped) = ("c".repeat(64), uid.replace('-', "_"));
+    let id = "c".repeat(64);
+    let escaped = uid.replace('-', "_");
     match (driver, class) {
         ("cgroupfs", _) => format!("kubepods/{class}/pod{uid}/{id}"),
         (_, "") => format!("kubepods.slice/kubepods-pod{escaped}.slice/cri-containerd-{id}.scope"),
@@ -136,7 +144,8 @@ fn bind_unix(cluster: &Cluster, selector: &str, service: &str) {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn an_agent_identifies_only_the_running_pods_of_the_node_that_it_proved() {
-    let (host, mut cluster) = (Host::new(), Cluster::form(1));
+    let host = Host::new();
+    let mut cluster = Cluster::form(1);
     let kubernetes = PodCluster::start(&cluster).unwrap();
     bind_unix(&cluster, "unix.uid == 0", "host");
     let [web, api, foreign] = [("web", "web", "n1"), ("api", "api", "n1"), ("foreign", "web", "n2")]
@@ -189,7 +198,9 @@ fn an_agent_identifies_only_the_running_pods_of_the_node_that_it_proved() {
     kubernetes.kubectl("delete pod web --force --grace-period=0").unwrap();
     wait::until_within("the deleted pod to be refused", LEADER_TIMEOUT, || {
         let result = host.fetch(&burstable(&web));
-        wait::holds(result.as_ref().is_err_and(|it| it.contains("no pod with this UID")), || format!("{result:?}"))
+        wait::holds(result.as_ref().is_err_and(|headers| headers.contains("no pod with this UID")), || {
+            format!("{result:?}")
+        })
     });
 
     drop(kubernetes);
@@ -197,6 +208,7 @@ fn an_agent_identifies_only_the_running_pods_of_the_node_that_it_proved() {
         let status = client.read("/v1/carrack/status")?.to_string();
         wait::holds(status.contains("the pods on n1"), || status)
     });
+
     let certificates =
         || cluster.carrack(&["leaf", "list", "--service=api", "--format=json"]).expect_json().to_string();
     let before = certificates().matches("/svc/api").count();
@@ -210,15 +222,18 @@ fn an_agent_identifies_only_the_running_pods_of_the_node_that_it_proved() {
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn a_binding_rule_selects_a_system_unit_but_not_a_users_unit_of_the_same_name() {
-    let (host, cluster) = (Host::new(), Cluster::form(1));
+    let host = Host::new();
+    let cluster = Cluster::form(1);
     let _agent = host.start_agent(&cluster.agent_token("n1"), "", "--socket-systemd-units");
     for service in ["web", "api"] {
         bind_unix(&cluster, &format!("systemd.unit == \"{service}.service\""), service);
         host.expect_service(&format!("system.slice/{service}.service"), service);
     }
+
     host.expect_service("system.slice/api.service/system.slice/web.service", "api");
     host.expect_refusal("user.slice/user-0.slice/user@0.service/app.slice/web.service", "no binding rule");
     host.expect_refusal("system.slice/cron.service", "systemd.unit=cron.service");
+
     let test =
         cluster.carrack(&["acl", "binding-rule", "test", "--method=unix", "--attributes", "systemd.unit=web.service"]);
     assert!(test.expect_output().contains("web.service"));

@@ -8,10 +8,12 @@ use carrack_tests::{binary, foreign::Python};
 fn run(script: &str) {
     let python = Python::with("foreign/openapi", include_str!("openapi/requirements.txt"))
         .expect("failed to install the OpenAPI tools with pip");
+
     let mut unshare = Command::new("unshare");
     if !rustix::process::geteuid().is_root() {
         unshare.args(["--user", "--map-root-user"]);
     }
+
     let script = format!("{}/foreign/openapi/{script}", env!("CARGO_MANIFEST_DIR"));
     let output = unshare
         .arg("--net")

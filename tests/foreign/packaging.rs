@@ -11,6 +11,7 @@ pub(crate) const HELM: &str = "kubernetes-helm=4.2.0";
 pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("foreign/packaging").join(script);
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+
     let mut command = Command::new("unshare");
     command.args(["--pid", "--fork", "--kill-child", "--mount-proc"]).args(namespaces);
     command.args(["python3", "-B"]).arg(&script).current_dir(directory.path());
@@ -21,6 +22,7 @@ pub(crate) fn run(script: &str, namespaces: &[&str], programs: &[(&str, &str)]) 
             program::find(name, package).expect("failed to install a program"),
         );
     }
+
     let output = command.output().expect("failed to run `unshare` (from util-linux)");
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.success(), "{} failed; it needs root:\n{text}", script.display());

@@ -69,6 +69,7 @@ impl Kubelet {
             "volumes": [{ "name": "identity", "projected": { "sources": [{ "podCertificate": source }] } }],
         }});
         let pod = &create(&self.administrator, "/api/v1/namespaces/default/pods", &pod)["metadata"];
+
         json!({
             "signerName": SIGNER, "podName": pod["name"], "podUID": pod["uid"], "maxExpirationSeconds": seconds,
             "serviceAccountName": account["name"], "serviceAccountUID": account["uid"],
@@ -77,10 +78,12 @@ impl Kubelet {
     }
 
     fn request(&self, pod: &Value) -> Request {
-        let (key, mut spec) = (KeyPair::generate().expect("failed to generate a key"), pod.clone());
+        let key = KeyPair::generate().expect("failed to generate a key");
+        let mut spec = pod.clone();
         spec["pkixPublicKey"] = STANDARD.encode(key.subject_public_key_info()).into();
         spec["proofOfPossession"] =
             STANDARD.encode(key.sign(text(&pod["podUID"]).as_bytes()).expect("failed to sign the pod UID")).into();
+
         let created = create(&self.own, REQUESTS, &json!({ "metadata": { "generateName": "req-" }, "spec": spec }));
         Request { path: format!("{REQUESTS}/{}", text(&created["metadata"]["name"])), key }
     }
@@ -112,7 +115,8 @@ impl Kubelet {
 /// Waits until a follower reports a missing Kubernetes permission, and returns the RBAC manifest that its message
 /// recommends.
 fn advised_rbac(cluster: &mut Cluster) -> String {
-    let (follower, token) = (cluster.followers().remove(0), cluster.token.clone());
+    let follower = cluster.followers().remove(0);
+    let token = cluster.token.clone();
     let client = cluster.server(&follower).client().with_token(&token);
     wait::until("the RBAC advice", || {
         let problems = client.read("/v1/carrack/status")?["Problems"].clone();
@@ -151,11 +155,13 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
     for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
         assert_eq!(client.send("PUT", path, Some(&body)).unwrap().status, 200);
     }
+
     let rbac = advised_rbac(&mut cluster);
     kubernetes.apply(&rbac).unwrap();
 
     let denied = kubelet.wait_for("Denied", &kubelet.request(&kubelet.create_pod(&unbound, 3600)));
     assert!(text(&denied["conditions"][0]["message"]).contains("no binding rule"), "{denied}");
+
     // The shortest and longest pod certificate lifetimes that Kubernetes allows, in seconds.
     let peers = [3600, 7_862_400].map(|seconds| kubelet.create_pod(&web, seconds));
     let files = Arc::new(RwLock::new(peers.each_ref().map(|pod| kubelet.project(&kubelet.request(pod)))));
@@ -175,6 +181,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
     cluster.carrack(&["ca", "halt"]).expect_output();
     let mut requests = kubelet.request_all(&pods[..PODS / 2]);
     assert_eq!(kubelet.status(&requests[0]), Err("pending".into()));
+
     let leader = cluster.leader();
     thread::scope(|scope| {
         let more = scope.spawn(|| kubelet.request_all(&pods[PODS / 2..]));
@@ -183,6 +190,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
         cluster.server(&leader).kill();
         requests.extend(more.join().unwrap());
     });
+
     for request in &requests {
         kubelet.wait_for("Issued", request);
     }
@@ -196,6 +204,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
             String::new,
         )
     });
+
     cluster.carrack(&["ca", "rotate"]).expect_output();
     let wait_for_status = |expected: &str| {
         wait::until(expected, || {
@@ -206,6 +215,7 @@ fn a_thousand_pods_get_certificates_through_a_leader_kill_and_a_rotation() {
     wait_for_status("has not stored the new root in the ClusterTrustBundle");
     kubernetes.apply(&rbac).unwrap();
     wait_for_status("1003 pod certificates; the kubelet refreshes the last at");
+
     // Renew one pod at a time. Until its turn, the second pod trusts only the old root, as with a slow kubelet.
     for (index, pod) in peers.iter().enumerate() {
         let renewed = kubelet.project(&kubelet.request(pod));

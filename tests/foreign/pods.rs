@@ -14,6 +14,7 @@ fn a_server_in_a_pod_needs_only_the_name_of_the_auth_method() {
     fs::create_dir(&files).expect("failed to create the service account directory");
     fs::write(files.join("ca.crt"), &kubernetes.ca).expect("failed to write a test file");
     fs::write(files.join("token"), &reviewer).expect("failed to write a test file");
+
     let cluster = Cluster::form_with_binary(&kubernetes.pod(&files), 1);
     let manage = |arguments: &[&str]| cluster.carrack(arguments).expect_output();
     manage(&["acl", "auth-method", "create", "--type=kubernetes", "--name=k8s"]);
@@ -25,10 +26,12 @@ fn a_server_in_a_pod_needs_only_the_name_of_the_auth_method() {
         cluster.any().client().send("POST", "/v1/acl/login", Some(&login_request)).expect("the server did not respond")
     };
     assert_eq!(login().status, 200);
+
     // Kubernetes rotates the service account token by rewriting its file.
     kubernetes.invalidate_token(&reviewer);
     let refused = login();
     assert!(refused.status == 503 && refused.body.contains("because of its own"), "{}", refused.body);
+
     fs::write(files.join("token"), kubernetes.token("carrack", "reviewer", &[])).expect("failed to write a test file");
     assert_eq!(login().status, 200);
 }

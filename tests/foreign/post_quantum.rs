@@ -77,8 +77,10 @@ fn start_agent(cluster: &Cluster, directory: &Path, leaf_key_type: &str) -> Agen
 #[test]
 #[ignore = "run by .ci/full slow"]
 fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
-    let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));
-    let (directory, primary) = (directory.path(), Cluster::form_primary(3, &wan));
+    let directory = tempfile::tempdir().unwrap();
+    let wan = Wan::new(Duration::from_millis(1));
+    let directory = directory.path();
+    let primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let agents = [start_agent(&primary, directory, "ml-dsa-65"), start_agent(&secondary, directory, "ec-p256")];
     let mesh = Mesh::start(&agents.each_ref().map(|agent| agent.client().with_token(&primary.token)), 5);
@@ -91,7 +93,10 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
     )
     .expect_output();
     carrack(&primary, "intention create --allow echo echo").expect_output();
-    let (inbound, outbound, application) = (free_address(), free_address(), start_echo_server());
+
+    let inbound = free_address();
+    let outbound = free_address();
+    let application = start_echo_server();
     let flags = format!("--listen={inbound} --to={application} --upstream=echo={outbound}@{inbound}");
     let _proxy = Proxy::start("echo", &directory.join("ml-dsa-65.sock"), &Vec::from_iter(flags.split(' ')));
     wait::until("the proxy", || EchoClient::connect(outbound));
@@ -118,11 +123,16 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
         carrack(&secondary, command).expect_output();
         wait::until(command, || {
             let is_finished = carrack(&primary, "ca status --format json").expect_json()["Rotation"].is_null();
-            wait::holds(is_finished && mesh.workloads().all(|it| key_types(&it.leaf())[1] == kind), String::new)
+            wait::holds(
+                is_finished && mesh.workloads().all(|workload| key_types(&workload.leaf())[1] == kind),
+                String::new,
+            )
         });
         load.wait_for(20);
+
         fs::write(directory.join("new.pem"), active_root()).unwrap();
-        let (host, leaf) = (&mesh.hosts()[0], mesh.hosts()[0].workloads()[1].leaf());
+        let host = &mesh.hosts()[0];
+        let leaf = mesh.hosts()[0].workloads()[1].leaf();
         fs::write(directory.join("leaf.pem"), format!("{}{}", leaf.chain_pem, leaf.key_pem)).unwrap();
         // After `ca rollback`, verify against the active root only: the root that it replaces has not cross-signed it.
         for roots in ["new.pem", "old.pem"].iter().take(if command == "ca rollback" { 1 } else { 2 }) {
@@ -132,6 +142,7 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
             assert_eq!(openssl(directory, &format!("s_client -quiet {server} {client}")), "!");
         }
     }
+
     load.expect_no_failure();
     assert!(mesh.handshakes() > 0);
     assert_eq!(mesh.failures(), Vec::<String>::new());
@@ -139,7 +150,8 @@ fn two_datacenters_rotate_to_ml_dsa_and_back_without_a_failed_handshake() {
 
 #[test]
 fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
-    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::form(1));
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::form(1);
     let rotate = |flags: &str| {
         let plan = carrack(&cluster, &format!("ca rotate --plan {flags}")).expect_output();
         let errors = carrack(&cluster, &format!("ca rotate {flags}")).errors;
@@ -150,9 +162,11 @@ fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
         let leaf = LeafFiles::generate(&cluster, "web", directory.path()).leaf;
         openssl(directory.path(), &format!("storeutl -noout -text {leaf}")).contains("ML-DSA")
     };
+
     rotate("--key-type ml-dsa-65 --yes");
     assert_eq!((rotate("--key-type ec-p256"), has_ml_dsa()), ([true; 2], true));
     assert_eq!((rotate("--key-type ec-p256"), has_ml_dsa()), ([false; 2], false));
+
     rotate("--key-type ml-dsa-65 --yes");
     assert!(has_ml_dsa());
     assert_eq!((rotate("--key-type ec-p256 --without-cross-signing"), has_ml_dsa()), ([false; 2], false));
@@ -160,7 +174,8 @@ fn a_return_to_a_classical_root_warns_if_chains_keep_an_ml_dsa_signature() {
 
 #[test]
 fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
-    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::form(1));
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::form(1);
     let warnings = [" --key ml-dsa-65", " --key ml-dsa-65", "", ""].map(|flag| {
         let result = carrack(&cluster, &format!("leaf get web --out {}{flag}", directory.path().display()));
         result.errors.contains("`--key ml-dsa-65`")
@@ -172,14 +187,17 @@ fn leaf_get_warns_when_it_replaces_an_ml_dsa_key_with_a_classical_one() {
 #[ignore = "run by .ci/full slow"]
 fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
     let program = released::LEVEL_2.carrack();
-    let (directory, wan) = (tempfile::tempdir().unwrap(), Wan::new(Duration::from_millis(1)));
+    let directory = tempfile::tempdir().unwrap();
+    let wan = Wan::new(Duration::from_millis(1));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     for (cluster, name) in [(&secondary, "old-in-dc2"), (&primary, "old-in-dc1")] {
         let mut agent = Agent::new(name, directory.path());
         agent.program = Some(program.clone());
         agent.start(Some(&cluster.agent_token(name)));
         agent.wait_until_ready();
+
         for flag in ["--plan", "--yes"] {
             expect_refusal(&primary, &format!("ca rotate --key-type ml-dsa-65 {flag}"), name);
         }
@@ -188,11 +206,14 @@ fn an_outdated_agent_in_any_datacenter_stops_the_rotation() {
 
 #[test]
 fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
-    let (directory, cluster) = (tempfile::tempdir().unwrap(), Cluster::form(1));
-    let (directory, at) = (directory.path(), directory.path().display());
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::form(1);
+    let directory = directory.path();
+    let path = directory.display();
     let vault = "Provider=vault Address=https://localhost:1 RootPKIPath=pki";
     expect_refusal(&cluster, &format!("ca config {vault} PrivateKeyType=ml-dsa --plan"), "does not support ml-dsa-65");
     expect_refusal(&cluster, "ca csr Provider=pkcs11 --key-type ml-dsa-44", "does not support ml-dsa-44");
+
     let mut agent = start_agent(&cluster, directory, "ml-dsa-87");
     let rotate = |command: &str| {
         // Issue a leaf first, because an unexpired leaf keeps the old root in the trust bundle after the rotation.
@@ -211,18 +232,20 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
             &format!("req -x509 -key {name}.key -subj /CN={name} -days 4000 {extensions} -out {name}.pem"),
         );
     };
+
     create_ca("company", "seed-only");
-    carrack(&cluster, &format!("ca csr --key-type ml-dsa-87 --out {at}/root.csr")).expect_output();
+    carrack(&cluster, &format!("ca csr --key-type ml-dsa-87 --out {path}/root.csr")).expect_output();
     openssl(
         directory,
         &format!("req -in root.csr -CA company.pem -CAkey company.key -days 3000 {extensions} -out root.pem"),
     );
-    let import = format!("ca import {at}/root.pem {at}/company.pem");
+    let import = format!("ca import {path}/root.pem {path}/company.pem");
     expect_refusal(&cluster, &import, "needs confirmation");
     rotate(&format!("{import} --yes"));
+
     for format in ["seed-only", "priv-only", "seed-priv"] {
         create_ca(format, format);
-        rotate(&format!("ca config PrivateKey=@{at}/{format}.key RootCert=@{at}/{format}.pem"));
+        rotate(&format!("ca config PrivateKey=@{path}/{format}.key RootCert=@{path}/{format}.pem"));
     }
     (0..4).for_each(|_| rotate("ca rotate"));
     assert!(carrack(&cluster, "ca inspect").expect_output().contains("ML-DSA-87"));
@@ -230,12 +253,14 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
     let label = "a".repeat(61);
     let names = Vec::from_iter((10..42).map(|number| format!("{number}{label}.aa{label}.aa{label}.{label}")));
     carrack(&cluster, &format!("service names web --dns {}", names.join(" --dns "))).expect_output();
+
     agent.kill();
     agent.start(None);
     agent.wait_until_ready();
     let leaf = wait::until("a certificate", || {
         agent.client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web")
     });
+
     fs::write(directory.join("leaf.pem"), leaf["CertPEM"].as_str().unwrap()).unwrap();
     fs::write(directory.join("roots.pem"), carrack(&cluster, "ca roots --pem").expect_output()).unwrap();
     openssl(
@@ -243,7 +268,8 @@ fn a_full_bundle_of_imported_and_generated_ml_dsa_87_roots_fits_every_limit() {
         &format!("verify -verify_hostname {} -CAfile roots.pem -untrusted leaf.pem leaf.pem", names[31]),
     );
 
-    let (bundle, partner) = (cluster.any().client().read("/v1/carrack/bundle").unwrap(), Cluster::form(1));
+    let bundle = cluster.any().client().read("/v1/carrack/bundle").unwrap();
+    let partner = Cluster::form(1);
     let partner = partner.any().client().with_token(&partner.token);
     let stored =
         partner.send("PUT", "/v1/carrack/bundles/other.example", Some(&serde_json::json!({ "Bundle": bundle })));

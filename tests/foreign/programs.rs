@@ -29,6 +29,7 @@ pub(crate) fn code_blocks(page: &str, section: &str) -> Vec<String> {
     let (_, section) =
         page.split_once(&format!("\n## {section}\n")).expect("the section is missing from the Markdown page");
     let section = section.split("\n## ").next().expect("split returned no parts");
+
     let mut blocks = vec![String::new()];
     for line in section.lines() {
         match line.strip_prefix("    ") {
@@ -37,6 +38,7 @@ pub(crate) fn code_blocks(page: &str, section: &str) -> Vec<String> {
             None => blocks.push(String::new()),
         }
     }
+
     blocks.into_iter().map(|block| block.trim().to_owned() + "\n").filter(|block| block != "\n").collect()
 }
 
@@ -58,7 +60,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (cluster, host) = (Cluster::form(1), Host::new());
+        let cluster = Cluster::form(1);
+        let host = Host::new();
         let client = LeafFiles::generate(&cluster, "client", host.directory.path());
         Self { cluster, host, client }
     }
@@ -78,6 +81,7 @@ impl Fixture {
     fn rotate_under_load(&self, load: SteadyLoad, renewal: &Renewal, protocol: &[&str]) {
         load.wait_for(CONNECTIONS);
         let old_leaf = fs::read_to_string(renewal.leaf()).expect("failed to read the leaf file");
+
         self.cluster.carrack(&["ca", "rotate"]).expect_output();
         renewal.wait_for_new_leaf(&old_leaf);
         wait::until("the program to present the new leaf", || {
@@ -85,12 +89,15 @@ impl Fixture {
             let leaf = fs::read_to_string(renewal.leaf()).map_err(|error| error.to_string())?;
             wait::holds(leaf.starts_with(&presented) && !old_leaf.starts_with(&presented), || renewal.log())
         });
+
         load.wait_for(CONNECTIONS);
         load.expect_no_failure();
     }
 
     fn https_probe(&self, renewal: &Renewal) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
-        let (address, roots, client) = (self.host.address, renewal.file("roots.pem"), self.client.clone());
+        let address = self.host.address;
+        let roots = renewal.file("roots.pem");
+        let client = self.client.clone();
         move || request_over_mtls(address, &roots, &client)
     }
 
@@ -104,7 +111,8 @@ impl Fixture {
 
 pub(crate) fn first_certificate(text: &str) -> Option<String> {
     let end = "-----END CERTIFICATE-----";
-    let (begin, end) = (text.find("-----BEGIN CERTIFICATE-----")?, text.find(end)? + end.len());
+    let begin = text.find("-----BEGIN CERTIFICATE-----")?;
+    let end = text.find(end)? + end.len();
     Some(text[begin..end].to_owned())
 }
 
@@ -135,11 +143,14 @@ fn postgresql_serves_through_a_rotation() {
     let names = code_blocks(GUIDE, "Host names").concat();
     let names: Vec<&str> = names.split_whitespace().skip(1).collect();
     fixture.cluster.carrack(&names).expect_output();
+
     let page = code_blocks(GUIDE, "PostgreSQL");
     let [_settings, _clients, get, _agent, _capabilities, psql] = page.as_slice() else {
         panic!("expected six code blocks, found {page:#?}")
     };
-    let (data, port) = (fixture.host.path("database/data"), fixture.host.address.port());
+
+    let data = fixture.host.path("database/data");
+    let port = fixture.host.address.port();
     let signal = substitute(get.trim(), &[("/var/lib/postgresql/15/main", &data)]);
     let signal = signal.rsplit(' ').next().expect("the guide's command has no signal argument").to_owned();
     let owner = if postgres.user.is_some() { &["--owner", "postgres"][..] } else { &[] };
@@ -158,26 +169,32 @@ fn postgresql_serves_through_a_rotation() {
     );
     let query = move |connection: &str| postgres.query(connection);
     fixture.wait_until_served(|| query(&connection));
+
     let refused = query(&connection.replace("dbname=postgres", "dbname=template1"))
         .expect_err("PostgreSQL accepted a client certificate that does not name the database user");
     assert!(refused.contains("certificate authentication failed"), "{refused}");
+
     let refused = query(&connection.replace("db.internal", "web.internal"))
         .expect_err("psql accepted a server certificate for another host name");
     assert!(refused.contains("does not match host name"), "{refused}");
+
     let anonymous = connection.split(" sslcert=").next().expect("split returned no parts");
     let refused =
         query(&format!("{anonymous} sslcert=none")).expect_err("PostgreSQL accepted a client without a certificate");
     assert!(refused.contains("client certificate"), "{refused}");
+
     fixture.rotate_under_load(SteadyLoad::start(move || query(&connection)), &renewal, &["-starttls", "postgres"]);
 }
 
 #[test]
 fn java_loads_the_pkcs12_key_store_unchanged() {
     let fixture = Fixture::new();
-    let (directory, password) = (fixture.host.path("web"), fixture.host.path("web.password"));
+    let directory = fixture.host.path("web");
+    let password = fixture.host.path("web.password");
     fs::write(&password, "pass word 1\n").expect("failed to write a test file");
     let flags = ["--pkcs12-password-file", &password];
     let renewal = fixture.host.renew(&fixture.cluster, "web", &flags);
+
     let page = substitute(
         &code_blocks(GUIDE, "Java")[0],
         &[("/etc/web/keystore.password", &password), ("/var/lib/carrack-certs/web/", &format!("{directory}/"))],
@@ -188,6 +205,7 @@ fn java_loads_the_pkcs12_key_store_unchanged() {
         shell.env("LC_ALL", "C.UTF-8").arg("-c").arg(command);
         shell
     };
+
     let listed = shell(list).output().expect("failed to run sh");
     let listed = String::from_utf8_lossy(&[listed.stdout, listed.stderr].concat()).into_owned();
     assert!(

@@ -19,14 +19,15 @@ use carrack_tests::{
 use serde_json::{Value, json};
 
 const WORKLOADS: usize = 200;
-const PATIENCE: Duration = Duration::from_secs(120);
+const STEP_TIMEOUT: Duration = Duration::from_secs(120);
 const PIN: &str = "471100";
 
 #[test]
 #[ignore = "run by .ci/full providers"]
 fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
-    let (hsm, module) = (Hsm::new(directory.path()), softhsm());
+    let hsm = Hsm::new(directory.path());
+    let module = softhsm();
     let cluster = Cluster::form_with_binary(&hsm.program, 3);
     let mut agent = Agent::new("host", directory.path());
     agent.start(Some(&cluster.agent_token("host")));
@@ -35,7 +36,8 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
     let mesh = Mesh::start(std::slice::from_ref(&workloads), WORKLOADS);
     let fixture = Fixture { cluster, mesh, workloads, directory: directory.path().to_owned() };
 
-    let (openbao, vault) = (VaultServer::start(&openbao()), VaultServer::start(&vault()));
+    let openbao = VaultServer::start(&openbao());
+    let vault = VaultServer::start(&vault());
     let at_openbao = fixture.move_to_openbao(&openbao);
     let at_vault = fixture.move_to_vault(&vault);
     fixture.expect_issuance_without(&vault);
@@ -49,6 +51,7 @@ fn the_root_moves_between_all_providers_and_no_handshake_fails() {
         ],
     );
     let on_servers = fixture.move_to("the servers", &["Provider=consul"]);
+
     let roots = [at_openbao, at_vault, in_hsm, on_servers];
     assert!(roots.iter().all(|root| roots.iter().filter(|other| *other == root).count() == 1), "{roots:?}");
 }
@@ -82,12 +85,15 @@ impl Fixture {
         openbao.mount("connect-root");
         openbao.allow("carrack", "path \"sys/capabilities-self\" { capabilities = [\"update\"] }");
         let token = self.write("token", &openbao.token("carrack"));
-        let (address, token) = (format!("Address={}", openbao.address), format!("Token=@{token}"));
+        let address = format!("Address={}", openbao.address);
+        let token = format!("Token=@{token}");
         let settings = ["Provider=vault", &address, "RootPKIPath=connect-root", &token];
+
         let refused = self.carrack(&[&["ca", "config"], &settings[..]].concat());
         let (_, policy) = refused.errors.split_once("nothing more:").unwrap_or_else(|| panic!("{}", refused.errors));
         let policy = policy.split("next:").next().unwrap_or_default();
         assert!(policy.contains("sign-self-issued") && policy.contains("root/generate"), "{policy}");
+
         openbao.allow("carrack", policy);
         self.move_to("OpenBao", &settings)
     }
@@ -99,6 +105,7 @@ impl Fixture {
         vault
             .send_request("POST", "company/mesh/root/generate/internal", Some(&root))
             .expect("failed to generate a root in Vault");
+
         let allowed =
             ["issuers\" { capabilities = [\"list\"] }", "issuer/*\" { capabilities = [\"read\", \"update\"] }"];
         vault.allow("mesh", &allowed.map(|rule| format!("path \"company/mesh/{rule}\n")).concat());
@@ -119,7 +126,9 @@ impl Fixture {
         let secret =
             self.write("secret-id", secret["data"]["secret_id"].as_str().expect("Vault returned no secret ID"));
         let method = json!({ "Type": "approle", "Params": { "role_id": id, "secret_id_file_path": secret } });
-        let (address, method) = (format!("Address={}", vault.address), format!("AuthMethod={method}"));
+
+        let address = format!("Address={}", vault.address);
+        let method = format!("AuthMethod={method}");
         let settings = ["Provider=vault", &address, "RootPKIPath=company/mesh", &method];
         let planned = self.carrack(&[&["ca", "config", "--plan"], &settings[..]].concat()).expect_output();
         assert!(planned.contains("Example Mesh Root"), "{planned}");
@@ -131,8 +140,9 @@ impl Fixture {
     fn expect_issuance_without(&self, vault: &VaultServer) {
         // Ask the leader for the status, because only the leader monitors the CA provider (Vault).
         let status = || self.cluster.leader_server().carrack(&self.cluster.token, &["status"]).output_or_reason();
+
         vault.pause();
-        let report = wait::until_within("the status to report the unreachable provider", PATIENCE, || {
+        let report = wait::until_within("the status to report the unreachable provider", STEP_TIMEOUT, || {
             let status = status()?;
             wait::holds(status.contains("leaves are issued without it until"), || status.clone())?;
             Ok(status)
@@ -140,8 +150,9 @@ impl Fixture {
         assert!(report.contains("company/mesh"), "{report}");
         let leaf = wait::until("a leaf", || self.workloads.read("/v1/agent/connect/ca/leaf/late"));
         assert!(leaf["CertPEM"].is_string(), "{leaf}");
+
         vault.resume();
-        wait::until_within("the status to stop reporting the provider", PATIENCE, || {
+        wait::until_within("the status to stop reporting the provider", STEP_TIMEOUT, || {
             let status = status()?;
             wait::holds(!status.contains("leaves are issued without it"), || status.clone())
         });
@@ -151,7 +162,7 @@ impl Fixture {
     /// the new root.
     fn move_to(&self, provider: &str, settings: &[&str]) -> String {
         self.carrack(&[&["ca", "config"], settings].concat()).expect_output();
-        let active = wait::until_within(&format!("the root to be in {provider}"), PATIENCE, || {
+        let active = wait::until_within(&format!("the root to be in {provider}"), STEP_TIMEOUT, || {
             let status = self.status()?;
             wait::holds(status["Rotation"].is_null(), || status["Rotation"].to_string())?;
             let roots = status["Roots"].as_array().cloned().unwrap_or_default();
@@ -162,6 +173,7 @@ impl Fixture {
             let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
             Ok(active["ID"].as_str().unwrap_or_default().to_owned())
         });
+
         self.mesh.expect_handshakes_after(&format!("the move to {provider}"), 250);
         active
     }
@@ -175,10 +187,12 @@ struct Hsm {
 
 impl Hsm {
     fn new(directory: &Path) -> Self {
-        let (tokens, configuration) = (directory.join("tokens"), directory.join("softhsm2.conf"));
+        let tokens = directory.join("tokens");
+        let configuration = directory.join("softhsm2.conf");
         fs::create_dir(&tokens).expect("failed to create a directory");
         let text = format!("directories.tokendir = {}\nobjectstore.backend = file\n", tokens.display());
         fs::write(&configuration, text).expect("failed to write a test file");
+
         let mut init = Command::new("softhsm2-util");
         init.args(["--init-token", "--free", "--label", "roots", "--so-pin", "12345678", "--pin", PIN]);
         let init = init
@@ -186,9 +200,12 @@ impl Hsm {
             .output()
             .expect("failed to run softhsm2-util (Debian: apt install softhsm2)");
         assert!(init.status.success(), "{}", String::from_utf8_lossy(&init.stderr));
-        let (pin, program) = (directory.join("pin"), directory.join("carrack-with-hsm"));
+
+        let pin = directory.join("pin");
+        let program = directory.join("carrack-with-hsm");
         fs::write(&pin, format!("{PIN}\n")).expect("failed to write a test file");
-        let (configuration, carrack) = (configuration.display(), binary::carrack().display());
+        let configuration = configuration.display();
+        let carrack = binary::carrack().display();
         script::write(&program, &format!("SOFTHSM2_CONF='{configuration}' exec '{carrack}' \"$@\""));
         Self { program, pin }
     }
@@ -222,6 +239,7 @@ fn a_company_ca_signs_a_root_whose_key_never_leaves_the_servers() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let cluster = Cluster::form(3);
     let carrack = |arguments: &[&str]| cluster.carrack(arguments);
+
     let request = path("root.csr");
     let report = carrack(&["ca", "csr", "--out", &request]).expect_output();
     assert!(report.contains("path length 2 or more"), "{report}");
@@ -230,13 +248,16 @@ fn a_company_ca_signs_a_root_whose_key_never_leaves_the_servers() {
     carrack(&["ca", "csr", "--out", &request]).expect_output();
     assert_eq!(fs::read(&request).expect("failed to read the CSR file"), first, "expected the same pending CSR");
 
-    let (root, key, signed) = (path("company.pem"), path("company.key"), path("mesh.pem"));
+    let root = path("company.pem");
+    let key = path("company.key");
+    let signed = path("mesh.pem");
     let own = ["-subj", "/O=Example/CN=Example Root", "-addext", "basicConstraints=critical,CA:TRUE"];
     let generate = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-384", "-nodes", "-days", "7300"];
     expect_openssl(
         &[&generate[..], &own, &["-addext", "keyUsage=critical,keyCertSign,cRLSign", "-keyout", &key, "-out", &root]]
             .concat(),
     );
+
     fs::write(path("index.txt"), "").expect("failed to write a test file");
     fs::write(path("serial"), "1000\n").expect("failed to write a test file");
     let extensions = "[mesh]\nbasicConstraints=critical,CA:TRUE,pathlen:2\nkeyUsage=critical,keyCertSign,cRLSign\n\
@@ -249,24 +270,29 @@ fn a_company_ca_signs_a_root_whose_key_never_leaves_the_servers() {
         directory.path().display()
     );
     fs::write(path("ca.conf"), settings).expect("failed to write a test file");
+
     let ca = ["ca", "-batch", "-notext", "-days", "3650", "-extensions", "mesh"];
-    let (configuration, files) =
-        (path("ca.conf"), ["-cert", &root, "-keyfile", &key, "-in", &request, "-out", &signed]);
+    let configuration = path("ca.conf");
+    let files = ["-cert", &root, "-keyfile", &key, "-in", &request, "-out", &signed];
     expect_openssl(&[&ca[..], &["-config", &configuration], &files].concat());
 
     let wrong = carrack(&["ca", "import", &root]);
     assert!(wrong.errors.contains("the CSR is still pending"), "{}", wrong.errors);
+
     carrack(&["ca", "import", &signed, &root]).expect_output();
-    wait::until_within("the company's root to be active", PATIENCE, || {
+    wait::until_within("the company's root to be active", STEP_TIMEOUT, || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca")?;
         wait::holds(status["Rotation"].is_null() && status["LastRotation"].is_object(), || status.to_string())
     });
     let again = carrack(&["ca", "import", &signed, &root]);
     assert!(again.errors.contains("there is no pending root CSR"), "{}", again.errors);
+
     let leaf = path("leaf");
     carrack(&["leaf", "get", "web", "--out", &leaf]).expect_output();
     let roots = carrack(&["ca", "roots", "--pem"]).expect_output();
     fs::write(path("roots.pem"), roots).expect("failed to write a test file");
-    let (roots, chain, leaf) = (path("roots.pem"), format!("{leaf}/chain.pem"), format!("{leaf}/web.pem"));
+    let roots = path("roots.pem");
+    let chain = format!("{leaf}/chain.pem");
+    let leaf = format!("{leaf}/web.pem");
     expect_openssl(&["verify", "-x509_strict", "-CAfile", &roots, "-untrusted", &chain, &leaf]);
 }

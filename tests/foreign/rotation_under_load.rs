@@ -32,7 +32,7 @@ use serde_json::{Value, json};
 const WORKLOADS: usize = 250;
 /// The timeout for each rotation step. It is long because a restarted server waits one minute for the agents that were
 /// connected to its previous process.
-const PATIENCE: Duration = Duration::from_secs(180);
+const STEP_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The rotation phase in which the leader is killed.
 #[derive(Clone, Copy, Debug)]
@@ -79,11 +79,13 @@ fn no_handshake_fails_when_the_leader_is_killed_in_each_rotation_phase() {
     let mesh = Mesh::start(&clients, WORKLOADS);
     let by_openssl = OpensslClient::start(&mesh, directory.path());
     let mut fixture = Fixture { primary, secondary, mesh, python_arguments: Vec::new(), directory };
+
     for (number, (key, phase)) in ROTATIONS.into_iter().enumerate() {
         fixture.rotate(number, key, phase);
         fixture.mesh.expect_handshakes_after(&format!("rotation {number} to {key}, {phase:?}"), 200);
     }
     by_openssl.stop_after(10);
+
     let arguments: Vec<&str> = fixture.python_arguments.iter().map(String::as_str).collect();
     python.run(include_str!("chains_verify.py"), &arguments).unwrap();
     for cluster in [&fixture.primary, &fixture.secondary] {
@@ -108,6 +110,7 @@ impl Fixture {
             body["PauseBefore"] = json!("activate");
         }
         let id = self.start_rotation(&body);
+
         match phase {
             Phase::Publish => kill_leader(&mut self.primary),
             Phase::Acknowledge => {
@@ -130,6 +133,7 @@ impl Fixture {
                 kill_leader(&mut self.primary);
             }
         }
+
         self.wait_until_finished(id);
         self.wait_until_drained();
         self.check_chains(number, "drained", &previous);
@@ -143,6 +147,7 @@ impl Fixture {
             Ok(status["Rotation"]["ID"].as_u64().or(status["LastRotation"]["ID"].as_u64()))
         };
         let previous = wait::until("the ID of the previous rotation", newest);
+
         wait::until("the rotation to start", || {
             // An earlier request may have started the rotation, even though its response was lost in an election.
             if let Some(id) = newest()?.filter(|id| Some(*id) != previous) {
@@ -165,10 +170,11 @@ impl Fixture {
     }
 
     fn wait_until_paused(&self) {
-        wait::until_within("the rotation to be blocked only by its pause", PATIENCE, || {
+        wait::until_within("the rotation to be blocked only by its pause", STEP_TIMEOUT, || {
             let status = self.status()?;
             let waits = status["Rotation"]["Waits"].as_array().cloned().unwrap_or_default();
-            let is_paused = waits.len() == 1 && waits[0].as_str().is_some_and(|it| it.contains("paused before"));
+            let is_paused =
+                waits.len() == 1 && waits[0].as_str().is_some_and(|reason| reason.contains("paused before"));
             wait::holds(is_paused, || status["Rotation"].to_string())
         });
     }
@@ -182,17 +188,17 @@ impl Fixture {
     }
 
     fn wait_for_activation(&self, id: u64) {
-        wait::until_within("the new root to be active", PATIENCE, || {
+        wait::until_within("the new root to be active", STEP_TIMEOUT, || {
             let status = self.status()?;
-            let is_over = status["LastRotation"]["ID"] == id;
+            let is_finished = status["LastRotation"]["ID"] == id;
             let rotation = &status["Rotation"];
             let is_active = rotation["ID"] == id && rotation["ActivatedAt"].is_string();
-            wait::holds(is_over || is_active, || rotation.to_string())
+            wait::holds(is_finished || is_active, || rotation.to_string())
         });
     }
 
     fn wait_until_finished(&self, id: u64) {
-        wait::until_within("the rotation to finish", PATIENCE, || {
+        wait::until_within("the rotation to finish", STEP_TIMEOUT, || {
             let status = self.status()?;
             let last = &status["LastRotation"];
             wait::holds(status["Rotation"].is_null() && last["ID"] == id, || status["Rotation"].to_string())?;
@@ -208,6 +214,7 @@ impl Fixture {
             let active = roots.into_iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
             Ok(active["ID"].as_str().unwrap_or_default().to_owned())
         });
+
         wait::until("every leaf to be under the active root", || {
             let left = self.mesh.workloads().filter(|workload| root_of(&workload.leaf()) != active).count();
             wait::holds(left == 0, || format!("{left} leaves are under another root"))
@@ -225,14 +232,17 @@ impl Fixture {
                 std::fs::write(&path, text).expect("failed to write a test file");
                 path
             };
+
             let leaf = leaf_of(host, number);
             let certificates = pem::decode_certificates(&leaf.chain_pem).expect("the chain is not valid PEM");
             let encode = |ders: &[&[u8]]| {
                 ders.iter().map(|der| pem::encode(pem::CERTIFICATE, &(*der).to_vec().into())).collect::<String>()
             };
             let ders: Vec<&[u8]> = certificates.iter().map(|der| der.as_bytes()).collect();
-            let (leaf_file, chain) = (write("leaf.pem", encode(&ders[..1])), write("chain.pem", encode(&ders[1..])));
+            let leaf_file = write("leaf.pem", encode(&ders[..1]));
+            let chain = write("chain.pem", encode(&ders[1..]));
             let full = write("full.pem", leaf.chain_pem.clone());
+
             let now = host.bundle();
             let now: Vec<&[u8]> = now.iter().map(|der| der.as_ref()).collect();
             let before: Vec<&[u8]> = previous.iter().map(Vec::as_slice).collect();
@@ -273,17 +283,21 @@ fn kill_leader(cluster: &mut Cluster) {
 
 /// An additional client that connects to one workload after another with `openssl s_client`.
 struct OpensslClient {
-    is_over: Arc<AtomicBool>,
+    is_stopping: Arc<AtomicBool>,
     handshakes: Arc<AtomicU64>,
     thread: thread::JoinHandle<Result<(), String>>,
 }
 
 impl OpensslClient {
     fn start(mesh: &Mesh, directory: &Path) -> Self {
-        let (is_over, handshakes) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (hosts, path) = (mesh.hosts().to_vec(), directory.join("openssl"));
+        let is_stopping = Arc::new(AtomicBool::new(false));
+        let handshakes = Arc::new(AtomicU64::new(0));
+        let hosts = mesh.hosts().to_vec();
+        let path = directory.join("openssl");
         std::fs::create_dir_all(&path).expect("failed to create a directory");
-        let (should_stop, counter) = (is_over.clone(), handshakes.clone());
+
+        let should_stop = is_stopping.clone();
+        let counter = handshakes.clone();
         let thread = thread::spawn(move || {
             for number in (0..WORKLOADS).cycle() {
                 if should_stop.load(Ordering::Relaxed) {
@@ -294,7 +308,7 @@ impl OpensslClient {
             }
             Ok(())
         });
-        Self { is_over, handshakes, thread }
+        Self { is_stopping, handshakes, thread }
     }
 
     /// Stops the client once it has completed more than `count` handshakes. Panics if one has failed.
@@ -304,7 +318,8 @@ impl OpensslClient {
             // The thread exits early only after a failure, which is reported below.
             wait::holds(handshakes > count || self.thread.is_finished(), || format!("{handshakes} handshakes"))
         });
-        self.is_over.store(true, Ordering::Relaxed);
+
+        self.is_stopping.store(true, Ordering::Relaxed);
         self.thread.join().expect("the OpenSSL client thread panicked").unwrap_or_else(|error| panic!("{error}"));
     }
 }
@@ -316,9 +331,12 @@ fn connect(from: &Host, to: &Host, number: usize, directory: &Path) -> Result<()
     };
     let leaf = leaf_of(from, number);
     let bundle: String = from.bundle().iter().map(|der| pem::encode(pem::CERTIFICATE, &der.to_vec().into())).collect();
-    let (chain, key, roots) =
-        (write("chain.pem", &leaf.chain_pem)?, write("key.pem", &leaf.key_pem)?, write("roots.pem", &bundle)?);
-    let (address, name) = (to.accepts.to_string(), format!("service-{number}.mesh.test"));
+    let chain = write("chain.pem", &leaf.chain_pem)?;
+    let key = write("key.pem", &leaf.key_pem)?;
+    let roots = write("roots.pem", &bundle)?;
+
+    let address = to.accepts.to_string();
+    let name = format!("service-{number}.mesh.test");
     let mut command = Command::new("openssl");
     command.args(["s_client", "-connect", &address, "-servername", &name, "-tls1_3", "-quiet", "-no_ign_eof"]);
     command.args(["-verify_return_error", "-verify", "8", "-no-CApath", "-CAfile", &roots]);
@@ -326,11 +344,13 @@ fn connect(from: &Host, to: &Host, number: usize, directory: &Path) -> Result<()
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = child.map_err(|error| error.to_string())?;
     let mut stdin = child.stdin.take().ok_or("the stdin of openssl is not piped")?;
+
     // Keep stdin open until the response arrives. The `!` response shows that the workload accepted the client
     // certificate.
     std::io::Write::write_all(&mut stdin, b"?").map_err(|error| error.to_string())?;
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
     drop(stdin);
+
     if output.stdout.contains(&b'!') {
         return Ok(());
     }

@@ -25,6 +25,7 @@ impl Workspace {
             .join("plugins");
         workspace
             .write("tofurc", &format!("provider_installation {{\n  filesystem_mirror {{ path = {mirror:?} }}\n}}\n"));
+
         let example = GUIDE.split("```hcl\n").nth(1).and_then(|rest| rest.split("```").next());
         workspace.write("main.tf", example.expect("the Terraform guide has no HCL example"));
         workspace.run("init");
@@ -41,6 +42,7 @@ impl Workspace {
         tofu.env_clear().current_dir(&self.directory).env("HOME", self.directory.path()).args(line.split(' '));
         tofu.envs([("TF_CLI_CONFIG_FILE", "tofurc"), ("TF_CLI_ARGS", "-no-color"), ("CHECKPOINT_DISABLE", "1")]);
         tofu.env("CONSUL_HTTP_ADDR", self.address.to_string()).env("CONSUL_HTTP_TOKEN", &self.token);
+
         let result = tofu.output().expect("failed to run OpenTofu");
         let [output, errors] = [&result.stdout, &result.stderr].map(|bytes| String::from_utf8_lossy(bytes));
         assert!(result.status.success(), "tofu {line}:\n{output}\n{errors}");
@@ -55,6 +57,7 @@ fn every_supported_resource_is_applied_changed_and_destroyed_with_empty_plans() 
     let workspace = Workspace::new(cluster.any().http, &cluster.token);
     workspace.write("resources.tf", include_str!("terraform.tf"));
     workspace.write("key.pem", &Platform::new().public_key);
+
     for revision in [1, 2] {
         workspace.write("terraform.tfvars", &format!("revision = {revision}\n"));
         workspace.run("apply -auto-approve");
@@ -62,6 +65,7 @@ fn every_supported_resource_is_applied_changed_and_destroyed_with_empty_plans() 
     }
     let web = cluster.any().client().with_token(&workspace.run("output -raw web_token"));
     web.read("/v1/agent/connect/ca/leaf/web").unwrap();
+
     workspace.run("destroy -auto-approve");
     let operator = cluster.any().client().with_token(&cluster.token);
     for (list, built_in) in
@@ -76,10 +80,12 @@ fn the_state_from_consul_stays_valid_after_an_import() {
     let consul = Consul::start(serde_json::json!({}));
     let workspace = Workspace::new(consul.address, consul.client.token().unwrap());
     workspace.run("apply -auto-approve");
+
     let cluster = consul.form_carrack(1);
     cluster.carrack(&["acl", "token-secrets", "enable"]).expect_output();
     consul.import_snapshot(&cluster, &[]).expect_output();
     drop(consul);
+
     assert!(
         Workspace { address: cluster.any().http, ..workspace }.run("plan -detailed-exitcode").contains("No changes")
     );

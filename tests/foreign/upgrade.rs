@@ -65,10 +65,12 @@ fn exchange_leadership_and_snapshots(release: Release) {
         server.flags.extend(["--raft-snapshot-threshold", "100", "--raft-trailing-logs", "10"].map(str::to_owned));
         install(server, program);
     }
+
     // These writes make both servers compact their Raft logs, so a new server needs a snapshot.
     for _ in 0..300 {
         write(&cluster, "/v1/acl/token", || json!({}));
     }
+
     for (leader, newcomer, program) in [("b", "c", Some(released)), ("a", "d", None), ("b", "e", Some(released))] {
         cluster.carrack(&["members", "transfer-leader", leader]).expect_output();
         assert_eq!(cluster.leader(), leader);
@@ -78,6 +80,7 @@ fn exchange_leadership_and_snapshots(release: Release) {
         // `Cluster::add` starts the new server with the binary that is set for `servers[0]`.
         cluster.servers[0].program = program.map(Path::to_owned);
         cluster.add(newcomer);
+
         wait::until(&format!("{leader} to send a snapshot"), || {
             wait::holds(transfers(&mut cluster) > before, || cluster.server(leader).log_tail())
         });
@@ -89,17 +92,22 @@ fn exchange_leadership_and_snapshots(release: Release) {
 #[test]
 #[ignore = "run by .ci/full upgrade"]
 fn the_released_binary_opens_a_directory_until_its_keys_are_encrypted() {
-    let (released, directory) = (&*released::LEVEL_3.carrack(), tempfile::tempdir().unwrap());
-    let (mut cluster, key) =
-        (Cluster::form_with_binary(released, 1), write_wrapping_key(&directory.path().join("key")));
-    let (token, server) = (cluster.token.clone(), cluster.server("a"));
+    let released = &*released::LEVEL_3.carrack();
+    let directory = tempfile::tempdir().unwrap();
+    let mut cluster = Cluster::form_with_binary(released, 1);
+    let key = write_wrapping_key(&directory.path().join("key"));
+    let token = cluster.token.clone();
+    let server = cluster.server("a");
+
     let flag = vec![format!("--wrapping-key={key}")];
     for (flags, program) in [(flag.clone(), None), (Vec::new(), Some(released)), (flag, None)] {
         server.flags = flags;
         install(server, program);
     }
+
     wait::until("the upgrade to finish", || server.carrack(&token, &["upgrade", "finish"]).output_or_reason());
     wait_for_problem(server, &token, "keys_not_encrypted", None);
+
     assert!(server.stop().success());
     (server.flags, server.program) = (Vec::new(), Some(released.into()));
     server.start(Start::Again);
@@ -142,16 +150,20 @@ fn upgrade_under_load(release: Release) {
     let leader = cluster.leader();
     let mut names: Vec<String> = cluster.servers.iter().map(|server| server.name.clone()).collect();
     names.sort_by_key(|name| *name == leader);
-    let (downgraded, last) = (names[1].clone(), names[4].clone());
+    let downgraded = names[1].clone();
+    let last = names[4].clone();
+
     for name in &names[..4] {
         install(cluster.server(name), None);
         traffic.write_and_verify(&cluster, &agent);
         expect_refused(&finish(&cluster), &last, release);
     }
+
     for program in [Some(released), None] {
         install(cluster.server(&downgraded), program);
         traffic.write_and_verify(&cluster, &agent);
     }
+
     // Only the leader still runs the old build. After it is killed, it rejoins a leader that runs the new build.
     kill_leader(&mut cluster);
     traffic.write_and_verify(&cluster, &agent);
@@ -198,6 +210,7 @@ impl Traffic {
         self.load.wait_for_count(self.received);
         self.written += 1;
         let number = self.written;
+
         // Each retry uses a new name, because an attempt with an unknown outcome may have created the policy.
         let mut tries = 0;
         let policy = write(cluster, "/v1/acl/policy", || {
@@ -211,6 +224,7 @@ impl Traffic {
         let intention = format!("/v1/connect/intentions/exact?source=s{number}&destination=web");
         write(cluster, &intention, || json!({ "Action": "allow" }));
         expect_equal(cluster);
+
         // The agent issues a leaf for the token that was just created.
         let leaf = format!("/v1/agent/connect/ca/leaf/s{number}");
         let leaf = wait::until("a leaf from the agent", || agent.client().with_token(&secret).read(&leaf));
@@ -225,8 +239,10 @@ fn expect_audited(cluster: &Cluster, last: usize, release: Release) {
         lines.lines().map(|line| serde_json::from_str(line).expect("a line of `audit list` is not JSON")).collect()
     };
     let change = |number: usize| list(&["--target", &format!("intention/s{number} => web")]).remove(0);
+
     assert_eq!(change(last)["Actor"]["Type"], "token");
-    let (earlier, requests) = (change(last - 2), list(&["--actor", "token", "--action", "intention"]));
+    let earlier = change(last - 2);
+    let requests = list(&["--actor", "token", "--action", "intention"]);
     // Raft log entries record who made the write only at feature level 3 and later.
     let actor = if release.level < 3 { "unknown" } else { "token" };
     assert_eq!([&earlier["Actor"]["Type"], &earlier["Changes"][0]["New"]["Action"]], [actor, "allow"]);

@@ -53,6 +53,7 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
         let response = client.send("PUT", path, Some(&body)).expect("the server did not respond");
         assert_eq!(response.status, 200, "{}", response.body);
     }
+
     let status = cluster.any().status(&cluster.token).expect("failed to read the server's status");
     let id = format!(
         "spiffe://{}/ns/default/dc/dc1/svc/web",
@@ -62,8 +63,9 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     fs::write(path("token"), kubernetes.token("shop", "web", &[])).expect("failed to write a test file");
     let request = |name: &str, names: &str| {
-        let make = ["req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/"];
-        expect_openssl(&[&make[..], &["-addext", names, "-keyout", &path("key"), "-out", &path(name)]].concat());
+        let generate =
+            ["req", "-new", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes", "-subj", "/"];
+        expect_openssl(&[&generate[..], &["-addext", names, "-keyout", &path("key"), "-out", &path(name)]].concat());
     };
     request("web.csr", &format!("subjectAltName=URI:{id}"));
     request("dns.csr", "subjectAltName=DNS:web.example.org");
@@ -90,11 +92,13 @@ fn the_vault_cli_logs_in_and_gets_a_csr_signed() {
     for words in ["Code: 400", "is not assigned to service `web`"] {
         assert!(refused.errors.contains(words), "{}", refused.errors);
     }
+
     let unsupported = vault.run(token, &["read", "pki/roles/web"]);
     assert!(unsupported.errors.contains("certificates are signed at /v1/pki/sign/<service>"), "{}", unsupported.errors);
 
     let lookup = vault.json(token, &["token", "lookup"]);
     assert_eq!((&lookup["data"]["policies"], &lookup["data"]["path"]), (&json!(["web"]), &json!("auth/k8s/login")));
+
     let stored_login = vault.run("", &["login", token]);
     assert_eq!(stored_login.code, Some(0), "{}{}", stored_login.output, stored_login.errors);
     assert_eq!(vault.run("", &["token", "revoke", "-self"]).code, Some(0));

@@ -10,13 +10,14 @@ use serde_json::json;
 #[ignore = "run by .ci/full slow"]
 fn an_operator_works_with_every_view_in_chromium() {
     let node = Node::with_clients().expect("failed to install the third-party clients");
-    let (directory, wan) =
-        (tempfile::tempdir().expect("failed to create a temporary directory"), Wan::new(Duration::ZERO));
+    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+    let wan = Wan::new(Duration::ZERO);
     let primary = Cluster::form_primary(3, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = Agent::new("host-1", directory.path());
     agent.start(Some(&primary.agent_token("host-1")));
     agent.wait_until_ready();
+
     let servers = primary.servers.iter().map(
         |server| json!({ "name": server.name, "url": format!("http://{}", server.http), "pid": server.process_id() }),
     );

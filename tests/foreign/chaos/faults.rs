@@ -28,7 +28,8 @@ const TICK: Duration = Duration::from_millis(50);
 
 /// Returns a program that runs carrack in the group of the process `number`. The servers are numbered before the agents.
 pub(super) fn launcher(directory: &Path, number: usize) -> PathBuf {
-    let (path, carrack) = (directory.join(format!("carrack-{number}")), binary::carrack().display());
+    let path = directory.join(format!("carrack-{number}"));
+    let carrack = binary::carrack().display();
     script::write(&path, &format!("exec setpriv --regid {} --clear-groups '{carrack}' \"$@\"", FIRST_GROUP + number));
     path
 }
@@ -89,7 +90,8 @@ impl Target<'_> {
         let sent = |http: u16| format!("meta skgid {} tcp sport != {http}", FIRST_GROUP + number);
         match self {
             Self::Server(server) => {
-                let received = [server.raft, server.grpc, server.wan].map(|it| format!("tcp dport {}", it.port()));
+                let received =
+                    [server.raft, server.grpc, server.wan].map(|address| format!("tcp dport {}", address.port()));
                 [sent(server.http.port())].into_iter().chain(received).collect()
             }
             Self::Agent(agent) => vec![sent(agent.http.port())],
@@ -110,8 +112,10 @@ pub(super) struct Faults<'a> {
 
 impl<'a> Faults<'a> {
     pub(super) fn new(datacenters: &'a mut [Cluster], agents: &'a mut [Agent], random: Random) -> Self {
-        let wan = Target::Wan(datacenters.iter().flat_map(|it| &it.servers).map(|it| it.wan.port()).collect());
-        let servers = datacenters.iter_mut().flat_map(|it| &mut it.servers).map(Target::Server);
+        let wan = Target::Wan(
+            datacenters.iter().flat_map(|cluster| &cluster.servers).map(|server| server.wan.port()).collect(),
+        );
+        let servers = datacenters.iter_mut().flat_map(|cluster| &mut cluster.servers).map(Target::Server);
         let targets = servers.chain(agents.iter_mut().map(Target::Agent)).chain([wan]).collect();
         Self { targets, active: BTreeMap::new(), counts: BTreeMap::new(), random }
     }
@@ -142,10 +146,12 @@ impl<'a> Faults<'a> {
             Target::Agent(_) => &[Fault::Kill, Fault::Pause, Fault::Partition, Fault::PacketLoss],
         };
         let fault = kinds[self.random.below(kinds.len())];
+
         // A few faults outlast the keepalive timeouts.
         let longest = if self.random.below(20) == 0 { 20_000 } else { 3000 };
         self.active.insert(number, (fault, wait::now() + self.random.milliseconds(200, longest)));
         *self.counts.entry(fault).or_default() += 1;
+
         self.targets[number].set(fault, true);
         self.update_firewall();
     }
@@ -169,11 +175,13 @@ impl<'a> Faults<'a> {
             };
             self.targets[*number].packets(*number).iter().map(|packets| format!("{packets} {verdict}; ")).collect()
         });
+
         let rules = String::from_iter(rules);
         let table = format!(
             "add table inet chaos; flush table inet chaos; \
              table inet chaos {{ chain output {{ type filter hook output priority 0; {rules}}}; }}"
         );
+
         let output = Command::new("nft").arg(&table).output().expect("failed to run `nft` (from nftables)");
         assert!(output.status.success(), "{table}: {output:?}");
     }

@@ -61,7 +61,8 @@ impl Verifier {
                 Err(error) => Verdict::Rejected(error.to_string()),
             },
             Self::Agent(agent) => {
-                let (uri, serial) = (&leaf["SpiffeID"], &leaf["SerialNumber"]);
+                let uri = &leaf["SpiffeID"];
+                let serial = &leaf["SerialNumber"];
                 let request = json!({ "Target": "db", "ClientCertURI": uri, "ClientCertSerial": serial });
                 match agent.send("POST", "/v1/agent/connect/authorize", Some(&request)) {
                     Err(error) => Verdict::Unavailable(error),
@@ -79,10 +80,13 @@ impl Verifier {
 fn verify_with_crls(directory: &Path, leaf: &Value) -> Result<(), Box<dyn Error>> {
     let pem = ["CertPEM", "ChainPEM"].map(|field| leaf[field].as_str().unwrap_or_default()).concat();
     let chain = CertificateDer::pem_slice_iter(pem.as_bytes());
-    let (chain, mut roots) = (chain.collect::<Result<Vec<_>, _>>()?, RootCertStore::empty());
+    let chain = chain.collect::<Result<Vec<_>, _>>()?;
+
+    let mut roots = RootCertStore::empty();
     for root in CertificateDer::pem_file_iter(directory.join("roots.pem"))? {
         roots.add(root?)?;
     }
+
     let crls =
         CertificateRevocationListDer::pem_file_iter(directory.join("crl.pem"))?.collect::<Result<Vec<_>, _>>()?;
     let builder = WebPkiClientVerifier::builder_with_provider(roots.into(), default_provider().into());
@@ -133,14 +137,16 @@ impl Drop for Running<'_> {
 
 /// Returns the body of an acknowledged write.
 fn put(server: &Http, path: &str, body: &Value) -> Option<Value> {
-    server.send("PUT", path, Some(body)).ok().filter(|response| response.status == 200).map(|it| it.json())
+    server.send("PUT", path, Some(body)).ok().filter(|response| response.status == 200).map(|response| response.json())
 }
 
 impl Workloads {
     pub(super) fn new(datacenters: &[Cluster], agents: Vec<Http>, files: Vec<PathBuf>) -> Self {
-        let clients = |it: &Cluster| it.servers.iter().map(|server| server.client().with_token(&it.token)).collect();
+        let clients = |cluster: &Cluster| {
+            cluster.servers.iter().map(|server| server.client().with_token(&cluster.token)).collect()
+        };
         Self {
-            datacenters: datacenters.iter().map(|it| (clients(it), load::csr(it, SERVICE))).collect(),
+            datacenters: datacenters.iter().map(|cluster| (clients(cluster), load::csr(cluster, SERVICE))).collect(),
             verifiers: agents.into_iter().map(Verifier::Agent).chain(files.into_iter().map(Verifier::Files)).collect(),
             history: Mutex::default(),
             is_stopping: AtomicBool::new(false),
@@ -158,7 +164,9 @@ impl Workloads {
             scope.spawn(move || self.repeat(pause, |turn| self.write_intention(datacenter, turn)));
             scope.spawn(move || self.repeat(pause, |turn| self.issue_and_revoke(datacenter, turn)));
         }
-        let (mut roots, mut random) = (VecDeque::new(), Random::new(0));
+
+        let mut roots = VecDeque::new();
+        let mut random = Random::new(0);
         scope.spawn(move || self.repeat(ROTATION_PAUSE, |turn| self.rotate(&mut roots, mesh, turn)));
         scope.spawn(move || self.repeat(pause / 5, |turn| self.recheck_any(&mut random, turn)));
         Running(&self.is_stopping)
@@ -190,6 +198,7 @@ impl Workloads {
         let request = json!({ "Csr": self.datacenters[datacenter].1 });
         let Some(response) = put(self.server(datacenter, turn), "/v1/carrack/sign", &request) else { return };
         let revocation = json!({ "SerialNumber": response["SerialNumber"] });
+
         for (number, verdict) in self.verifiers.iter().map(|verifier| verifier.verify(&response)).enumerate() {
             match verdict {
                 Verdict::Accepted => {}
@@ -197,6 +206,7 @@ impl Workloads {
                 _ => self.history().violations.push(format!("verifier {number}, valid {revocation}: {verdict:?}")),
             }
         }
+
         let revoke = |turn| put(self.server(datacenter, turn), "/v1/carrack/revocation", &revocation).is_some();
         let is_revoked = (turn..turn + 3).any(revoke);
         let is_enforced = vec![false; self.verifiers.len()];
@@ -208,14 +218,16 @@ impl Workloads {
         let server = self.server(0, turn);
         let Ok(status) = server.read("/v1/carrack/ca") else { return };
         self.history().rotation_status = status.to_string();
+
         let with_phase =
-            |phase| status["Roots"].as_array().into_iter().flatten().filter(move |it| it["Phase"] == phase);
+            |phase| status["Roots"].as_array().into_iter().flatten().filter(move |root| root["Phase"] == phase);
         let active = with_phase("active").find_map(|root| root["ID"].as_str());
         let Some(active) = active.filter(|_| status["Rotation"].is_null()) else { return };
         if roots.back().is_none_or(|newest| newest != active) {
             self.history().rotations += u64::from(!roots.is_empty());
             roots.push_back(active.into());
         }
+
         // The result of each request shows in the next status.
         if roots.len() <= ROOTS_MAX {
             put(server, "/v1/carrack/ca/rotation", &json!({}));
@@ -244,11 +256,14 @@ impl Workloads {
         if !is_revoked || skips_enforced && is_enforced[verifier] {
             return true;
         }
-        let (verdict, mut history) = (self.verifiers[verifier].verify(&response), self.history());
+
+        let verdict = self.verifiers[verifier].verify(&response);
+        let mut history = self.history();
         history.rechecks += 1;
         if verdict == Verdict::Accepted && is_enforced[verifier] {
             history.violations.push(format!("verifier {verifier} accepted {} again", response["SerialNumber"]));
         }
+
         // The files reject a certificate under a revoked root as unknown.
         let is_rejected = matches!(verdict, Verdict::Revoked | Verdict::Rejected(_));
         history.certificates[position].is_enforced[verifier] |= is_rejected;
@@ -258,12 +273,16 @@ impl Workloads {
     /// Waits until every verifier has enforced every acknowledged revocation. After the workloads have stopped, each
     /// certificate is presented again.
     pub(super) fn wait_until_revocations_are_enforced(&self, timeout: Duration) {
-        let (count, is_running) = (self.history().certificates.len(), !self.is_stopping.load(Ordering::Relaxed));
-        for (position, verifier) in (0..count).flat_map(|it| (0..self.verifiers.len()).map(move |by| (it, by))) {
-            wait::until_within(&format!("verifier {verifier} to enforce a revocation"), timeout, || {
-                let is_rejected = self.recheck(position, verifier, is_running);
-                wait::holds(is_rejected, || self.history().certificates[position].response.to_string())
-            });
+        let count = self.history().certificates.len();
+        let is_running = !self.is_stopping.load(Ordering::Relaxed);
+
+        for position in 0..count {
+            for verifier in 0..self.verifiers.len() {
+                wait::until_within(&format!("verifier {verifier} to enforce a revocation"), timeout, || {
+                    let is_rejected = self.recheck(position, verifier, is_running);
+                    wait::holds(is_rejected, || self.history().certificates[position].response.to_string())
+                });
+            }
         }
     }
 
@@ -286,13 +305,17 @@ impl Workloads {
     pub(super) fn serials_from(&self, datacenter: usize) -> Vec<String> {
         let history = self.history();
         let own = history.certificates.iter().filter(|certificate| certificate.datacenter == datacenter);
-        own.map(|it| it.response["SerialNumber"].as_str().expect("a certificate has no serial").into()).collect()
+        own.map(|certificate| {
+            certificate.response["SerialNumber"].as_str().expect("a certificate has no serial").into()
+        })
+        .collect()
     }
 
     pub(super) fn summary(&self) -> String {
         let History { certificates, destinations, rotations, revoked_roots, unavailable, rechecks, .. } =
             &*self.history();
-        let (issued, revoked) = (certificates.len(), certificates.iter().filter(|it| it.is_revoked).count());
+        let issued = certificates.len();
+        let revoked = certificates.iter().filter(|certificate| certificate.is_revoked).count();
         format!(
             "{rotations} rotations, {revoked_roots} revoked roots, {} intentions, {issued} certificates \
              ({unavailable} checks at an unavailable agent), {revoked} revocations ({rechecks} checks)",

@@ -71,6 +71,7 @@ impl Consul {
             config
         });
         started.expect("failed to start Consul");
+
         let client = Http::new(address).with_token(MANAGEMENT);
         let trust_domain = process.retry(|| {
             let read = |path| client.read(path).map_err(Error::msg);
@@ -84,6 +85,7 @@ impl Consul {
             );
             Ok(text(&roots, "TrustDomain"))
         });
+
         Self {
             address,
             gossip,
@@ -126,6 +128,7 @@ impl Consul {
         let saved =
             Command::new(program()).env_clear().args(save).output().expect("failed to run `consul snapshot save`");
         assert!(saved.status.success(), "{saved:?}");
+
         let import = ["import", "consul", "--snapshot", &file, "--default-policy", "deny", "--format", "json"];
         let newest = cluster.servers.last().expect("the datacenter has no server");
         newest.carrack(&cluster.token, &[&import, flags].concat())

@@ -32,6 +32,7 @@ fn a_client_agent_without_acls_is_refused_unless_its_servers_have_none() {
             "server": false, "bootstrap_expect": 0, "node_name": "client", "retry_join": [consul.gossip.to_string()],
             "acl": no_acls, "connect": {},
         }));
+
         let from = format!("--from={}", agent.address);
         let imported =
             consul.form_carrack(1).carrack(&["import", "consul", &from, "--consul-token", MANAGEMENT, "--format=json"]);
@@ -45,15 +46,19 @@ fn a_client_agent_without_acls_is_refused_unless_its_servers_have_none() {
 
 #[test]
 fn consuls_api_is_read_with_a_client_certificate() {
-    let (directory, https) = (tempfile::tempdir().unwrap(), free_address());
+    let directory = tempfile::tempdir().unwrap();
+    let https = free_address();
     let [ca, _] = certificate(directory.path(), "ca", "");
     let leaf = "-CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1";
     let [[server, server_key], [client, key]] =
         ["server", "client"].map(|name| certificate(directory.path(), name, leaf));
+
     let consul = Consul::start_with(&json!({
         "ports.https": https.port(), "verify_incoming_https": true, "ca_file": ca, "cert_file": server, "key_file": server_key,
     }));
-    let (cluster, from) = (consul.form_carrack(1), format!("--from=https://{https}"));
+    let cluster = consul.form_carrack(1);
+    let from = format!("--from=https://{https}");
+
     let import = ["import", "consul", &from, "--consul-token", MANAGEMENT, "--consul-cacert", &ca];
     assert!(cluster.carrack(&import).output_or_reason().unwrap_err().contains("--consul-client-cert"));
     cluster
@@ -80,12 +85,14 @@ fn a_root_that_expires_soon_shortens_the_issuers_and_a_repeated_import_changes_n
         Consul::start(json!({ "ca_config": { "private_key": key, "root_cert": root, "root_pki_path": "unused" } }));
     let cluster = consul.form_carrack(1);
     cluster.carrack(&["ca", "config", "CSRMaxConcurrent=7"]).expect_output();
+
     let report = consul.import_snapshot(&cluster, &[]).expect_json();
     assert_eq!(report["Root"], "active");
     assert!(report["Warnings"].to_string().contains("so IntermediateCertTTL is 646h"), "{report}");
     assert!(report["Losses"].to_string().contains("does not use it"), "{report}");
     let config = effective_config(&cluster);
     assert_eq!(config["CSRMaxConcurrent"], 7);
+
     assert_eq!(consul.import_snapshot(&cluster, &[]).expect_json()["Changes"], json!([]));
     assert_eq!(effective_config(&cluster), config);
 }
@@ -96,6 +103,7 @@ fn finishing_waits_for_the_longer_leaf_ttl_of_a_secondary() {
     let primary = consul.form_carrack(1);
     consul.import_snapshot(&primary, &[]).expect_output();
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
+
     let mut export = json!(carrack_server::consul::ConsulExport::default());
     export["Roots"] = consul.client.read("/v1/connect/ca/roots").unwrap()["Roots"].clone();
     export["CAConfig"] = json!({ "Provider": "consul", "Config": { "LeafCertTTL": "2400h" } });
@@ -109,14 +117,16 @@ fn finishing_waits_for_the_longer_leaf_ttl_of_a_secondary() {
     secondary.servers[0].stop();
     let first = finish();
     assert_eq!(first["UnreachedDatacenters"][0]["Datacenter"], "dc2");
+
     secondary.servers[0].start(carrack_tests::server::Start::Again);
     let second = wait::until("the secondary to respond", || {
         Some(finish())
-            .filter(|it| it["UnreachedDatacenters"] == json!([]))
+            .filter(|report| report["UnreachedDatacenters"] == json!([]))
             .ok_or("dc2 is still reported as unreached".to_owned())
     });
+
     let [first, second] =
-        [first, second].map(|it| OffsetDateTime::parse(&text(&it, "CertificatesExpireAt"), &Rfc3339).unwrap());
+        [first, second].map(|report| OffsetDateTime::parse(&text(&report, "CertificatesExpireAt"), &Rfc3339).unwrap());
     assert!(second - first >= Duration::from_hours(2400 - 72), "{first} {second}");
 }
 
@@ -126,10 +136,12 @@ fn the_plan_reports_mesh_gateways_from_a_snapshot_and_from_the_api() {
     let cluster = consul.form_carrack(1);
     let reports_gateways = |report: Value| report["Warnings"].to_string().contains("Consul has mesh gateways (2)");
     assert!(!consul.import_live(&cluster).to_string().contains("gateways"));
+
     for node in ["a", "b"] {
         let service = json!({ "Service": "edge", "Kind": "mesh-gateway", "Port": 8443 });
         consul.put("catalog/register", json!({ "Node": node, "Address": "127.0.0.1", "Service": service }));
     }
+
     assert!(reports_gateways(consul.import_live(&cluster)));
     assert!(reports_gateways(consul.import_snapshot(&cluster, &["--plan"]).expect_json()));
 }

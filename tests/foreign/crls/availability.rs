@@ -34,10 +34,12 @@ impl Load {
 
     /// Starts a thread for each server that has none.
     fn cover(&self, verifiers: &Verifiers) {
-        for server in verifiers.datacenters().flat_map(|it| &it.servers).map(|server| server.http) {
+        for server in verifiers.datacenters().flat_map(|cluster| &cluster.servers).map(|server| server.http) {
             self.results().entry(server).or_insert_with(|| {
-                let (probes, token) = (verifiers.probes.clone(), verifiers.mesh.cluster.token.clone());
+                let probes = verifiers.probes.clone();
+                let token = verifiers.mesh.cluster.token.clone();
                 let results = Arc::downgrade(&self.0);
+
                 thread::spawn(move || {
                     while results.strong_count() > 0 {
                         if let Ok(peer) = Peer::issue(server, &token) {
@@ -67,6 +69,7 @@ impl Load {
                 wait::holds(count >= CERTIFICATES, || format!("only {count}"))
             });
         }
+
         let all = Vec::from_iter(self.results().values().flatten().cloned());
         let failures = Vec::from_iter(all.iter().filter(|result| result.is_err()));
         assert!(failures.is_empty(), "valid certificates were rejected during {step}: {failures:#?}");
@@ -79,8 +82,10 @@ fn add_waiting_server(verifiers: &mut Verifiers, load: &Load, name: &str, step: 
     verifiers.mesh.cluster.start_joining(name);
     load.cover(verifiers);
     verifiers.mesh.cluster.wait_until_voting(name);
+
     let server = verifiers.mesh.cluster.server(name);
-    let (client, address) = (server.client(), server.http);
+    let client = server.client();
+    let address = server.http;
     wait::until("the new issuer to wait for the subscribers", || {
         let ready = client.send("GET", "/readyz", None)?;
         wait::holds(ready.status == 503 && ready.body.contains("CRL"), || ready.body)
@@ -100,7 +105,8 @@ fn no_handshake_fails_through_rotations_and_outages() {
     let wan = Wan::new(Duration::from_millis(20));
     let primary = Cluster::form_primary(1, &wan);
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
-    let (mut verifiers, load) = (Verifiers::start(primary, Some(secondary)), Load::default());
+    let mut verifiers = Verifiers::start(primary, Some(secondary));
+    let load = Load::default();
     load.check(&verifiers, "the start", &[]);
     verifiers.opt_in();
     revoke_a_leaf(&verifiers);
@@ -150,9 +156,12 @@ fn no_handshake_fails_through_an_issuer_renewal() {
     cluster.carrack(&["ca", "config", "LeafCertTTL=10h", "IntermediateCertTTL=30h"]).expect_output();
     rotate(&cluster);
     clock.set("-4h");
-    let (mut verifiers, load) = (Verifiers::start(cluster, None), Load::default());
+
+    let mut verifiers = Verifiers::start(cluster, None);
+    let load = Load::default();
     verifiers.opt_in();
     load.check(&verifiers, "opting in", &[]);
+
     let latest_issuer = || load.results().values().flatten().last().cloned();
     let old = latest_issuer();
     clock.set_right();

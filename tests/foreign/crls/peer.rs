@@ -39,6 +39,7 @@ impl Peer {
         let serial = serde_json::from_str::<Value>(output)?["SerialNumber"].as_str().ok_or("no serial number")?.into();
         let chain = CertificateDer::pem_file_iter(directory.path().join("web.pem"))?.collect::<Result<Vec<_>, _>>()?;
         let key = PrivateKeyDer::from_pem_file(directory.path().join("web.key"))?;
+
         let server = ServerConfig::builder_with_provider(default_provider().into())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
@@ -48,6 +49,7 @@ impl Peer {
             .dangerous()
             .with_custom_certificate_verifier(any_server_verifier())
             .with_client_auth_cert(chain, key)?;
+
         Ok(Self { serial, server: server.into(), client: client.into(), directory })
     }
 
@@ -63,6 +65,7 @@ impl Peer {
         socket.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
         let mut stream =
             StreamOwned::new(ClientConnection::new(self.client.clone(), name.clone().try_into()?)?, socket);
+
         // Send the request with the end of the handshake. A later write could fail and hide an alert.
         stream
             .conn
@@ -77,6 +80,7 @@ pub(super) fn respond(config: Arc<ServerConfig>, socket: &TcpStream) -> io::Resu
     socket.set_read_timeout(Some(DEFAULT_TIMEOUT))?;
     let mut stream = StreamOwned::new(ServerConnection::new(config).map_err(io::Error::other)?, socket);
     BufReader::new(&mut stream).lines().find(|line| line.as_ref().map_or(true, String::is_empty)).transpose()?;
+
     stream.write_all(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")?;
     stream.conn.send_close_notify();
     stream.flush()

@@ -60,9 +60,12 @@ pub(super) struct Verifiers {
 impl Verifiers {
     /// Starts nginx, HAProxy and PostgreSQL without CRLs.
     pub(super) fn start(primary: Cluster, secondary: Option<Cluster>) -> Self {
-        let (mut mesh, hosts) = (Mesh::with_servers(primary), [(); 3].map(|()| Host::new()));
-        let ([nginx, haproxy, database], postgres) = (&hosts, Postgres::find());
+        let mut mesh = Mesh::with_servers(primary);
+        let hosts = [(); 3].map(|()| Host::new());
+        let [nginx, haproxy, database] = &hosts;
+        let postgres = Postgres::find();
         mesh.run(&["intention", "create", "--allow", "*", "web"]);
+
         restart_agent(&mut mesh, &hosts, |tables| substitute(&tables, &[("crl = true", "")]));
         let renewal = haproxy.renew(secondary.as_ref().unwrap_or(&mesh.cluster), "web", &[]);
         for file in [nginx.path("web/web.pem"), database.path("db/db.pem")] {
@@ -70,13 +73,15 @@ impl Verifiers {
         }
         let programs = [nginx.start_nginx(), haproxy.start_haproxy(), postgres.start(database)];
 
-        let (probes, port) = (Probes::default(), database.address.port());
+        let probes = Probes::default();
+        let port = database.address.port();
         probes.add("nginx", https_probe(nginx.address, "HTTP/1.1 200"));
         probes.add("HAProxy", https_probe(haproxy.address, "HTTP/1.1 200"));
         probes.add("PostgreSQL", move |peer| {
             let files = format!("sslcert={} sslkey={}", peer.file("web.pem"), peer.file("web.key"));
             postgres.query(&format!("host=127.0.0.1 port={port} dbname=postgres user=app sslmode=require {files}"))
         });
+
         let verifiers = Self { probes, envoy_server: None, renewal: Some(renewal), programs, hosts, mesh, secondary };
         let peer = verifiers.issue(0);
         wait::until("the programs to start", || verifiers.probes.check_accepted(&peer));
@@ -87,15 +92,19 @@ impl Verifiers {
     pub(super) fn opt_in(&mut self) {
         restart_agent(&mut self.mesh, &self.hosts, |tables| tables);
         drop(self.renewal.take());
-        let (haproxy, cluster) = (&self.hosts[1], self.secondary.as_ref().unwrap_or(&self.mesh.cluster));
+        let haproxy = &self.hosts[1];
+        let cluster = self.secondary.as_ref().unwrap_or(&self.mesh.cluster);
         self.renewal = Some(haproxy.renew(cluster, "web", &["--crl", "--signal", &haproxy.haproxy_hook()]));
         self.start_envoys();
+
         // The Envoys have the same user and identities, so they count as one subscriber.
         wait::until("four current subscribers", || {
-            let lists = self.datacenters().map(|it| it.carrack(&["ca", "crl-subscribers"]).output_or_reason());
+            let lists =
+                self.datacenters().map(|cluster| cluster.carrack(&["ca", "crl-subscribers"]).output_or_reason());
             let list = lists.collect::<Result<String, _>>()?;
             wait::holds(list.matches(" current ").count() == 4, || format!("{list}{}", self.mesh.agent.log()))
         });
+
         let edits = [
             ("nginx", "nginx.conf", "ssl_verify_client on;", Signal::HUP),
             ("HAProxy", "haproxy.cfg", "verify required", Signal::USR2),
@@ -112,13 +121,16 @@ impl Verifiers {
     }
 
     fn start_envoys(&mut self) {
-        let (inbound, outbound, application) = (free_address(), free_address(), http_program(free_address(), "web"));
+        let inbound = free_address();
+        let outbound = free_address();
+        let application = http_program(free_address(), "web");
         let presented = Arc::new(Mutex::new(None::<Arc<ServerConfig>>));
         let config = presented.clone();
         let upstream = serve(free_address(), move |socket| {
             let config = config.lock().ok()?.clone()?;
             respond(config, socket).ok()
         });
+
         let commands = substitute(
             &code_blocks(GUIDE, "Envoy")[0],
             &[
@@ -131,8 +143,10 @@ impl Verifiers {
             let words = Vec::from_iter(words.take_while(|word| *word != "--admin"));
             self.mesh.envoy(words[0], &words[1..])
         };
-        let (server, client) = (start(commands.lines().next()), start(commands.lines().nth(1)));
+        let server = start(commands.lines().next());
+        let client = start(commands.lines().nth(1));
         self.envoy_server = Some(server);
+
         // Any response means that the handshake succeeded. A denial by `ext_authz` must not count as a CRL check.
         self.probes.add("Envoy as a server", https_probe(inbound, "HTTP/1.1"));
         self.probes.add("Envoy as a client", move |peer| {
@@ -185,6 +199,7 @@ fn restart_agent(mesh: &mut Mesh, [nginx, _, database]: &[Host; 3], edit: impl F
     let db = substitute(table, &[("web\"", "db\""), ("exec = \"carrack-reload nginx\"", &signal)]);
     let tables = nginx.localize(&web) + &database.localize(&db);
     let tables = substitute(&tables, &[("/etc/carrack/web.token", &mesh.write("token", &mesh.cluster.token))]);
+
     let flag = format!("--config={}", mesh.write("agent.toml", &edit(tables)));
     mesh.agent.flags.push(flag);
     mesh.agent.flags.dedup();

@@ -40,6 +40,7 @@ fn localhost_reaches_a_program_on_either_loopback_address() {
     } else {
         eprintln!("skipped: the IPv6 case, because this host cannot bind ::1");
     }
+
     for program in programs {
         let to = format!("localhost:{}", http_program(program, "hello").port());
         let webs = ["http", "tcp"].map(|protocol| mesh.web(&to, &["--protocol", protocol]));
@@ -68,6 +69,7 @@ fn a_list_of_addresses_is_balanced_and_dead_ones_are_skipped() {
     load.wait_for(50);
     load.expect_no_failure();
     wait::until("both instances to respond", || wait::holds(responders(outbound) == ["one", "two"], String::new));
+
     drop(first);
     assert_eq!(responders(outbound), ["two"]);
 }
@@ -78,6 +80,7 @@ fn dns_server() -> SocketAddr {
     const TYPE_A: u8 = 1;
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).expect("failed to bind a UDP port");
     let address = socket.local_addr().expect("failed to get the socket's address");
+
     thread::spawn(move || {
         let mut query = [0; 512];
         while let Ok((_, client)) = socket.recv_from(&mut query) {
@@ -90,6 +93,7 @@ fn dns_server() -> SocketAddr {
                 TYPE_A => (1..=3).map(|last| vec![127, 0, 0, last]).collect(),
                 _ => vec![Ipv6Addr::LOCALHOST.octets().into()],
             };
+
             let byte = |length: usize| u8::try_from(length).expect("the length does not fit in a byte");
             let mut response = vec![query[0], query[1], 0x81, 0x80, 0, 1, 0, byte(records.len()), 0, 0, 0, 0];
             response.extend(question);
@@ -105,7 +109,8 @@ fn dns_server() -> SocketAddr {
 
 #[test]
 fn the_addresses_of_a_dns_name_are_balanced_and_dead_ones_are_skipped() {
-    let (mesh, dns) = (open_mesh(), dns_server());
+    let mesh = open_mesh();
+    let dns = dns_server();
     let use_test_dns = |configuration: &mut Value| {
         configuration["typed_dns_resolver_config"] = json!({
             "name": "envoy.network.dns_resolver.cares",
@@ -115,15 +120,18 @@ fn the_addresses_of_a_dns_name_are_balanced_and_dead_ones_are_skipped() {
             },
         });
     };
+
     let port = free_address().port();
     // Envoy also reaches each backend program by a DNS name. The program listens on only one of that name's addresses.
     let _webs = [(1, "one"), (3, "three")].map(|(last, body)| {
         let program = http_program(([127, 0, 0, last], free_address().port()).into(), body);
-        let (listen, to) = (format!("127.0.0.{last}:{port}"), format!("program.test:{}", program.port()));
+        let listen = format!("127.0.0.{last}:{port}");
+        let to = format!("program.test:{}", program.port());
         mesh.edited_envoy("web", &["--listen", &listen, "--to", &to], use_test_dns)
     });
     let outbound = free_address();
     let _api = mesh.edited_envoy("api", &["--upstream", &format!("web={outbound}@web.test:{port}")], use_test_dns);
+
     wait::until("both instances to respond", || wait::holds(responders(outbound) == ["one", "three"], String::new));
 }
 
@@ -137,10 +145,12 @@ fn has_keepalive(column: usize, port: u16) -> bool {
 
 #[test]
 fn every_connection_of_envoy_has_tcp_keepalive() {
-    let (mesh, program) = (open_mesh(), start_echo_server());
+    let mesh = open_mesh();
+    let program = start_echo_server();
     let (_web, inbound) = mesh.web(&program.to_string(), &["--protocol", "tcp"]);
     let (_api, [outbound]) = mesh.api([("web", &inbound)]);
     let _open = wait::until("a connection", || EchoClient::connect(outbound));
+
     for (column, address) in [(1, outbound), (2, inbound), (1, inbound), (2, program)] {
         wait::until("a keep-alive timer", || {
             wait::holds(has_keepalive(column, address.port()), || {

@@ -30,15 +30,17 @@ fn an_upstream_accepts_only_its_datacenters_and_fails_over_between_them() {
     dc1.run(&["intention", "create", "--allow", "api", "web"]);
     let [(_web1, web1), (_web2, web2)] = [(0, "dc1"), (1, "dc2")]
         .map(|(index, body)| meshes[index].web(&http_program(free_address(), body).to_string(), &[]));
+
     let roots = dc1.agent.client().read("/v1/connect/ca/roots").unwrap();
     let suffix = format!("internal.{}", roots["TrustDomain"].as_str().unwrap());
     let routes =
         |second| format!("[routes]\n'web.default.dc1.{suffix}' = '{web1}'\n'web.default.dc2.{suffix}' = '{second}'");
-    let (addresses, files) =
-        ([(); 2].map(|()| free_address()), ["a.toml", "b.toml"].map(|it| dc1.write(it, &routes(web2))));
+    let addresses = [(); 2].map(|()| free_address());
+    let files = ["a.toml", "b.toml"].map(|name| dc1.write(name, &routes(web2)));
     let [first, _second] = [0, 1].map(|index| Proxy::start_gateway(addresses[index], Path::new(&files[index]), &[]));
 
-    let (failover, only_dc2) = ([(); 2].map(|()| free_address()), [(); 2].map(|()| free_address()));
+    let failover = [(); 2].map(|()| free_address());
+    let only_dc2 = [(); 2].map(|()| free_address());
     let flags = |index: usize| {
         [(failover[index], "dc2,dc1"), (only_dc2[index], "dc2")]
             .map(|(listen, list)| format!("--upstream=web={listen}@{list}/{},{}", addresses[0], addresses[1]))
@@ -50,11 +52,13 @@ fn an_upstream_accepts_only_its_datacenters_and_fails_over_between_them() {
 
     drop(first);
     wait_for_responder(failover, "dc2");
+
     let load = SteadyLoad::start(move || failover.into_iter().try_for_each(|client| get(client).map(drop)));
     // The gateway now sends the connections for dc2 to an instance in dc1.
     fs::write(&files[1], routes(web1)).unwrap();
     wait_for_responder(failover, "dc1");
     assert_eq!(only_dc2.map(|client| get(client).ok()), [None, None]);
+
     fs::write(&files[1], routes(web2)).unwrap();
     wait_for_responder(failover, "dc2");
     load.expect_no_failure();

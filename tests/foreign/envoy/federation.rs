@@ -32,7 +32,8 @@ impl Root {
 
     /// Starts an HTTPS server whose certificate has these URI SANs.
     fn serve_as(&self, mesh: &Mesh, ids: &[&str]) -> (Killed, SocketAddr) {
-        let (mut parameters, address) = (CertificateParams::default(), free_address());
+        let mut parameters = CertificateParams::default();
+        let address = free_address();
         parameters.subject_alt_names =
             ids.iter().map(|id| SanType::URI((*id).try_into().expect("the SPIFFE ID is not ASCII"))).collect();
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -40,6 +41,7 @@ impl Root {
         let key = KeyPair::generate().expect("failed to generate a key");
         let certificate = parameters.signed_by(&key, &self.0).expect("failed to sign the certificate");
         let file = mesh.write(&format!("{}.pem", address.port()), &(certificate.pem() + &key.serialize_pem()));
+
         let mut command = Command::new("openssl");
         command.args(["s_server", "-www", "-accept", &address.to_string(), "-cert", &file]);
         let server = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
@@ -69,6 +71,7 @@ fn an_upstream_is_verified_with_the_bundle_of_exactly_one_trust_domain() {
     mesh.run(&["ca", "config", &key, &format!("RootCert=@{}", mesh.write("shared.pem", &shared.0.pem()))]);
     mesh.run(&["bundle", "set", "partner.test", &mesh.write("partner.pem", &(partner.0.pem() + &shared.0.pem()))]);
     mesh.run(&["bundle", "set", "third.test", &mesh.write("third.pem", &third.0.pem())]);
+
     let third_web = PARTNER_WEB.replace("partner", "third");
     let cases: [(&str, &Root, &[&str], bool); 13] = [
         ("web", &shared, &[OUR_WEB], true),
@@ -85,6 +88,7 @@ fn an_upstream_is_verified_with_the_bundle_of_exactly_one_trust_domain() {
         (PARTNER_WEB, &third, &[PARTNER_WEB], false),
         (PARTNER_WEB, &third, &[&third_web, PARTNER_WEB], false),
     ];
+
     let servers = cases.map(|(target, root, ids, _)| (target, root.serve_as(&mesh, ids)));
     let (api, outbounds) = mesh.api(servers.each_ref().map(|(target, (_, address))| (*target, address as _)));
     for (index, ((target, _, ids, is_accepted), outbound)) in cases.into_iter().zip(outbounds).enumerate() {
@@ -98,11 +102,13 @@ fn an_upstream_is_verified_with_the_bundle_of_exactly_one_trust_domain() {
 
 #[test]
 fn a_running_envoy_stops_trusting_a_partner_without_keys() {
-    let (mut ours, partner) = (Mesh::form(), Mesh::form_as("partner.test", &[]));
+    let mut ours = Mesh::form();
+    let partner = Mesh::form_as("partner.test", &[]);
     let bundle = ours.write("partner.json", &partner.run(&["bundle", "show"]));
     partner.run(&["bundle", "set", "ours.test", &partner.write("ours.json", &ours.run(&["bundle", "show"]))]);
     partner.run(&["intention", "create", "--allow", OUR_API, "web"]);
     ours.run(&["intention", "create", "--allow", "api", "web"]);
+
     let program = http_program(free_address(), "hello").to_string();
     let [(web, our_web), (_web, partner_web)] = [&ours, &partner].map(|mesh| mesh.web(&program, &[]));
     let (api, [to_us, to_partner]) = ours.api([("web", &our_web), (PARTNER_WEB, &partner_web)]);
@@ -149,12 +155,14 @@ fn a_running_envoy_stops_trusting_a_partner_without_keys() {
 
 #[test]
 fn a_root_that_envoy_cannot_load_blocks_no_other_bundle() {
-    let (ours, partner) = (Mesh::form(), Mesh::form_as("partner.test", &[]));
+    let ours = Mesh::form();
+    let partner = Mesh::form_as("partner.test", &[]);
     // Invalid UTF-8 in the root's name: carrack does not decode names, and BoringSSL does.
     let mut root = Root::new("broken").0.der().to_vec();
     let name = root.windows(6).position(|bytes| bytes == b"broken").expect("the root's DER does not contain its name");
     root[name] = 0xff;
     let root = encode_certificates([&Der::from(root.as_slice())]);
+
     let (web, inbound) = ours.web(&http_program(free_address(), "hello").to_string(), &[]);
     ours.run(&["bundle", "set", "broken.test", &ours.write("broken.pem", &root)]);
     web.wait_for_count("update_rejected", 1);
@@ -175,8 +183,8 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
         (name, endpoint, Mesh::form_as(name, &[&flags[..], &["--default-intention-policy", "allow"]].concat()))
     });
     for ((_, _, mesh), (name, endpoint, other)) in domains.iter().zip(domains.iter().rev()) {
-        let (url, id) =
-            (format!("https://{endpoint}/v1/carrack/bundle"), format!("spiffe://{name}/agent/server/dc/dc1"));
+        let url = format!("https://{endpoint}/v1/carrack/bundle");
+        let id = format!("spiffe://{name}/agent/server/dc/dc1");
         let bundle = mesh.write("other.json", &other.run(&["bundle", "show"]));
         mesh.run(&["bundle", "federate", name, &url, "--spiffe-id", &id, "--bundle", &bundle]);
     }
@@ -207,6 +215,7 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
         wait_for_status(address, 200);
         SteadyLoad::start(move || get(address).and_then(|body| wait::holds(body == expected, || body.clone())))
     });
+
     let envoys = [&our_web, &partner_web, &our_api, &partner_api];
     for _ in 0..2 {
         let updates = envoys.map(|envoy| envoy.count("update_success").expect("Envoy did not respond"));
@@ -221,6 +230,7 @@ fn two_trust_domains_exchange_traffic_while_both_rotate_twice() {
             load.wait_for(50);
         }
     }
+
     for load in loads {
         load.expect_no_failure();
     }

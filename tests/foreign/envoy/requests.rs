@@ -47,6 +47,7 @@ fn status_of(address: SocketAddr, host: &str, target: &str) -> String {
     stream
         .write_all(format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n").as_bytes())
         .expect("failed to send the request to Envoy");
+
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).expect("Envoy did not respond");
     line.split(' ').nth(1).unwrap_or_default().to_owned()
@@ -88,6 +89,7 @@ fn envoy_returns_503_while_the_agent_restarts() {
 
     assert!(mesh.agent.stop());
     assert_eq!(status(), 503);
+
     mesh.agent.start(None);
     wait::until("requests to pass again", || {
         let status = status();
@@ -97,6 +99,7 @@ fn envoy_returns_503_while_the_agent_restarts() {
     // After the agent restarts, Envoy opens new SDS streams for its certificate and its roots, and sends the nonces
     // from the old streams.
     web.wait_for_count("update_success", updates + 2);
+
     mesh.run(&["intention", "create", "--deny", "api", "web"]);
     wait_for_status(outbound, 403);
 }
@@ -118,12 +121,14 @@ fn websocket(address: SocketAddr) -> std::io::Result<(String, String)> {
     stream.set_read_timeout(Some(wait::DEFAULT_TIMEOUT))?;
     let request = "GET /chat HTTP/1.1\r\nhost: web\r\nconnection: upgrade\r\nupgrade: websocket\r\n\r\n";
     stream.write_all(request.as_bytes())?;
+
     let mut lines = BufReader::new(stream.try_clone()?).lines();
     let status = lines.next().transpose()?.unwrap_or_default();
     let status = status.split(' ').nth(1).unwrap_or_default().to_owned();
     if status != "101" {
         return Ok((status, String::new()));
     }
+
     lines.by_ref().map_while(Result::ok).find(String::is_empty);
     stream.write_all(b"hello\n")?;
     Ok((status, lines.next().transpose()?.unwrap_or_default()))
@@ -140,6 +145,7 @@ fn grpc_and_websockets_pass_two_envoys_where_an_intention_allows_it() {
     let webs = [grpc, websocket_program()].map(|program| mesh.web(&program.to_string(), &[]));
     // One service may have several upstreams.
     let (_api, [for_grpc, for_websockets]) = mesh.api([("web", &webs[0].1), ("web", &webs[1].1)]);
+
     let expect_both = |grpc: &str, websockets: (&str, &str)| {
         wait::until(&format!("{grpc} and {websockets:?}"), || {
             let grpc_reply =
@@ -149,6 +155,7 @@ fn grpc_and_websockets_pass_two_envoys_where_an_intention_allows_it() {
             wait::holds(is_expected, || format!("{grpc_reply}, {status} {echoed}\n{}", mesh.agent.log()))
         });
     };
+
     expect_both("PERMISSION_DENIED", ("403", ""));
     mesh.run(&["intention", "create", "--allow", "api", "web"]);
     expect_both("hello again", ("101", "hello"));

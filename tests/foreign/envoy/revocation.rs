@@ -25,12 +25,21 @@ struct Stolen {
     root: String,
 }
 
+/// Returns whether a request with the client's certificate reaches `web` through the proxy at `address`.
+fn reaches_web(address: SocketAddr, client: &LeafFiles) -> bool {
+    let mut curl = Command::new("curl");
+    curl.args(["-sk", "--http1.1", "--noproxy", "*", "-m", "10", "--cert", &client.leaf, "--key", &client.key]);
+    curl.arg(format!("https://{address}/")).output().expect("failed to run curl").stdout == b"web"
+}
+
 impl Verifiers {
     fn start() -> Self {
         let mesh = Mesh::form();
         mesh.run(&["intention", "create", "--allow", "*", "web"]);
-        let (program, listen) = (http_program(free_address(), "web").to_string(), free_address());
-        let (http, tcp) = (mesh.web(&program, &[]), mesh.web(&program, &["--protocol", "tcp"]));
+        let program = http_program(free_address(), "web").to_string();
+        let listen = free_address();
+        let http = mesh.web(&program, &[]);
+        let tcp = mesh.web(&program, &["--protocol", "tcp"]);
         let proxy = Proxy::start("web", &mesh.socket, &["--listen", &listen.to_string(), "--to", &program]);
         Self { mesh, proxies: [http.1, tcp.1, listen], _processes: (http.0, tcp.0, proxy) }
     }
@@ -42,10 +51,12 @@ impl Verifiers {
     /// Rotates the root twice. In between, `server` issues a certificate whose chain ends with a cross-signed
     /// certificate.
     fn steal_from(&self, server: &Server) -> Stolen {
-        let (cluster, token) = (&self.mesh.cluster, &self.mesh.cluster.token);
+        let cluster = &self.mesh.cluster;
+        let token = &self.mesh.cluster.token;
         // This certificate is never renewed, so the first root cannot be drained.
         LeafFiles::generate(cluster, "forgotten", self.mesh.directory.path());
         rotate(cluster);
+
         let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
         let root = roots["ActiveRootID"].as_str().expect("no root is active").to_owned();
         let out = self.mesh.directory.path().join("stolen").display().to_string();
@@ -58,8 +69,9 @@ impl Verifiers {
             wait::holds(leaf["Root"] == root, || leaf.to_string()).map(|()| (text("Identity"), text("Issuer")))
         });
         let [roots, chain, leaf, key] =
-            ["roots.pem", "chain.pem", "stolen.pem", "stolen.key"].map(|it| format!("{out}/{it}"));
+            ["roots.pem", "chain.pem", "stolen.pem", "stolen.key"].map(|name| format!("{out}/{name}"));
         let files = LeafFiles { identity, roots, chain, leaf, key };
+
         rotate(cluster);
         self.wait_for(&files, [true; 4]);
         Stolen { files, issuer, root }
@@ -73,23 +85,10 @@ impl Verifiers {
             let bundle = self.mesh.write("bundle.pem", &self.mesh.run(&["ca", "roots", "--pem"]));
             let verifies =
                 openssl(&["verify", "-CAfile", &bundle, "-untrusted", &client.chain, &client.leaf]).0 == Some(0);
-            let [http, tcp, proxy] = self.proxies.map(|address| {
-                let mut curl = Command::new("curl");
-                curl.args([
-                    "-sk",
-                    "--http1.1",
-                    "--noproxy",
-                    "*",
-                    "-m",
-                    "10",
-                    "--cert",
-                    &client.leaf,
-                    "--key",
-                    &client.key,
-                ]);
-                curl.arg(format!("https://{address}/")).output().expect("failed to run curl").stdout == b"web"
-            });
-            wait::holds([verifies, http, tcp, proxy] == expected, || format!("{:?}", [verifies, http, tcp, proxy]))
+            let [http, tcp, proxy] = self.proxies.map(|address| reaches_web(address, client));
+
+            let verdicts = [verifies, http, tcp, proxy];
+            wait::holds(verdicts == expected, || format!("{verdicts:?}"))
         });
     }
 
@@ -109,6 +108,7 @@ impl Verifiers {
             }
             self.mesh.cluster.carrack(&["status", "--quiet"]).output_or_reason()
         });
+
         self.accept_a_new_certificate();
         self.wait_for(&stolen.files, [false; 4]);
     }
@@ -118,6 +118,7 @@ impl Verifiers {
 fn a_revoked_root_is_rejected() {
     let verifiers = Verifiers::start();
     let stolen = verifiers.steal_from(verifiers.mesh.cluster.any());
+
     verifiers.mesh.run(&["ca", "revoke", "--root", &stolen.root, "--force"]);
     verifiers.finish(&stolen);
 }
@@ -126,9 +127,11 @@ fn a_revoked_root_is_rejected() {
 fn a_revoked_issuer_is_rejected_before_and_after_its_root_is_revoked() {
     let verifiers = Verifiers::start();
     let stolen = verifiers.steal_from(verifiers.mesh.cluster.any());
+
     verifiers.mesh.run(&["ca", "revoke", "--issuer", &stolen.issuer, "--force"]);
     verifiers.wait_for(&stolen.files, [true, false, false, false]);
     verifiers.accept_a_new_certificate();
+
     verifiers.mesh.run(&["ca", "revoke", "--root", &stolen.root, "--force"]);
     verifiers.finish(&stolen);
 }
@@ -138,6 +141,7 @@ fn a_revoked_server_is_rejected() {
     let mut verifiers = Verifiers::start();
     verifiers.mesh.cluster.add("b");
     let stolen = verifiers.steal_from(&verifiers.mesh.cluster.servers[1]);
+
     wait::until("the revocation", || {
         verifiers.mesh.cluster.carrack(&["ca", "revoke", "--server", "b"]).output_or_reason()
     });
@@ -150,6 +154,7 @@ fn a_revoked_server_of_a_secondary_is_rejected() {
     let verifiers = Verifiers::start();
     let secondary = Cluster::form_secondary(2, "dc2", &verifiers.mesh.cluster);
     let stolen = verifiers.steal_from(&secondary.servers[1]);
+
     verifiers.mesh.run(&["ca", "revoke", "--server", "dc2/b"]);
     verifiers.finish(&stolen);
     verifiers.wait_for(&LeafFiles::generate(&secondary, "db", verifiers.mesh.directory.path()), [true; 4]);
@@ -164,6 +169,7 @@ fn a_revoked_datacenter_is_rejected() {
     // primary closes the connection.
     let under_active_root = LeafFiles::generate(&secondary, "db", verifiers.mesh.directory.path());
     verifiers.wait_for(&under_active_root, [true; 4]);
+
     verifiers.mesh.run(&["ca", "revoke", "--datacenter", "dc2"]);
     verifiers.finish(&stolen);
     verifiers.wait_for(&under_active_root, [false; 4]);

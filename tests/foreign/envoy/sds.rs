@@ -58,6 +58,7 @@ fn secrets(response: &DiscoveryResponse) -> Vec<String> {
 fn federate(mesh: &Mesh) -> String {
     let root = Cluster::form(1).carrack(&["ca", "roots", "--pem"]).expect_output();
     mesh.run(&["bundle", "set", "partner.test", &mesh.write("partner.pem", &root)]);
+
     // The last full PEM line is part of the root's signature, so it identifies this root.
     let line = root.lines().rfind(|line| line.len() == 64).expect("the root's PEM has no 64-character line").to_owned();
     let mut stream = Stream::open(&mesh.socket, request(&[PARTNER]));
@@ -96,6 +97,7 @@ fn bundles_are_served_under_spires_names_and_an_unknown_name_blocks_no_other() {
         let secrets = first(DiscoveryRequest { node, ..names }).expect("the SDS stream returned an error");
         secrets.iter().map(|secret| (secret.contains(&partner_root), secret.contains(VALIDATOR))).collect::<Vec<_>>()
     };
+
     assert_eq!(shapes(None), [(false, false), (true, true), (false, true), (true, true)]);
     assert_eq!(shapes(Some(Kind::BoolValue(false))), [(false, true), (true, true), (false, true), (true, true)]);
     assert_eq!(
@@ -122,6 +124,7 @@ fn a_rejected_response_is_sent_again_without_federated_bundles() {
         error_detail: Some(ErrorDetail { code: 3, message: "this message names no trust domain".into() }),
         ..request(&["ALL"])
     };
+
     let full = stream.next().expect("the SDS stream returned an error");
     assert!(secrets(&full)[0].contains(&partner_root));
     stream.send(rejection(&full));
@@ -148,6 +151,7 @@ fn the_agent_warns_about_a_configuration_from_an_earlier_release() {
             .expect("the SDS stream returned an error");
     };
     let has_warned = || mesh.agent.log().contains("an earlier `carrack envoy bootstrap`");
+
     subscribe(Some(Struct::default()));
     assert!(!has_warned());
     subscribe(None);

@@ -45,6 +45,7 @@ fn a_denied_client_reads_nothing_and_causes_no_connection_to_the_program() {
     let mesh = Mesh::form();
     let (web, inbound) = mesh.web(&greeting_program(), &["--protocol", "tcp"]);
     let (_api, [outbound]) = mesh.api([("web", &inbound)]);
+
     let silent = connect(outbound);
     web.wait_for_count("ssl.handshake", 1);
     assert_eq!(exchange(&connect(outbound), b"hello\n"), b"");
@@ -56,6 +57,7 @@ fn a_denied_client_reads_nothing_and_causes_no_connection_to_the_program() {
         let output = exchange(&connect(outbound), b"hello\n");
         wait::holds(output == format!("{GREETING}hello\n").as_bytes(), || format!("{output:?}"))
     });
+
     // 8 MiB is far more than Envoy buffers before it has connected to the program.
     let upload: Vec<u8> = (0..=250).cycle().take(8 << 20).collect();
     let output = exchange(&connect(outbound), &upload);
@@ -72,6 +74,7 @@ fn the_insecure_flag_lets_the_program_speak_first() {
     mesh.run(&["intention", "create", "--allow", "api", "web"]);
     let (_web, inbound) = mesh.web(&greeting_program(), &["--protocol", "tcp", "--insecure-server-first"]);
     let (_api, [outbound]) = mesh.api([("web", &inbound)]);
+
     let mut line = String::new();
     BufReader::new(connect(outbound)).read_line(&mut line).expect("failed to read the program's greeting");
     assert_eq!(line, GREETING);
@@ -82,9 +85,11 @@ fn bootstrap_prints_the_limit_of_tcp_mode_and_the_risk_of_the_flag() {
     let bootstrap = |flags: &[&str]| Carrack::new([&["envoy", "bootstrap", "web"], flags].concat()).run();
     let errors = bootstrap(&["--protocol", "tcp"]).errors;
     assert!(errors.contains("server speaks first") && errors.contains("`carrack proxy`"), "{errors}");
+
     let errors = bootstrap(&["--protocol", "tcp", "--insecure-server-first"]).errors;
     assert!(errors.contains("lets a denied client read"), "{errors}");
     assert_eq!(bootstrap(&[]).errors, "");
+
     let refused = bootstrap(&["--insecure-server-first"]);
     assert!(refused.code == Some(2) && refused.errors.contains("add --protocol tcp"), "{refused:?}");
 }

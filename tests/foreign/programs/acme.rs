@@ -36,6 +36,7 @@ impl Shell {
         let mut paths = self.programs.clone();
         paths.extend(binary::carrack().parent().map(PathBuf::from));
         paths.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
+
         let mut command = Command::new("sh");
         command.env_clear().env("PATH", env::join_paths(paths).expect("invalid PATH")).env("HOME", self.host.path(""));
         command.current_dir(self.host.path("")).args(["-eac", script]);
@@ -69,16 +70,18 @@ fn conda(package: &str) -> PathBuf {
 
 #[test]
 fn caddy_gets_a_certificate_from_carrack_dev_in_three_commands() {
-    let (shell, blocks) =
-        (Shell { host: Host::new(), programs: vec![conda(CADDY)] }, code_blocks(GUIDE, "Try it with Caddy"));
+    let shell = Shell { host: Host::new(), programs: vec![conda(CADDY)] };
+    let blocks = code_blocks(GUIDE, "Try it with Caddy");
     let offset = free_offset(&[8300, 8302, 8500, 8501, 8503, 8550, 9300, 9302, 9500, 9501, 9503, 9550]).to_string();
     let dev = Carrack::new(["dev", "--servers", "1", "--port-offset", &offset, "--data-dir", &shell.host.path("dev")]);
     let _dev = Program::start(&mut dev.into_command(), &shell.host.log(), "carrack");
     wait::until("carrack dev to start", || shell.run("grep -q Ctrl-C program.log"));
+
     let port = shell.host.address.port().to_string();
     shell.write("Caddyfile", &substitute(&blocks[0], &[("8443", &port)]));
     let [names, credential, caddy] = Vec::from_iter(blocks[1].lines())[..] else { panic!("expected three commands") };
     let _caddy = shell.start(&format!(". dev/env\n{names}\n{credential}"), caddy);
+
     let request = format!(". dev/env\n{}", substitute(&blocks[2], &[("8443", &port)]));
     assert_eq!(wait::until("Caddy to serve a trusted certificate", || shell.run(&request)), "hello");
 }
@@ -94,7 +97,7 @@ struct Clients {
 
 fn assign_names(primary: &Cluster) {
     for (service, name) in
-        CLIENTS.map(|it| (it, format!("{it}.internal"))).into_iter().chain([("lb", "localhost".into())])
+        CLIENTS.map(|client| (client, format!("{client}.internal"))).into_iter().chain([("lb", "localhost".into())])
     {
         primary.carrack(&["service", "names", service, "--dns", &name]).expect_output();
     }
@@ -106,14 +109,16 @@ impl Clients {
         let python = Python::with("foreign/certbot", CERTBOT).expect("failed to install certbot");
         let programs = vec![conda(CADDY), conda(TRAEFIK), python.path().with_file_name("")];
         let shell = Shell { host: Host::new(), programs };
+
         drop(shell.host.renew(cluster, "lb", &[]));
         shell.expect("cat lb/lb.pem lb/lb.key > lb.pem");
-        let (address, ca) = (shell.host.address, cluster.any().data_directory().join("server-ca.pem"));
-        let backends = cluster.servers.iter().map(|it| {
+        let address = shell.host.address;
+        let ca = cluster.any().data_directory().join("server-ca.pem");
+        let backends = cluster.servers.iter().map(|server| {
             format!(
                 "server {} {} ssl verify required ca-file {} check inter 500 fall 1\n",
-                it.name,
-                it.https,
+                server.name,
+                server.https,
                 ca.display()
             )
         });
@@ -128,6 +133,7 @@ impl Clients {
         let balancer = shell.start("", "haproxy -f haproxy.cfg");
         let directory = format!("https://localhost:{}/acme/directory", address.port());
         wait::until("the load balancer", || shell.run(&format!("curl -fsS --cacert lb/roots.pem {directory}")));
+
         for client in CLIENTS {
             let variables = cluster.carrack(&["acme", "credential", "create", client]).expect_output();
             let ca = shell.host.path("lb/roots.pem");
@@ -136,7 +142,9 @@ impl Clients {
                 &format!("{variables}ACME_DIRECTORY={directory}\nCARRACK_CACERT={ca}\n"),
             );
         }
-        let (caddy, traefik) = (free_address(), free_address());
+
+        let caddy = free_address();
+        let traefik = free_address();
         // The short lifetime makes Caddy poll the renewal information every 17 s.
         let settings = [
             ("web.localhost:8443", &*format!("caddy.internal:{}", caddy.port())),
@@ -147,6 +155,7 @@ impl Clients {
             "routes.yml",
             &substitute(&code_blocks(GUIDE, "Traefik")[1], &[("web.internal", "traefik.internal")]),
         );
+
         let servers = vec![shell.start(". ./caddy.env", "caddy run")];
         let mut clients = Self { servers, _balancer: balancer, caddy, traefik, shell };
         clients.restart_traefik();
@@ -186,6 +195,7 @@ impl Clients {
             "{read} > chain.pem\nopenssl verify -CAfile roots.pem -untrusted chain.pem -verify_hostname {client}.internal \
              chain.pem >&2\nopenssl x509 -in chain.pem -noout -serial | cut -d= -f2"
         );
+
         wait::until(&format!("a new certificate in {client}"), || {
             let serial = format!("{:0>40}", self.shell.run(&script)?.trim());
             wait::holds(serial != former, || fs::read_to_string(self.shell.host.log()).unwrap_or_default())
@@ -196,12 +206,14 @@ impl Clients {
     /// Makes every client renew, and returns the new serials.
     fn renew_all(&mut self, cluster: &Cluster, disrupt: impl FnOnce()) -> [String; 4] {
         let former = CLIENTS.map(|client| self.wait_for_new(cluster, client, ""));
+
         disrupt();
         self.certbot(1, "--force-renewal").expect("certbot failed");
         self.lego(1).expect("lego failed");
         self.restart_traefik();
         cluster.carrack(&["leaf", "revoke", &former[2]]).expect_output();
-        [0, 1, 2, 3].map(|at| self.wait_for_new(cluster, CLIENTS[at], &former[at]))
+
+        [0, 1, 2, 3].map(|index| self.wait_for_new(cluster, CLIENTS[index], &former[index]))
     }
 }
 
@@ -211,6 +223,7 @@ fn four_clients_renew_after_a_leader_kill_and_two_after_a_rotation() {
     let mut cluster = Cluster::form(3);
     assign_names(&cluster);
     let mut clients = Clients::start(&cluster);
+
     let leader = cluster.leader();
     let position = cluster.servers.iter().position(|server| server.name == leader).unwrap();
     let mut killed = cluster.servers.remove(position);
@@ -229,6 +242,7 @@ fn four_clients_renew_after_a_leader_kill_and_two_after_a_rotation() {
 
     let foreign = clients.certbot(0, "-d lego.internal --cert-name other").unwrap_err();
     assert!(foreign.contains("is not assigned to service `certbot`"), "{foreign}");
+
     clients.shell.expect(&format!(
         ". ./lego.env\nCARRACK_HTTP_ADDR=http://{} CARRACK_TOKEN={} carrack acme credential delete $ACME_KEY_ID",
         cluster.any().http,
@@ -247,6 +261,7 @@ fn four_clients_obtain_and_renew_in_a_secondary_whose_primary_is_down() {
         let names = secondary.carrack(&["service", "names"]).output_or_reason()?;
         wait::holds(names.contains("localhost"), || names)
     });
+
     primary.kill_all();
     Clients::start(&secondary).renew_all(&secondary, || ());
 }

@@ -82,7 +82,8 @@ impl Host {
     }
 
     pub(crate) fn start_nginx(&self) -> Program {
-        let (configuration, pid) = (self.path("nginx.conf"), self.path("nginx.pid"));
+        let configuration = self.path("nginx.conf");
+        let pid = self.path("nginx.pid");
         let server =
             self.localize(&substitute(&code_blocks(GUIDE, "nginx")[0], &[("8443", &self.address.to_string())]));
         let whole =
@@ -96,7 +97,8 @@ impl Host {
     }
 
     pub(crate) fn start_haproxy(&self) -> Program {
-        let (configuration, pid) = (self.path("haproxy.cfg"), self.path("haproxy.pid"));
+        let configuration = self.path("haproxy.cfg");
+        let pid = self.path("haproxy.pid");
         let page = substitute(&code_blocks(GUIDE, "HAProxy")[0], &[(":8443", &self.address.to_string())]);
         fs::write(&configuration, self.localize(&page)).expect("failed to write a test file");
         Program::start(Command::new("haproxy").args(["-W", "-p", &pid, "-f", &configuration]), &self.log(), "haproxy")
@@ -134,12 +136,14 @@ impl Postgres {
 
     /// Creates a database in the host's `database/data`, and starts it. `template1` uses `cert` authentication.
     pub(crate) fn start(&self, host: &Host) -> Program {
-        let (data, password) = (host.path("database/data"), host.path("password"));
+        let data = host.path("database/data");
+        let password = host.path("password");
         fs::create_dir(host.path("database")).expect("failed to create a directory");
         if let Some((user, group)) = self.user {
             std::os::unix::fs::chown(host.path("database"), Some(user), Some(group))
                 .expect("failed to change the directory's owner");
         }
+
         fs::write(&password, "secret\n").expect("failed to write a test file");
         let file = format!("--pwfile={password}");
         let initialized = self
@@ -150,10 +154,12 @@ impl Postgres {
         assert!(initialized.status.success(), "{}", String::from_utf8_lossy(&initialized.stderr));
 
         let page = code_blocks(GUIDE, "PostgreSQL");
-        let (settings, clients) = (&page[0], &page[1]);
+        let settings = &page[0];
+        let clients = &page[1];
         let directory = host.path("db");
         let settings = substitute(settings, &[("/var/lib/carrack-certs/db", &directory)]);
-        let (ip, port) = (host.address.ip(), host.address.port());
+        let ip = host.address.ip();
+        let port = host.address.port();
         let settings =
             format!("{settings}listen_addresses = '{ip}'\nport = {port}\nunix_socket_directories = ''\nfsync = off\n");
         fs::write(format!("{data}/postgresql.conf"), settings).expect("failed to write a test file");

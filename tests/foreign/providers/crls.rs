@@ -18,7 +18,9 @@ fn a_root_in_an_hsm_signs_a_crl() {
     let cluster = Cluster::form_with_binary(&hsm.program, 1);
     let _subscriber = host.renew(&cluster, "web", &["--crl"]);
     wait_for_crl_file(&host);
-    let (module, pin) = (format!("Module={}", softhsm()), format!("PinFile={}", hsm.pin.display()));
+
+    let module = format!("Module={}", softhsm());
+    let pin = format!("PinFile={}", hsm.pin.display());
     change_provider(&cluster, &["ca", "config", "Provider=pkcs11", &module, "TokenLabel=roots", &pin]);
     withdraw_active_issuer(&cluster);
     verify_root_crl(&cluster, &host);
@@ -37,17 +39,21 @@ fn a_root_in_openbao_signs_a_crl_once_the_policy_allows_it() {
 }
 
 fn extend_policy(program: &Path) {
-    let (vault, cluster, host) = (VaultServer::start(program), Cluster::form(1), Host::new());
+    let vault = VaultServer::start(program);
+    let cluster = Cluster::form(1);
+    let host = Host::new();
     let policy = GUIDE.split("```").find_map(|block| block.strip_prefix("hcl")).expect("the guide has no policy");
     vault.allow("carrack", &String::from_iter(policy.split_inclusive('\n').filter(|line| !line.contains(PERMISSION))));
     fs::write(host.path("token"), vault.token("carrack")).expect("failed to write a test file");
-    let (address, token) = (format!("Address={}", vault.address), format!("Token=@{}", host.path("token")));
+    let address = format!("Address={}", vault.address);
+    let token = format!("Token=@{}", host.path("token"));
     let to_vault = ["ca", "config", "Provider=vault", &address, "RootPKIPath=connect-root", &token];
 
     let subscriber = host.renew(&cluster, "web", &["--crl"]);
     wait_for_crl_file(&host);
     let refused = cluster.carrack(&to_vault);
     assert!(refused.code == Some(1) && refused.errors.contains(PERMISSION), "{refused:?}");
+
     subscriber.stop();
     let subscribers = cluster.carrack(&["ca", "crl-subscribers", "--format", "json"]).expect_json();
     let id = subscribers[0]["ID"].as_str().expect("the subscriber is not listed");
@@ -101,7 +107,9 @@ fn withdraw_active_issuer(cluster: &Cluster) {
 /// Checks the active root's CRL with OpenSSL and `pkilint`. The CRL must list an issuer, and not expire before the
 /// root.
 fn verify_root_crl(cluster: &Cluster, host: &Host) {
-    let (client, root_file, crl_file) = (cluster.any().client(), host.path("root.pem"), host.path("root.crl"));
+    let client = cluster.any().client();
+    let root_file = host.path("root.pem");
+    let crl_file = host.path("root.crl");
     let roots = client.read("/v1/connect/ca/roots").expect("failed to read the roots");
     let root = roots["Roots"].as_array().into_iter().flatten().find(|root| root["Active"] == true);
     let root = root.expect("no root is active");
@@ -111,6 +119,7 @@ fn verify_root_crl(cluster: &Cluster, host: &Host) {
         let crl = changes["Changed"].as_array().into_iter().flatten().find(|crl| crl["Signer"] == root["ID"]);
         crl.filter(|crl| crl["Number"] != 1).cloned().ok_or_else(|| cluster.any().log_tail())
     });
+
     for (file, pem) in [(&root_file, &root["RootCert"]), (&crl_file, &crl["PEM"])] {
         fs::write(file, pem.as_str().expect("the PEM field is missing")).expect("failed to write a test file");
     }
@@ -121,7 +130,8 @@ fn verify_root_crl(cluster: &Cluster, host: &Host) {
         let line = expect_openssl(&[kind, "-in", file, "-noout", "-dateopt", "iso_8601", field]);
         line.split_once('=').expect("openssl printed no date").1.to_owned()
     };
-    let (next_update, not_after) = (date("crl", &crl_file, "-nextupdate"), date("x509", &root_file, "-enddate"));
+    let next_update = date("crl", &crl_file, "-nextupdate");
+    let not_after = date("x509", &root_file, "-enddate");
     assert!(next_update >= not_after, "the CRL expires at {next_update}, and the root at {not_after}");
     lint(&crl_file);
 }

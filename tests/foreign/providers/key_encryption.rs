@@ -82,7 +82,8 @@ fn start_waiting(server: &mut Server, phrase: &str) {
 #[ignore = "run by .ci/full providers"]
 fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
     let directory = TempDir::new().unwrap();
-    let (hsm, bao) = (Hsm::new(directory.path()), start_transit(&openbao()));
+    let hsm = Hsm::new(directory.path());
+    let bao = start_transit(&openbao());
     for label in ["carrack", "other"] {
         generate_hsm_key(&directory, label, &documented_keygen());
     }
@@ -99,9 +100,11 @@ fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
     start_waiting(cluster.server("c"), "cannot reach Vault");
     wait_for_problem(cluster.any(), &cluster.token, UNAVAILABLE, Some("on server b, a restart would fail"));
     cluster.time_until_issuing("web");
+
     bao.resume();
     cluster.server("c").wait_until_ready();
     wait_for_problem(cluster.any(), &cluster.token, UNAVAILABLE, None);
+
     cluster.kill_all();
     for server in &mut cluster.servers {
         assert_no_key(&server.data_directory(), &needles);
@@ -121,6 +124,7 @@ fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
         expect_refused_start(server, (&in_hsm("missing"), None), "has 0 secret keys");
         set_wrapping_keys(server, (&in_hsm("carrack"), None));
     }
+
     // A server that exited would be restarted with the wrong PIN until the token is locked.
     fs::write(&hsm.pin, "000000").unwrap();
     cluster.servers.iter_mut().for_each(|server| start_waiting(server, "rejected this PIN earlier"));
@@ -132,16 +136,19 @@ fn three_servers_move_their_wrapping_key_from_openbao_to_an_hsm_under_load() {
 #[test]
 #[ignore = "run by .ci/full providers"]
 fn a_server_logs_in_to_vault_and_moves_to_a_new_version_of_its_transit_key() {
-    let (directory, vault) = (TempDir::new().unwrap(), start_transit(&vault()));
+    let directory = TempDir::new().unwrap();
+    let vault = start_transit(&vault());
     for method in ["approle", "userpass"] {
         post(&vault, &format!("sys/auth/{method}"), &json!({ "type": method }));
     }
     post(&vault, "auth/userpass/users/ca", &json!({ "password": "a secret", "token_policies": ["carrack"] }));
     post(&vault, "auth/approle/role/ca", &json!({ "token_policies": ["carrack"] }));
     post(&vault, "auth/approle/role/ca/role-id", &json!({ "role_id": "ca" }));
+
     let secret = post(&vault, "auth/approle/role/ca/secret-id", &json!({}));
     let secret = write(&directory, "secret-id", secret["data"]["secret_id"].as_str().unwrap());
-    let (role, password) = (write(&directory, "role-id", "ca"), write(&directory, "password", "a secret"));
+    let role = write(&directory, "role-id", "ca");
+    let password = write(&directory, "password", "a secret");
     let [approle, userpass] = [
         format!("AuthMethod=approle,RoleIDFile={role},SecretIDFile={secret}"),
         format!("AuthMethod=userpass,Username=ca,PasswordFile={password}"),
@@ -168,11 +175,13 @@ fn a_server_logs_in_to_vault_and_moves_to_a_new_version_of_its_transit_key() {
         server.start(Start::Again);
         server.wait_until_ready();
     }
+
     post(&vault, "transit/keys/carrack/rotate", &json!({}));
     post(&vault, "transit/keys/carrack/config", &json!({ "min_decryption_version": 3 }));
     wait_for_problem(cluster.any(), &cluster.token, UNAVAILABLE, Some("lower its min_decryption_version"));
     assert!(cluster.server("a").stop().success());
     start_waiting(cluster.server("a"), "too old");
+
     post(&vault, "transit/keys/carrack/config", &json!({ "min_decryption_version": 2 }));
     cluster.server("a").wait_until_ready();
     wait::until("the server's tokens to be revoked", || {

@@ -7,7 +7,7 @@ use carrack_tests::{cluster::Cluster, openssl::expect_openssl, vault_server::Vau
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{PATIENCE, openbao, vault};
+use super::{STEP_TIMEOUT, openbao, vault};
 
 /// Key types of successive roots. The sequence covers each rotation from one key type to another exactly once.
 const KEY_TYPES: [&str; 10] = ["rsa", "rsa", "ec", "ec", "ed25519", "ed25519", "rsa", "ed25519", "ec", "rsa"];
@@ -78,6 +78,7 @@ impl Setup {
         let first = json!({ "common_name": "First", "key_type": "rsa", "ttl": "87600h", "not_before_duration": "1s" });
         self.post("roots/root/generate/internal", &first);
         let mut seen = vec![self.move_to("roots")];
+
         for key_type in &KEY_TYPES[1..] {
             let key_type = match *key_type {
                 "rsa" => "rsa-2048",
@@ -89,6 +90,7 @@ impl Setup {
             assert!(!seen.contains(&active), "the rotation reactivated the old root {active}");
             seen.push(active);
         }
+
         self.run(&["ca", "config", "Provider=consul"]);
         self.wait_for_rotation();
         assert!(!seen.contains(&self.move_to("roots")), "an old root is active after the return to Vault");
@@ -102,6 +104,7 @@ impl Setup {
         self.post("company/root/generate/internal", &company);
         self.add_intermediate(0);
         self.move_to("mesh");
+
         for number in 1..KEY_TYPES.len() {
             self.check_cross_signing(|| {
                 self.add_intermediate(number);
@@ -112,12 +115,14 @@ impl Setup {
             let chain = fs::read_to_string(self.path("leaf/chain.pem")).expect("failed to read the leaf's chain.pem");
             assert!(chain.matches("BEGIN CERTIFICATE").count() > 2, "the intermediate is not served: {chain}");
         }
+
         for arguments in
             [&["ca", "rotate", "--plan"][..], &["ca", "rotate", "--yes"], &["ca", "config", "PrivateKeyType=ec"]]
         {
             let errors = self.cluster.carrack(arguments).errors;
             assert!(errors.contains("--allow-self-signed"), "{arguments:?}: {errors}");
         }
+
         let plan = self.run(&["ca", "rotate", "--plan", "--allow-self-signed"]);
         assert!(plan.contains("generated at") && plan.contains("company's CA"), "{plan}");
         self.check_cross_signing(|| drop(self.run(&["ca", "rotate", "--allow-self-signed"])));
@@ -128,6 +133,7 @@ impl Setup {
         self.vault.mount("named");
         self.add_default_root("Same", "10m");
         let first = self.move_to("named");
+
         self.add_default_root("Same", "5m");
         for arguments in [&["ca", "rotate", "--plan"][..], &["ca", "rotate"]] {
             let errors = self.cluster.carrack(arguments).errors;
@@ -135,8 +141,9 @@ impl Setup {
         }
         self.wait_for_problem("different common name");
         assert_eq!(self.wait_for_rotation(), first);
+
         self.add_default_root("Other", "2m");
-        wait::until_within("the watcher to follow the new root", PATIENCE, || {
+        wait::until_within("the watcher to follow the new root", STEP_TIMEOUT, || {
             wait::holds(self.wait_for_rotation() != first, || "the first root is active".into())
         });
     }
@@ -149,6 +156,7 @@ impl Setup {
         let created = self.post("auth/token/create", &json!({ "policies": ["named"], "ttl": "50s" }));
         let token =
             self.write("token", created["auth"]["client_token"].as_str().expect("Vault returned no client token"));
+
         self.run(&["ca", "config", &format!("Token=@{token}")]);
         self.wait_for_problem("reaches its max TTL");
     }
@@ -158,9 +166,11 @@ impl Setup {
         let old = self.active_root();
         let old_id = old["ID"].as_str().expect("the root has no ID");
         let anchor = self.write("old.pem", old["RootCert"].as_str().expect("the root has no RootCert"));
+
         rotate();
         let active = self.wait_for_rotation();
         assert_ne!(active, old_id);
+
         wait::until("a leaf", || {
             self.cluster.carrack(&["leaf", "get", "web", "--out", &self.path("leaf")]).output_or_reason()
         });
@@ -172,6 +182,7 @@ impl Setup {
             &self.path("leaf/chain.pem"),
             &self.path("leaf/web.pem"),
         ]);
+
         wait::until("the old root to leave the bundle", || {
             // `ca revoke` fails harmlessly if the servers have already pruned the root.
             let errors =
@@ -187,9 +198,11 @@ impl Setup {
         let name = format!("Mesh {number}");
         let key = json!({ "common_name": name, "key_type": KEY_TYPES[number] });
         let csr = self.post("mesh/intermediate/generate/internal", &key)["data"]["csr"].clone();
+
         let backdating = format!("{}m", 60 - number);
         let request = json!({ "csr": csr, "common_name": name, "ttl": "43800h", "not_before_duration": backdating });
         let signed = self.post("company/root/sign-intermediate", &request);
+
         let imported =
             self.post("mesh/intermediate/set-signed", &json!({ "certificate": signed["data"]["certificate"] }));
         self.post("mesh/config/issuers", &json!({ "default": imported["data"]["imported_issuers"][0] }));
@@ -202,15 +215,15 @@ impl Setup {
     }
 
     fn move_to(&self, mount: &str) -> String {
-        let (address, token) =
-            (format!("Address={}", self.vault.address), format!("Token=@{}", self.write("token", "root")));
+        let address = format!("Address={}", self.vault.address);
+        let token = format!("Token=@{}", self.write("token", "root"));
         self.run(&["ca", "config", "Provider=vault", &address, &format!("RootPKIPath={mount}"), &token]);
         self.wait_for_rotation()
     }
 
     /// Returns the ID of the active root once no rotation is running.
     fn wait_for_rotation(&self) -> String {
-        wait::until_within("the rotation to finish", PATIENCE, || {
+        wait::until_within("the rotation to finish", STEP_TIMEOUT, || {
             let status = self.read("/v1/carrack/ca");
             wait::holds(status["Rotation"].is_null(), || status["Rotation"].to_string())
         });
@@ -218,7 +231,7 @@ impl Setup {
     }
 
     fn wait_for_problem(&self, text: &str) {
-        wait::until_within(&format!("status and the log to report `{text}`"), PATIENCE, || {
+        wait::until_within(&format!("status and the log to report `{text}`"), STEP_TIMEOUT, || {
             let status = self.cluster.carrack(&["status"]).output;
             wait::holds(status.contains(text) && self.cluster.any().log().contains(text), || status)
         });
