@@ -42,10 +42,12 @@ fn main() -> Result {
         let generate = || KeyPair::generate_for(algorithm).map(|pair| Arc::new(TestSigner::new(pair)));
         write_hierarchy(&generate()?, &generate()?, &*generate()?)?;
     }
+
     let (ca, signer) = fixed_ca();
     let crl =
         CrlContents { number: 1, this_update: NOW, entries: [(Serial([9; 20]), NOW)].into() }.sign(&ca, &signer)?;
     write("crl", CertificateRevocationList::from_der(crl.as_bytes())?.1.tbs_cert_list)?;
+
     POLICIES.iter().try_for_each(|policy| write("hcl", policy))?;
     PATHS.iter().try_for_each(|path| write("path", path))?;
     #[cfg(feature = "node")]
@@ -55,10 +57,13 @@ fn main() -> Result {
 
 /// Writes the CSRs and certificates of a root, an issuer and a leaf.
 fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, leaf_key: &TestSigner) -> Result {
-    let (trust_domain, limits) = (&trust_domain(), &CsrLimits::default());
-    let (datacenter, name) = (&Name::parse("datacenter", "dc1")?, &Name::parse("service", "web")?);
+    let trust_domain = &trust_domain();
+    let limits = &CsrLimits::default();
+    let datacenter = &Name::parse("datacenter", "dc1")?;
+    let name = &Name::parse("service", "web")?;
     let id = SpiffeId::service(trust_domain.clone(), datacenter.clone(), name.clone());
-    let (serial, now) = (Serial::from_random([9; 20]), NOW);
+    let serial = Serial::from_random([9; 20]);
+    let now = NOW;
 
     let issuer_csr = build_csr(&**issuer_key, &RequestedName::Issuer(trust_domain))?;
     let leaf_csr = build_csr(leaf_key, &RequestedName::Leaf(&Identity::Spiffe(id.clone())))?;
@@ -79,6 +84,7 @@ fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, lea
     let leaf_issuer =
         LeafIssuer::new(issuer.clone(), root_ca.facts(), issuer_key.clone(), trust_domain.clone(), datacenter.clone())?;
     let leaf = leaf_issuer.sign(&LeafProfile { csr, serial, now, clocks: now, ttl: DAY })?.der;
+
     // Name constraints that permit the URIs of the trust domain.
     let uri = der::write(0x86, &[trust_domain.as_str().as_bytes()]);
     let constraints = [0x30, 0xa0, 0x30].into_iter().fold(uri, |inner, tag| der::write(tag, &[&inner]));
@@ -89,8 +95,10 @@ fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, lea
         write("certificate", &joined)?;
         write("der", &joined)?;
         write("pem", pem::encode_certificates(chain.iter().copied()))?;
+
         let content_type = |last| der::write(6, &[&[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 7, last]]);
-        let (data, certificates) = (der::write(0x30, &[&content_type(1)]), der::write(0xa0, &[&joined]));
+        let data = der::write(0x30, &[&content_type(1)]);
+        let certificates = der::write(0xa0, &[&joined]);
         let signed_data = der::write(0x30, &[&[2, 1, 1, 0x31, 0], &data, &certificates, &[0x31, 0]]);
         let pkcs7 = der::write(0x30, &[&content_type(2), &der::write(0xa0, &[&signed_data])]);
         write("pem", &pkcs7)?;
@@ -98,6 +106,7 @@ fn write_hierarchy(root_key: &Arc<TestSigner>, issuer_key: &Arc<TestSigner>, lea
         // The same PKCS#7 structure, encoded with BER indefinite lengths.
         write("pem", [&[0x30, 0x80][..], &content_type(2), &[0xa0, 0x80], &signed_data, &[0; 4]].concat())?;
     }
+
     write("public_key", leaf_key.public_key().spki.as_bytes())?;
     write("public_key", pem::encode("PUBLIC KEY", &leaf_key.public_key().spki))?;
     write("public_key", leaf_key.pair.serialize_der())?;

@@ -40,6 +40,7 @@ pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId)
     write("bundle", document::write([root], [key.public_key()], 7, DAY).to_string())?;
     write("bundle", document::write([], [key.public_key()], 7, DAY).to_string())?;
     write("bundle", pem::encode_certificates([root]))?;
+
     write("jwks", pem::encode("PUBLIC KEY", &key.public_key().spki))?;
     let mut jwk = jwk::for_oidc(key.public_key());
     write("jwks", json!({ "keys": [jwk] }).to_string())?;
@@ -49,6 +50,7 @@ pub(crate) fn write_jose_seeds(root: &Der, key: &TestSigner, subject: &SpiffeId)
     )?;
     jwk["key_ops"] = json!(["verify"]);
     write("jwks", json!({ "keys": [jwk, { "kty": "oct", "use": "enc" }] }).to_string())?;
+
     let audiences = &["carrack".into()];
     let claims = svid::Claims { subject, audiences, issuer: None, issued_at: NOW, expires_at: NOW.plus(DAY) };
     write("jwt", svid::sign(key, &claims)?)
@@ -62,14 +64,18 @@ pub(crate) fn write_keyless_seeds() -> Result {
     for header in [r#"{"alg":"EdDSA"}"#, r#"{"alg":"EdDSA","typ":"JWT","kid":"a","crit":["b64"],"b64":true}"#] {
         write("jwt", format!("{header}\n{LOGIN_CLAIMS}"))?;
     }
+
     let extensions = b"\0\x17\0\0\0\x0b\0\x09\0\0\x06a.test\0\x0d\0\x04\0\x02\x04\x03";
     let hello = [&b"\x16\x03\x01\0\x46\x01\0\0\x42\x03\x03"[..], &[7; 32], b"\0\0\x02\x13\x01\x01\0", extensions];
     write("client_hello", hello.concat())?;
-    let (pod, id) = ("pod9f1c0d52-7b0e-4c8a-8d0e-5a4f6b1c2d3e", "b".repeat(64));
+
+    let pod = "pod9f1c0d52-7b0e-4c8a-8d0e-5a4f6b1c2d3e";
+    let id = "b".repeat(64);
     let slices = format!("/kubepods.slice/kubepods-{}.slice/crio-{id}.scope", pod.replace('-', "_"));
     for path in [format!("/../../../besteffort/{pod}/{id}"), slices, "/system.slice/api.service".into()] {
         write("cgroup", format!("4:cpu,cpuacct:{path}\n1:name=systemd:{path}\n0::/\n"))?;
     }
+
     write("acme", r#"{"protected":"eyJhbGciOiJIUzI1NiIsImtpZCI6ImEifQ","payload":"e30","signature":"AAAA"}"#)?;
     write_frames()?;
     write_tokens()?;
@@ -87,7 +93,8 @@ fn write_frames() -> Result {
 }
 
 fn write_tokens() -> Result {
-    let (name, pin) = (Name::parse("name", "dc1")?, Digest([9; 32]));
+    let name = Name::parse("name", "dc1")?;
+    let pin = Digest([9; 32]);
     let addresses = || vec!["10.0.0.1:8503".to_owned()];
     let join = JoinTokenText {
         secret: [7; 32].into(),
@@ -113,6 +120,7 @@ fn write_tokens() -> Result {
         trust_domain: trust_domain(),
         datacenter: name,
     };
+
     for text in [join.expose_text(), agent.expose_text(), federation.expose_text()] {
         let (_, payload) = text.split_once('.').ok_or("a token has no prefix")?;
         write("join_token", URL_SAFE_NO_PAD.decode(payload)?)?;

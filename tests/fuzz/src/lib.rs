@@ -57,7 +57,9 @@ impl Signer for TestSigner {
 
 /// Returns the same CA in every process.
 pub fn fixed_ca() -> (CertificateFacts, TestSigner) {
-    let (signer, trust_domain, ttl) = (TestSigner::fixed(), &trust_domain(), Duration::from_secs(86_400));
+    let signer = TestSigner::fixed();
+    let trust_domain = &trust_domain();
+    let ttl = Duration::from_secs(86_400);
     let root = create_root(&signer, &RootProfile { trust_domain, serial: Serial([9; 20]), now: NOW, ttl });
     (root.expect("failed to create the root").facts, signer)
 }

@@ -19,6 +19,7 @@ fuzz_target!(|input: &[u8]| {
     if let Some(csr) = accepted(VerifiedCsr::verify_for_order(input, &id, &ordered)) {
         assert_eq!(*csr.identity(), Identity::Spiffe(id));
     }
+
     // The input is tried as a whole request, and as the protected header of one.
     let whole = serde_json::from_slice(input).unwrap_or(Value::Null);
     let signature = URL_SAFE_NO_PAD.encode([7; 64]);

@@ -25,7 +25,7 @@ fuzz_target!(|input: &[u8]| {
 
     let trust_domain = trust_domain();
     let hour = Duration::from_secs(3600);
-    let wanted = SuppliedRootRequirements {
+    let requirements = SuppliedRootRequirements {
         key: &first.public_key,
         trust_domain: &trust_domain,
         leaf_ttl: hour,
@@ -34,7 +34,7 @@ fuzz_target!(|input: &[u8]| {
         bundle: &[],
         without_cross_signing: false,
     };
-    if let Some(supplied) = accepted(check_supplied(&pem::encode_certificates(&chain), &wanted)) {
+    if let Some(supplied) = accepted(check_supplied(&pem::encode_certificates(&chain), &requirements)) {
         assert!(supplied.root.facts.is_ca && supplied.root.facts == *first);
     }
     accepted(check_issuer(chain[0].as_bytes(), &first.public_key, root, &trust_domain, NOW));
@@ -53,6 +53,7 @@ fn read_and_compare(der: &[u8]) -> Option<CertificateFacts> {
     let facts = accepted(CertificateFacts::read(der))?;
     assert!(facts.not_before <= facts.not_after);
     assert!(!name_text(&facts.subject).is_empty());
+
     if let Ok((rest, reference)) = reference {
         assert!(rest.is_empty());
         assert_eq!(facts.public_key.spki.as_bytes(), reference.public_key().raw);

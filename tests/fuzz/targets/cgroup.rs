@@ -12,6 +12,7 @@ fuzz_target!(|input: &str| {
     if let Workload::Pod { uid, container } = identify(input, PidNamespace::Foreign, input, inspection) {
         assert!(uid.len() == 36 && container.len() == 64 && input.contains(&container));
     }
+
     // The kernel refuses a newline in the name of a cgroup.
     let below = input.replace('\n', "");
     let [absolute, relative] =

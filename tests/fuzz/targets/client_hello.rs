@@ -11,6 +11,7 @@ fuzz_target!(|sent: &[u8]| {
         assert_eq!([&records[..], rest].concat(), sent);
         assert!(parse(records, records.len()).is_some(), "the records do not contain the ClientHello");
     }
+
     let name = whole.map(|hello| hello.server_name);
     for chunk_bytes in [1, 7, 2 + sent.len() % 61] {
         assert_eq!(parse(sent, chunk_bytes).map(|hello| hello.server_name), name, "{chunk_bytes} bytes per read");

@@ -19,6 +19,7 @@ static CA: LazyLock<(CertificateFacts, TestSigner)> = LazyLock::new(fixed_ca);
 fuzz_target!(|input: &[u8]| {
     let (ca, signer) = &*CA;
     accepted(CrlContents::read_signed_by(input, ca));
+
     let signature = der::write(3, &[&[0], &signer.sign(input).expect("failed to sign")]);
     let crl = der::write(0x30, &[input, ED25519, &signature]);
     if let Some(contents) = accepted(CrlContents::read_signed_by(&crl, ca)) {

@@ -21,6 +21,7 @@ fuzz_target!(|input: &[u8]| {
 
 fn check(bytes: &[u8]) {
     accepted(stored::length(bytes));
+
     // Every decode verifies the checksum first, so try only the types that match the kind byte in the envelope's
     // header.
     let is = |kind: Kind| bytes.get(4) == Some(&(kind as u8));
@@ -44,6 +45,7 @@ fn check(bytes: &[u8]) {
         Forward: Vec<Command>,
         Outcomes: Outcome,
     }
+
     if is(Kind::SnapshotRecords)
         && let Some(records) = round_trip::<Vec<StateRecord>>(Kind::SnapshotRecords, bytes)
     {

@@ -29,7 +29,8 @@ fuzz_target!(|frames: &[u8]| {
 });
 
 fn rewrite(sent: &[u8], chunk_bytes: usize) -> Vec<u8> {
-    let (mut bytes, mut rewriter) = (sent.to_vec(), AuthorityRewriter::default());
+    let mut bytes = sent.to_vec();
+    let mut rewriter = AuthorityRewriter::default();
     bytes.chunks_mut(chunk_bytes).for_each(|chunk| rewriter.rewrite(chunk));
     bytes
 }

@@ -23,6 +23,7 @@ static CONFIG: LazyLock<Value> = LazyLock::new(|| {
         "ClaimMappings": { "sub": "subject", "/pod/name": "pod" },
         "ListClaimMappings": { "groups": "groups" },
     });
+
     let token = sign(br#"{"alg":"EdDSA"}"#, carrack_fuzz::LOGIN_CLAIMS.as_bytes());
     verify_token(config.clone(), &token, NOW).expect("the seed token was rejected, so fuzzing cannot reach the claims");
     config
@@ -36,7 +37,9 @@ fuzz_target!(|input: &[u8]| {
         assert!(verify_token(CONFIG.clone(), &token, NOW).is_err(), "a token without a valid signature was accepted");
         return;
     };
-    let (header, claims) = (&input[..newline], &input[newline + 1..]);
+
+    let header = &input[..newline];
+    let claims = &input[newline + 1..];
     if accepted(verify_token(CONFIG.clone(), &sign(header, claims), NOW)).is_some() {
         let header: Value = serde_json::from_slice(header).expect("a header that is not JSON was accepted");
         let claims: Value = serde_json::from_slice(claims).expect("claims that are not JSON were accepted");

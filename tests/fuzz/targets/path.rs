@@ -13,6 +13,7 @@ fuzz_target!(|path: &str| {
         assert!(!canonical.contains(forbidden), "the canonical path {canonical} still contains {forbidden}");
     }
     assert!(canonical.split('/').all(|segment| !matches!(segment.split(';').next(), Some("." | ".."))));
+
     match canonical_path(&canonical) {
         Ok(again) => assert_eq!(again, canonical),
         // Percent-encoding can make the canonical path exceed the length limit for input paths.

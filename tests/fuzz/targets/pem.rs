@@ -20,6 +20,7 @@ fuzz_target!(|input: &[u8]| {
             assert_eq!(chain_file::decode_text(&encoded), Ok(certificates));
         }
     }
+
     let blocks = accepted(pem::decode_certificates(&text));
     let with_crlf = text.replace('\n', "\r\n");
     if with_crlf.len() <= PEM_BYTES_MAX {
@@ -29,6 +30,7 @@ fuzz_target!(|input: &[u8]| {
         assert!((1..=PEM_BLOCKS_MAX).contains(&blocks.len()));
         assert_eq!(pem::decode_certificates(&pem::encode_certificates(&blocks)), Ok(blocks));
     }
+
     if let Some(block) = accepted(pem::decode_one(&text, CERTIFICATE_REQUEST, PEM_BYTES_MAX)) {
         let encoded = pem::encode(CERTIFICATE_REQUEST, &block);
         assert_eq!(pem::decode_one(&encoded, CERTIFICATE_REQUEST, PEM_BYTES_MAX), Ok(block));
