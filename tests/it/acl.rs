@@ -19,6 +19,7 @@ const ROUNDS: usize = 6;
 fn token_policy_and_rate_limit_changes_apply_on_every_server() {
     let cluster = Cluster::form(3);
     let fixture = Fixture::of(&cluster);
+
     fixture.a_second_bootstrap_is_refused();
     fixture.token_creation_and_deletion_apply_on_every_server();
     fixture.permissions_follow_policy_changes();
@@ -26,6 +27,7 @@ fn token_policy_and_rate_limit_changes_apply_on_every_server() {
     fixture.every_server_returns_the_same_errors();
     fixture.a_halt_applies_on_every_server();
     fixture.leader_and_followers_report_the_same_rate_limit();
+
     for server in &cluster.servers {
         assert!(!server.log().contains("panicked"), "{}", server.log());
     }
@@ -60,9 +62,9 @@ impl<'a> Fixture<'a> {
     }
 
     fn put(&self, server: &Server, path: &str, body: &Value) -> Value {
-        let answer = self.send(server, &self.cluster.token, "PUT", path, Some(body));
-        assert_eq!(answer.status, 200, "PUT {path} failed: {}", answer.body);
-        if answer.body.is_empty() { Value::Null } else { answer.json() }
+        let response = self.send(server, &self.cluster.token, "PUT", path, Some(body));
+        assert_eq!(response.status, 200, "PUT {path} failed: {}", response.body);
+        if response.body.is_empty() { Value::Null } else { response.json() }
     }
 
     fn sign(&self, server: &Server, token: &str, service: &str) -> HttpResponse {
@@ -72,9 +74,13 @@ impl<'a> Fixture<'a> {
 
     fn a_second_bootstrap_is_refused(&self) {
         for server in self.servers() {
-            let answer = self.send(server, "", "PUT", "/v1/acl/bootstrap", None);
-            assert_eq!(answer.status, 403, "{}", answer.body);
-            assert!(answer.body.starts_with("Permission denied: ACL bootstrap no longer allowed"), "{}", answer.body);
+            let response = self.send(server, "", "PUT", "/v1/acl/bootstrap", None);
+            assert_eq!(response.status, 403, "{}", response.body);
+            assert!(
+                response.body.starts_with("Permission denied: ACL bootstrap no longer allowed"),
+                "{}",
+                response.body
+            );
         }
     }
 
@@ -83,7 +89,8 @@ impl<'a> Fixture<'a> {
             let creator = &self.servers()[round % 3];
             let body = json!({ "ServiceIdentities": [{ "ServiceName": "web" }], "Description": "short" });
             let created = self.put(creator, "/v1/acl/token", &body);
-            let (secret, accessor) = (text(&created, "SecretID"), text(&created, "AccessorID"));
+            let secret = text(&created, "SecretID");
+            let accessor = text(&created, "AccessorID");
             for server in self.servers() {
                 let signed = self.sign(server, secret, "web");
                 assert_eq!(signed.status, 200, "{}: {}", server.name, signed.body);
@@ -92,12 +99,14 @@ impl<'a> Fixture<'a> {
                 let leaf = self.send(server, secret, "GET", "/v1/agent/connect/ca/leaf/web", None);
                 assert_eq!(leaf.status, 200, "{}: {}", server.name, leaf.body);
             }
+
             let deleter = &self.servers()[(round + 1 + round / 3) % 3];
             let path = format!("/v1/acl/token/{accessor}");
             let deleted = self.send(deleter, &self.cluster.token, "DELETE", &path, None);
             assert_eq!((deleted.status, &*deleted.body), (200, "true"));
             let counted = self.issuances_of(accessor);
             assert_eq!(counted, 9, "expected three issuance records per server");
+
             for server in self.servers() {
                 let refused = self.sign(server, secret, "web");
                 assert_eq!(refused.status, 403, "{}: {}", server.name, refused.body);
@@ -131,6 +140,7 @@ impl<'a> Fixture<'a> {
         let path = format!("/v1/acl/policy/{}", text(&policy, "ID"));
         let token = self.put(second, "/v1/acl/token", &json!({ "Policies": [{ "Name": "team" }] }));
         let secret = text(&token, "SecretID");
+
         for server in self.servers() {
             assert_eq!(self.sign(server, secret, "team-a").status, 200);
             let refused = self.sign(server, secret, "other");
@@ -139,6 +149,7 @@ impl<'a> Fixture<'a> {
             assert_eq!(self.send(server, secret, "GET", "/v1/carrack/status", None).status, 200);
             assert_eq!(self.send(server, secret, "GET", "/v1/acl/tokens", None).status, 403);
         }
+
         let changed = json!({ "Name": "team", "Rules": r#"service "other" { policy = "write" }"# });
         self.put(third, &path, &changed);
         for server in self.servers() {
@@ -149,6 +160,7 @@ impl<'a> Fixture<'a> {
             });
             assert!(text(&signed.json(), "SpiffeID").ends_with("/svc/other"));
         }
+
         assert_eq!(self.send(second, &self.cluster.token, "DELETE", &path, None).body, "true");
         for server in self.servers() {
             assert_eq!(self.sign(server, secret, "other").status, 403, "{}", server.name);
@@ -160,11 +172,13 @@ impl<'a> Fixture<'a> {
     fn a_blocking_query_fails_when_its_token_is_deleted(&self) {
         let [first, second, third] = self.servers() else { panic!("expected a cluster of three servers") };
         let created = self.put(first, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
-        let (secret, accessor) = (text(&created, "SecretID"), text(&created, "AccessorID"));
+        let secret = text(&created, "SecretID");
+        let accessor = text(&created, "AccessorID");
+
         let leaf = self.send(second, secret, "GET", "/v1/agent/connect/ca/leaf/waits", None);
         let policies = self.send(third, secret, "GET", "/v1/acl/policies", None);
-        let index = |answer: &HttpResponse| {
-            answer.header("x-consul-index").expect("the response has no valid X-Consul-Index header").to_owned()
+        let index = |response: &HttpResponse| {
+            response.header("x-consul-index").expect("the response has no valid X-Consul-Index header").to_owned()
         };
         // The blocking queries wait longer than the client's timeout, so the test fails if the server does not wake
         // one.
@@ -172,6 +186,7 @@ impl<'a> Fixture<'a> {
             (second, format!("/v1/agent/connect/ca/leaf/waits?wait=10m&index={}", index(&leaf))),
             (third, format!("/v1/acl/policies?wait=10m&index={}", index(&policies))),
         ];
+
         std::thread::scope(|scope| {
             let waiting: Vec<_> = queries
                 .iter()
@@ -180,8 +195,8 @@ impl<'a> Fixture<'a> {
             let path = format!("/v1/acl/token/{accessor}");
             assert_eq!(self.send(first, &self.cluster.token, "DELETE", &path, None).body, "true");
             for query in waiting {
-                let answer = query.join().expect("the blocking query's thread panicked");
-                assert_eq!((answer.status, &*answer.body), (403, "ACL not found"));
+                let response = query.join().expect("the blocking query's thread panicked");
+                assert_eq!((response.status, &*response.body), (403, "ACL not found"));
             }
         });
     }
@@ -189,7 +204,8 @@ impl<'a> Fixture<'a> {
     /// Errors must not depend on the server. Consul returns 429 from its leader but 500 through another agent.
     fn every_server_returns_the_same_errors(&self) {
         let token = self.put(&self.servers()[0], "/v1/acl/token", &json!({ "Description": "may nothing" }));
-        let (unprivileged, management) = (text(&token, "SecretID"), &*self.cluster.token);
+        let unprivileged = text(&token, "SecretID");
+        let management = &*self.cluster.token;
         let unknown = "0a0b0c0d-0000-4000-8000-000000000001";
         let management_accessor = json!({ "AccessorID": text(&token, "AccessorID"), "Description": "again" });
         let same_secret = json!({ "SecretID": unprivileged });
@@ -215,14 +231,15 @@ impl<'a> Fixture<'a> {
             (management, "PUT", "/v1/connect/ca/configuration", Some(&other_provider), 501),
             (management, "DELETE", "/v1/carrack/members/no-such", None, 404),
         ];
+
         for (token, method, path, body, status) in requests {
-            let answers = self.servers().iter().map(|server| self.send(server, token, method, path, body));
-            let answers: Vec<HttpResponse> = answers.collect();
-            for answer in &answers {
-                assert_eq!(answer.status, status, "{method} {path}: {}", answer.body);
-                assert_eq!(answer.body, answers[0].body, "{method} {path}");
-                let code = |answer: &HttpResponse| answer.header("x-carrack-error-code").map(str::to_owned);
-                assert!(code(answer).is_some() && code(answer) == code(&answers[0]), "{method} {path}");
+            let responses = self.servers().iter().map(|server| self.send(server, token, method, path, body));
+            let responses: Vec<HttpResponse> = responses.collect();
+            for response in &responses {
+                assert_eq!(response.status, status, "{method} {path}: {}", response.body);
+                assert_eq!(response.body, responses[0].body, "{method} {path}");
+                let code = |response: &HttpResponse| response.header("x-carrack-error-code").map(str::to_owned);
+                assert!(code(response).is_some() && code(response) == code(&responses[0]), "{method} {path}");
             }
         }
     }
@@ -239,6 +256,7 @@ impl<'a> Fixture<'a> {
                 .expect_err("a CSR was signed although issuance is halted");
             assert_eq!(status.code(), Code::FailedPrecondition, "{}: {status}", server.name);
         }
+
         self.put(&self.servers()[2], "/v1/carrack/halt", &json!({ "Halted": false }));
         for server in self.servers() {
             wait::until("issuance to resume", || {
@@ -251,10 +269,11 @@ impl<'a> Fixture<'a> {
     fn leader_and_followers_report_the_same_rate_limit(&self) {
         let limited = json!({ "Provider": "consul", "Config": { "CSRMaxPerSecond": 3 } });
         self.put(&self.servers()[0], "/v1/connect/ca/configuration", &limited);
+
         for server in self.servers() {
             let refused = wait::until("the rate limit to reject a CSR", || {
-                let answer = self.sign(server, &self.cluster.token, "web");
-                wait::holds(answer.status != 200, || "the CSR was signed".into()).map(|()| answer)
+                let response = self.sign(server, &self.cluster.token, "web");
+                wait::holds(response.status != 200, || "the CSR was signed".into()).map(|()| response)
             });
             assert_eq!(refused.status, 429, "{}: {}", server.name, refused.body);
             assert!(refused.body.starts_with("Rate limit reached, try again later"), "{}", refused.body);
@@ -264,31 +283,35 @@ impl<'a> Fixture<'a> {
                 Some("1"),
                 "expected Retry-After: 1 at a limit of one CSR per second"
             );
+
             // The rate limiter may admit another request by now. Cached leaves bypass it, so each attempt uses a new
             // service.
             let mut services = (0..).map(|number| format!("/v1/agent/connect/ca/leaf/limited-{number}"));
             let leaf = wait::until("the rate limit to reject a leaf request", || {
-                let answer = self.send(
+                let response = self.send(
                     server,
                     &self.cluster.token,
                     "GET",
                     &services.next().expect("ran out of service names"),
                     None,
                 );
-                wait::holds(answer.status != 200, || "the leaf was issued".into()).map(|()| answer)
+                wait::holds(response.status != 200, || "the leaf was issued".into()).map(|()| response)
             });
             assert_eq!((leaf.status, leaf.header("retry-after")), (429, Some("1")), "{}", leaf.body);
+
             let signer = Signer::of(server).expect("failed to connect to the gRPC port");
             let status = wait::until("the rate limit to reject a gRPC request", || {
                 signer.sign(&self.cluster.token, &self.csr("web")).err().ok_or_else(|| "the CSR was signed".into())
             });
             assert_eq!(status.code(), Code::ResourceExhausted, "{}: {status}", server.name);
+
             // Rejected requests do not count against the rate limit, so a retry soon succeeds.
             wait::until("the rate limit to admit a request", || {
-                let answer = self.sign(server, &self.cluster.token, "web");
-                wait::holds(answer.status == 200, || answer.status.to_string())
+                let response = self.sign(server, &self.cluster.token, "web");
+                wait::holds(response.status == 200, || response.status.to_string())
             });
         }
+
         let unlimited = json!({ "Provider": "consul", "Config": { "CSRMaxPerSecond": 0 } });
         self.put(&self.servers()[1], "/v1/connect/ca/configuration", &unlimited);
     }

@@ -26,7 +26,8 @@ const NAME: &str = "web.internal";
 #[track_caller]
 fn expect_problem(response: &HttpResponse, status: u16, kind: &str, detail: &str) {
     assert_eq!(response.header("content-type"), Some("application/problem+json"), "{}", response.body);
-    let (problem, kind) = (response.json(), format!("urn:ietf:params:acme:error:{kind}"));
+    let problem = response.json();
+    let kind = format!("urn:ietf:params:acme:error:{kind}");
     assert_eq!((response.status, &problem["type"]), (status, &kind.into()), "{problem}");
     assert!(problem["detail"].as_str().is_some_and(|text| text.contains(detail)), "{problem}");
 }
@@ -43,7 +44,7 @@ fn is_due(client: &mut AcmeClient, facts: &CertificateFacts) -> bool {
     let response = client.get(&format!("renewal-info/{}.{}", encode(issuer.0), encode(facts.serial.0)));
     assert_eq!(response.header("retry-after"), Some("3600"), "{}", response.body);
     let end =
-        response.json()["suggestedWindow"]["end"].as_str().and_then(|it| OffsetDateTime::parse(it, &Rfc3339).ok());
+        response.json()["suggestedWindow"]["end"].as_str().and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
     end.expect("the window has no end") < OffsetDateTime::now_utc()
 }
 
@@ -61,9 +62,11 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
     cluster.add("b2");
     cluster.add("b3");
     cluster.wait_until_all_issue();
-    let mut others = Vec::from_iter((0..3).map(|at| AcmeClient::new(slice::from_ref(&cluster.servers[at]))));
+
+    let mut others = Vec::from_iter((0..3).map(|index| AcmeClient::new(slice::from_ref(&cluster.servers[index]))));
     others.iter_mut().for_each(|other| other.register(&credential));
-    let (mut client, key) = (registered(&cluster, &credential), CsrKey::generate());
+    let mut client = registered(&cluster, &credential);
+    let key = CsrKey::generate();
     let (der, first) = leaf(&client.obtain(NAME, &key, json!({ "replaces": "unknown", "profile": "" })));
     assert!(first.dns_names == [NAME] && first.uris[0].ends_with("/svc/web") && first.has_empty_subject());
     assert!(!is_due(&mut client, &first));
@@ -74,6 +77,7 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
         expect_problem(&client.send("new-order", &request), 400, "badNonce", "JWS has an invalid anti-replay nonce");
     }
     expect_problem(&others[0].finalize(&order, &key, &[San::Dns(NAME)]), 404, "malformed", "no such order");
+
     cluster.carrack(&["ca", "halt"]).expect_output();
     let halted = client.finalize(&order, &key, &[San::Dns(NAME)]);
     expect_problem(&halted, 503, "serverInternal", "halted");
@@ -103,6 +107,7 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
     assert!(
         cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_output().contains(&first.serial.to_string())
     );
+
     let order = client.order(NAME, json!({})).json();
     expect_problem(&client.finalize(&order, &key, &[San::Dns(NAME)]), 400, "badCSR", "compromised");
 
@@ -110,6 +115,7 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
     assert!(cluster.carrack(&["ca", "rotate", "--plan"]).expect_output().contains("ACME certificates in use"));
     cluster.carrack(&["ca", "rotate"]).expect_output();
     wait::until("the renewal window to move", || wait::holds(is_due(&mut client, &before), String::new));
+
     let leader = cluster.leader();
     cluster.server(&leader).kill();
     let mut survivor = AcmeClient::new(&cluster.servers);
@@ -122,10 +128,11 @@ fn an_order_spans_three_servers_and_follows_halts_revocations_and_rotations() {
         let new = cluster.carrack(&["acme", "credential", "create", "web", "--format", "json"]).expect_json();
         let problems = cluster.any().status(&cluster.token)?["Problems"].to_string();
         let [is_old_named, is_new_named] =
-            [&credential, &new].map(|it| problems.contains(it["KeyID"].as_str().unwrap()));
+            [&credential, &new].map(|credential| problems.contains(credential["KeyID"].as_str().unwrap()));
         cluster.carrack(&["acme", "credential", "delete", new["KeyID"].as_str().unwrap()]).expect_output();
         wait::holds(is_old_named && !is_new_named, || problems)
     });
+
     let id = credential["KeyID"].as_str().unwrap();
     for (command, remains) in [(["acme", "credential", "delete"], true), (["leaf", "revoke", "--accessor"], false)] {
         cluster.carrack(&[&command[..], &[id]].concat()).expect_output();
@@ -145,12 +152,14 @@ fn a_compromised_key_is_banned_and_none_of_its_certificates_is_overlooked() {
     let is_revoked = |(_, facts): &(Der, CertificateFacts)| {
         cluster.carrack(&["leaf", "revoked", "--format", "json"]).expect_output().contains(&facts.serial.to_string())
     };
+
     // The first revocation has no reason, so the second one must not be refused as a repetition.
     for (reason, status, revokes_both) in [(0, 200, false), (1, 200, true), (1, 400, true)] {
         let revocation = json!({ "certificate": encode(by_client[1].0.as_bytes()), "reason": reason });
         assert_eq!(client.post("revoke-certificate", &revocation).status, status);
         assert_eq!(by_client.each_ref().map(is_revoked), [revokes_both, true]);
     }
+
     let order = client.order(NAME, json!({})).json();
     expect_problem(&client.finalize(&order, &keys[0], &[San::Dns(NAME)]), 400, "badCSR", "compromised");
 
@@ -166,7 +175,8 @@ fn a_compromised_key_is_banned_and_none_of_its_certificates_is_overlooked() {
 #[test]
 fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_credential() {
     let cluster = Cluster::form(1);
-    let (credential, other) = (create_credential(&cluster, "web"), create_credential(&cluster, "db"));
+    let credential = create_credential(&cluster, "web");
+    let other = create_credential(&cluster, "db");
     let mut client = AcmeClient::new(&cluster.servers);
     expect_problem(&client.post("new-account", &json!({})), 400, "externalAccountRequired", "credential create");
     expect_problem(&client.post("new-account", &json!({ "onlyReturnExisting": true })), 400, "accountDoesNotExist", "");
@@ -174,6 +184,7 @@ fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_creden
     expect_problem(&client.post("new-account", &mixed), 403, "unauthorized", "MAC key");
     let captured = AcmeClient::new(&cluster.servers).registration(&credential);
     expect_problem(&client.post("new-account", &captured), 403, "unauthorized", "another account key");
+
     expect_problem(&client.send("new-account", "[]"), 400, "malformed", "protected");
     expect_problem(&client.get("new-order"), 405, "malformed", "POST");
     expect_problem(&client.get("renewal-info/nonsense"), 400, "malformed", "base64url");
@@ -195,7 +206,10 @@ fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_creden
     expect_problem(&client.order(NAME, json!({ "notAfter": "2999-01-01T00:00:00Z" })), 400, "malformed", "LeafCertTTL");
     let address = json!({ "identifiers": [{ "type": "ip", "value": "10.0.0.1" }] });
     expect_problem(&client.post("new-order", &address), 400, "unsupportedIdentifier", "");
-    let (order, key, own) = (client.order(NAME, json!({})).json(), CsrKey::generate(), client.key.clone());
+
+    let order = client.order(NAME, json!({})).json();
+    let key = CsrKey::generate();
+    let own = client.key.clone();
     for (extra, detail) in [
         (San::Dns("db.internal"), "order's DNS names"),
         (San::Uri("spiffe://example.org/db"), "only the service's DNS names, IP addresses and SPIFFE ID"),
@@ -205,7 +219,8 @@ fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_creden
     }
     expect_problem(&client.finalize(&order, &own, &[San::Dns(NAME)]), 400, "badCSR", "account key");
 
-    let (account, new_key) = (client.account.clone().unwrap(), CsrKey::generate());
+    let account = client.account.clone().unwrap();
+    let new_key = CsrKey::generate();
     let header = json!({ "jwk": public_jwk(&new_key), "url": format!("{BASE}key-change") });
     let change = sign(&new_key, header, &json!({ "account": account, "oldKey": public_jwk(&own) }));
     assert_eq!(client.post("key-change", &change).status, 200);
@@ -213,6 +228,7 @@ fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_creden
     (client.key, client.account) = (new_key, None);
     assert_eq!(client.post("new-account", &json!({ "onlyReturnExisting": true })).header("location"), Some(&*account));
     client.account = Some(account.clone());
+
     cluster.carrack(&["service", "names", "web", "--remove", NAME]).expect_output();
     expect_problem(&client.finalize(&order, &key, &[San::Dns(NAME)]), 403, "orderNotReady", "not assigned");
     assert_eq!(client.post(&account, &json!({ "status": "deactivated" })).json()["status"], "deactivated");
@@ -233,7 +249,8 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
     let operator = Operator::new();
     let mut cluster = operator.form(1);
     cluster.carrack(&["namespace", "create", "shop"]).expect_output();
-    let (foreign, api) = (create_credential(&cluster, "web"), cluster.any().client().with_token(&cluster.token));
+    let foreign = create_credential(&cluster, "web");
+    let api = cluster.any().client().with_token(&cluster.token);
     let put = |path, body| api.send("PUT", path, Some(&body)).unwrap().json();
     put("/v1/acl/policy?ns=shop", json!({ "Name": "admin", "Rules": "acl = \"write\"" }));
     let token = put("/v1/acl/token?ns=shop", json!({ "Policies": [{ "Name": "admin" }] }));
@@ -241,6 +258,7 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
         let arguments = [&["acme", "credential"], arguments, &["--format", "json"]].concat();
         cluster.any().carrack(token["SecretID"].as_str().unwrap(), &arguments)
     };
+
     let credential = as_admin(&["create", "cart"]).expect_json();
     assert!(credential["Warnings"][0].as_str().unwrap().contains("no DNS name"), "{credential}");
     assert_eq!(as_admin(&["list"]).expect_json().as_array().unwrap().len(), 1);
@@ -250,17 +268,20 @@ fn a_namespaces_credential_survives_a_recovery_and_the_status_names_an_overdue_c
     let names = ["service", "names", "shop/cart", "--dns", "cart.internal", "--common-name", "cart_user"];
     cluster.carrack(&names).expect_output();
     let client = registered(&cluster, &credential);
+
     let backup = operator.save(&cluster, "acme.snap");
     recover(&mut cluster, &operator, &backup, "new");
     let mut recovered = registered(&cluster, &credential);
     (recovered.key, recovered.account) = (client.key, client.account);
+
     // With its backdating, this certificate is overdue after 48 s at the latest.
     let end = (OffsetDateTime::now_utc() + Duration::from_secs(60)).format(&Rfc3339).unwrap();
     let (_, facts) = leaf(&recovered.obtain("cart.internal", &CsrKey::generate(), json!({ "notAfter": end })));
     let problems = || Ok::<_, String>(cluster.any().status(&cluster.token)?["Problems"].to_string());
     wait::until("the overdue certificate", || {
-        problems().and_then(|it| wait::holds(it.contains(&facts.serial.to_string()), || it))
+        problems().and_then(|text| wait::holds(text.contains(&facts.serial.to_string()), || text))
     });
+
     recovered.obtain("cart.internal", &CsrKey::generate(), json!({}));
     assert!(!problems().unwrap().contains("ACME"));
 
@@ -286,9 +307,11 @@ fn a_server_without_an_issuer_finalizes_through_another_while_the_primary_is_dow
         secondary.carrack(&["acme", "credential", "create", "web", "--format", "json"]).expect_json()
     };
     wait::until("the name to be replicated", || wait::holds(create(&secondary)["Warnings"].is_null(), String::new));
+
     primary.kill_all();
     secondary.start_joining("late");
     secondary.wait_until_voting("late");
+
     let mut client = AcmeClient::new(&secondary.servers[1..]);
     client.register(&create(&secondary));
     assert!(leaf(&client.obtain(NAME, &CsrKey::generate(), json!({}))).1.uris[0].ends_with("/dc/dc2/svc/web"));

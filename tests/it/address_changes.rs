@@ -34,7 +34,8 @@ fn wait_until_recorded(cluster: &Cluster) {
         wait::until(&format!("{} to record every server's new address", observer.name), || {
             let members = observer.client().with_token(&cluster.token).read("/v1/carrack/members?stale")?;
             let is_recorded = |server: &Server| {
-                let (raft, grpc) = (server.raft.to_string(), server.grpc.to_string());
+                let raft = server.raft.to_string();
+                let grpc = server.grpc.to_string();
                 let mut members = members.as_array().into_iter().flatten();
                 members.any(|member| member["RaftAddress"] == raft.as_str() && member["GrpcAddress"] == grpc.as_str())
             };
@@ -57,18 +58,22 @@ fn wait_for_problem(server: &Server, token: &str, words: &str) -> String {
 fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
-    let (raft, grpc) = (cluster.servers[0].raft, cluster.servers[1].grpc);
+    let raft = cluster.servers[0].raft;
+    let grpc = cluster.servers[1].grpc;
+
     for server in &mut cluster.servers {
         server.stop();
         assign_new_ports(server);
     }
     start_all(&mut cluster);
+
     let reported = wait_for_problem(&cluster.servers[0], &token, "this server knows no leader");
     let own = format!("This server is recorded at {raft}, and configured to be at {}.", cluster.servers[0].raft);
     let other = format!("b is recorded at {grpc}, but does not respond there");
     for words in [own.as_str(), other.as_str(), "`--server-address HOST[:8503]`", "Keep every data directory"] {
         assert!(reported.contains(words), "expected `{words}` in the reported problem: {reported}");
     }
+
     wait::until("the log to report the unreachable address", || {
         wait::holds(cluster.servers[0].log().contains(&other), || cluster.servers[0].log_tail())
     });
@@ -87,6 +92,7 @@ fn servers_that_all_moved_report_it_and_reconnect_through_server_address() {
             .expect("the Raft log has no commit index")
     };
     let committed: Vec<Vec<u8>> = cluster.servers.iter().map(committed).collect();
+
     cluster.servers[1..].iter_mut().for_each(|server| add_server_address(server, &first));
     start_all(&mut cluster);
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
@@ -115,6 +121,7 @@ fn two_moved_servers_find_each_other_through_the_third() {
     }
     cluster.servers[1..].iter_mut().for_each(assign_new_ports);
     start_all(&mut cluster);
+
     cluster.servers.iter_mut().for_each(Server::wait_until_ready);
     wait_until_recorded(&cluster);
     cluster.issuance_logs();
@@ -124,9 +131,11 @@ fn two_moved_servers_find_each_other_through_the_third() {
 fn a_server_removed_while_down_learns_of_its_removal_from_a_peer() {
     let mut cluster = Cluster::form(3);
     let token = cluster.token.clone();
+
     cluster.server("c").stop();
     cluster.server("a").carrack(&token, &["members", "remove", "c"]).expect_output();
     cluster.server("c").start(Start::Again);
+
     let reported = wait_for_problem(cluster.server("c"), &token, "reports that this server was removed at");
     assert!(
         reported.contains("`carrack token join --node <name>`") && reported.contains("an empty data directory"),
@@ -142,6 +151,7 @@ fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address
     let mut agent = Agent::new("n1", directory.path());
     agent.start(Some(&primary.agent_token("n1")));
     agent.wait_until_ready();
+
     assert!(agent.stop(), "the agent did not exit cleanly");
     secondary.servers[0].stop();
     let token = primary.token.clone();
@@ -158,6 +168,7 @@ fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address
         let has_advice = ready.status == 503 && ready.body.contains("--server-address HOST[:8503]");
         wait::holds(has_advice, || format!("{} {}", ready.status, ready.body))
     });
+
     agent.kill();
     agent.flags = vec!["--server-address".into(), new_address.clone()];
     agent.start(None);
@@ -177,6 +188,7 @@ fn a_secondary_and_an_agent_find_a_fully_replaced_primary_through_server_address
     secondary.servers[0].flags.truncate(2);
     secondary.servers[0].start(Start::Again);
     secondary.wait_until_known(&new_token(&primary));
+
     assert!(agent.stop(), "the agent did not exit cleanly");
     agent.flags.clear();
     agent.start(None);

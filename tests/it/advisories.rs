@@ -34,9 +34,9 @@ fn send(client: &Http, method: &str, path: &str, body: Option<&Value>) -> HttpRe
 
 #[track_caller]
 fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
-    let answer = send(&cluster.any().client().with_token(&cluster.token), "PUT", path, Some(body));
-    assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-    answer.json()
+    let response = send(&cluster.any().client().with_token(&cluster.token), "PUT", path, Some(body));
+    assert_eq!(response.status, 200, "{path}: {}", response.body);
+    response.json()
 }
 
 fn text<'a>(record: &'a Value, field: &str) -> &'a str {
@@ -54,6 +54,7 @@ fn malformed_claims_bind_no_service_or_node_identity() {
         let rule = json!({ "AuthMethod": "platform", "BindType": kind, "BindName": "${value.name}", "Selector": "value.team == shop" });
         put(&cluster, "/v1/acl/binding-rule", &rule);
     }
+
     let client = cluster.any().client();
     let login = |path: &str, name: &str, team: &str| {
         let jwt = platform.token(json!({ "name": name, "team": team }));
@@ -80,6 +81,7 @@ fn malformed_claims_bind_no_service_or_node_identity() {
     ];
     let teams = ["shop\" or value.team != \"", "shop or 1 == 1", "shop\n", "Shop", "", "*"];
     let bad = names.into_iter().map(|name| (name, "shop")).chain(teams.into_iter().map(|team| ("web", team)));
+
     for path in ["/v1/acl/login", "/v1/carrack/agent-login"] {
         for (name, team) in bad.clone() {
             let refused = login(path, name, team);
@@ -90,6 +92,7 @@ fn malformed_claims_bind_no_service_or_node_identity() {
         }
         assert_eq!(login(path, "web", "shop").status, 200, "{path}");
     }
+
     let tokens = cluster.any().client().with_token(&cluster.token).read("/v1/acl/tokens?authmethod=platform");
     assert_eq!(
         tokens.expect("failed to list the tokens").as_array().map(Vec::len),
@@ -114,18 +117,19 @@ fn a_secondary_enforces_replicated_rules_and_accepts_only_valid_tokens() {
         put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }], "Local": true }));
     let token = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "team" }] }));
     secondary.wait_until_known(text(&token, "SecretID"));
-    let there = secondary.any().client();
+
+    let secondary_client = secondary.any().client();
     let own = "/v1/acl/token/self";
-    for (client, status) in [(primary.any().client(), 200), (there.clone(), 403)] {
-        let answer = send(&client.with_token(text(&local, "SecretID")), "GET", own, None);
-        assert_eq!(answer.status, status, "unexpected HTTP status for a local token: {}", answer.body);
+    for (client, status) in [(primary.any().client(), 200), (secondary_client.clone(), 403)] {
+        let response = send(&client.with_token(text(&local, "SecretID")), "GET", own, None);
+        assert_eq!(response.status, status, "unexpected HTTP status for a local token: {}", response.body);
     }
     for marker in ["<hidden>", "<HIDDEN>", "00000000-0000-0000-0000-000000000000"] {
-        let answer = send(&there.with_token(marker), "GET", own, None);
-        assert_eq!((answer.status, &*answer.body), (403, "ACL not found"), "{marker}");
+        let response = send(&secondary_client.with_token(marker), "GET", own, None);
+        assert_eq!((response.status, &*response.body), (403, "ACL not found"), "{marker}");
     }
 
-    let team = there.with_token(text(&token, "SecretID"));
+    let team = secondary_client.with_token(text(&token, "SecretID"));
     let expect = |allowed: &str, denied: &str| {
         wait::until(&format!("the rules for {allowed} in the secondary"), || {
             let [allowed, denied] = [allowed, denied].map(|service| send(&team, "GET", &leaf_path(service), None));
@@ -147,27 +151,29 @@ fn removals_and_revocations_do_not_affect_the_same_name_in_another_datacenter() 
     let secondary = Cluster::form_secondary(1, "dc2", &primary);
     let directories = [(); 2].map(|()| TempDir::new().expect("failed to create a temporary directory"));
     // Both datacenters have a server `a`, an agent `n1` and a service `web`.
-    let [here, there] = [(&primary, &directories[0]), (&secondary, &directories[1])]
+    let [primary_agent, secondary_agent] = [(&primary, &directories[0]), (&secondary, &directories[1])]
         .map(|(cluster, directory)| agent(cluster, "n1", directory));
-    let [own, other] = [&here, &there].map(|agent| expect_leaf(&agent.client().with_token(&primary.token), "web"));
+    let [own, other] =
+        [&primary_agent, &secondary_agent].map(|agent| expect_leaf(&agent.client().with_token(&primary.token), "web"));
     put(&primary, "/v1/connect/intentions/exact?source=web&destination=db", &json!({ "Action": "allow" }));
 
     secondary.carrack(&["agent", "remove", "n1"]).expect_output();
-    let refused = there.client().with_token(&secondary.token);
+    let refused = secondary_agent.client().with_token(&secondary.token);
     wait::until("the secondary's removed agent to return 503", || {
-        let answer = refused.send("GET", &leaf_path("web"), None)?;
-        wait::holds(answer.status == 503, || answer.body.clone())
+        let response = refused.send("GET", &leaf_path("web"), None)?;
+        wait::holds(response.status == 503, || response.body.clone())
     });
+
     secondary.carrack(&["leaf", "revoke", text(&other, "SerialNumber")]).expect_output();
     let is_allowed = |server: &Server, leaf: &Value| {
-        let question =
+        let request =
             json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"] });
         let client = server.client().with_token(&primary.token);
-        send(&client, "POST", "/v1/agent/connect/authorize", Some(&question)).json()["Authorized"] == true
+        send(&client, "POST", "/v1/agent/connect/authorize", Some(&request)).json()["Authorized"] == true
     };
     assert_eq!([&own, &other].map(|leaf| is_allowed(primary.any(), leaf)), [true, false]);
 
-    expect_leaf(&here.client().with_token(&primary.token), "api");
+    expect_leaf(&primary_agent.client().with_token(&primary.token), "api");
     let server = &mut primary.servers[0];
     server.kill();
     server.start(Start::Again);
@@ -184,8 +190,8 @@ fn rapid_reset_closes_the_connection_on_tls_ports() {
     let cluster = Cluster::form(1);
     let server = cluster.any();
     for address in [server.https, server.grpc] {
-        let answer = tls::send_and_read(address, &rapid_reset::connection());
-        assert_eq!(rapid_reset::goaway_code(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
+        let response = tls::send_and_read(address, &rapid_reset::connection());
+        assert_eq!(rapid_reset::goaway_code(&response), Some(ENHANCE_YOUR_CALM), "{address}");
     }
     expect_leaf(&server.client().with_token(&cluster.token), "web");
 }
@@ -199,6 +205,7 @@ fn every_grpc_method_refuses_unauthenticated_clients() {
         fs::read_to_string(server.data_directory().join("server-ca.pem")).expect("failed to read server-ca.pem");
     let calls: Vec<String> = PROTO_FILES.into_iter().flat_map(method_paths).collect();
     assert!(calls.len() >= 9 && calls.contains(&"/carrack.server.v1.Certificates/Sign".into()), "{calls:?}");
+
     runtime().block_on(async {
         let roots = ServerRoots::from_pem(&roots).expect("failed to parse server-ca.pem");
         let channel =
@@ -221,7 +228,9 @@ fn method_paths(source: &str) -> Vec<String> {
     };
     let package =
         source.lines().find_map(|line| word(line, "package ")).expect("the protobuf file declares no package");
-    let (mut service, mut found) = (String::new(), Vec::new());
+
+    let mut service = String::new();
+    let mut found = Vec::new();
     for line in source.lines() {
         service = word(line, "service ").unwrap_or(service);
         found.extend(word(line, "rpc ").map(|call| format!("/{package}.{service}/{call}")));
@@ -235,8 +244,9 @@ async fn status_of(channel: Channel, path: &str) -> Status {
     let request = Request::post(path).header("content-type", "application/grpc").header("te", "trailers");
     let request =
         request.body(Body::new(Full::new(Bytes::from_static(EMPTY)))).expect("failed to build the gRPC request");
-    let answer = channel.oneshot(request).await.unwrap_or_else(|error| panic!("{path}: {error}"));
-    let (head, body) = answer.into_parts();
+
+    let response = channel.oneshot(request).await.unwrap_or_else(|error| panic!("{path}: {error}"));
+    let (head, body) = response.into_parts();
     let trailers =
         body.collect().await.expect("failed to read the response body").trailers().cloned().unwrap_or_default();
     let status = Status::from_header_map(&head.headers).or_else(|| Status::from_header_map(&trailers));

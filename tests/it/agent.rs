@@ -29,9 +29,9 @@ pub(crate) fn get(client: &Http, path: &str) -> HttpResponse {
 }
 
 pub(crate) fn expect_leaf(client: &Http, service: &str) -> Value {
-    let answer = get(client, &leaf_path(service));
-    assert_eq!(answer.status, 200, "{}", answer.body);
-    answer.json()
+    let response = get(client, &leaf_path(service));
+    assert_eq!(response.status, 200, "{}", response.body);
+    response.json()
 }
 
 /// Starts an agent and waits until it is ready.
@@ -48,6 +48,7 @@ fn expect_verified(client: &Http, leaf: &Value) {
         .expect("failed to decode the certificate chain");
     let roots = get(client, "/v1/agent/connect/ca/roots?pem=true").body;
     let roots = pem::decode_certificates(&roots).expect("failed to decode the trust bundle");
+
     let chain: Vec<&[u8]> = certificates[1..].iter().map(|der| der.as_bytes()).collect();
     let anchors: Vec<&[u8]> = roots.iter().map(|der| der.as_bytes()).collect();
     let now = carrack_base::system::SystemClock;
@@ -71,6 +72,7 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
         (again.header("x-cache"), again.json()["SerialNumber"].clone()),
         (Some("HIT"), first["SerialNumber"].clone())
     );
+
     let log = IssuanceLog::of(cluster.any(), &cluster.token);
     assert!(
         log.by_serial().contains_key(first["SerialNumber"].as_str().expect("the leaf has no serial number")),
@@ -90,8 +92,8 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
         .expect("the agent's server is not in the cluster");
     dead.kill();
     wait::until("a leaf from another server", || {
-        let answer = client.send("GET", &leaf_path("api"), None)?;
-        wait::holds(answer.status == 200, || answer.body.clone())
+        let response = client.send("GET", &leaf_path("api"), None)?;
+        wait::holds(response.status == 200, || response.body.clone())
     });
     expect_verified(&client, &expect_leaf(&client, "api"));
 
@@ -100,8 +102,10 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
     assert_eq!(expect_leaf(&client, "web")["SerialNumber"], first["SerialNumber"]);
     assert_eq!(get(&client, ROOTS).status, 200);
     wait::until("the agent to report that no server is reachable", || {
-        let answer = client.send("GET", &leaf_path("other"), None)?;
-        wait::holds(answer.status == 503 && answer.body.contains("no server is reachable"), || answer.body.clone())
+        let response = client.send("GET", &leaf_path("other"), None)?;
+        wait::holds(response.status == 503 && response.body.contains("no server is reachable"), || {
+            response.body.clone()
+        })
     });
 
     // A restart empties the agent's cache. With all servers still down, it returns 503 and explains why.
@@ -120,8 +124,8 @@ fn an_agent_caches_leaves_fails_over_and_survives_the_loss_of_all_servers() {
     }
     agent.wait_until_ready();
     wait::until("a leaf", || {
-        let answer = client.send("GET", &leaf_path("web"), None)?;
-        wait::holds(answer.status == 200, || answer.body.clone())
+        let response = client.send("GET", &leaf_path("web"), None)?;
+        wait::holds(response.status == 200, || response.body.clone())
     });
     expect_verified(&client, &expect_leaf(&client, "web"));
 }
@@ -141,6 +145,7 @@ fn an_agent_refuses_deleted_and_unknown_tokens() {
     let denied = get(&client, &leaf_path("db"));
     assert_eq!(denied.status, 403, "{}", denied.body);
     assert!(denied.body.contains("lacks permission 'service:write' on \"db\""), "{}", denied.body);
+
     let unknown = agent.client().with_token("11111111-2222-3333-4444-555555555555");
     assert_eq!(
         (get(&unknown, &leaf_path("web")).status, get(&unknown, &leaf_path("web")).body.as_str()),
@@ -156,9 +161,11 @@ fn an_agent_refuses_deleted_and_unknown_tokens() {
         .expect("the response has no valid X-Consul-Index header")
         .to_owned();
     let waiting = {
-        let (client, path) = (client.clone(), format!("{}?index={index}&wait=5m", leaf_path("web")));
+        let client = client.clone();
+        let path = format!("{}?index={index}&wait=5m", leaf_path("web"));
         thread::spawn(move || get(&client, &path))
     };
+
     let accessor = created["AccessorID"].as_str().expect("the token has no AccessorID");
     let deleted = server.send("DELETE", &format!("/v1/acl/token/{accessor}"), None).expect("the HTTP request failed");
     assert_eq!(deleted.status, 200, "{}", deleted.body);
@@ -186,6 +193,7 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
     let token_reused = Agent::new("stranger", directory.path()).run_until_exit(Some(&token));
     assert_eq!(token_reused.code, Some(1));
     assert!(token_reused.errors.contains("already used by an agent with a different key"), "{}", token_reused.errors);
+
     let tokenless = Agent::new("nobody", directory.path()).run_until_exit(None);
     assert!(
         tokenless.errors.contains("has not joined a datacenter yet")
@@ -195,6 +203,7 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
     );
     let damaged = Agent::new("damaged", directory.path()).run_until_exit(Some("carrack-agent-1.x"));
     assert_eq!(damaged.code, Some(2), "{}", damaged.errors);
+
     assert!(agent.stop());
     // A service manager restarts the agent with the same command line, even if the token file no longer exists.
     agent.start(Some("@/nowhere/token"));
@@ -203,11 +212,12 @@ fn an_agent_token_is_single_use_and_a_removed_agent_stops_serving() {
     let removed = cluster.any().command(&cluster.token, &["agent", "remove", "n1"]).run().expect_output();
     assert!(removed.contains("n1 is removed"), "{removed}");
     wait::until("the removed agent to return 503", || {
-        let answer = client.send("GET", &leaf_path("web"), None)?;
-        wait::holds(answer.status == 503 && answer.body.contains("does not belong to a registered agent"), || {
-            answer.body.clone()
+        let response = client.send("GET", &leaf_path("web"), None)?;
+        wait::holds(response.status == 503 && response.body.contains("does not belong to a registered agent"), || {
+            response.body.clone()
         })
     });
+
     let unknown = cluster.carrack(&["agent", "remove", "n1"]);
     assert!(unknown.errors.contains("no agent is named `n1`"), "{}", unknown.errors);
 
@@ -233,21 +243,24 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
         assert_eq!(written.status, 200, "{}", written.body);
     };
     let leaf = expect_leaf(&client, "web");
-    let question = json!({
+    let request = json!({
         "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"],
     });
     let authorize = || {
-        let answer = client.send("POST", "/v1/agent/connect/authorize", Some(&question))?;
-        wait::holds(answer.status == 200, || answer.body.clone())?;
-        let answer = answer.json();
-        Ok::<_, String>((answer["Authorized"] == true, answer["Reason"].as_str().unwrap_or_default().to_owned()))
+        let response = client.send("POST", "/v1/agent/connect/authorize", Some(&request))?;
+        wait::holds(response.status == 200, || response.body.clone())?;
+        let response = response.json();
+        Ok::<_, String>((response["Authorized"] == true, response["Reason"].as_str().unwrap_or_default().to_owned()))
     };
     let expect = |is_allowed: bool, reason: &str| {
         wait::until(reason, || {
-            let (allowed, why) = authorize()?;
-            wait::holds(allowed == is_allowed && why.contains(reason), || format!("{allowed}: {why}"))
+            let (allowed, actual_reason) = authorize()?;
+            wait::holds(allowed == is_allowed && actual_reason.contains(reason), || {
+                format!("{allowed}: {actual_reason}")
+            })
         });
     };
+
     assert_eq!(authorize(), Ok((false, "Default behavior configured by ACLs".to_owned())));
     set_intention("allow");
     expect(true, "Matched L4 intention: default/web => default/db (Precedence: 9, Action: ALLOW)");
@@ -258,15 +271,16 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
 
     cluster.servers[0].kill();
     expect(true, "Action: ALLOW");
-    let answered =
-        client.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("the HTTP request failed");
-    assert_eq!(answered.header("x-cache"), Some("HIT"));
+    let cached = client.send("POST", "/v1/agent/connect/authorize", Some(&request)).expect("the HTTP request failed");
+    assert_eq!(cached.header("x-cache"), Some("HIT"));
+
     cluster.servers[0].start(Start::Again);
     cluster.servers[0].wait_until_ready();
     let serial = leaf["SerialNumber"].as_str().expect("the leaf has no serial number");
     let revoked = cluster.carrack(&["leaf", "revoke", serial]);
     assert!(revoked.expect_output().contains("is revoked"));
     expect(false, "is revoked");
+
     let wrong = client.send("GET", "/v1/agent/connect/authorize", None).expect("the HTTP request failed");
     assert_eq!((wrong.status, wrong.header("allow")), (405, Some("POST, PUT")));
 }
@@ -276,8 +290,8 @@ fn an_agent_authorizes_from_its_cache_and_applies_each_change() {
 fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     let mut cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
-    let _awake = agent(&cluster, "n1", &directory);
-    let mut asleep = agent(&cluster, "n2", &directory);
+    let _running_agent = agent(&cluster, "n1", &directory);
+    let mut paused_agent = agent(&cluster, "n2", &directory);
     let token = cluster.token.clone();
     let acknowledged = |cluster: &Cluster| {
         let bundle = cluster.any().status(&token)?["Bundle"].clone();
@@ -290,7 +304,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     let first = acknowledged(&cluster).expect("the trust bundle was not acknowledged");
 
     // Adding a server changes the bundle: the root keys are resealed, and the bundle lists the new address.
-    asleep.pause();
+    paused_agent.pause();
     cluster.add("b");
     cluster.wait_until_voting("b");
     wait::until("the status to list the paused agent", || {
@@ -304,7 +318,7 @@ fn the_status_lists_an_agent_until_it_applies_the_new_bundle() {
     let output = cluster.any().command(&token, &["status"]).run().expect_output();
     assert!(output.contains("not yet acknowledged by the agents of"), "{output}");
 
-    asleep.resume();
+    paused_agent.resume();
     wait::until("the new bundle to be acknowledged", || acknowledged(&cluster).map(drop));
     assert!(acknowledged(&cluster).expect("the trust bundle was not acknowledged") > first);
     let output = cluster.any().command(&token, &["status"]).run().expect_output();
@@ -323,18 +337,18 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
     server.command(&cluster.token, &["intention", "create", "--allow", "web", "db"]).run().expect_output();
     let before = expect_leaf(&client, "web");
     let authorize = |leaf: &Value, sends_cert: bool| {
-        let mut question = json!({
+        let mut request = json!({
             "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": leaf["SerialNumber"],
         });
         if sends_cert {
-            question["ClientCert"] = leaf["CertPEM"].clone();
+            request["ClientCert"] = leaf["CertPEM"].clone();
         }
-        let answer =
-            client.send("POST", "/v1/agent/connect/authorize", Some(&question)).expect("the HTTP request failed");
-        assert_eq!(answer.status, 200, "{}", answer.body);
+        let response =
+            client.send("POST", "/v1/agent/connect/authorize", Some(&request)).expect("the HTTP request failed");
+        assert_eq!(response.status, 200, "{}", response.body);
         (
-            answer.json()["Authorized"] == true,
-            answer.json()["Reason"].as_str().expect("the authorize response has no Reason").to_owned(),
+            response.json()["Authorized"] == true,
+            response.json()["Reason"].as_str().expect("the authorize response has no Reason").to_owned(),
         )
     };
     assert!(authorize(&before, false).0 && authorize(&before, true).0);
@@ -357,21 +371,26 @@ fn leaves_of_a_revoked_issuer_are_renewed_and_the_old_ones_are_denied() {
         wait::holds(leaf["SerialNumber"] != before["SerialNumber"], || "the same leaf".into()).map(|()| leaf)
     });
     expect_verified(&client, &after);
+
     for (leaf, sends_cert, is_allowed, reason) in [
         (&before, true, false, "the revoked issuer signed the client's certificate"),
         (&before, false, false, "without ClientCert, carrack cannot verify"),
         (&after, false, false, "without ClientCert, carrack cannot verify"),
         (&after, true, true, "Action: ALLOW"),
     ] {
-        let (allowed, why) = authorize(leaf, sends_cert);
-        assert!(allowed == is_allowed && why.contains(reason), "{allowed}: {why}");
+        let (allowed, actual_reason) = authorize(leaf, sends_cert);
+        assert!(allowed == is_allowed && actual_reason.contains(reason), "{allowed}: {actual_reason}");
     }
+
     let on_server =
         json!({ "Target": "db", "ClientCertURI": after["ServiceURI"], "ClientCertSerial": after["SerialNumber"] });
     let on_server =
         server.client().with_token(&cluster.token).send("POST", "/v1/agent/connect/authorize", Some(&on_server));
     let on_server = on_server.expect("the HTTP request failed").json();
-    assert!(on_server["Reason"].as_str().is_some_and(|why| why.contains("is revoked: lost disk")), "{on_server}");
+    assert!(
+        on_server["Reason"].as_str().is_some_and(|actual_reason| actual_reason.contains("is revoked: lost disk")),
+        "{on_server}"
+    );
     let output = server.command(&cluster.token, &["ca", "revoked", "--wide"]).run().expect_output();
     assert!(output.contains(&issuer) && output.contains("lost disk"), "{output}");
 }
@@ -386,6 +405,7 @@ fn leaves_of_a_removed_server_are_renewed_by_the_others() {
     let services: Vec<String> = (0..8).map(|number| format!("service-{number}")).collect();
     let serials: Vec<Value> =
         services.iter().map(|service| expect_leaf(&client, service)["SerialNumber"].clone()).collect();
+
     let output = agent.command(&cluster.token, &["agent", "cache", "--format", "json"]).run().expect_json();
     let connected_to = output["Server"].as_str().expect("the agent's output names no server").to_owned();
     let signer = cluster
@@ -396,6 +416,7 @@ fn leaves_of_a_removed_server_are_renewed_by_the_others() {
     signer.kill();
     let name = signer.name.clone();
     wait::until("the removal", || cluster.carrack(&["members", "remove", &name]).output_or_reason());
+
     wait::until("a leaf to be renewed", || {
         let renewed = services
             .iter()

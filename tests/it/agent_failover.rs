@@ -14,11 +14,11 @@ fn metric(agent: &Agent, series: &str) -> u64 {
     value.map_or(0, |value| value.parse().expect("the metric's value is not an integer"))
 }
 
-fn follows(agent: &Agent, cluster: &Cluster, server: usize) -> Result<(), String> {
+fn check_connected_to(agent: &Agent, cluster: &Cluster, server: usize) -> Result<(), String> {
     let cache = agent.command(&cluster.token, &["agent", "cache"]).run().output_or_reason()?;
     let address = cluster.servers[server].grpc.to_string();
-    let is_followed = cache.lines().any(|line| line.split_whitespace().take(2).eq(["Server", address.as_str()]));
-    wait::holds(is_followed, || cache.clone())
+    let is_connected = cache.lines().any(|line| line.split_whitespace().take(2).eq(["Server", address.as_str()]));
+    wait::holds(is_connected, || cache.clone())
 }
 
 #[test]
@@ -37,16 +37,19 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
     cluster.server("a").kill();
     cluster.leader();
     wait::until("the agent to follow b or c", || {
-        follows(&agent, &cluster, 1).or_else(|_| follows(&agent, &cluster, 2))
+        check_connected_to(&agent, &cluster, 1).or_else(|_| check_connected_to(&agent, &cluster, 2))
     });
+
     let failovers = metric(&agent, "carrack_agent_failovers_total");
     let unreachable = r#"carrack_agent_server_connection_failures_total{reason="unreachable"}"#;
-    let (dials, mut requests) = (metric(&agent, unreachable), 0);
+    let dials = metric(&agent, unreachable);
+    let mut requests = 0;
     wait::until("the agent to try the other servers twice", || {
         requests += 1;
         assert_eq!(get(&client, &leaf_path("web")).status, 503);
         wait::holds(requests >= 20 && metric(&agent, unreachable) >= dials + 2, || agent.log())
     });
+
     assert_eq!(metric(&agent, "carrack_agent_failovers_total"), failovers);
     assert!(metric(&agent, r#"carrack_agent_issuance_failures_total{reason="unavailable"}"#) >= requests);
     let log = agent.log();
@@ -57,7 +60,7 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
 
     cluster.server("a").start(Start::Again);
     wait::until("a certificate from a", || client.read(&leaf_path("web")));
-    wait::until("the agent to follow a", || follows(&agent, &cluster, 0));
+    wait::until("the agent to follow a", || check_connected_to(&agent, &cluster, 0));
 
     cluster.carrack(&["ca", "halt"]).output_or_reason().expect("`ca halt` failed");
     wait::until("a refusal because of the halt", || {
@@ -65,7 +68,7 @@ fn an_agent_stays_while_no_server_can_sign_and_fails_over_when_one_can() {
         let refusals = metric(&agent, r#"carrack_agent_issuance_failures_total{reason="halted"}"#);
         wait::holds(refusals > 0, || agent.log())
     });
-    wait::until("the agent to stay with a", || follows(&agent, &cluster, 0));
+    wait::until("the agent to stay with a", || check_connected_to(&agent, &cluster, 0));
 }
 
 #[test]
@@ -73,10 +76,14 @@ fn a_removed_agent_reports_its_removal_in_readyz() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let agent = agent(&cluster, "n1", &directory);
+
     cluster.carrack(&["agent", "remove", "n1"]).output_or_reason().expect("`agent remove` failed");
+
     wait::until("/readyz to report the removal", || {
-        let answer = get(&agent.client(), "/readyz");
-        wait::holds(answer.status == 503 && answer.body.starts_with("this agent was removed"), || answer.body.clone())
+        let response = get(&agent.client(), "/readyz");
+        wait::holds(response.status == 503 && response.body.starts_with("this agent was removed"), || {
+            response.body.clone()
+        })
     });
     let rejected = r#"carrack_agent_server_connection_failures_total{reason="rejected"}"#;
     wait::until("a rejected connection", || wait::holds(metric(&agent, rejected) > 0, || agent.log()));

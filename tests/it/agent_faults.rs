@@ -26,9 +26,9 @@ fn get(client: &Http, path: &str) -> HttpResponse {
 
 /// Requests a leaf and returns its serial number.
 fn serial(client: &Http, service: &str) -> Value {
-    let answer = get(client, &leaf_path(service));
-    assert_eq!(answer.status, 200, "{}", answer.body);
-    answer.json()["SerialNumber"].clone()
+    let response = get(client, &leaf_path(service));
+    assert_eq!(response.status, 200, "{}", response.body);
+    response.json()["SerialNumber"].clone()
 }
 
 /// CVE-2020-7219, CVE-2025-11374, CVE-2025-11375 (Consul), CVE-2025-12044 (Vault): requests caused unbounded work, or
@@ -53,24 +53,27 @@ fn a_flooded_agent_keeps_serving() {
     let mut slow_body =
         slow("POST /v1/agent/connect/authorize HTTP/1.1\r\nHost: localhost\r\nContent-Length: 90\r\n\r\n{\"T");
     assert_eq!(serial(&client, "web"), before, "expected the cached leaf while {CONNECTIONS} connections are open");
+
     send_bad_requests(&agent, &cluster.token);
     for address in [agent.http, cluster.any().http] {
-        let answer = Raw::connect(address).write(rapid_reset::connection()).read_bytes_to_end();
-        assert_eq!(rapid_reset::goaway_code(&answer), Some(ENHANCE_YOUR_CALM), "{address}");
+        let response = Raw::connect(address).write(rapid_reset::connection()).read_bytes_to_end();
+        assert_eq!(rapid_reset::goaway_code(&response), Some(ENHANCE_YOUR_CALM), "{address}");
     }
     assert_eq!(serial(&client, "web"), before);
-    let answer = slow_head.read_to_end();
-    assert!(answer.is_empty() || raw::status(&answer) == 408, "{answer}");
+
+    let response = slow_head.read_to_end();
+    assert!(response.is_empty() || raw::status(&response) == 408, "{response}");
     assert_eq!(raw::status(&slow_body.read_to_end()), 408);
     assert_eq!(serial(&client, "web"), before);
     drop(idle);
 }
 
 fn send_bad_requests(agent: &Agent, token: &str) {
-    let ask = |line: &str, body: &[u8]| {
+    let send = |line: &str, body: &[u8]| {
         let length = body.len().to_string();
         raw::send_request(agent.http, line, &[("X-Consul-Token", token), ("Content-Length", &length)], body)
     };
+
     let deep = "[".repeat(30_000);
     for (what, body, words) in [
         ("an unknown field", &br#"{"Nonsense": 1}"#[..], "unknown field `Nonsense`"),
@@ -81,10 +84,11 @@ fn send_bad_requests(agent: &Agent, token: &str) {
         ("a number", br#"{"Target": 7}"#, "must be a string"),
         ("an empty object", b"{}", "Target"),
     ] {
-        let (status, answer) = ask(&format!("POST {AUTHORIZE}"), body);
-        assert_eq!(status, 400, "{what}: {answer}");
-        assert!(answer.contains(words), "{what}: {answer}");
+        let (status, response) = send(&format!("POST {AUTHORIZE}"), body);
+        assert_eq!(status, 400, "{what}: {response}");
+        assert!(response.contains(words), "{what}: {response}");
     }
+
     for (line, status) in [
         ("GET /v1/agent/connect/ca/leaf/web%2fdb", 400),
         ("GET /v1/agent/connect/ca/leaf/%2e%2e%2fself", 400),
@@ -95,15 +99,17 @@ fn send_bad_requests(agent: &Agent, token: &str) {
         ("GET /v1/catalog/services", 501),
         ("GET /v1/nothing", 404),
     ] {
-        let (found, answer) = ask(line, b"");
-        assert_eq!(found, status, "{line}: {answer}");
+        let (found, response) = send(line, b"");
+        assert_eq!(found, status, "{line}: {response}");
     }
-    let (status, answer) = ask(&format!("POST {AUTHORIZE}"), &vec![b' '; 300 * 1024]);
-    assert_eq!(status, 413, "{answer}");
+
+    let (status, response) = send(&format!("POST {AUTHORIZE}"), &vec![b' '; 300 * 1024]);
+    assert_eq!(status, 413, "{response}");
+
     // A browser request from a page with a foreign origin, as in DNS rebinding.
     let page = [("X-Consul-Token", token), ("Origin", "http://page.example:8500"), ("Content-Length", "2")];
-    let (status, answer) = raw::send_request(agent.http, &format!("POST {AUTHORIZE}"), &page, b"{}");
-    assert_eq!(status, 403, "{answer}");
+    let (status, response) = raw::send_request(agent.http, &format!("POST {AUTHORIZE}"), &page, b"{}");
+    assert_eq!(status, 403, "{response}");
 }
 
 #[test]
@@ -112,6 +118,7 @@ fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let token = cluster.agent_token("n1");
     let mut agent = Agent::new("n1", directory.path());
+
     let full = agent.run_until_exit_on_full_disk(&token);
     assert_eq!(full.code, Some(1), "{}", full.errors);
     assert!(full.errors.contains("cannot be used") && full.errors.contains("File too large"), "{}", full.errors);
@@ -126,6 +133,7 @@ fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
     agent.start_on_full_disk();
     agent.wait_until_ready();
     serial(&client, "web");
+
     cluster.add("b");
     cluster.wait_until_voting("b");
     let token = cluster.token.clone();
@@ -135,6 +143,7 @@ fn a_full_disk_fails_an_agents_join_but_not_a_retry_or_later_service() {
         wait::holds(cache["BundleRevision"].as_u64() >= bundle["Revision"].as_u64(), || cache.to_string())
     });
     serial(&client, "api");
+
     assert!(agent.stop(), "the agent did not exit successfully");
     agent.start(None);
     agent.wait_until_ready();
@@ -157,13 +166,14 @@ fn an_agent_reports_an_unresponsive_server_and_serves_from_its_cache() {
         wait::holds(error.contains("timed out"), || cache.to_string())
     });
     assert_eq!(serial(&client, "web"), before, "expected the cached leaf");
+
     let refused = get(&client, &leaf_path("other"));
     assert_eq!(refused.status, 503, "{}", refused.body);
     let uncached_token = agent.client().with_token("11111111-2222-3333-4444-555555555555");
     let unknown = get(&uncached_token, &leaf_path("web"));
     assert_eq!(unknown.status, 503, "expected 503 for a token that the agent has not cached: {}", unknown.body);
-    let question = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": before });
-    let undecided = client.send("POST", AUTHORIZE, Some(&question)).expect("the HTTP request failed");
+    let request = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"], "ClientCertSerial": before });
+    let undecided = client.send("POST", AUTHORIZE, Some(&request)).expect("the HTTP request failed");
     assert_eq!(
         undecided.status, 503,
         "expected 503, because the intentions of `db` are not cached: {}",
@@ -172,10 +182,11 @@ fn an_agent_reports_an_unresponsive_server_and_serves_from_its_cache() {
 
     cluster.servers[0].resume();
     wait::until("another leaf", || {
-        let answer = client.send("GET", &leaf_path("other"), None)?;
-        wait::holds(answer.status == 200, || answer.body.clone())
+        let response = client.send("GET", &leaf_path("other"), None)?;
+        wait::holds(response.status == 200, || response.body.clone())
     });
     assert_eq!(serial(&client, "web"), before);
+
     cluster.servers[0].kill();
     cluster.servers[0].start(Start::Again);
     agent.wait_until_ready();

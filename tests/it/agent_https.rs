@@ -6,10 +6,13 @@ use carrack_tests::{agent::Agent, cluster::Cluster, openssl::openssl, ports::fre
 
 #[test]
 fn the_agent_serves_https_on_loopback_through_a_rotation_a_revocation_and_a_restart() {
-    let (mut cluster, directory, https) = (Cluster::form(1), tempfile::tempdir().unwrap(), free_address());
+    let mut cluster = Cluster::form(1);
+    let directory = tempfile::tempdir().unwrap();
+    let https = free_address();
     let mut agent = Agent::new("n1", directory.path());
     agent.flags = vec![format!("--listen-https=0.0.0.0:{}", https.port())];
     assert!(agent.run_until_exit(None).errors.contains("must listen on a loopback address"));
+
     agent.flags = vec![format!("--listen-https={https}")];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
@@ -33,21 +36,25 @@ fn the_agent_serves_https_on_loopback_through_a_rotation_a_revocation_and_a_rest
         wait::until("a new certificate", || wait::holds(inspect(&["-serial"]) != former, || agent.log()));
         request("localhost", "/v1/connect/ca/roots");
     };
+
     save_roots();
     for host in ["localhost", "127.0.0.1"] {
         assert!(request(host, "/v1/agent/connect/ca/leaf/web").contains("PrivateKeyPEM"));
     }
+
     let names = inspect(&["-ext", "subjectAltName"]);
     assert!(
         names.trim_end().ends_with("/id/n1, DNS:localhost, IP Address:127.0.0.1, IP Address:0:0:0:0:0:0:0:1"),
         "{names}"
     );
+
     let address = format!("https://localhost:{}", https.port());
     agent.command(&cluster.token, &["status", "--http-addr", &address, "--cacert", &roots]).run().expect_output();
 
     let serial = inspect(&["-serial"]);
     cluster.carrack(&["leaf", "revoke", serial.trim().trim_start_matches("serial=")]).expect_output();
     wait_for_new_certificate(&serial);
+
     // The client still has only the old root.
     let serial = inspect(&["-serial"]);
     cluster.carrack(&["ca", "rotate"]).expect_output();

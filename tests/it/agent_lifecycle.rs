@@ -24,6 +24,7 @@ fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
     agent.flags = vec!["--config".into(), configuration.display().to_string()];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
+
     for (text, message) in [
         ("[log]\nlevel = \"info\"\n", "SIGHUP: reloaded the configuration"),
         ("[log]\nlevel = \"info\"\nformat = \"json\"\n", "\"log.format\""),
@@ -33,6 +34,7 @@ fn a_reload_applies_log_settings_and_keeps_the_agent_running() {
         agent.send_sighup();
         wait::until("the reload to be logged", || wait::holds(agent.log().contains(message), || agent.log()));
     }
+
     expect_leaf(&agent.client().with_token(&cluster.token), "web");
     assert!(agent.stop(), "the agent did not exit successfully");
 }
@@ -44,6 +46,7 @@ fn a_blocking_query_gets_a_response_when_the_agent_stops() {
     let mut agent = agent(&cluster, "n1", &directory);
     let client = agent.client().with_token(&cluster.token);
     expect_leaf(&client, "web");
+
     // The agent starts a pipelined request as soon as it has responded to the previous one. The first response
     // therefore shows that the blocking query behind it is pending.
     let request = |path: &str| {
@@ -53,7 +56,9 @@ fn a_blocking_query_gets_a_response_when_the_agent_stops() {
     let mut connection = TcpStream::connect(agent.http).expect("failed to connect to the agent");
     connection.write_all(requests.as_bytes()).expect("failed to send the requests");
     connection.peek(&mut [0]).expect("failed to receive the first response");
+
     assert!(agent.stop(), "the agent did not exit successfully");
+
     let mut responses = String::new();
     connection.read_to_string(&mut responses).expect("failed to read the agent's responses");
     assert!(responses.starts_with("HTTP/1.1 200 "), "{responses}");
@@ -65,18 +70,21 @@ fn an_agent_reports_that_another_host_joined_with_its_name() {
     let cluster = Cluster::form(1);
     let directory = TempDir::new().expect("failed to create a temporary directory");
     let first = agent(&cluster, "ubuntu", &directory);
+
     let output = cluster.carrack(&["token", "agent", "--node", "ubuntu"]).expect_output();
     assert!(output.contains("Warning: an agent named `ubuntu` already joined at"), "{output}");
     let mut second = Agent::new("second", directory.path());
     second.start(Some(&cluster.agent_token("ubuntu")));
     second.wait_until_ready();
+
     let named = "another host has joined as `ubuntu` at";
     wait::until("the first agent to report the duplicate name", || {
-        let answer = first.client().send("GET", "/readyz", None)?;
-        wait::holds(answer.status == 503 && answer.body.contains(named), || answer.body.clone())
+        let response = first.client().send("GET", "/readyz", None)?;
+        wait::holds(response.status == 503 && response.body.contains(named), || response.body.clone())
     });
     let is_error = |line: &str| line.contains("ERROR") && line.contains(named);
     wait::until("the error to be logged", || wait::holds(first.log().lines().any(is_error), || first.log()));
+
     let server = cluster.any().log();
     assert!(server.contains("an agent has joined under the name of a running agent"), "{}", cluster.any().log_tail());
 }
@@ -93,6 +101,7 @@ fn the_leaves_of_a_host_and_of_its_clone_both_count() {
         agent.start(None);
         agent.wait_until_ready();
     }
+
     let current =
         || cluster.any().status(&cluster.token).expect("failed to read the server's status")["CurrentLeaves"].as_u64();
     let before = current().expect("the status has no CurrentLeaves count");
@@ -110,33 +119,37 @@ fn a_port_at_its_connection_limit_serves_health_checks_and_logs_the_limit() {
     agent.flags = vec!["--http-connections".into(), "16".into()];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
+
     // Each connection presents a token, because the agent evicts unauthenticated connections at the limit.
     let request =
         format!("GET /v1/agent/self HTTP/1.1\r\nHost: localhost\r\nX-Consul-Token: {}\r\n\r\n", cluster.token);
     let connect = || {
         let mut connection = TcpStream::connect(agent.http).expect("failed to connect to the agent");
         connection.write_all(request.as_bytes()).expect("failed to send the request");
-        let answered = connection.read(&mut [0; 64]).expect("failed to read the agent's response");
-        assert!(answered > 0, "the agent closed the connection without a response");
+        let bytes_read = connection.read(&mut [0; 64]).expect("failed to read the agent's response");
+        assert!(bytes_read > 0, "the agent closed the connection without a response");
         connection
     };
     let mut idle: Vec<TcpStream> = (0..16).map(|_| connect()).collect();
+
     let fresh = wait::until("the port to reach its connection limit", || {
         // The readiness check's connection may still count against the connection limit, so keep adding connections.
         idle.push(connect());
         let fresh = agent.client();
-        let answer = fresh.send("GET", ROOTS, None)?;
-        let is_full = answer.status == 503 && answer.body.contains("has reached its connection limit");
-        wait::holds(is_full, || format!("{} {}", answer.status, answer.body)).map(|()| fresh)
+        let response = fresh.send("GET", ROOTS, None)?;
+        let is_full = response.status == 503 && response.body.contains("has reached its connection limit");
+        wait::holds(is_full, || format!("{} {}", response.status, response.body)).map(|()| fresh)
     });
+
     assert_eq!(get(&fresh, "/livez").status, 200);
     assert_eq!(get(&fresh, "/readyz").status, 200);
     let message = "the port rejects new connections until some close";
     assert!(agent.log().lines().any(|line| line.contains(message) && line.contains("16")), "{}", agent.log());
+
     drop(idle);
     wait::until("the port to accept requests again", || {
-        let answer = fresh.send("GET", ROOTS, None)?;
-        wait::holds(answer.status == 200, || format!("{} {}", answer.status, answer.body))
+        let response = fresh.send("GET", ROOTS, None)?;
+        wait::holds(response.status == 200, || format!("{} {}", response.status, response.body))
     });
 }
 

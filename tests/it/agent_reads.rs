@@ -38,10 +38,11 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
     let server = cluster.any();
     let client = server.client().with_token(&cluster.token);
     let put = |path: &str, body: Value| -> Value {
-        let answer = client.send("PUT", path, Some(&body)).expect("the HTTP request failed");
-        assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-        answer.json()
+        let response = client.send("PUT", path, Some(&body)).expect("the HTTP request failed");
+        assert_eq!(response.status, 200, "{path}: {}", response.body);
+        response.json()
     };
+
     for destination in ["web", "payments"] {
         let path = format!("/v1/connect/intentions/exact?source=api&destination={destination}");
         put(&path, json!({ "Action": "allow" }));
@@ -53,6 +54,7 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
         .expect("the token has no SecretID")
         .parse()
         .expect("the token's secret is not a UUID");
+
     let agent_token = put("/v1/carrack/agent-token", json!({ "NodeName": "host" }));
     let agent_token = agent_token["Token"]
         .as_str()
@@ -71,24 +73,27 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
         let mut stream =
             AgentsClient::new(channel).follow(ReceiverStream::new(receiver)).await.expect("failed to open the stream");
         let stream = stream.get_mut();
-        let subscribe = async |number: u32, what: What| {
-            let ask = Some(Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 }));
-            sender.send(FollowRequest { payload: ask }).await.expect("failed to send on the agent's stream");
-        };
-        let of = |name: &str| What::Destination(name.to_owned());
 
-        subscribe(1, of("web")).await;
+        let subscribe = async |number: u32, what: What| {
+            let payload = Some(Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 }));
+            sender.send(FollowRequest { payload }).await.expect("failed to send on the agent's stream");
+        };
+        let destination = |name: &str| What::Destination(name.to_owned());
+
+        subscribe(1, destination("web")).await;
         assert!(
             matches!(next_update(stream, 1).await, Update::Unavailable(_)),
             "expected no intentions without a token subscription"
         );
+
         subscribe(2, What::Token(secret.as_bytes().to_vec().into())).await;
         assert!(matches!(next_update(stream, 2).await, Update::Permissions(_)));
-        subscribe(3, of("web")).await;
+        subscribe(3, destination("web")).await;
         assert!(matches!(next_update(stream, 3).await, Update::Intentions(known) if known.intentions.len() == 1));
-        subscribe(4, of("payments")).await;
+
+        subscribe(4, destination("payments")).await;
         assert!(
-            matches!(next_update(stream, 4).await, Update::Unavailable(why) if why.contains("none of the ACL tokens"))
+            matches!(next_update(stream, 4).await, Update::Unavailable(reason) if reason.contains("none of the ACL tokens"))
         );
 
         // Deleting the ACL token cancels the agent's subscriptions that the token authorized.
@@ -97,7 +102,7 @@ fn an_agent_reads_only_the_intentions_of_its_own_services() {
         let deleted = block_in_place(delete).expect("the HTTP request failed");
         assert_eq!(deleted.status, 200, "{}", deleted.body);
         assert!(
-            matches!(next_update(stream, 3).await, Update::Unavailable(why) if why.contains("none of the ACL tokens"))
+            matches!(next_update(stream, 3).await, Update::Unavailable(reason) if reason.contains("none of the ACL tokens"))
         );
     });
 }

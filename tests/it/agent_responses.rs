@@ -19,7 +19,8 @@ struct Fixture {
 
 impl Fixture {
     fn start() -> Self {
-        let (cluster, directory) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
+        let cluster = Cluster::form(1);
+        let directory = TempDir::new().expect("failed to create a temporary directory");
         let agent = agent(&cluster, "n1", &directory);
         Self { cluster, agent, _directory: directory }
     }
@@ -60,12 +61,13 @@ fn entry<'a>(metrics: &'a Value, table: &str, name: &str) -> &'a Value {
 #[test]
 fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
     let mut fixture = Fixture::start();
-    let (client, server) = (fixture.client(), fixture.server());
+    let client = fixture.client();
+    let server = fixture.server();
     expect_leaf(&client, "web");
     expect_leaf(&client, "web");
-    let question = json!({ "Target": "db", "ClientCertURI": expect_leaf(&client, "web")["ServiceURI"] });
-    let answer = client.send("POST", AUTHORIZE, Some(&question)).expect("the HTTP request failed");
-    assert_eq!(answer.status, 200, "{}", answer.body);
+    let request = json!({ "Target": "db", "ClientCertURI": expect_leaf(&client, "web")["ServiceURI"] });
+    let response = client.send("POST", AUTHORIZE, Some(&request)).expect("the HTTP request failed");
+    assert_eq!(response.status, 200, "{}", response.body);
 
     let agents = fixture.agent.client();
     for (line, expected) in [
@@ -84,7 +86,7 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
     ] {
         expect_metric(&agents, line, expected);
     }
-    assert!(metric(&agents, "carrack_leaf_next_renewal_timestamp_seconds").is_ok_and(|at| at > 0.0));
+    assert!(metric(&agents, "carrack_leaf_next_renewal_timestamp_seconds").is_ok_and(|timestamp| timestamp > 0.0));
     assert!(metric(&agents, "carrack_raft_term").is_err(), "the agent exports a Raft metric");
     expect_metric(&server, "carrack_agent_streams", 1.0);
     expect_metric(&server, "carrack_agent_topics", 3.0);
@@ -97,6 +99,7 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
     let metrics = server.read(METRICS).expect("failed to read the metrics");
     assert_eq!(entry(&metrics, "Gauges", "carrack_agent_streams")["Labels"], json!({}));
     assert!(entry(&metrics, "Samples", "carrack_commit_seconds")["Count"].as_f64() > Some(0.0), "{metrics}");
+
     for client in [&client, &server] {
         let text = get(client, "/v1/agent/metrics?format=prometheus");
         assert_eq!(text.header("content-type"), get(client, "/metrics").header("content-type"));
@@ -116,7 +119,7 @@ fn agent_and_server_metrics_are_served_as_json_and_prometheus_text() {
 
     fixture.cluster.kill_all();
     expect_metric(&agents, "carrack_agent_stream_server", 0.0);
-    assert!(metric(&agents, "carrack_agent_server_heard_timestamp_seconds").is_ok_and(|at| at > 0.0));
+    assert!(metric(&agents, "carrack_agent_server_heard_timestamp_seconds").is_ok_and(|timestamp| timestamp > 0.0));
 }
 
 /// Adding a server changes the trust bundle's index, but not its content hash.
@@ -125,6 +128,7 @@ fn a_blocking_query_waits_for_a_new_index_or_content_hash() {
     let mut fixture = Fixture::start();
     let client = fixture.client();
     let paths = [ROOTS.to_owned(), leaf_path("web")];
+
     for client in [client.clone(), fixture.server()] {
         for path in &paths {
             let first = get(&client, path);
@@ -138,15 +142,18 @@ fn a_blocking_query_waits_for_a_new_index_or_content_hash() {
             assert_eq!((other.status, other.body), (200, first.body.clone()));
         }
     }
+
     let pem = get(&client, &format!("{ROOTS}?pem=true"));
     let first = get(&client, ROOTS);
     assert_eq!(pem.header("x-consul-contenthash"), first.header("x-consul-contenthash"));
 
     let index = first.header("x-consul-index").expect("the response has no valid X-Consul-Index header").to_owned();
     let waiting = {
-        let (client, path) = (client.clone(), format!("{ROOTS}?index={index}&wait=5m"));
+        let client = client.clone();
+        let path = format!("{ROOTS}?index={index}&wait=5m");
         thread::spawn(move || get(&client, &path))
     };
+
     fixture.cluster.add("b");
     let woken = waiting.join().expect("the blocking query's thread panicked");
     assert_ne!(woken.header("x-consul-index"), Some(index.as_str()));
@@ -161,32 +168,34 @@ fn cached_responses_report_their_age_and_honor_stale_if_error() {
     let mut fixture = Fixture::start();
     let client = fixture.client();
     let leaf = expect_leaf(&client, "web");
-    let question = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"] });
-    let ask = |client: &Http, path: &str| match path {
-        AUTHORIZE => client.send("POST", path, Some(&question)).expect("the HTTP request failed"),
+    let request = json!({ "Target": "db", "ClientCertURI": leaf["ServiceURI"] });
+    let send = |client: &Http, path: &str| match path {
+        AUTHORIZE => client.send("POST", path, Some(&request)).expect("the HTTP request failed"),
         path => get(client, path),
     };
     let paths = [ROOTS.to_owned(), leaf_path("web"), AUTHORIZE.to_owned()];
     let with_cache_control = |directives: &str| client.with_header("Cache-Control", directives);
+
     for path in &paths {
-        let fresh = ask(&with_cache_control("stale-if-error=0"), path);
+        let fresh = send(&with_cache_control("stale-if-error=0"), path);
         assert_eq!(
             (fresh.status, fresh.header("x-cache"), fresh.header("age")),
             (200, Some("HIT"), Some("0")),
             "{path}"
         );
     }
-    let wrong = ask(&with_cache_control("max-age=1, stale-if-error=soon"), ROOTS);
+    let wrong = send(&with_cache_control("max-age=1, stale-if-error=soon"), ROOTS);
     assert_eq!(wrong.status, 400, "{}", wrong.body);
 
     fixture.cluster.kill_all();
     wait::until("the cached response to be older than one second", || {
-        let answer = client.send("GET", ROOTS, None)?;
-        let age = answer.header("age").and_then(|age| age.parse::<u64>().ok());
-        wait::holds(answer.status == 200 && age > Some(1), || format!("{answer:?}"))
+        let response = client.send("GET", ROOTS, None)?;
+        let age = response.header("age").and_then(|age| age.parse::<u64>().ok());
+        wait::holds(response.status == 200 && age > Some(1), || format!("{response:?}"))
     });
+
     for path in &paths {
-        let refused = ask(&with_cache_control("max-age=60 stale-if-error=1"), path);
+        let refused = send(&with_cache_control("max-age=60 stale-if-error=1"), path);
         assert_eq!(refused.status, 503, "{path}: {}", refused.body);
         assert!(
             refused.body.contains("stale-if-error allows only 1 s; this agent has no contact with a server"),
@@ -194,11 +203,12 @@ fn cached_responses_report_their_age_and_honor_stale_if_error() {
             refused.body
         );
         for directives in ["stale-if-error=86400", "max-age=0, must-revalidate"] {
-            let answer = ask(&with_cache_control(directives), path);
-            assert_eq!((answer.status, answer.header("x-cache")), (200, Some("HIT")), "{path}: {}", answer.body);
-            assert_ne!(answer.header("age"), Some("0"), "{path}");
+            let response = send(&with_cache_control(directives), path);
+            assert_eq!((response.status, response.header("x-cache")), (200, Some("HIT")), "{path}: {}", response.body);
+            assert_ne!(response.header("age"), Some("0"), "{path}");
         }
     }
+
     let uncached = get(&client, &leaf_path("other"));
     assert_eq!(uncached.status, 503, "{}", uncached.body);
 }

@@ -39,13 +39,13 @@ pub(crate) fn one(cluster: &Cluster, flags: &[&str]) -> Value {
 
 #[track_caller]
 pub(crate) fn put(client: &Http, path: &str, body: &Value) -> HttpResponse {
-    let answer = client.send("PUT", path, Some(body)).expect("the HTTP request failed");
-    assert_eq!(answer.status, 200, "{path}: {}", answer.body);
-    answer
+    let response = client.send("PUT", path, Some(body)).expect("the HTTP request failed");
+    assert_eq!(response.status, 200, "{path}: {}", response.body);
+    response
 }
 
-pub(crate) fn request_id(answer: &HttpResponse) -> &str {
-    answer.header("x-carrack-request-id").expect("the response has no request ID")
+pub(crate) fn request_id(response: &HttpResponse) -> &str {
+    response.header("x-carrack-request-id").expect("the response has no request ID")
 }
 
 fn first_file(server: &Server) -> PathBuf {
@@ -56,23 +56,26 @@ fn first_file(server: &Server) -> PathBuf {
 fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
     let mut cluster = Cluster::form(3);
     let follower = cluster.followers().remove(0);
-    let (anonymous, token) = (cluster.server(&follower).client(), cluster.token.clone());
-    let (admin, platform) = (anonymous.with_token(&token), Platform::new());
+    let anonymous = cluster.server(&follower).client();
+    let token = cluster.token.clone();
+    let admin = anonymous.with_token(&token);
+    let platform = Platform::new();
     put(&admin, "/v1/acl/auth-method", &platform.method("sso", &[]));
     put(
         &admin,
         "/v1/acl/binding-rule",
         &json!({ "AuthMethod": "sso", "BindType": "policy", "BindName": "global-management" }),
     );
+
     let login = json!({ "AuthMethod": "sso", "BearerToken": platform.token(json!({ "sub": "alice" })) });
     let alice = anonymous.send("POST", "/v1/acl/login", Some(&login)).expect("the HTTP request failed").json();
     let client = anonymous.with_token(alice["SecretID"].as_str().expect("the token has no SecretID"));
     let path = "/v1/connect/intentions/exact?source=*&destination=*";
     put(&client, path, &json!({ "Action": "deny" }));
-    let answer = put(&client, path, &json!({ "Action": "allow" }));
+    let response = put(&client, path, &json!({ "Action": "allow" }));
     cluster.server(&follower).kill();
 
-    let record = one(&cluster, &["--request-id", request_id(&answer)]);
+    let record = one(&cluster, &["--request-id", request_id(&response)]);
     let actor = json!({
         "Type": "token", "AccessorID": alice["AccessorID"], "Description": alice["Description"], "AuthMethod": "sso", "Identity": "alice",
         "Namespace": "default", "CreateIndex": alice["CreateIndex"],
@@ -86,6 +89,7 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
     ];
     assert_eq!(values, ["intention.write", "intention/* => *", "deny", "allow"]);
     assert!(record["Address"].as_str().is_some_and(|address| address.starts_with("127.")) && record["Index"].is_u64());
+
     assert_eq!(one(&cluster, &["--actor", "alice", "--log", "logins"])["Action"], "login");
     assert_eq!(list(&cluster, &["--actor", "alice", "--action", "intention", "--since", "1h"]).len(), 2);
     assert!(list(&cluster, &["--until", "2001-01-01"]).is_empty());
@@ -97,15 +101,16 @@ fn a_change_record_has_its_actor_and_values_and_survives_a_server_crash() {
     // Delete the killed server's last audit record, as if it had crashed between the Raft commit and the audit write.
     let file = first_file(cluster.server(&follower));
     let text = fs::read_to_string(&file).expect("failed to read the audit log file");
-    fs::write(&file, &text[..text.find(request_id(&answer)).unwrap_or(text.len())])
+    fs::write(&file, &text[..text.find(request_id(&response)).unwrap_or(text.len())])
         .expect("failed to write the audit log file");
+
     cluster.kill_all();
     cluster.servers.iter_mut().for_each(|server| server.start(Start::Again));
     cluster.wait_until_all_issue();
     for server in &cluster.servers {
-        one(&cluster, &["--request-id", request_id(&answer), "--server", &server.name]);
+        one(&cluster, &["--request-id", request_id(&response), "--server", &server.name]);
         wait::until("the request ID in the server's log", || {
-            wait::holds(server.log().contains(request_id(&answer)), String::new)
+            wait::holds(server.log().contains(request_id(&response)), String::new)
         });
         assert_eq!(
             fs::metadata(first_file(server)).expect("failed to stat the audit log file").permissions().mode() & 0o777,
@@ -125,10 +130,11 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
     agent.start(Some(&secondary.agent_token("host")));
     agent.wait_until_ready();
     let client = agent.client().with_token(&primary.token);
-    let answer = put(&client, "/v1/acl/policy", &json!({ "Name": "p", "Rules": "audit = \"read\"" }));
-    let record = one(&primary, &["--request-id", request_id(&answer)]);
+
+    let response = put(&client, "/v1/acl/policy", &json!({ "Name": "p", "Rules": "audit = \"read\"" }));
+    let record = one(&primary, &["--request-id", request_id(&response)]);
     assert_eq!([&record["Target"], &record["Via"]], ["policy/p", "datacenter/dc2/server/1"]);
-    assert!(secondary.any().log().contains(request_id(&answer)));
+    assert!(secondary.any().log().contains(request_id(&response)));
     assert_eq!(one(&secondary, &["--target", "policy/p"])["Action"], "replication.apply");
     assert_eq!(one(&secondary, &["--action", "agent.join"])["Actor"]["Name"], "host");
     assert_eq!(one(&primary, &["--action", "datacenter.join", "--log", "changes"])["Target"], "datacenter/dc2");
@@ -139,6 +145,7 @@ fn a_forwarded_request_keeps_its_id_and_the_secondary_records_what_it_replicates
     for path in ["/livez", "/no/such/route"] {
         assert_eq!(request_id(&agent.client().send("GET", path, None).expect("the HTTP request failed")).len(), 24);
     }
+
     let auditor = put(&client, "/v1/acl/token", &json!({ "Policies": [{ "Name": "p" }] })).json();
     let listed =
         agent.command(auditor["SecretID"].as_str().expect("the token has no SecretID"), &["audit", "list"]).run();
@@ -153,17 +160,20 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
     for number in 0..300 {
         put(&client, "/v1/acl/policy", &json!({ "Name": format!("policy-{number}") }));
     }
+
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let heads = directory.path().join("heads.json").display().to_string();
     fs::write(&heads, cluster.carrack(&["audit", "verify", "--format", "json"]).expect_output())
         .expect("failed to write the audit log file");
     cluster.carrack(&["audit", "verify", "--heads", &heads]).expect_output();
 
-    let (file, data) = (first_file(cluster.any()), cluster.any().data_directory().display().to_string());
+    let file = first_file(cluster.any());
+    let data = cluster.any().data_directory().display().to_string();
     let sequence = one(&cluster, &["--target", "policy/policy-42"])["Sequence"].clone();
     let text = fs::read_to_string(&file).expect("failed to read the audit log file");
     fs::write(&file, text.replacen("policy/policy-42", "policy/policy-43", 1))
         .expect("failed to write the audit log file");
+
     for flags in [&[][..], &["--path", &data]] {
         let listed = cluster.carrack(&[&["audit", "list", "--target", "policy/policy-43"], flags].concat());
         assert!(listed.errors.contains("changed or damaged") && listed.output.matches("policy-43").count() == 1);
@@ -182,6 +192,7 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
     fs::write(&file, saved_by_an_editor).expect("failed to write the audit log file");
     let offline = |flags: &[&str]| carrack_tests::command::Carrack::new([&["audit", "verify"], flags].concat()).run();
     offline(&["--path", &data, "--heads", &heads]).expect_output();
+
     fs::write(directory.path().join("empty"), "").expect("failed to create an empty file");
     assert_eq!(offline(&["--path", &directory.path().join("empty").display().to_string()]).code, Some(3));
     let truncated = offline(&["--path", &file.display().to_string(), "--heads", &heads]);
@@ -192,12 +203,15 @@ fn verify_names_the_record_in_which_one_byte_was_changed() {
 fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
     // A slow flood spans more aggregation windows, and so needs more records. The log's share has room for all of them.
     let cluster = Cluster::form_with(1, &["--audit-size-max", "4MiB"]);
-    let (client, before) = (cluster.any().client(), list(&cluster, &["--action", "token.bootstrap"]));
+    let client = cluster.any().client();
+    let before = list(&cluster, &["--action", "token.bootstrap"]);
+
     for number in (0..250).flat_map(|number| [number; 4]) {
-        let answer =
+        let response =
             client.send("DELETE", &format!("/v1/carrack/agents/host-{number}"), None).expect("the HTTP request failed");
-        assert_eq!(answer.status, 403);
+        assert_eq!(response.status, 403);
     }
+
     let denials = wait::until("the counts of all denials", || {
         let denials = list(&cluster, &["--action", "agent.remove"]);
         let count: u64 = denials.iter().filter_map(|record| record["Count"].as_u64()).sum();
@@ -211,18 +225,20 @@ fn a_flood_of_denials_is_aggregated_and_displaces_no_change() {
 fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_change() {
     for (on_failure, status) in [("continue", 200), ("block", 503)] {
         let cluster = Cluster::form_with(1, &["--audit-on-failure", on_failure]);
-        let (client, audit) =
-            (cluster.any().client().with_token(&cluster.token), cluster.any().data_directory().join("audit"));
+        let client = cluster.any().client().with_token(&cluster.token);
+        let audit = cluster.any().data_directory().join("audit");
         let request =
             |method, path: &str| client.send(method, path, Some(&json!({ "Name": "p" })).filter(|_| method == "PUT"));
+
         // Replace the audit directory with a file, which makes audit writes fail even for the root user.
         fs::rename(&audit, audit.with_extension("moved")).expect("failed to move the audit directory");
         fs::write(&audit, "").expect("failed to create an empty file");
-        let answer = request("PUT", "/v1/acl/policy").expect("the HTTP request failed");
-        assert_eq!(answer.status, status, "{}", answer.body);
+        let response = request("PUT", "/v1/acl/policy").expect("the HTTP request failed");
+        assert_eq!(response.status, status, "{}", response.body);
         client.read("/v1/agent/connect/ca/leaf/web").expect("issuance failed while the audit log was unwritable");
         let saved = cluster.carrack(&["snapshot", "save", &audit.with_extension("backup").display().to_string()]);
         assert_eq!(saved.code == Some(0), status == 200, "{}", saved.errors);
+
         let has_problem = |expected: bool| {
             let problems = cluster.any().status(&cluster.token)?["ProblemDetails"].to_string();
             wait::holds(problems.contains("audit_failing") == expected, || problems.clone())
@@ -241,6 +257,7 @@ fn a_failed_write_blocks_operations_only_if_the_setting_says_so_and_loses_no_cha
         if status == 503 {
             assert_eq!(request("PUT", "/v1/acl/policy").expect("the HTTP request failed").status, 200);
         }
+
         one(&cluster, &["--target", "policy/p"]);
         assert_eq!(
             list(&cluster, &["--action", "backup.download", "--log", "changes"]).len(),
@@ -261,6 +278,7 @@ fn a_new_record_reaches_syslog_standard_output_and_a_follower_of_the_log() {
         .lines()
         .map_while(Result::ok);
     assert!(lines.any(|line| line.contains("token.bootstrap")));
+
     cluster.carrack(&["acl", "token", "create", "--policy", "global-management"]).expect_output();
     assert!(lines.next().is_some_and(|line| line.contains("token.create")));
     follower.kill().and_then(|()| follower.wait()).expect("failed to kill the command");
@@ -273,17 +291,20 @@ fn a_new_record_reaches_syslog_standard_output_and_a_follower_of_the_log() {
     let mut messages = std::iter::from_fn(|| {
         syslog.recv(&mut buffer).ok().map(|length| String::from_utf8_lossy(&buffer[..length]).into_owned())
     });
+
     let message =
         messages.find(|message| message.contains("token.create")).expect("syslog received no token.create record");
     assert!(message.starts_with("<86>carrack-audit["), "{message}");
     let (_, line) = message.split_once(": ").expect("the syslog message has no record after its tag");
     wait::until("the copy on standard output", || wait::holds(cluster.any().log().contains(line), String::new));
     wait::until("the problem to clear", || cluster.carrack(&["status", "--quiet"]).output_or_reason());
+
     fs::write(path.with_extension("txt"), &message).expect("failed to save the syslog message");
     for copy in [path.with_extension("txt"), cluster.any().log_file()].map(|copy| copy.display().to_string()) {
         one(&cluster, &["--path", &copy, "--action", "token.create"]);
         cluster.carrack(&["audit", "verify", "--path", &copy, "--server", "a"]).expect_output();
     }
+
     cluster.carrack(&["ca", "halt"]).expect_output();
     let halts = cluster.carrack(&["audit", "list", "--action", "issuance"]).expect_output();
     assert!(halts.contains("(Halted: false -> true)"), "{halts}");

@@ -23,12 +23,14 @@ fn delegated_writes_displace_no_operator_record_and_status_reports_the_overflow(
     let team = team_administrator(&cluster.any().client().with_token(&cluster.token));
     let is_reported = |cluster: &Cluster| cluster.carrack(&["status", "--quiet"]).output.contains("[audit_overflow]");
     assert!(!is_reported(&cluster));
+
     let write = |number: usize| {
         let body = json!({ "Action": "allow", "Description": format!("{number:0>500}") });
         put(&team, "/v1/connect/intentions/exact?source=a&destination=b", &body)
     };
     let first = write(0);
     (1..500).for_each(|number| drop(write(number)));
+
     for _ in 0..2 {
         wait::until("the status to report audit_overflow", || wait::holds(is_reported(&cluster), String::new));
         assert!(list(&cluster, &["--request-id", request_id(&first)]).is_empty());
@@ -47,6 +49,7 @@ fn a_reused_accessor_is_shown_with_its_namespace_and_creation_index() {
     let operator = cluster.any().client().with_token(&cluster.token);
     let team = team_administrator(&operator);
     let accessor = "11111111-2222-4333-8444-555555555555";
+
     let actors = [(&operator, "global-management"), (&team, "admin")].map(|(creator, policy)| {
         let token = json!({ "AccessorID": accessor, "Description": "alice", "Policies": [{ "Name": policy }] });
         let token = put(creator, "/v1/acl/token", &token).json();
@@ -57,6 +60,7 @@ fn a_reused_accessor_is_shown_with_its_namespace_and_creation_index() {
         assert_eq!(record["Actor"]["CreateIndex"], token["CreateIndex"]);
         (record["Actor"]["Namespace"].clone(), record["Delegated"] == true)
     });
+
     assert_eq!(actors, [(json!("default"), false), (json!("team"), true)]);
     let text = cluster.carrack(&["audit", "list", "--target", "policy/team/p"]).expect_output();
     assert!(text.replace("policy/team/p", "").contains("team"), "{text}");
@@ -71,6 +75,7 @@ fn only_a_change_is_a_success_and_a_hidden_object_is_a_denial() {
         let response = client.send(method, path, body).unwrap();
         (response.status, one(&cluster, &["--request-id", request_id(&response)])["Outcome"].clone())
     };
+
     let entry =
         json!({ "Kind": "service-intentions", "Name": "db", "Sources": [{ "Name": "web", "Action": "allow" }] });
     assert_eq!(outcome(&operator, "PUT", "/v1/config", Some(&entry)), (200, json!("success")));
@@ -106,16 +111,19 @@ fn copies_in_other_formats_are_verified_and_a_file_without_records_is_named() {
         let lines = text.lines().map(|line| format!("{}\n", json!({ "log": format!("{line}\n"), "stream": "stdout" })));
         lines.collect::<String>().into_bytes()
     };
+
     for encode in [gzip as fn(&str) -> Vec<u8>, utf16, docker] {
         verify("copy", encode(&log)).expect_output();
         let changed = verify("copy", encode(&log.replacen("root.activate", "root.activatf", 1)));
         assert!(changed.code == Some(3) && changed.output.contains("was changed"), "{changed:?}");
     }
+
     fs::write(directory.path().join("copy"), &log).unwrap();
     let other = directory.path().join("other.log");
     fs::write(&other, "no record\n").unwrap();
     let paths = ["--path", &format!("{}/copy", directory.path().display()), "--path", other.to_str().unwrap()];
-    let [verified, listed] = ["verify", "list"].map(|it| Carrack::new([&["audit", it][..], &paths].concat()).run());
+    let [verified, listed] =
+        ["verify", "list"].map(|command| Carrack::new([&["audit", command][..], &paths].concat()).run());
     assert!(verified.code == Some(3) && verified.output.contains("other.log"), "{verified:?}");
     assert!(listed.code == Some(0) && listed.errors.contains("other.log"), "{listed:?}");
 }
@@ -129,12 +137,14 @@ fn a_server_with_a_replaced_disk_does_not_look_like_tampering() {
         cluster.carrack(&["audit", "verify", "--format", "json"]).output_or_reason()
     });
     fs::write(&heads, saved).unwrap();
+
     cluster.server("c").kill();
     cluster.carrack(&["members", "remove", "c"]).expect_output();
     cluster.server("c").wipe();
     cluster.servers.retain(|server| server.name != "c");
     cluster.add("c");
     cluster.wait_until_voting("c");
+
     // Retry `audit verify`, because the other servers may not be able to reach the new server `c` yet.
     wait::until("the verification to succeed", || {
         let verified = cluster.carrack(&["audit", "verify", "--heads", &heads]);

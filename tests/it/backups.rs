@@ -30,10 +30,8 @@ pub(crate) struct Operator {
 
 impl Operator {
     pub(crate) fn new() -> Self {
-        let (directory, key) = (
-            TempDir::new().expect("failed to create a temporary directory"),
-            AgeSealer.generate().expect("failed to generate a key"),
-        );
+        let directory = TempDir::new().expect("failed to create a temporary directory");
+        let key = AgeSealer.generate().expect("failed to generate a key");
         let text = format!("\u{feff}# public key: {}\r\n{}\r\n\r\n", key.recipient(), key.expose_text());
         fs::write(directory.path().join("recovery.key"), text).expect("failed to write the recovery key");
         Self { directory, recipient: key.recipient().to_string() }
@@ -64,20 +62,20 @@ impl Operator {
 }
 
 #[track_caller]
-pub(crate) fn expect_failure(ended: &CommandResult, phrase: &str) {
-    assert!(ended.code == Some(1) && ended.errors.contains(phrase), "expected `{phrase}`: {ended:?}");
+pub(crate) fn expect_failure(result: &CommandResult, phrase: &str) {
+    assert!(result.code == Some(1) && result.errors.contains(phrase), "expected `{phrase}`: {result:?}");
 }
 
 #[track_caller]
 pub(crate) fn put(cluster: &Cluster, path: &str, body: &Value) -> Value {
-    let answer = cluster
+    let response = cluster
         .any()
         .client()
         .with_token(&cluster.token)
         .send("PUT", path, Some(body))
         .expect("the HTTP request failed");
-    assert_eq!(answer.status, 200, "{answer:?}");
-    answer.json()
+    assert_eq!(response.status, 200, "{response:?}");
+    response.json()
 }
 
 #[track_caller]
@@ -174,6 +172,7 @@ fn a_restore_undoes_a_bad_change_in_every_datacenter() {
         policy["ID"]
     );
     wait_for_token(&primary, &leaked, false);
+
     let again = primary.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert!(again.contains("nothing to restore"), "{again}");
 }
@@ -187,6 +186,7 @@ fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() 
     let create = |name| put(&cluster, "/v1/acl/policy", &json!({ "Name": name, "Rules": "#".repeat(60_000) }));
     names.iter().for_each(|name| drop(create(name)));
     let backup = operator.save(&cluster, "full.snap");
+
     let client = cluster.any().client().with_token(&cluster.token);
     let restored = || {
         let policies = client.read("/v1/acl/policies").expect("failed to list the policies").to_string();
@@ -204,27 +204,32 @@ fn a_restore_that_is_killed_changes_everything_or_nothing_and_can_be_repeated() 
         if restored() > 0 {
             names.iter().for_each(|name| drop(cluster.carrack(&["acl", "policy", "delete", name]).expect_output()));
         }
+
         let start = applied();
         let command = cluster.any().command(&cluster.token, &["snapshot", "restore", &backup]);
         let restore = std::thread::spawn(|| command.run());
         while applied() < start + entries && !restore.is_finished() {}
         cluster.server("a").kill();
-        let ended = restore.join().expect("the restore thread panicked");
+        let result = restore.join().expect("the restore thread panicked");
         cluster.server("a").start(Start::Again);
         cluster.server("a").wait_until_ready();
+
         let count = restored();
         assert!(
-            count == POLICIES || (count == 0 && ended.code != Some(0)),
-            "expected all policies, or none if the restore failed; found {count} after {ended:?}"
+            count == POLICIES || (count == 0 && result.code != Some(0)),
+            "expected all policies, or none if the restore failed; found {count} after {result:?}"
         );
     }
+
     cluster.carrack(&["snapshot", "restore", &backup]).expect_output();
     assert_eq!(restored(), POLICIES);
 }
 
 #[test]
 fn a_lost_recovery_key_is_replaced_by_several_new_ones() {
-    let (lost, new, spare) = (Operator::new(), Operator::new(), Operator::new());
+    let lost = Operator::new();
+    let new = Operator::new();
+    let spare = Operator::new();
     let cluster = lost.form(1);
     let before = lost.save(&cluster, "before.snap");
     let secret = AgeSealer.generate().expect("failed to generate a key");
@@ -238,6 +243,7 @@ fn a_lost_recovery_key_is_replaced_by_several_new_ones() {
         assert_eq!(summary["RecoveryKeyVerified"], true);
         assert_eq!(summary["RecoveryRecipients"].as_array().map(Vec::len), Some(2));
     }
+
     expect_failure(&lost.inspect(&after), "the recovery key cannot decrypt");
     expect_failure(&new.inspect(&before), &lost.recipient);
     lost.inspect(&before).expect_output();

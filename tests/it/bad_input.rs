@@ -35,6 +35,7 @@ impl Target {
         let trust_domain = status["TrustDomain"].as_str().expect("the status has no trust domain").to_owned();
         let leaf = cluster.any().client().with_token(&cluster.token).read("/v1/agent/connect/ca/leaf/web");
         let leaf = leaf.expect("failed to obtain a leaf certificate");
+
         let mut target = Self { cluster, trust_domain, leaf, before: Value::Null };
         target.before = target.stable_status();
         target
@@ -63,9 +64,9 @@ impl Target {
 
     fn issue(&self) {
         let csr = pem(&CsrKey::generate().request(&[San::Uri(&self.id("web"))]));
-        let answer = self.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr })));
-        let answer = answer.expect("the HTTP request failed");
-        assert_eq!(answer.status, 200, "{}", answer.body);
+        let response = self.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": csr })));
+        let response = response.expect("the HTTP request failed");
+        assert_eq!(response.status, 200, "{}", response.body);
     }
 
     /// Returns the status without the cluster time and the Raft indexes, which change without any request.
@@ -90,15 +91,20 @@ impl Target {
 
 /// Asserts that the response has this status and a printable one-line error message that contains `words`.
 #[track_caller]
-fn assert_refused(what: &str, answer: &HttpResponse, status: u16, words: &str) {
-    assert_eq!(answer.status, status, "{what}: {}", answer.body);
-    if answer.header("content-type") == Some("application/json") {
+fn assert_refused(what: &str, response: &HttpResponse, status: u16, words: &str) {
+    assert_eq!(response.status, status, "{what}: {}", response.body);
+    if response.header("content-type") == Some("application/json") {
         // Vault's clients expect errors as JSON.
-        return assert_error_message(what, answer.json()["errors"][0].as_str().unwrap_or_default(), words);
+        return assert_error_message(what, response.json()["errors"][0].as_str().unwrap_or_default(), words);
     }
-    assert_error_message(what, &answer.body, words);
-    assert!(answer.header("x-carrack-error-code").is_some_and(|code| !code.is_empty()), "{what}: {:?}", answer.headers);
-    assert_eq!(answer.header("content-type"), Some("text/plain; charset=utf-8"), "{what}");
+
+    assert_error_message(what, &response.body, words);
+    assert!(
+        response.header("x-carrack-error-code").is_some_and(|code| !code.is_empty()),
+        "{what}: {:?}",
+        response.headers
+    );
+    assert_eq!(response.header("content-type"), Some("text/plain; charset=utf-8"), "{what}");
 }
 
 #[track_caller]

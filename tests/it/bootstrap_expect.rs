@@ -30,6 +30,7 @@ impl Site {
         let mut site = Self { servers, directory };
         site.write("secret", "the first secret has at least 32 characters\n");
         site.write("token", &format!("\u{feff}{TOKEN}\r\n"));
+
         let flags = [
             format!("--bootstrap-expect={size}"),
             format!("--server-address={addresses}"),
@@ -77,10 +78,12 @@ impl Site {
             wait::until("every server to vote", || {
                 let status = server.status(token)?;
                 let members = status["Members"].as_array().ok_or("no members")?;
-                let all_vote = members.len() == self.servers.len() && members.iter().all(|it| it["Voter"] == true);
+                let all_vote =
+                    members.len() == self.servers.len() && members.iter().all(|member| member["Voter"] == true);
                 wait::holds(all_vote, || status.to_string()).map(|()| status["Ca"]["ActiveRootId"].clone())
             })
         });
+
         let mut roots = Vec::from_iter(roots);
         roots.dedup();
         assert!(roots.len() == 1 && roots[0].is_string(), "{roots:?}");
@@ -113,6 +116,7 @@ fn three_servers_form_one_datacenter_and_survive_the_loss_of_the_founders_disk()
     site.servers[..2].iter_mut().for_each(|server| server.start(Start::Again));
     site.servers[..2].iter().for_each(|server| expect_waiting(server, &format!("{}: ", site.servers[2].grpc)));
     assert!(site.servers[1].stop().success(), "the waiting server did not exit cleanly on SIGTERM");
+
     site.start_all();
     let root = site.wait_for_voters(TOKEN);
     site.servers[2]
@@ -175,12 +179,14 @@ fn backups_of_the_datacenter_prevent_a_second_formation_unless_it_is_forced() {
     wait::until("a backup", || {
         let mut names =
             fs::read_dir(backups.path()).expect("failed to list the directory").flatten().map(|entry| entry.path());
-        wait::holds(names.any(|name| name.extension().is_some_and(|it| it == "snap")), String::new)
+        wait::holds(names.any(|name| name.extension().is_some_and(|extension| extension == "snap")), String::new)
     });
+
     wait::until("the marker", || fs::remove_file(site.path("marker")).map_err(|error| error.to_string()));
     site.lose_disk(0);
     site.start_all();
     expect_waiting(&site.servers[0], "--bootstrap-despite-backups");
+
     site.servers[0].kill();
     site.servers[0].flags.push("--bootstrap-despite-backups".into());
     site.start_all();
@@ -192,6 +198,7 @@ fn a_server_with_another_secret_neither_counts_nor_joins() {
     let mut site = Site::new(2, &[]);
     site.write("other", "another secret that has at least 32 characters");
     site.servers[1].flags[2] = format!("--join-secret-file={}", site.path("other"));
+
     site.start_all();
     site.servers.iter().for_each(|server| expect_waiting(server, "different join secret"));
     assert!(site.servers.iter().all(|server| !server.log().contains("32 characters")));
@@ -206,9 +213,11 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
         server.start(Start::Again);
         server
     };
+
     site.servers[0].carrack(TOKEN, &["members", "disable-join-secret"]).expect_output();
     let joiner = start(&site, "b");
     expect_waiting(&joiner, "an operator has disabled the join secret");
+
     let second = "the second secret has at least 32 characters";
     site.write("secret", second);
     site.servers.push(joiner);
@@ -223,27 +232,31 @@ fn a_replaced_disabled_or_compromised_secret_admits_no_server() {
     site.write("secret", "the third secret has at least 32 characters");
     // `ca revoke` fails if removing the server takes longer than 15 s. It is idempotent, so retry it.
     let revoked = wait::until("the removal of the server", || {
-        let ended = site.servers[0].carrack(TOKEN, &["ca", "revoke", "--server", "c"]);
-        wait::holds(!ended.errors.contains("is not removed yet"), || ended.errors.clone()).map(|()| ended)
+        let result = site.servers[0].carrack(TOKEN, &["ca", "revoke", "--server", "c"]);
+        wait::holds(!result.errors.contains("is not removed yet"), || result.errors.clone()).map(|()| result)
     });
     revoked.expect_output();
     expect_problem(&site.servers[0], TOKEN, "a compromised server could read it");
+
     site.lose_disk(2);
     site.start_all();
     expect_waiting(&site.servers[2], "a compromised server could read it");
+
     site.write("secret", "the fourth secret has at least 32 characters");
     site.servers[2].wait_until_ready();
 }
 
 #[test]
 fn a_secondary_forms_with_its_federation_token_and_ignores_the_management_token() {
-    let (primary, files) = (Cluster::form(1), TempDir::new().expect("failed to create a temporary directory"));
+    let primary = Cluster::form(1);
+    let files = TempDir::new().expect("failed to create a temporary directory");
     let file = files.path().join("federation-token").display().to_string();
     for is_created in [true, false] {
         let saved =
             primary.carrack(&["federation", "token", "--datacenter", "dc2", "--out", &file, "--format", "json"]);
         assert_eq!(saved.expect_json()["Created"], is_created);
     }
+
     let mut site = Site::new(3, &["--datacenter=dc2", &format!("--join-primary=@{file}")]);
     site.start_all();
     let root = site.wait_for_voters(&primary.token);
@@ -277,6 +290,7 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
         assert_eq!(site.servers[0].wait_for_exit().code(), Some(1));
         assert!(site.servers[0].log().contains(error), "{}", site.servers[0].log_tail());
     }
+
     let rule = json!({ "AuthMethod": "local", "BindType": "service", "BindName": "${unix.user}" });
     site.write(
         "auth",
@@ -292,6 +306,7 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
         "${unix.user}"
     );
     expect_failure(&server.carrack("", &["acl", "bootstrap"]), "no longer allowed");
+
     let next = initial.send("PUT", "/v1/acl/token", Some(&json!({ "Policies": [{ "Name": "global-management" }] })));
     let next = server.client().with_token(
         next.expect("the token request failed").json()["SecretID"].as_str().expect("the token has no SecretID"),
@@ -304,6 +319,7 @@ fn the_initial_token_and_auth_methods_apply_only_once() {
     ] {
         assert_eq!(next.send("DELETE", &path, None).map(|response| response.status), Ok(200));
     }
+
     server.stop();
     server.start(Start::Again);
     server.wait_until_ready();

@@ -17,18 +17,20 @@ const FILES: [&str; 5] = ["chain.pem", "roots.pem", "web.combined.pem", "web.key
 #[track_caller]
 fn assert_files_consistent(directory: &Path) {
     let file = |name: &str| directory.join(name).display().to_string();
-    let named = fs::read_dir(directory)
+    let names = fs::read_dir(directory)
         .expect("failed to list the directory")
         .map(|entry| entry.expect("failed to read a directory entry").file_name());
-    let mut named: Vec<String> = named.map(|name| name.into_string().expect("a file name is not UTF-8")).collect();
-    named.retain(|name| !name.starts_with("..") && !name.ends_with(".p12"));
-    named.sort();
-    assert_eq!(named, FILES);
-    let of_key = expect_openssl(&["pkey", "-in", &file("web.key"), "-pubout"]);
+    let mut names: Vec<String> = names.map(|name| name.into_string().expect("a file name is not UTF-8")).collect();
+    names.retain(|name| !name.starts_with("..") && !name.ends_with(".p12"));
+    names.sort();
+    assert_eq!(names, FILES);
+
+    let public_key = expect_openssl(&["pkey", "-in", &file("web.key"), "-pubout"]);
     for with_leaf in ["web.pem", "web.combined.pem"] {
-        assert_eq!(expect_openssl(&["x509", "-in", &file(with_leaf), "-noout", "-pubkey"]), of_key);
+        assert_eq!(expect_openssl(&["x509", "-in", &file(with_leaf), "-noout", "-pubkey"]), public_key);
     }
-    assert_eq!(expect_openssl(&["pkey", "-in", &file("web.combined.pem"), "-pubout"]), of_key);
+    assert_eq!(expect_openssl(&["pkey", "-in", &file("web.combined.pem"), "-pubout"]), public_key);
+
     let verify =
         ["verify", "-x509_strict", "-no-CApath", "-CAfile", &file("roots.pem"), "-untrusted", &file("chain.pem")];
     expect_openssl(&[&verify[..], &[&file("web.pem")]].concat());
@@ -40,8 +42,8 @@ fn rotate(cluster: &Cluster) {
     let id = rotated["ID"].as_u64().expect("the rotation has no ID");
     wait::until("the rotation to finish", || {
         let status = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/ca?stale")?;
-        let is_over = status["Rotation"].is_null() && status["LastRotation"]["ID"] == id;
-        wait::holds(is_over, || status["Rotation"].to_string())
+        let is_finished = status["Rotation"].is_null() && status["LastRotation"]["ID"] == id;
+        wait::holds(is_finished, || status["Rotation"].to_string())
     });
 }
 
@@ -98,12 +100,14 @@ fn permanent_errors_exit_and_a_failing_reload_hook_is_logged() {
     let run = |token: &str, flags: &[&str]| {
         cluster.any().carrack(token, &[&["leaf", "get", "web", "--renew"][..], flags].concat())
     };
+
     let refused = run("6f9619ff-8b86-4d01-b42d-00cf4fc964ff", &["--out", &path("none")]);
     assert!(refused.code == Some(1) && refused.errors.contains("ACL not found"), "{}", refused.errors);
     let shell = run(&cluster.token, &["--out", &path("none"), "--exec", "nginx -t && nginx -s reload"]);
     assert!(shell.code == Some(2) && shell.errors.contains("write sh -c"), "{}", shell.errors);
     let open = run(&cluster.token, &["--out", &path("none"), "--mode", "0644"]);
     assert!(open.code == Some(2) && open.errors.contains("0600"), "{}", open.errors);
+
     fs::write(path("file"), "").expect("failed to create an empty file");
     let no_directory = run(&cluster.token, &["--out", &path("file/tls")]);
     assert!(
@@ -140,6 +144,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
         path("there")
     );
     fs::write(path("agent.toml"), files).expect("failed to write the configuration file");
+
     let mut agent = Agent::new("agent", scratch.path());
     agent.flags = vec!["--config".into(), path("agent.toml")];
     agent.start(Some(&cluster.agent_token("web-1")));
@@ -151,6 +156,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
             wait::holds(condition(errors), || format!("{errors}\n{}", agent.log()))
         });
     };
+
     wait_for_errors("the agent to report the reload hook and the missing token file", &|errors| {
         errors.contains("the new certificate files of web in")
             && errors.contains("failed with exit status: 1")
@@ -166,6 +172,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
         let problems = cluster.carrack(&["status", "--quiet"]).output;
         wait::holds(problems.contains("`web-1` cannot update certificate files"), || problems)
     });
+
     let directory = scratch.path().join("tls");
     assert_files_consistent(&directory);
     let leaf = agent
@@ -184,6 +191,7 @@ fn an_agent_renews_files_and_reports_their_errors() {
     wait_for_errors("the token file error to clear", &|errors| {
         errors.contains("files of web") && !errors.contains("files of api")
     });
+
     rotate(&cluster);
     wait::until("the files to contain a leaf under the new root", || {
         let leaf = fs::read_to_string(directory.join("web.pem")).map_err(|error| error.to_string())?;
@@ -202,25 +210,28 @@ fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
         let out = scratch.path().join(format!("{service}-{number}")).display().to_string();
         server.carrack(token, &["leaf", "get", service, "--out", &out, "--format", "json"]).expect_json()
     };
+
     let created =
         server.carrack(&cluster.token, &["acl", "token", "create", "--service-identity", "web", "--format", "json"]);
     let token = created.expect_json();
     let text = |value: &Value| value.as_str().expect("expected a JSON string").to_owned();
-    let (secret, accessor) = (text(&token["SecretID"]), text(&token["AccessorID"]));
+    let secret = text(&token["SecretID"]);
+    let accessor = text(&token["AccessorID"]);
     let by_token = leaf(&secret, "web", 1);
     let by_management = [leaf(&cluster.token, "web", 2), leaf(&cluster.token, "web", 3)];
     let other = leaf(&cluster.token, "api", 1);
 
     let revoke = |flags: &[&str]| server.carrack(&cluster.token, &[&["leaf", "revoke"][..], flags].concat());
     let revoked = |flags: &[&str]| -> Vec<String> {
-        let answer = revoke(&[flags, &["--format", "json"]].concat()).expect_json();
-        answer["Revoked"]
+        let response = revoke(&[flags, &["--format", "json"]].concat()).expect_json();
+        response["Revoked"]
             .as_array()
             .expect("the response has no Revoked list")
             .iter()
             .map(|leaf| text(&leaf["SerialNumber"]))
             .collect()
     };
+
     assert_eq!(revoked(&["--accessor", &accessor]), [text(&by_token["SerialNumber"])]);
     let all = [&by_token, &by_management[0], &by_management[1]].map(|leaf| text(&leaf["SerialNumber"]));
     assert_eq!(revoked(&["--spiffe-id", &text(&by_token["SpiffeID"]), "--reason", "lost"]), all);
@@ -229,6 +240,7 @@ fn all_leaves_of_an_identity_or_a_token_are_revoked_at_once() {
         all.iter().all(|serial| listed.contains(serial)) && !listed.contains(&text(&other["SerialNumber"])),
         "{listed}"
     );
+
     let none = revoke(&["--spiffe-id", &text(&other["SpiffeID"]).replace("api", "nobody")]);
     assert!(none.code == Some(2) && none.errors.contains("no unexpired leaf"), "{}", none.errors);
     assert_eq!(revoke(&[]).code, Some(2));

@@ -57,10 +57,12 @@ async fn token(server: &Server, number: u128, ttl: Duration) -> anyhow::Result<A
         created: Revision::default(),
         modified: Revision::default(),
     };
+
     let accessor = token.accessor;
     let command = Command::PutToken { expected: Revision::default(), token };
     let proposed = server.context().replica.propose(command, deadline).await?;
     proposed.outcome.into_result()?;
+
     let applied = server.context().replica.wait_index(proposed.index, deadline).await;
     let applied = applied.ok_or_else(|| anyhow::anyhow!("the token was not applied here in time"))?;
     let token = applied.state.access().acl().token(accessor, applied.state.now());
@@ -73,6 +75,7 @@ async fn issue(server: &Server, token: &Arc<Token>) -> anyhow::Result<RecordedLe
     let id = SpiffeId::service(identity.trust_domain.clone(), identity.datacenter.clone(), service);
     let signer = AwsLcKeyFactory.signer(&AwsLcKeyFactory.generate(KeyKind::EcP256)?)?;
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id)))?;
+
     let request = IssueRequest {
         subject: LeafSubject::Csr(csr.as_bytes().to_vec()),
         granted: IssuanceCredential::Token(token.clone()),
@@ -100,30 +103,34 @@ fn assert_validity_period(issued: &RecordedLeaf, now: Timestamp) {
 async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity() -> anyhow::Result<()> {
     let datacenter = Datacenter::form(3).await?;
     for (round, hours) in [1, -1].into_iter().enumerate() {
-        let wrong = round + 1;
+        let skewed = round + 1;
         let token = token(datacenter.nodes[0].running(), round as u128, Duration::from_secs(600)).await?;
-        datacenter.nodes[wrong].clock.set_ahead(hours * HOUR);
+        datacenter.nodes[skewed].clock.set_ahead(hours * HOUR);
+
         // Make the skewed server the leader. It must use the median of a majority's clocks instead of its own.
-        let server = datacenter.nodes[wrong].running();
+        let server = datacenter.nodes[skewed].running();
         let leader = datacenter.leader().await?;
-        if leader != wrong {
+        if leader != skewed {
             let deadline = Instant::now() + DEFAULT_TIMEOUT;
             let node = server.context().identity.node;
             datacenter.nodes[leader].running().context().replica.transfer_leadership(node, deadline).await?;
             until("the skewed server is the leader", || server.context().replica.status().leadership.is_ready_leader())
                 .await?;
         }
-        for place in &datacenter.nodes {
-            assert_validity_period(&issue(place.running(), &token).await?, SystemClock.now());
+
+        for node in &datacenter.nodes {
+            assert_validity_period(&issue(node.running(), &token).await?, SystemClock.now());
         }
         let applied = server.context().replica.state();
         assert!(
             applied.state.access().acl().token(token.accessor, applied.state.now()).is_some(),
             "the token expired early"
         );
-        let off = applied.cluster_time().since(SystemClock.now()).max(SystemClock.now().since(applied.cluster_time()));
-        assert!(off <= TOLERANCE, "cluster time differs from real time by {} s", off.as_secs());
-        datacenter.nodes[wrong].clock.set_ahead(0);
+        let offset =
+            applied.cluster_time().since(SystemClock.now()).max(SystemClock.now().since(applied.cluster_time()));
+        assert!(offset <= TOLERANCE, "cluster time differs from real time by {} s", offset.as_secs());
+
+        datacenter.nodes[skewed].clock.set_ahead(0);
     }
     Ok(())
 }
@@ -132,7 +139,8 @@ async fn a_one_hour_clock_skew_affects_neither_tokens_nor_certificate_validity()
 async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
     let state = server.context().replica.state().state.clone();
     let active = state.roots().mesh().active().ok_or_else(|| anyhow::anyhow!("there is no active root"))?;
-    let (provider, key_kind) = (active.material.provider.clone(), KeyKind::EcP256);
+    let provider = active.material.provider.clone();
+    let key_kind = KeyKind::EcP256;
     let request = RotationRequest {
         cause: RotationCause::Operator,
         expected_active: active.material.id,
@@ -141,16 +149,18 @@ async fn rotate(server: &Server, is_cross_signed: bool) -> anyhow::Result<()> {
         pauses_before_activation: false,
         ack_timeout: ACK_TIMEOUT,
     };
+
     let deadline = Instant::now() + DEFAULT_TIMEOUT;
-    let begun = server.context().replica.propose(Command::StartRotation(Box::new(request)), deadline).await?;
-    begun.outcome.into_result()?;
+    let proposed = server.context().replica.propose(Command::StartRotation(Box::new(request)), deadline).await?;
+    proposed.outcome.into_result()?;
+
     let replica = &server.context().replica;
-    let is_over = || {
+    let is_finished = || {
         let state = replica.state().state.clone();
         state.roots().rotation().is_none()
-            && state.roots().last_rotation().is_some_and(|last| last.rotation.id.0 == begun.index)
+            && state.roots().last_rotation().is_some_and(|last| last.rotation.id.0 == proposed.index)
     };
-    until("the rotation has finished", is_over).await
+    until("the rotation has finished", is_finished).await
 }
 
 /// All mesh certificates have expired, including the root. `carrack ca rotate` must restore issuance.
@@ -166,14 +176,16 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
     let deadline = Instant::now() + DEFAULT_TIMEOUT;
     server.context().replica.propose(command, deadline).await?.outcome.into_result()?;
     rotate(server, true).await?;
-    for place in &mut datacenter.nodes {
-        place.stop().await;
-        place.clock.set_ahead(400 * DAY);
+
+    for node in &mut datacenter.nodes {
+        node.stop().await;
+        node.clock.set_ahead(400 * DAY);
     }
-    for place in &mut datacenter.nodes {
-        place.start(StartMode::Restart).await?;
+    for node in &mut datacenter.nodes {
+        node.start(StartMode::Restart).await?;
     }
     datacenter.leader().await?;
+
     let server = datacenter.nodes[0].running();
     let token = token(server, 11, Duration::from_secs(600)).await?;
     // The server restarts with an outdated cluster time, so it activates its expired issuer. A background task
@@ -184,19 +196,20 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
         refused.as_ref().is_some_and(|text| text.contains("which has expired: replace it with `carrack ca rotate`")),
         "expected an error about the expired root, got {refused:?}"
     );
+
     rotate(server, false).await?;
     let now = SystemClock.now().plus(Duration::from_secs(400 * 86_400));
-    for place in &datacenter.nodes {
+    for node in &datacenter.nodes {
         // Wait until this server signs with an issuer under the new root.
-        let replica = &place.running().context().replica;
+        let replica = &node.running().context().replica;
         until("an issuer under the active root", || {
             let state = replica.state().state.clone();
             let active = state.roots().mesh().active().map(|root| root.material.id);
-            let issuer = place.running().context().issuance_service.issuer();
+            let issuer = node.running().context().issuance_service.issuer();
             issuer.and_then(|id| state.issuance().issuer(&id).map(|issuer| issuer.root)) == active
         })
         .await?;
-        assert_validity_period(&issue(place.running(), &token).await?, now);
+        assert_validity_period(&issue(node.running(), &token).await?, now);
     }
     Ok(())
 }
@@ -205,26 +218,29 @@ async fn a_root_that_expired_during_downtime_is_reported_and_can_be_rotated() ->
 async fn a_cluster_whose_server_certificates_all_expired_starts_and_renews_them() -> anyhow::Result<()> {
     let mut datacenter = Datacenter::form(3).await?;
     let before: Vec<_> = certificate_expiries(&datacenter);
-    for place in &mut datacenter.nodes {
-        place.stop().await;
-        place.clock.set_ahead(40 * DAY);
+
+    for node in &mut datacenter.nodes {
+        node.stop().await;
+        node.clock.set_ahead(40 * DAY);
     }
-    for place in &mut datacenter.nodes {
-        place.start(StartMode::Restart).await?;
+    for node in &mut datacenter.nodes {
+        node.start(StartMode::Restart).await?;
     }
     datacenter.wait_until_all_issue().await?;
+
     let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
     until("every server certificate is renewed", || {
         certificate_expiries(&datacenter).iter().zip(&before).all(|(after, before)| after > before && *after > now)
     })
     .await?;
-    let accepted: u64 = datacenter.nodes.iter().map(|place| place.running().context().metrics.expired_peers()).sum();
+    let accepted: u64 = datacenter.nodes.iter().map(|node| node.running().context().metrics.expired_peers()).sum();
     assert!(accepted > 0, "the metrics did not count any peer that was accepted with an expired certificate");
+
     let token = token(datacenter.nodes[0].running(), 9, Duration::from_secs(600)).await?;
-    for place in &datacenter.nodes {
+    for node in &datacenter.nodes {
         // Read the clock again, because waiting for the certificate renewals may have taken longer than `TOLERANCE`.
         let now = SystemClock.now().plus(Duration::from_secs(40 * 86_400));
-        assert_validity_period(&issue(place.running(), &token).await?, now);
+        assert_validity_period(&issue(node.running(), &token).await?, now);
     }
     Ok(())
 }

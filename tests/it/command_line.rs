@@ -29,13 +29,15 @@ fn all_configuration_errors_are_reported_together() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = "datacentre = \"dc1\"\n[listen]\nhttp = \"0.0.0.0:8500\"\n[ca]\nleaf_cert_ttl = \"1m\"\n";
     fs::write(directory.path().join("carrack.toml"), file).expect("failed to write the configuration file");
+
     let validate = Carrack::new(["config", "validate", "--config", "carrack.toml", "--node-name", "a b"]);
-    let ended = validate.directory(directory.path()).env("CARRACK_LOG_FORMAT", "xml").run();
-    assert_eq!((ended.code, ended.output.as_str()), (Some(1), ""));
+    let result = validate.directory(directory.path()).env("CARRACK_LOG_FORMAT", "xml").run();
+
+    assert_eq!((result.code, result.output.as_str()), (Some(1), ""));
     for key in ["datacentre", "listen.http", "ca.leaf_cert_ttl", "node_name", "log.format"] {
-        assert!(ended.errors.contains(&format!("\n  {key} ")), "expected {key} in {}", ended.errors);
+        assert!(result.errors.contains(&format!("\n  {key} ")), "expected {key} in {}", result.errors);
     }
-    assert!(ended.errors.contains("did you mean datacenter?"), "{}", ended.errors);
+    assert!(result.errors.contains("did you mean datacenter?"), "{}", result.errors);
 }
 
 #[test]
@@ -43,35 +45,42 @@ fn all_agent_configuration_errors_are_reported_before_startup() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = "data_dri = \"x\"\ndatacenter = \"dc1\"\n[listen]\nhttp = \"0.0.0.0:8500\"\n";
     fs::write(directory.path().join("agent.toml"), file).expect("failed to write the configuration file");
+
     for command in [&["agent"][..], &["config", "validate", "--agent"], &["config", "show", "--agent"]] {
         let command = Carrack::new(command.iter().chain(&["--config", "agent.toml", "--log-level", "a=b=c"]));
-        let ended = command.directory(directory.path()).env("CARRACK_AGENT_LOG_FORMAT", "xml").run();
-        assert_eq!((ended.code, ended.output.as_str()), (Some(1), ""), "{}", ended.errors);
+        let result = command.directory(directory.path()).env("CARRACK_AGENT_LOG_FORMAT", "xml").run();
+        assert_eq!((result.code, result.output.as_str()), (Some(1), ""), "{}", result.errors);
         for key in ["data_dri", "datacenter", "listen.http", "log.format", "log.level"] {
-            assert!(ended.errors.contains(&format!("\n  {key} ")), "expected {key} in {}", ended.errors);
+            assert!(result.errors.contains(&format!("\n  {key} ")), "expected {key} in {}", result.errors);
         }
-        assert!(ended.errors.contains("did you mean data_dir?"), "{}", ended.errors);
-        assert!(ended.errors.contains("use 127.0.0.1:8500"), "{}", ended.errors);
-        assert!(ended.errors.contains("`carrack config show --agent`"), "{}", ended.errors);
+        assert!(result.errors.contains("did you mean data_dir?"), "{}", result.errors);
+        assert!(result.errors.contains("use 127.0.0.1:8500"), "{}", result.errors);
+        assert!(result.errors.contains("`carrack config show --agent`"), "{}", result.errors);
     }
+
     let servers = Carrack::new(["config", "show", "--agent", "--node-name", "a"]).run();
     assert_eq!(servers.code, Some(2));
     assert!(servers.errors.contains("node_name applies only to servers"), "{}", servers.errors);
     let own = ["--staleness-max", "1h", "--listen-socket", "/run/a.sock"];
     let agents = Carrack::new(["config", "show"].iter().chain(&own)).run();
     assert!(agents.errors.contains("applies only to agents"), "{}", agents.errors);
-    let shown = Carrack::new(["config", "show", "--agent"].iter().chain(&own)).env("CARRACK_LOG", "debug").run();
-    let shown = shown.expect_output();
+
+    let output = Carrack::new(["config", "show", "--agent"].iter().chain(&own)).env("CARRACK_LOG", "debug").run();
+    let output = output.expect_output();
     for (line, source) in [("staleness_max = \"1h\"", "--staleness-max"), ("level = \"debug\"", "CARRACK_LOG")] {
-        assert!(shown.lines().any(|own| own.starts_with(line) && own.ends_with(source)), "expected {line} in {shown}");
+        assert!(
+            output.lines().any(|own| own.starts_with(line) && own.ends_with(source)),
+            "expected {line} in {output}"
+        );
     }
 
     fs::write(directory.path().join("agent.toml"), "[listen]\nhttp = \"127.0.0.1:8600\"\n")
         .expect("failed to write the configuration file");
     let show = Carrack::new(["config", "show", "--agent"]).env("CARRACK_CONFIG", "agent.toml");
-    let shown = show.env("CARRACK_AGENT_DATA_DIR", "agent").directory(directory.path()).run().expect_output();
-    assert!(shown.contains("# CARRACK_AGENT_DATA_DIR\n") && shown.contains("# file\n"), "{shown}");
-    fs::write(directory.path().join("agent.toml"), shown).expect("failed to write the configuration file");
+    let output = show.env("CARRACK_AGENT_DATA_DIR", "agent").directory(directory.path()).run().expect_output();
+    assert!(output.contains("# CARRACK_AGENT_DATA_DIR\n") && output.contains("# file\n"), "{output}");
+
+    fs::write(directory.path().join("agent.toml"), output).expect("failed to write the configuration file");
     let agent = Carrack::new(["agent", "--config", "agent.toml"]).directory(directory.path()).run();
     assert!(agent.errors.contains("the data directory agent has no agent identity"), "{}", agent.errors);
 }
@@ -84,14 +93,15 @@ fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
         let command = Carrack::new([&["config"][..], command, &["--agent", "--config", "agent.toml"]].concat());
         command.directory(directory.path()).run()
     };
+
     let good = "[[files]]\nservice = \"web\"\ndirectory = \"tls\"\ntoken_file = \"token\"\n";
     let more = "owner = \"0:0\"\nmode = 0o640\nexec = \"sh -c 'a b'\"\npkcs12_password_file = \"password\"\n";
-    let shown = run(&format!("{good}{more}"), &["show"]).expect_output();
-    assert!(shown.contains("mode = \"0640\"") && shown.contains("sh -c 'a b'"), "{shown}");
+    let output = run(&format!("{good}{more}"), &["show"]).expect_output();
+    assert!(output.contains("mode = \"0640\"") && output.contains("sh -c 'a b'"), "{output}");
     let files = |text: &str| text.lines().find(|line| line.starts_with("files = ")).map(str::to_owned);
     assert_eq!(
-        files(&run(&shown, &["show"]).expect_output()),
-        files(&shown),
+        files(&run(&output, &["show"]).expect_output()),
+        files(&output),
         "the output of `config show` does not round-trip"
     );
 
@@ -106,6 +116,7 @@ fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
         "{}",
         refused.errors
     );
+
     let one = run("[files]\nservice = \"web\"\n", &["validate"]);
     assert!(one.errors.contains("start each table with [[files]]"), "{}", one.errors);
 }
@@ -114,8 +125,9 @@ fn an_agents_files_tables_are_parsed_and_each_error_is_reported() {
 fn the_output_of_config_show_is_a_valid_configuration() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let show = ["config", "show", "--data-dir", "data", "--listen-address", "127.0.0.1", "--datacenter", "dc7"];
-    let shown = Carrack::new(show).run().expect_output();
-    fs::write(directory.path().join("carrack.toml"), shown).expect("failed to write the configuration file");
+    let output = Carrack::new(show).run().expect_output();
+    fs::write(directory.path().join("carrack.toml"), output).expect("failed to write the configuration file");
+
     let validate = Carrack::new(["config", "validate", "--format", "json"]).env("CARRACK_CONFIG", "carrack.toml");
     let validated = validate.directory(directory.path()).run().expect_json();
     assert_eq!(validated["Valid"], true);
@@ -126,11 +138,13 @@ fn a_file_named_with_a_dash_is_standard_input() {
     let directory = tempfile::tempdir().expect("failed to create a temporary directory");
     let file = directory.path().join("web.hcl");
     fs::write(&file, "Name = \"web\"\nSources = api\n").expect("failed to write the configuration file");
+
     let mut command = Carrack::new(["intention", "apply", "-"]).into_command();
-    let ended = command
+    let result = command
         .stdin(File::open(&file).expect("failed to open the input file"))
         .output()
         .expect("failed to start carrack");
-    let errors = String::from_utf8_lossy(&ended.stderr);
+
+    let errors = String::from_utf8_lossy(&result.stderr);
     assert!(errors.contains("line 2: the value `api` must be quoted"), "{errors}");
 }

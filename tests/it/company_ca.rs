@@ -54,6 +54,7 @@ impl Company {
             .expect("failed to write the configuration file");
         fs::write(self.path("mesh.cnf"), format!("{CA}{mesh_extensions}\n"))
             .expect("failed to write the configuration file");
+
         self.generate_request("root");
         self.openssl("x509 -req -in @root.csr -signkey @root.key -days 7300 -extfile @root.cnf -out @root.pem");
         self.openssl("x509 -req -in @mesh.csr -CA @root.pem -CAkey @root.key -set_serial 2 -days 1800 -extfile @mesh.cnf -out @mesh.pem");
@@ -83,17 +84,20 @@ fn assert_refused(cluster: &Cluster, arguments: &[&str], words: &str) {
 
 #[test]
 fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
-    let (cluster, company) = (Cluster::form(1), Company::new());
+    let cluster = Cluster::form(1);
+    let company = Company::new();
     cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
     company.sign(
         "nameConstraints=critical,permitted;DNS:corp.example",
         "nameConstraints=critical,excluded;DNS:hr.corp.example",
     );
     let chain = company.path("chain.p7b");
+
     cluster.carrack(&["service", "names", "db", "--dns", "db.internal", "--dns", "db.corp.example"]).expect_output();
     for import in [&["ca", "import", &chain, "--plan"][..], &["ca", "import", &chain]] {
         assert_refused(&cluster, import, "carrack service names db --remove db.internal");
     }
+
     cluster.carrack(&["service", "names", "db", "--remove", "db.internal"]).expect_output();
     cluster.carrack(&["ca", "import", &chain]).expect_output();
     assert_refused(
@@ -102,6 +106,7 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
         "permits only names under `corp.example`",
     );
     company.wait_until_trusted(&cluster);
+
     assert_refused(&cluster, &["service", "names", "db", "--dns", "db.hr.corp.example"], "excludes `hr.corp.example`");
     assert_refused(&cluster, &["service", "names", "db", "--common-name", "db.internal"], "permits only names under");
     let served = fs::read_to_string(company.path("db/chain.pem")).expect("failed to read db/chain.pem");
@@ -125,7 +130,8 @@ fn names_outside_the_constraints_of_any_ca_in_the_chain_are_refused() {
 
 #[test]
 fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
-    let (cluster, company) = (Cluster::form(1), Company::new());
+    let cluster = Cluster::form(1);
+    let company = Company::new();
     cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
     company.sign("", AD_CS);
     company.openssl("x509 -in @mesh.pem -outform DER -out @mesh.cer");
@@ -134,6 +140,7 @@ fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
     let windows = format!("\u{feff}{}", pkcs7.replace("PKCS7", "CERTIFICATE").replace('\n', "\r\n"));
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     fs::write(company.path("certnew.p7b"), utf16).expect("failed to write the file");
+
     for files in [&["chain.p7b"][..], &["chain.p7b.pem"], &["certnew.p7b", "mesh.cer"], &["trusted.pem", "mesh.cer"]] {
         let paths: Vec<String> = files.iter().map(|name| company.path(name)).collect();
         let arguments: Vec<&str> =
@@ -152,15 +159,18 @@ fn a_chain_is_imported_from_each_format_that_ad_cs_and_openssl_export() {
 
 #[test]
 fn root_cert_takes_pkcs7_checks_names_and_can_be_written_again() {
-    let (cluster, company) = (Cluster::form(1), Company::new());
+    let cluster = Cluster::form(1);
+    let company = Company::new();
     company.generate_request("mesh");
     company.sign("nameConstraints=critical,permitted;DNS:.corp.example", "");
-    let (key, chain) =
-        (format!("PrivateKey=@{}", company.path("mesh.key")), format!("RootCert=@{}", company.path("chain.p7b")));
+    let key = format!("PrivateKey=@{}", company.path("mesh.key"));
+    let chain = format!("RootCert=@{}", company.path("chain.p7b"));
+
     cluster.carrack(&["service", "names", "db", "--dns", "corp.example"]).expect_output();
     for config in [&["ca", "config", &key, &chain, "--plan"][..], &["ca", "config", &key, &chain]] {
         assert_refused(&cluster, config, "`corp.example` is outside the name constraints");
     }
+
     cluster.carrack(&["service", "names", "db", "--remove", "corp.example"]).expect_output();
     cluster.carrack(&["ca", "config", &key, &chain]).expect_output();
     company.wait_until_trusted(&cluster);
@@ -194,7 +204,8 @@ fn a_program_that_has_loaded_an_imported_root_is_awaited_and_not_reported() {
 
 #[test]
 fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
-    let (cluster, company) = (Cluster::form(1), Company::new());
+    let cluster = Cluster::form(1);
+    let company = Company::new();
     company.generate_request("mesh");
     let config =
         [format!("PrivateKey=@{}", company.path("mesh.key")), format!("RootCert=@{}", company.path("chain.p7b"))];
@@ -202,6 +213,7 @@ fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
     company.sign("", "");
     cluster.carrack(&supply).expect_output();
     company.wait_until_trusted(&cluster);
+
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
     let root = roots["ActiveRootID"].as_str().expect("the response has no ActiveRootID");
     wait::until("a rotation", || cluster.carrack(&["ca", "rotate"]).output_or_reason());
@@ -216,7 +228,8 @@ fn a_revoked_key_is_refused_in_a_new_certificate_and_in_the_plan() {
 
 #[test]
 fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root() {
-    let (cluster, company) = (Cluster::form(2), Company::new());
+    let cluster = Cluster::form(2);
+    let company = Company::new();
     cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
     company.sign("", "");
     cluster.carrack(&["ca", "import", &company.path("chain.p7b")]).expect_output();
@@ -224,6 +237,7 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
     cluster
         .carrack(&["leaf", "revoke", "--spiffe-id", &LeafFiles::generate(&cluster, "db", company.0.path()).identity])
         .expect_output();
+
     let notes = cluster.carrack(&["ca", "revoke", "--server", "b"]).errors;
     assert!(notes.contains("replaces it with a self-signed root"), "{notes}");
     // The revoked server keeps running, but soon loses contact with the leader.
@@ -232,6 +246,7 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
         wait::holds(status["Leader"].is_null(), || status.to_string())
     });
     wait_for_problems(&cluster, &["company_root_replaced"]);
+
     let roots = cluster.any().client().read("/v1/connect/ca/roots").expect("failed to read the roots");
     cluster
         .carrack(&[
@@ -246,14 +261,17 @@ fn a_compromise_response_announces_and_reports_that_it_replaces_the_company_root
 
 #[test]
 fn an_agent_with_https_follows_a_rotation_to_a_ca_that_cannot_certify_loopback_and_reports_it() {
-    let (cluster, company) = (Cluster::form(1), Company::new());
+    let cluster = Cluster::form(1);
+    let company = Company::new();
     let mut agent = Agent::new("n1", company.0.path());
     agent.flags = vec![format!("--listen-https={}", free_address())];
     agent.start(Some(&cluster.agent_token("n1")));
     agent.wait_until_ready();
+
     cluster.carrack(&["ca", "csr", "--out", &company.path("mesh.csr")]).expect_output();
     company.sign("nameConstraints=critical,permitted;IP:10.0.0.0/255.0.0.0", "");
     cluster.carrack(&["ca", "import", &company.path("chain.p7b")]).expect_output();
+
     wait::until("a certificate without the loopback names", || {
         wait::holds(agent.log().matches("renewed the agent's client certificate").count() == 2, || agent.log())
     });

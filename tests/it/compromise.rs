@@ -50,6 +50,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
     let client = agent.client().with_token(&cluster.token);
     let before: Vec<Value> = (0..6).map(|number| expect_leaf(&client, &format!("service-{number}"))).collect();
     let [(true, former)] = &roots(&client, ROOTS)[..] else { panic!("expected one active root") };
+
     let unknown = cluster.any().command(&cluster.token, &["ca", "revoke", "--server", "nobody"]).run();
     assert_eq!(unknown.code, Some(2), "{}", unknown.errors);
     assert!(unknown.errors.contains("has this name or ID"), "{}", unknown.errors);
@@ -63,13 +64,15 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
         wait::holds(!result.errors.contains("is not removed yet"), || result.errors.clone())
             .map(|()| result.expect_json())
     });
+
     let members = carrack(&cluster, &["members", "list", "--format", "json"]);
-    assert!(members.as_array().is_some_and(|all| all.iter().all(|it| it["NodeName"] != "b")), "{members}");
+    assert!(members.as_array().is_some_and(|all| all.iter().all(|member| member["NodeName"] != "b")), "{members}");
     let issuers = carrack(&cluster, &["ca", "revoked", "--format", "json"]);
     // The revocation record is deleted together with its root. On a slow machine that may already have happened.
-    let is_over =
+    let is_root_removed =
         roots(&cluster.any().client().with_token(&cluster.token), BUNDLE).iter().all(|(_, root)| root != former);
-    assert!(issuers[0]["Reason"] == "stolen" || is_over, "{issuers}");
+    assert!(issuers[0]["Reason"] == "stolen" || is_root_removed, "{issuers}");
+
     let id = wait_for_compromise_rotation(&cluster);
     assert!(
         revoked["Rotation"].is_null() || revoked["Rotation"] == id,
@@ -81,6 +84,7 @@ fn a_compromised_server_is_revoked_removed_and_its_root_leaves_the_bundle() {
         assert!(leads_to(&leaf, new) && !leads_to(&leaf, former), "expected the leaf to chain only to the new root");
         assert!(!leads_to(before, new));
     }
+
     let again = carrack(&cluster, &["ca", "revoke", "--server", "dc1/2", "--format", "json"]);
     assert_eq!((&again["Rotation"], &again["IsMember"]), (&Value::Null, &false.into()), "{again}");
 }
@@ -102,9 +106,11 @@ fn revoking_a_server_without_an_issuer_still_rotates_the_root() {
     // The unreachable secondary blocks the root rotation, so both `ca revoke` commands find it still running.
     wan.cut();
     let revoke = || carrack(&primary, &["ca", "revoke", "--server", "b", "--format", "json"]);
-    let (first, again) = (revoke(), revoke());
+    let first = revoke();
+    let again = revoke();
     assert_eq!(first["Issuers"], serde_json::json!([]), "{first}");
     assert!(first["Rotation"].is_u64() && again["Rotation"] == first["Rotation"], "{first} {again}");
+
     wan.heal();
     assert_eq!(first["Rotation"], wait_for_compromise_rotation(&primary));
     wait_for_bundle_without(&client, &[former]);
@@ -139,6 +145,7 @@ fn the_retired_roots_of_a_compromised_server_leave_the_bundle_too() {
             scope.spawn(|| command.run().expect_output());
         }
     });
+
     let third = wait_for_bundle_without(&client, &[first, &second]);
     assert!(leads_to(&wait_for_leaf_under(&client, "web", &third), &third));
 }
@@ -151,32 +158,37 @@ fn a_compromised_server_of_a_secondary_is_revoked_from_the_primary_by_its_name()
     let secondary = Cluster::form_secondary(2, "dc2", &primary);
     let client = secondary.any().client().with_token(&secondary.token);
     let [(true, former)] = &roots(&client, BUNDLE)[..] else { panic!("expected one active root") };
-    let server_ca = || status(secondary.any(), &secondary.token).map(|it| it["ServerRoots"].to_string());
+    let server_ca = || status(secondary.any(), &secondary.token).map(|status| status["ServerRoots"].to_string());
     let former_server_ca =
         status(secondary.any(), &secondary.token).expect("failed to read the server's status")["ServerRoots"][0]["ID"]
             .to_string();
+
     // A server name is looked up only in the given datacenter, and only the secondary has a server `b`.
     let by_name = serde_json::json!({ "Datacenter": "dc1", "NodeName": "b" });
     let refused = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
-    assert_eq!(refused.as_ref().map(|answer| answer.status).ok(), Some(404), "{refused:?}");
+    assert_eq!(refused.as_ref().map(|response| response.status).ok(), Some(404), "{refused:?}");
+
     let by_name = serde_json::json!({ "Datacenter": "dc2", "NodeName": "b" });
     let first = primary.any().client().with_token(&primary.token).send("PUT", SERVER_REVOCATION, Some(&by_name));
     let first = first.expect("the HTTP request failed").json();
     assert_eq!((&first["NodeID"], first["Issuers"].as_array().map(Vec::len)), (&2.into(), Some(1)), "{first}");
+
     wait::until("the secondary to replace its server CA", || {
         let roots = server_ca()?;
         wait::holds(!roots.contains(&former_server_ca), || roots.clone())
     });
     let members = carrack(&secondary, &["members", "list", "--format", "json"]);
     assert_eq!(members.as_array().map(Vec::len), Some(1), "{members}");
+
     wait_for_compromise_rotation(&primary);
     let last = primary.carrack(&["ca", "revoke", "--server", "dc2/2", "--format", "json"]).expect_json();
     assert_eq!((&last["IsMember"], &last["Rotation"]), (&false.into(), &Value::Null), "{last}");
     for cluster in [&primary, &secondary] {
         wait_for_bundle_without(&cluster.any().client().with_token(&cluster.token), &[former]);
     }
-    let there = secondary.carrack(&["ca", "revoke", "--server", "2"]).expect_output();
-    assert!(there.contains("The server CA of this datacenter has a new root"), "{there}");
+
+    let output = secondary.carrack(&["ca", "revoke", "--server", "2"]).expect_output();
+    assert!(output.contains("The server CA of this datacenter has a new root"), "{output}");
 }
 
 /// CLI processes start too far apart to race reliably, so this test releases HTTP requests from a barrier.
@@ -185,20 +197,24 @@ fn concurrent_server_ca_rotations_after_a_removal_create_one_root_and_all_succee
     const CLIENTS: usize = 16;
     let cluster = Cluster::form(2);
     remove_second(&cluster);
-    let (barrier, body) = (std::sync::Barrier::new(CLIENTS), serde_json::json!({ "RemovedNodeID": 2 }));
+
+    let barrier = std::sync::Barrier::new(CLIENTS);
+    let body = serde_json::json!({ "RemovedNodeID": 2 });
     let clients = [(); CLIENTS].map(|()| cluster.any().client().with_token(&cluster.token));
-    let ask = |client: Http| {
+    let request_rotation = |client: Http| {
         barrier.wait();
-        let answer =
+        let response =
             client.send("PUT", "/v1/carrack/ca/server-ca-rotation", Some(&body)).expect("the HTTP request failed");
-        assert_eq!(answer.status, 200, "{}", answer.body);
-        answer.json()
+        assert_eq!(response.status, 200, "{}", response.body);
+        response.json()
     };
-    let answers = std::thread::scope(|scope| {
+
+    let responses = std::thread::scope(|scope| {
         clients
-            .map(|client| scope.spawn(|| ask(client)))
+            .map(|client| scope.spawn(|| request_rotation(client)))
             .map(|thread| thread.join().expect("the request's thread panicked"))
     });
-    assert_eq!(answers.iter().filter(|answer| answer["IsNew"] == true).count(), 1, "{answers:?}");
-    assert!(answers.iter().all(|answer| answer["RootID"] == answers[0]["RootID"]), "{answers:?}");
+
+    assert_eq!(responses.iter().filter(|response| response["IsNew"] == true).count(), 1, "{responses:?}");
+    assert!(responses.iter().all(|response| response["RootID"] == responses[0]["RootID"]), "{responses:?}");
 }

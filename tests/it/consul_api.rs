@@ -26,13 +26,13 @@ fn management_client(cluster: &Cluster, position: usize) -> Http {
 }
 
 fn get(client: &Http, path: &str, status: u16) -> HttpResponse {
-    let answer = client.send("GET", path, None).unwrap_or_else(|error| panic!("{path}: {error}"));
-    assert_eq!(answer.status, status, "{path}: {}", answer.body);
-    answer
+    let response = client.send("GET", path, None).unwrap_or_else(|error| panic!("{path}: {error}"));
+    assert_eq!(response.status, status, "{path}: {}", response.body);
+    response
 }
 
-fn index(answer: &HttpResponse) -> u64 {
-    answer
+fn index(response: &HttpResponse) -> u64 {
+    response
         .header("x-consul-index")
         .and_then(|index| index.parse().ok())
         .expect("the response has no valid X-Consul-Index header")
@@ -42,7 +42,7 @@ fn every_server_returns_the_same_roots(cluster: &Cluster) {
     let mut seen = Vec::new();
     for server in &cluster.servers {
         let client = server.client();
-        let answer = get(&client, "/v1/connect/ca/roots", 200);
+        let response = get(&client, "/v1/connect/ca/roots", 200);
         for (name, value) in [
             ("content-type", "application/json"),
             ("x-consul-knownleader", "true"),
@@ -50,9 +50,10 @@ fn every_server_returns_the_same_roots(cluster: &Cluster) {
             ("x-consul-effective-consistency", "leader"),
             ("x-consul-default-acl-policy", "deny"),
         ] {
-            assert_eq!(answer.header(name), Some(value), "wrong {name} header in {}", server.name);
+            assert_eq!(response.header(name), Some(value), "wrong {name} header in {}", server.name);
         }
-        let roots = answer.json();
+
+        let roots = response.json();
         let bundle = get(&client, "/v1/connect/ca/roots?pem=true", 200);
         assert_eq!(bundle.header("content-type"), Some("application/pem-certificate-chain"));
         // The PEM bundle must end with a newline. Consul's did not, which broke concatenated files.
@@ -60,11 +61,13 @@ fn every_server_returns_the_same_roots(cluster: &Cluster) {
         assert!(bundle.body.ends_with("\n-----END CERTIFICATE-----\n"), "{}", bundle.body);
         assert_eq!(bundle.body, roots["Roots"][0]["RootCert"].as_str().expect("the root has no RootCert"));
         assert_eq!(get(&client, "/v1/connect/ca/roots?pem=0", 200).json(), roots);
-        let of_agent = get(&client, "/v1/agent/connect/ca/roots", 200);
-        assert_eq!((of_agent.json(), of_agent.header("x-cache")), (roots.clone(), Some("HIT")));
-        assert!(of_agent.header("age").is_some());
-        seen.push((index(&answer), roots));
+
+        let agent_response = get(&client, "/v1/agent/connect/ca/roots", 200);
+        assert_eq!((agent_response.json(), agent_response.header("x-cache")), (roots.clone(), Some("HIT")));
+        assert!(agent_response.header("age").is_some());
+        seen.push((index(&response), roots));
     }
+
     seen.dedup();
     assert_eq!(seen.len(), 1, "the servers returned different roots or indexes: {seen:?}");
     let root = &seen[0].1["Roots"][0];
@@ -78,6 +81,7 @@ fn every_server_reports_the_same_leader_and_peers(cluster: &Cluster) {
         cluster.servers.iter().find(|server| server.name == leader).expect("the leader is not in the cluster");
     let mut expected: Vec<String> = cluster.servers.iter().map(|server| server.raft.to_string()).collect();
     expected.sort();
+
     for (position, server) in cluster.servers.iter().enumerate() {
         let client = server.client();
         assert_eq!(get(&client, "/v1/status/leader", 200).json(), json!(leading.raft.to_string()));
@@ -86,6 +90,7 @@ fn every_server_reports_the_same_leader_and_peers(cluster: &Cluster) {
         let mut peers = peers;
         peers.sort();
         assert_eq!(peers, expected);
+
         let raft = get(&management_client(cluster, position), "/v1/operator/raft/configuration", 200).json();
         let members = raft["Servers"].as_array().expect("the Raft configuration has no Servers list");
         assert!(raft["Index"].as_u64().is_some_and(|index| index > 0), "{raft}");
@@ -94,6 +99,7 @@ fn every_server_reports_the_same_leader_and_peers(cluster: &Cluster) {
             assert_eq!((&member["Voter"], &member["ProtocolVersion"]), (&json!(true), &json!("3")));
             assert_eq!(member["Leader"], json!(member["Node"] == *leader), "{member}");
         }
+
         let own = get(&management_client(cluster, position), "/v1/agent/self", 200).json();
         assert_eq!((&own["Config"]["Datacenter"], &own["Config"]["NodeName"]), (&json!("dc1"), &json!(server.name)));
     }
@@ -102,9 +108,10 @@ fn every_server_reports_the_same_leader_and_peers(cluster: &Cluster) {
 fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
     let client = management_client(cluster, 1);
     let path = "/v1/agent/connect/ca/leaf/web";
-    let answer = get(&client, path, 200);
-    assert_eq!((answer.header("x-cache"), answer.header("cache-control")), (Some("MISS"), Some("no-store")));
-    let leaf = answer.json();
+    let response = get(&client, path, 200);
+    assert_eq!((response.header("x-cache"), response.header("cache-control")), (Some("MISS"), Some("no-store")));
+
+    let leaf = response.json();
     let fields: Vec<&str> =
         leaf.as_object().expect("the leaf is not a JSON object").keys().map(String::as_str).collect();
     let expected = [
@@ -119,7 +126,8 @@ fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
         "ValidBefore",
     ];
     assert_eq!(fields, expected);
-    assert_eq!(leaf["ModifyIndex"], json!(index(&answer)));
+    assert_eq!(leaf["ModifyIndex"], json!(index(&response)));
+
     let certificates = pem::decode_certificates(leaf["CertPEM"].as_str().expect("the leaf has no CertPEM"))
         .expect("failed to decode the certificate chain");
     assert_eq!(certificates.len(), 2, "expected the leaf and its issuer, without the root");
@@ -133,21 +141,24 @@ fn a_leaf_includes_its_key_and_is_cached(cluster: &Cluster) {
     let cached = get(&client, path, 200);
     assert_eq!((cached.json(), cached.header("x-cache")), (leaf.clone(), Some("HIT")));
     assert!(cached.header("age").is_some());
+
     let start = wait::now();
-    let blocked = get(&client, &format!("{path}?index={}&wait=1s", index(&answer)), 200);
+    let blocked = get(&client, &format!("{path}?index={}&wait=1s", index(&response)), 200);
     assert!(start.elapsed().as_secs() >= 1, "{:?}", start.elapsed());
-    assert_eq!((blocked.json(), index(&blocked)), (leaf.clone(), index(&answer)));
-    let behind = get(&client, &format!("{path}?index={}&wait=15s", index(&answer) - 1), 200);
+    assert_eq!((blocked.json(), index(&blocked)), (leaf.clone(), index(&response)));
+    let behind = get(&client, &format!("{path}?index={}&wait=15s", index(&response) - 1), 200);
     assert_eq!(behind.json(), leaf);
+
     // Each server caches its own leaves, whose keys it shares with no other server. A later leaf has a higher index.
     let other = get(&management_client(cluster, 2), path, 200);
     assert_ne!(other.json()["SerialNumber"], leaf["SerialNumber"]);
-    assert!(index(&other) > index(&answer));
+    assert!(index(&other) > index(&response));
+
     let other_token = json!({ "ServiceIdentities": [{ "ServiceName": "web" }] });
     let created = client.send("PUT", "/v1/acl/token", Some(&other_token)).expect("the HTTP request failed").json();
-    let of_other =
+    let other_client =
         cluster.servers[1].client().with_token(created["SecretID"].as_str().expect("the token has no SecretID"));
-    assert_ne!(get(&of_other, path, 200).json()["SerialNumber"], leaf["SerialNumber"], "two tokens share a leaf");
+    assert_ne!(get(&other_client, path, 200).json()["SerialNumber"], leaf["SerialNumber"], "two tokens share a leaf");
 }
 
 fn the_ca_configuration_round_trips(cluster: &Cluster) {
@@ -155,6 +166,7 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
     let put = |position: usize, body: &Value| {
         management_client(cluster, position).send("PUT", path, Some(body)).expect("the HTTP request failed")
     };
+
     let before = get(&management_client(cluster, 0), path, 200).json();
     assert_eq!(before["Provider"], "consul");
     for (key, value) in [
@@ -168,10 +180,12 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
     ] {
         assert_eq!(before["Config"][key], value, "{key}");
     }
+
     // Writing the configuration back unmodified, through any server, changes nothing.
     let same = put(1, &before);
     assert_eq!((same.status, &*same.body), (200, ""));
     assert_eq!(get(&management_client(cluster, 2), path, 200).json(), before);
+
     // Consul's CLI and Terraform send the configuration keys in snake case.
     let changed = json!({ "Provider": "consul", "Config": { "leaf_cert_ttl": "36h0m0s", "rotation_period": "" } });
     assert_eq!(put(2, &changed).status, 200);
@@ -180,6 +194,7 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
     assert_eq!(after.json()["Effective"]["LeafCertTTL"], "36h");
     assert!(after.json()["ModifyIndex"].as_u64() > before["ModifyIndex"].as_u64());
     assert_eq!(json!(index(&after)), after.json()["ModifyIndex"]);
+
     let mut services = 0..;
     wait::until("a leaf with the new TTL", || {
         let service = services.next().unwrap_or_default();
@@ -190,6 +205,7 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
         let hours = facts.not_after.since(facts.not_before).as_secs().div_ceil(3600);
         wait::holds((36..=37).contains(&hours), || format!("{hours} h"))
     });
+
     let refusals = [
         (json!({ "Provider": "external", "Config": {} }), 501),
         (json!({ "Provider": "vault", "Config": {} }), 400),
@@ -200,8 +216,8 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
     ];
     for (body, status) in refusals {
         for position in 0..3 {
-            let answer = put(position, &body);
-            assert_eq!(answer.status, status, "{body}: {}", answer.body);
+            let response = put(position, &body);
+            assert_eq!(response.status, status, "{body}: {}", response.body);
         }
     }
     assert_eq!(
@@ -209,11 +225,12 @@ fn the_ca_configuration_round_trips(cluster: &Cluster) {
         after.json(),
         "a rejected write changed the configuration"
     );
+
     let stale = put(0, &before);
     assert_eq!(stale.status, 409, "expected a conflict for an outdated ModifyIndex: {}", stale.body);
-    let mut back = before.clone();
-    back["ModifyIndex"] = after.json()["ModifyIndex"].clone();
-    assert_eq!(put(0, &back).status, 200);
+    let mut restored = before.clone();
+    restored["ModifyIndex"] = after.json()["ModifyIndex"].clone();
+    assert_eq!(put(0, &restored).status, 200);
     assert_eq!(get(&management_client(cluster, 1), path, 200).json()["Config"], before["Config"]);
 }
 
@@ -230,18 +247,21 @@ fn queries_block_until_something_changes(cluster: &Cluster) {
                 scope.spawn(move || get(&client, path, 200))
             })
             .collect();
+
         let body = json!({ "Name": "wakes", "Rules": "" });
         let created =
             management_client(cluster, 2).send("PUT", "/v1/acl/policy", Some(&body)).expect("the HTTP request failed");
         assert_eq!(created.status, 200, "{}", created.body);
         waiting.into_iter().map(|query| query.join().expect("the blocking query's thread panicked")).collect::<Vec<_>>()
     });
-    for answer in woken {
-        assert!(index(&answer) > index(&before));
-        let names = answer.json();
+
+    for response in woken {
+        assert!(index(&response) > index(&before));
+        let names = response.json();
         let names: Vec<&str> = names.as_array().into_iter().flatten().filter_map(|row| row["Name"].as_str()).collect();
         assert!(names.contains(&"wakes"), "{names:?}");
     }
+
     // A blocking query for an index that is never reached times out and returns the current index.
     let future = get(&management_client(cluster, 0), "/v1/acl/policies?wait=1s&index=18446744073709551615", 200);
     assert!(index(&future) > index(&before) && index(&future) < 1_000_000);
@@ -251,17 +271,19 @@ fn query_parameters_behave_as_in_consul(cluster: &Cluster) {
     for position in 0..3 {
         let client = management_client(cluster, position);
         for (query, mode) in [("stale", "stale"), ("consistent", "consistent"), ("", "leader"), ("dc=dc1", "leader")] {
-            let answer = get(&client, &format!("/v1/connect/ca/roots?{query}"), 200);
-            assert_eq!(answer.header("x-consul-effective-consistency"), Some(mode), "{query}");
-            assert_eq!(answer.header("x-consul-knownleader"), Some("true"), "{query}");
-            assert!(answer.header("x-consul-lastcontact").is_some_and(|age| age.parse::<u64>().is_ok()), "{query}");
+            let response = get(&client, &format!("/v1/connect/ca/roots?{query}"), 200);
+            assert_eq!(response.header("x-consul-effective-consistency"), Some(mode), "{query}");
+            assert_eq!(response.header("x-consul-knownleader"), Some("true"), "{query}");
+            assert!(response.header("x-consul-lastcontact").is_some_and(|age| age.parse::<u64>().is_ok()), "{query}");
         }
+
         let refused = get(&client, "/v1/connect/ca/roots?stale&consistent", 400);
         assert!(refused.body.starts_with("Cannot specify ?stale with ?consistent"), "{}", refused.body);
         let pretty = get(&client, "/v1/connect/ca/roots?pretty", 200);
         assert!(pretty.body.starts_with("{\n    \""), "{}", pretty.body);
         get(&client, "/v1/connect/ca/roots?dc=elsewhere", 500);
     }
+
     let client = cluster.servers[0].client();
     get(&client, &format!("/v1/acl/tokens?token={}", cluster.token), 200);
     get(&client, "/v1/acl/tokens?token=", 403);
@@ -278,12 +300,14 @@ fn stale_reads_and_monitoring_work_without_a_quorum(cluster: &mut Cluster) {
         let status = client.read("/v1/carrack/status")?;
         wait::holds(status["Leader"].is_null(), || status["Leader"].to_string())
     });
+
     std::thread::scope(|scope| {
         // These requests block while they wait for a leader, so run them concurrently with the other checks.
         let read = scope.spawn(|| get(&client, "/v1/connect/ca/roots", 503));
         let unrecorded = scope.spawn(|| get(&client, "/v1/agent/connect/ca/leaf/new", 503));
         let command = cluster.servers[0].command(&cluster.token, &["acl", "token", "list"]);
         let listed = scope.spawn(|| command.run());
+
         let stale = get(&client, "/v1/connect/ca/roots?stale", 200);
         assert_eq!(stale.header("x-consul-knownleader"), Some("false"));
         assert_eq!(stale.header("x-consul-effective-consistency"), Some("stale"));
@@ -293,6 +317,7 @@ fn stale_reads_and_monitoring_work_without_a_quorum(cluster: &mut Cluster) {
         get(&client, "/metrics", 200);
         assert!(get(&client, "/readyz", 503).body.contains("no leader is known"));
         assert_eq!(get(&client, "/v1/agent/connect/ca/leaf/kept", 200).json(), cached, "expected the cached leaf");
+
         let refused = read.join().expect("the request's thread panicked");
         assert_eq!((&*refused.body, refused.header("retry-after")), ("No cluster leader", Some("1")));
         let listed = listed.join().expect("the request's thread panicked");

@@ -38,6 +38,7 @@ impl Leaf {
         let serial = text(&leaf["SerialNumber"]);
         let records =
             wait::until("the issuance record", || client.read(&format!("/v1/carrack/leaves?serial={serial}")));
+
         let file = NamedTempFile::new().expect("failed to create a temporary file");
         write(file.path(), &text(&leaf["CertPEM"]));
         Self { serial, issuer: text(&records["Leaves"][0]["Issuer"]), file }
@@ -85,7 +86,8 @@ impl Verifier {
 /// Starts `leaf get --renew --crl`, and waits until its own certificate verifies.
 #[track_caller]
 fn subscribe(cluster: &Cluster, directory: &Path) -> (Renewal, Verifier) {
-    let (renewal, verifier) = (Renewal::start(cluster, "web", directory, &["--crl"]), Verifier(directory.into()));
+    let renewal = Renewal::start(cluster, "web", directory, &["--crl"]);
+    let verifier = Verifier(directory.into());
     wait::until("the first CRLs", || {
         verifier.check(renewal.leaf().as_ref(), VALID).map_err(|error| error + &renewal.log())
     });

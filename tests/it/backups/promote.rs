@@ -55,7 +55,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     let mut other = Cluster::form_secondary(1, "dc3", &old);
     let agents = [agent(&promoted, "two", &directory), agent(&other, "three", &directory)];
     let hosts = agents.each_ref().map(|agent| agent.client().with_token(&old.token));
-    let [kept, leaked] = [(); 2].map(|()| put(&old, "/v1/acl/token", &json!({})));
+    let [valid_token, leaked] = [(); 2].map(|()| put(&old, "/v1/acl/token", &json!({})));
     old.carrack(&["intention", "create", "web", "db", "--allow"]).expect_output();
     let local = put(&other, "/v1/acl/token", &json!({ "Local": true }));
     wait_for_token(&promoted, &leaked, true);
@@ -64,6 +64,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         let federation = client(&promoted).read("/v1/carrack/federation")?.to_string();
         wait::holds(federation.contains("dc3"), || federation)
     });
+
     expect_failure(&promoted.carrack(&["federation", "promote"]), "is reachable");
     expect_handshakes(&hosts);
 
@@ -72,6 +73,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     promoted.kill_all();
     old.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
     wait_for_token(&other, &leaked, false);
+
     old.kill_all();
     promoted.servers[0].start(Start::Again);
     promoted.servers[0].wait_until_ready();
@@ -85,6 +87,7 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         promoted.servers[0].start(Start::Again);
         promoted.servers[0].wait_until_ready();
     }
+
     expect_failure(&promoted.any().carrack("", &["acl", "bootstrap"]), "no longer allowed");
     let created = put(&promoted, "/v1/acl/token", &json!({}));
     assert_eq!(roots(&promoted)[0], first_root, "the root changed before dc3 was reattached");
@@ -98,8 +101,9 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
         wait::holds(is_renewed && roots(&other)[0] != first_root, String::new)
     });
     expect_handshakes(&hosts);
+
     for cluster in [&promoted, &other] {
-        for (token, is_valid) in [(&kept, true), (&created, true), (&leaked, false)] {
+        for (token, is_valid) in [(&valid_token, true), (&created, true), (&leaked, false)] {
             wait_for_token(cluster, token, is_valid);
         }
         client(cluster)
@@ -112,9 +116,10 @@ fn a_promoted_secondary_replaces_the_root_without_a_failed_handshake_and_fences_
     old.servers[0].start(Start::Again);
     wait_for_problems(&old, |problems| problems.contains("this datacenter is fenced"));
     assert!(client(&old).read("/v1/agent/connect/ca/leaf/new").is_err());
-    for command in [&["ca", "unhalt"][..], &["acl", "token", "delete", &text(&kept, "AccessorID")]] {
+    for command in [&["ca", "unhalt"][..], &["acl", "token", "delete", &text(&valid_token, "AccessorID")]] {
         expect_failure(&old.carrack(command), "this datacenter is fenced");
     }
+
     reattach(&mut old, "dc1", &promoted);
     wait_for_token(&old, &created, true);
     new_leaf(&client(&old), "new");
@@ -154,7 +159,9 @@ fn a_promotion_with_a_backup_keeps_the_root() {
     let operator = Operator::new();
     let mut old = operator.form(1);
     let mut promoted = Cluster::form_secondary(1, "dc2", &old);
-    let (root, backup) = (roots(&old), operator.save(&old, "dc1.snap"));
+    let root = roots(&old);
+    let backup = operator.save(&old, "dc1.snap");
+
     old.kill_all();
     let key = operator.path("recovery.key");
     let flags = ["--plan", "--pause-before=activate", "--snapshot", &backup, "--recovery-key", &key];
@@ -175,13 +182,16 @@ fn a_promotion_with_a_backup_keeps_the_root() {
 
 #[test]
 fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_is_supplied() {
-    let (operator, directory) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
+    let operator = Operator::new();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let mut old = operator.form(1);
     let mut promoted = Cluster::form_secondary(1, "dc2", &old);
     let config = json!({ "JWKSURL": "https://127.0.0.1:1/keys", "BoundAudiences": ["carrack"] });
     put(&old, "/v1/acl/auth-method", &json!({ "Name": "ci", "Type": "jwt", "Config": config }));
     put(&old, "/v1/acl/binding-rule", &json!({ "AuthMethod": "ci", "BindType": "service", "BindName": "build" }));
-    let (root, backup) = (roots(&old), operator.save(&old, "dc1.snap"));
+    let root = roots(&old);
+    let backup = operator.save(&old, "dc1.snap");
+
     agent(&promoted, "asleep", &directory).kill();
     old.kill_all();
     promoted.carrack(&["federation", "promote"]).expect_output();
@@ -190,15 +200,17 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
 
     let key = operator.path("recovery.key");
     let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
-    let ended = promoted.carrack(&promote);
-    assert!(ended.output.contains("dc2 has its key") && ended.errors.contains("add --auth-methods"), "{ended:?}");
+    let result = promoted.carrack(&promote);
+    assert!(result.output.contains("dc2 has its key") && result.errors.contains("add --auth-methods"), "{result:?}");
     assert_eq!(roots(&promoted), root);
     promoted.add("b");
     promoted.wait_until_all_issue();
     let again = run_json(&promoted, &["ca", "restore-key", "--snapshot", &backup, "--recovery-key", &key]);
     assert_eq!(again["Restored"], json!([]));
+
     let other = Operator::new();
-    let (unrelated, other_key) = (other.save(&other.form(1), "unrelated.snap"), other.path("recovery.key"));
+    let unrelated = other.save(&other.form(1), "unrelated.snap");
+    let other_key = other.path("recovery.key");
     let refused = promoted.carrack(&[
         "federation",
         "promote",
@@ -209,6 +221,7 @@ fn a_rotation_after_a_lost_key_waits_for_a_stopped_agent_and_ends_when_the_key_i
         "--auth-methods",
     ]);
     assert!(refused.code == Some(2) && refused.errors.contains("not of the former primary"), "{refused:?}");
+
     for _ in 0..2 {
         promoted.carrack(&[&promote[..], &["--auth-methods"]].concat()).expect_output();
     }
@@ -222,7 +235,9 @@ fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
     let operator = Operator::new();
     let mut old = operator.form(1);
     let promoted = Cluster::form_secondary(1, "dc2", &old);
-    let (root, key) = (roots(&old).remove(0), export_root_key(&operator, &old));
+    let root = roots(&old).remove(0);
+    let key = export_root_key(&operator, &old);
+
     old.kill_all();
     promoted.carrack(&["federation", "promote"]).expect_output();
     wait::until("the new root", || wait::holds(roots(&promoted)[0] != root, String::new));
@@ -231,6 +246,7 @@ fn a_retired_primary_steps_down_for_the_successors_token_in_one_restart() {
     wait::until("the revocation", || {
         promoted.carrack(&["ca", "revoke", "--root", &root, "--force"]).output_or_reason()
     });
+
     // After this command, the promoted datacenter stops dialing the former primary. Only the federation token can then
     // demote the former primary to a secondary.
     promoted.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
@@ -246,7 +262,9 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
     let mut dc1 = operator.form(1);
     let mut dc2 = Cluster::form_secondary(1, "dc2", &dc1);
     dc2.carrack(&["ca", "recovery-key", &operator.recipient]).expect_output();
-    let (root, key) = (roots(&dc1), operator.path("recovery.key"));
+    let root = roots(&dc1);
+    let key = operator.path("recovery.key");
+
     let switch = |from: &mut Cluster, name: &str, to: &Cluster| {
         let token = put(from, "/v1/acl/token", &json!({}));
         wait_for_token(to, &token, true);
@@ -254,6 +272,7 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
         let promote = ["federation", "promote", "--snapshot", &backup, "--recovery-key", &key];
         let plan = run_json(to, &[&promote[..], &["--plan"]].concat());
         assert!(plan["PrimaryReachable"] == true && plan["HasRootKey"] == true && plan["LastContact"].is_string());
+
         from.servers[0].stop();
         assert_eq!(run_json(to, &promote)["Promoted"], true);
         from.servers[0].start(Start::Again);
@@ -261,6 +280,7 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
         reattach(from, name, to);
         wait_for_token(from, &put(to, "/v1/acl/token", &json!({})), true);
         to.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
+
         for cluster in [from, to] {
             wait_for_token(cluster, &token, true);
             new_leaf(&client(cluster), &format!("after-{name}"));
@@ -268,6 +288,7 @@ fn a_planned_switchover_and_a_failback_keep_the_root_and_the_tokens() {
         }
         wait_for_problems(to, |problems| problems == "[]");
     };
+
     switch(&mut dc1, "dc1", &dc2);
     switch(&mut dc2, "dc2", &dc1);
 }
@@ -282,6 +303,7 @@ fn a_second_promotion_is_refused_or_reported() {
         client(&dc2).read("/v1/connect/ca/roots?dc=dc3")?;
         client(&dc3).read("/v1/connect/ca/roots?dc=dc2")
     });
+
     old.kill_all();
     dc2.carrack(&["federation", "promote"]).expect_output();
     expect_failure(&dc3.carrack(&["federation", "promote"]), "`dc2` has already been promoted");
@@ -293,6 +315,7 @@ fn a_second_promotion_is_refused_or_reported() {
     for cluster in [&dc2, &dc3] {
         wait_for_problems(cluster, |problems| problems.contains("was promoted too"));
     }
+
     reattach(&mut dc3, "dc3", &dc2);
     for cluster in [&dc2, &dc3] {
         wait_for_problems(cluster, |problems| !problems.contains("was promoted too"));
@@ -302,17 +325,20 @@ fn a_second_promotion_is_refused_or_reported() {
 
 #[test]
 fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_exported_root() {
-    let (operator, directory) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
+    let operator = Operator::new();
+    let directory = TempDir::new().expect("failed to create a temporary directory");
     let flags = ["--recovery-recipient", &operator.recipient, "--trust-domain", "mesh.example"];
     let mut old = Cluster::form_with(1, &flags);
     let mut secondary = Cluster::form_secondary(1, "dc2", &old);
     let mut agent = agent(&old, "host", &directory);
-    let (root, local) = (roots(&old).remove(0), put(&secondary, "/v1/acl/token", &json!({ "Local": true })));
+    let root = roots(&old).remove(0);
+    let local = put(&secondary, "/v1/acl/token", &json!({ "Local": true }));
     let serial = text(&new_leaf(&client(&old), "stolen"), "SerialNumber");
     old.carrack(&["leaf", "revoke", &serial]).expect_output();
     wait::until("the revocation", || {
         wait::holds(run_json(&secondary, &["leaf", "revoked"]).to_string().contains(&serial), String::new)
     });
+
     export_root_key(&operator, &old);
     old.kill_all();
 
@@ -328,6 +354,7 @@ fn a_secondary_and_an_agent_reattach_to_a_primary_that_was_rebuilt_from_an_expor
     wait_for_token(&secondary, &local, true);
     new_leaf(&client(&secondary), "web");
     assert!(run_json(&rebuilt, &["leaf", "revoked"]).to_string().contains(&serial));
+
     agent.kill();
     agent.start(Some(&rebuilt.agent_token("host")));
     new_leaf(&agent.client().with_token(&rebuilt.token), "web");

@@ -23,12 +23,14 @@ pub(crate) fn recover(cluster: &mut Cluster, operator: &Operator, backup: &str, 
     let mut server = Server::new(name, operator.directory());
     let output = server.recover_command(backup, &operator.path("recovery.key")).run().expect_output();
     assert!(output.contains("missing from the issuance log"), "{output}");
+
     server.start(Start::Again);
     wait::until("the server to be ready, or to wait for other datacenters", || {
         let ready = server.client().send("GET", "/readyz", None)?;
         let is_on_hold = ready.body.contains("waits for the revocations") && !ready.body.contains("no leader");
         wait::holds(ready.status == 200 || is_on_hold, || ready.body)
     });
+
     let lost = std::mem::replace(&mut cluster.servers, vec![server]);
     crate::audit::one(cluster, &["--action", "cluster.recover"]);
     lost
@@ -53,13 +55,15 @@ fn rotate_server_ca(cluster: &Cluster) {
 
 #[test]
 fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
-    let (operator, hosts) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
+    let operator = Operator::new();
+    let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = agent(&primary, "host", &hosts);
-    let [kept, leaked] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
+    let [valid_token, leaked] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
     wait_for_token(&secondary, &leaked, true);
-    let (first_root, backup) = (roots(&primary).remove(0), operator.save(&primary, "old.snap"));
+    let first_root = roots(&primary).remove(0);
+    let backup = operator.save(&primary, "old.snap");
 
     // The changes below happen after the backup, so the backup does not contain them.
     primary.carrack(&["acl", "token", "delete", &text(&leaked, "AccessorID")]).expect_output();
@@ -71,6 +75,7 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
     wait_for_token(&secondary, &leaked, false);
     let second_root = roots(&primary).remove(0);
     wait::until("the secondary to drop the root", || wait::holds(roots(&secondary) == [&*second_root], String::new));
+
     let server_ca = operator.path("server-ca.pem");
     fs::copy(primary.any().data_directory().join("server-ca.pem"), &server_ca).expect("failed to copy server-ca.pem");
     let last_index =
@@ -84,6 +89,7 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
             > last_index
     );
     wait_for_problems(&primary, |problems| problems.contains("datacenter `dc2` has not connected"));
+
     point_to(&mut secondary, &primary);
     agent.kill();
     agent.flags.extend(["--server-address".into(), primary.any().grpc.to_string()]);
@@ -91,15 +97,19 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
 
     wait_for_token(&primary, &leaked, false);
     wait::until("both datacenters to issue under a third root", || {
-        let (here, there) = (roots(&primary), roots(&secondary));
-        wait::holds(here == there && here[1..] == [&*second_root], || format!("{here:?} and {there:?}"))
+        let primary_roots = roots(&primary);
+        let secondary_roots = roots(&secondary);
+        wait::holds(primary_roots == secondary_roots && primary_roots[1..] == [&*second_root], || {
+            format!("{primary_roots:?} and {secondary_roots:?}")
+        })
     });
     for cluster in [&primary, &secondary] {
-        wait_for_token(cluster, &kept, true);
+        wait_for_token(cluster, &valid_token, true);
         wait_for_token(cluster, &leaked, false);
         assert!(run_json(cluster, &["leaf", "revoked"]).to_string().contains(&serial));
         new_leaf(&client(cluster), "after");
     }
+
     new_leaf(&agent.client().with_token(&primary.token), "through-agent");
     let https = Carrack::new(["members", "list"]).env("CARRACK_HTTP_ADDR", format!("https://{}", primary.any().https));
     https.env("CARRACK_CACERT", &server_ca).env("CARRACK_TOKEN", &primary.token).run().expect_output();
@@ -114,16 +124,20 @@ fn a_recovered_primary_keeps_its_peers_and_their_revocations() {
 fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
     let operator = Operator::new();
     let mut cluster = operator.form(1);
-    let (root, backup) = (roots(&cluster), operator.save(&cluster, "one.snap"));
+    let root = roots(&cluster);
+    let backup = operator.save(&cluster, "one.snap");
     cluster.add("b");
+
     let mut lost = recover(&mut cluster, &operator, &backup, "first");
     assert_eq!(roots(&cluster), root);
+
     // Start the lost server that the backup does not list first. It must be reachable when the listed server forwards
     // the proof that the datacenter was recovered.
     for server in lost.iter_mut().rev() {
         server.start(Start::Again);
         wait::until("the server to listen", || server.client().send("GET", "/livez", None));
     }
+
     for server in &lost {
         let is_fenced = |server: &Server| {
             let ready = server.client().send("GET", "/readyz", None)?;
@@ -140,6 +154,7 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
     assert!(
         cluster.any().status(&cluster.token).expect("failed to read the server's status")["NodeId"].as_u64() > first_id
     );
+
     wait_for_problems(&cluster, |problems| problems.contains("can still sign"));
     cluster.carrack(&["ca", "dismiss-lost-servers"]).expect_output();
     wait_for_problems(&cluster, |problems| problems == "[]");
@@ -147,12 +162,14 @@ fn servers_that_return_are_fenced_even_if_the_backup_does_not_list_them() {
 
 #[test]
 fn agents_and_secondaries_leave_a_fenced_server() {
-    let (operator, hosts) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
+    let operator = Operator::new();
+    let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = agent(&primary, "host", &hosts);
     let token = put(&primary, "/v1/acl/token", &json!({ "ServiceIdentities": [{ "ServiceName": "web" }] }));
     let backup = operator.save(&primary, "one.snap");
+
     secondary.kill_all();
     agent.kill();
     let mut lost = recover(&mut primary, &operator, &backup, "new");
@@ -195,6 +212,7 @@ fn a_recovered_secondary_follows_its_primary_again() {
     recover(&mut secondary, &operator, &backup, "new");
     wait_for_token(&secondary, &local, true);
     wait_for_token(&secondary, &put(&primary, "/v1/acl/token", &json!({})), true);
+
     // Roots replicate independently of tokens, and a secondary activates a root only once it has issuers under it.
     let active = roots(&primary).remove(0);
     wait::until("the secondary to activate the new root", || {
@@ -208,16 +226,20 @@ fn a_recovered_secondary_follows_its_primary_again() {
 fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
     let operator = Operator::new();
     let mut cluster = operator.form(1);
-    let (backup, key) = (operator.save(&cluster, "old.snap"), operator.path("recovery.key"));
+    let backup = operator.save(&cluster, "old.snap");
+    let key = operator.path("recovery.key");
     let drill = Carrack::new(["snapshot", "recover", &backup, "--recovery-key", &key, "--drill"]);
     let scratch = TempDir::new().expect("failed to create a temporary directory");
     assert!(drill.env("TMPDIR", scratch.path()).run().expect_output().contains("/svc/carrack-drill"));
     assert_eq!(fs::read_dir(scratch.path()).expect("failed to list the directory").count(), 0);
+
     let first_root = roots(&cluster).remove(0);
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
-    let (later_root, bundle) = (roots(&cluster).remove(0), operator.path("roots.pem"));
+    let later_root = roots(&cluster).remove(0);
+    let bundle = operator.path("roots.pem");
     fs::write(&bundle, cluster.carrack(&["ca", "roots", "--pem"]).expect_output())
         .expect("failed to save the trust bundle");
+
     cluster.kill_all();
     expect_failure(&cluster.servers[0].recover_command(&backup, &key).run(), "is not empty");
     cluster.servers[0].flags = vec!["--once".into()];
@@ -233,6 +255,7 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
             && child.try_wait().expect("failed to poll the child process").is_none()
         {}
         child.kill().and_then(|()| child.wait()).expect("failed to kill the command");
+
         server.recover_command(&backup, &key).run().expect_output();
         server.flags.clear();
         server.start(Start::Again);
@@ -241,6 +264,7 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
         assert_eq!(roots(&cluster), [&*first_root, &*later_root]);
         cluster.kill_all();
     }
+
     cluster.servers[0].flags = vec!["--once".into()];
     let repeated = cluster.servers[0].recover_command(&operator.path("deleted.snap"), &key).run().expect_output();
     assert!(repeated.contains("already recovered"), "{repeated}");
@@ -248,12 +272,15 @@ fn a_recovery_that_is_killed_can_be_repeated_and_keeps_a_later_root_trusted() {
 
 #[test]
 fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
-    let (leaked, new, hosts) =
-        (Operator::new(), Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
+    let leaked = Operator::new();
+    let new = Operator::new();
+    let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = leaked.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let mut agent = agent(&primary, "host", &hosts);
-    let (old_root, backup) = (roots(&primary).remove(0), leaked.save(&primary, "stolen.snap"));
+    let old_root = roots(&primary).remove(0);
+    let backup = leaked.save(&primary, "stolen.snap");
+
     primary.carrack(&["ca", "recovery-key", &new.recipient]).expect_output();
     rotate_server_ca(&primary);
     primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
@@ -283,6 +310,7 @@ fn after_a_leak_of_the_recovery_key_an_old_backup_cannot_take_over() {
     wait_for_problems(&primary, |problems| problems.contains(": host.") && problems.contains("No server can issue"));
     primary.carrack(&["ca", "rotate", "--force-activate"]).expect_output();
     new_leaf(&client(&primary), "web");
+
     agent.kill();
     agent.start(Some(&primary.agent_token("host")));
     agent.wait_until_ready();
@@ -297,6 +325,7 @@ fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_repo
     let [mut survivor, revoked, removed] = ["dc2", "dc3", "dc4"].map(|name| Cluster::form_secondary(1, name, &primary));
     drop((revoked, removed));
     let backup = operator.save(&primary, "old.snap");
+
     // `ca halt` prevents a root rotation, so the revoked and the removed datacenter stay under a trusted root.
     primary.carrack(&["ca", "halt"]).expect_output();
     let revoke_and_confirm = |primary: &Cluster| {
@@ -312,7 +341,7 @@ fn a_revoked_datacenter_stays_revoked_after_a_recovery_and_a_removed_one_is_repo
     point_to(&mut survivor, &primary);
     wait_for_problems(&primary, |problems| problems.contains("the revoked datacenter dc3 can sign under it"));
     let members = run_json(&primary, &["federation", "list"]);
-    let names = members.as_array().into_iter().flatten().map(|it| text(it, "Name"));
+    let names = members.as_array().into_iter().flatten().map(|member| text(member, "Name"));
     assert_eq!(Vec::from_iter(names), ["dc2", "dc4"], "{members}");
 
     primary.carrack(&["federation", "remove", "dc4"]).expect_output();

@@ -35,7 +35,8 @@ fn has_active_root(summary: &Value, id: &str) -> bool {
 fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
     let operator = Operator::new();
     let mut cluster = operator.form(2);
-    let (token, directory) = (cluster.token.clone(), operator.path("scheduled"));
+    let token = cluster.token.clone();
+    let directory = operator.path("scheduled");
     let server = cluster.server("b");
     server.stop();
     let flags = ["--backup-directory", &directory, "--backup-interval", "1s", "--backup-retain", "2"];
@@ -43,7 +44,7 @@ fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
     server.start(Start::Again);
 
     let mut seen = BTreeSet::new();
-    let kept = wait::until("older backups to be deleted", || {
+    let summary = wait::until("older backups to be deleted", || {
         let entries = fs::read_dir(&directory).map_err(|error| error.to_string())?.flatten();
         let paths = entries.map(|entry| entry.path().display().to_string());
         let files: Vec<_> = paths.filter(|path| !path.ends_with(".extra.snap")).collect();
@@ -51,7 +52,7 @@ fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
         wait::holds(seen.len() >= 4 && files.len() == 2, || format!("{files:?}"))?;
         operator.inspect(files.iter().max().expect("no scheduled backup exists")).output_or_reason()
     });
-    assert!(kept.contains(r#""Server": "b""#), "{kept}");
+    assert!(summary.contains(r#""Server": "b""#), "{summary}");
 
     let server = cluster.server("b");
     let metrics = server.client();
@@ -60,6 +61,7 @@ fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
         wait::holds(text.lines().any(|found| found.starts_with(line)), || text.clone())
     };
     wait::until("the metric of the last backup", || has_metric("carrack_backup_last_success_timestamp_seconds 1"));
+
     wait::until("a file to take the place of the directory", || {
         fs::remove_dir_all(&directory).and_then(|()| fs::write(&directory, "")).map_err(|error| error.to_string())
     });
@@ -68,6 +70,7 @@ fn a_server_keeps_its_newest_backups_and_every_server_reports_its_failure() {
         let status = cluster.servers[0].carrack(&token, &["status", "--quiet"]);
         wait::holds(status.output.contains("on server b, the scheduled backup failed"), || format!("{status:?}"))
     });
+
     fs::remove_file(&directory).expect("failed to delete the file that blocks the backup directory");
     wait::until("backups to resume", || has_metric("carrack_backup_failing 0"));
 }

@@ -13,12 +13,15 @@ use crate::agent::agent;
 
 #[test]
 fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
-    let (operator, hosts) = (Operator::new(), TempDir::new().expect("failed to create a temporary directory"));
+    let operator = Operator::new();
+    let hosts = TempDir::new().expect("failed to create a temporary directory");
     let mut primary = operator.form(1);
     let mut agent = agent(&primary, "host", &hosts);
     let workload = agent.client().with_token(&primary.token);
     let trusted = || workload.read("/v1/agent/connect/ca/roots").map(|bundle| bundle["Roots"].to_string());
-    let (revoked, backup) = (roots(&primary).remove(0), operator.save(&primary, "old.snap"));
+
+    let revoked = roots(&primary).remove(0);
+    let backup = operator.save(&primary, "old.snap");
     primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
     primary.carrack(&["ca", "revoke", "--root", &revoked, "--force"]).expect_output();
     let second = roots(&primary).remove(0);
@@ -30,8 +33,8 @@ fn a_restarted_agent_refuses_a_revoked_root_until_the_operator_replaces_it() {
     agent.start(None);
     let advice = format!("--without-cross-signing`, and then `carrack ca revoke --root {revoked} --force`");
     wait_for_problems(&primary, |problems| problems.contains(&advice));
-    let kept = wait::until("the agent's roots", trusted);
-    assert!(kept.contains(&second) && !kept.contains(&revoked), "{kept}");
+    let agent_roots = wait::until("the agent's roots", trusted);
+    assert!(agent_roots.contains(&second) && !agent_roots.contains(&revoked), "{agent_roots}");
     assert!(workload.read("/v1/agent/connect/ca/leaf/web").is_err(), "a certificate was issued under the revoked root");
 
     primary.carrack(&["ca", "rotate", "--without-cross-signing", "--watch"]).expect_output();
@@ -51,7 +54,7 @@ fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
     let mut primary = operator.form(1);
     let mut secondary = Cluster::form_secondary(1, "dc2", &primary);
     let older = operator.save(&primary, "older.snap");
-    let [kept, deleted] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
+    let [valid_token, deleted] = [(); 2].map(|()| put(&primary, "/v1/acl/token", &json!({})));
     let newer = operator.save(&primary, "newer.snap");
     wait_for_token(&secondary, &deleted, true);
     primary.carrack(&["acl", "token", "delete", &text(&deleted, "AccessorID")]).expect_output();
@@ -62,7 +65,7 @@ fn an_older_and_then_a_newer_backup_lose_only_the_deleted_tokens() {
         point_to(&mut secondary, &primary);
         wait_for_problems(&primary, |problems| !problems.contains("has not connected"));
         for cluster in [&primary, &secondary] {
-            wait_for_token(cluster, &kept, has_token);
+            wait_for_token(cluster, &valid_token, has_token);
             wait_for_token(cluster, &deleted, false);
         }
     }
@@ -77,6 +80,7 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
     put(&primary, "/v1/acl/policy", &json!({ "Name": "status", "Rules": "operator = \"read\"" }));
     let reader = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "status" }] }));
     let backup = operator.save(&primary, "old.snap");
+
     let second = put(&primary, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }));
     let delete = ["acl", "token", "delete", &text(&first, "AccessorID")];
     primary.any().carrack(&text(&second, "SecretID"), &delete).expect_output();
@@ -88,6 +92,7 @@ fn a_recovered_primary_serves_no_bundle_before_the_handback_and_reports_the_loss
         let has_expired = || primary.any().log().contains("has not connected since the recovery");
         assert!(response.body.contains("waits for the revocations that dc2") || has_expired(), "{path}: {response:?}");
     }
+
     point_to(&mut secondary, &primary);
     primary.token = text(&reader, "SecretID");
     wait_for_problems(&primary, |problems| problems.contains("acl-bootstrap-reset"));

@@ -14,6 +14,7 @@ const TOO_LONG: usize = 300 * 1024;
 fn every_route_refuses_a_malformed_body() {
     let mut target = Target::new();
     let accessor = target.token_of("db")["AccessorID"].as_str().expect("the token has no AccessorID").to_owned();
+
     let mut tried = 0;
     // The body of the snapshot routes is an archive, which `backups::files` tests.
     let takes_json =
@@ -24,11 +25,12 @@ fn every_route_refuses_a_malformed_body() {
         let path = path.replace("{trust_domain}", "example.org");
         let path = path.replace("{name}", "web").replace("/exact", "/exact?source=web&destination=db");
         let line = format!("{} {path}", route.method);
-        let ask = |body: &[u8]| {
+        let send = |body: &[u8]| {
             let length = body.len().to_string();
             let headers = [("X-Consul-Token", &*target.cluster.token), ("Content-Length", &length)];
             raw::send_request(target.server().http, &line, &headers, body)
         };
+
         let deep = "[".repeat(30_000);
         let deep_objects = r#"{"a":"#.repeat(10_000);
         for (what, body, words) in [
@@ -53,16 +55,18 @@ fn every_route_refuses_a_malformed_body() {
                 _ if route.path.contains("/import/consul") => "not a Consul export",
                 _ => words,
             };
-            let (status, answer) = ask(body);
-            assert_eq!(status, 400, "{line}, {what}: {answer}");
-            assert!(answer.contains(words), "{line}, {what}: {answer}");
+            let (status, response) = send(body);
+            assert_eq!(status, 400, "{line}, {what}: {response}");
+            assert!(response.contains(words), "{line}, {what}: {response}");
             tried += 1;
         }
+
         // Skip the Consul import, whose body limit is 256 MiB.
         if !route.path.contains("/import/consul") {
             check_oversized_body(&target, route, &line);
         }
     }
+
     assert!(tried > 100, "{tried}");
     check_invalid_fields(&target);
     target.assert_unharmed();
@@ -76,10 +80,12 @@ fn check_oversized_body(target: &Target, route: &Route, line: &str) {
         let token = &target.cluster.token;
         format!("{line} HTTP/1.1\r\nHost: a\r\nConnection: close\r\nX-Consul-Token: {token}\r\n{length}\r\n\r\n")
     };
+
     let announced =
         raw::Raw::connect(target.server().http).write(head(&format!("Content-Length: {TOO_LONG}"))).read_to_end();
     assert_eq!(raw::status(&announced), 413, "{line}: {announced}");
     assert!(announced.contains(&format!("max size: {} bytes", route.body_bytes_max)), "{announced}");
+
     let mut connection = raw::Raw::connect(target.server().http);
     connection.write(head("Transfer-Encoding: chunked"));
     for part in body.chunks(1024) {
@@ -88,14 +94,15 @@ fn check_oversized_body(target: &Target, route: &Route, line: &str) {
     let streamed = connection.write("0\r\n\r\n").read_to_end();
     // A client that keeps sending may get a connection reset before it can read the 413 response.
     assert!(streamed.is_empty() || raw::status(&streamed) == 413, "{line}: {streamed}");
-    let cut =
+
+    let truncated =
         raw::Raw::connect(target.server().http).write(head("Content-Length: 50")).write("{").finish().read_to_end();
-    assert!(cut.is_empty() || raw::status(&cut) == 400, "{line}: {cut}");
+    assert!(truncated.is_empty() || raw::status(&truncated) == 400, "{line}: {truncated}");
 }
 
 fn check_invalid_fields(target: &Target) {
     let long = "a".repeat(40_000);
-    let end = json!({ "ExpirationTTL": "1h", "ExpirationTime": "2040-01-01T00:00:00Z" });
+    let both_expirations = json!({ "ExpirationTTL": "1h", "ExpirationTime": "2040-01-01T00:00:00Z" });
     let configuration = |config: Value| json!({ "Provider": "consul", "Config": config });
     for (path, body, words) in [
         ("/v1/carrack/sign", json!({ "Csr": 7 }), "the field `Csr` must be a string"),
@@ -111,7 +118,7 @@ fn check_invalid_fields(target: &Target) {
         ("/v1/acl/token", json!({ "Policies": [{ "Name": "no-such" }] }), "No such ACL policy"),
         ("/v1/acl/token", json!({ "Policies": [7] }), "each item is an object"),
         ("/v1/acl/token", json!({ "ExpirationTTL": "1s" }), "less than 1m"),
-        ("/v1/acl/token", end, "cannot both be set"),
+        ("/v1/acl/token", both_expirations, "cannot both be set"),
         ("/v1/acl/token", json!({ "Description": &long }), ""),
         ("/v1/acl/policy", json!({ "Name": "a", "Rules": "service {" }), "Invalid Policy"),
         ("/v1/acl/policy", json!({ "Name": "a", "Rules": "acl = \"nonsense\"" }), "Invalid Policy"),
@@ -131,17 +138,18 @@ fn check_invalid_fields(target: &Target) {
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Action": 7 }), "must be a string"),
         ("/v1/connect/intentions/exact?source=web&destination=db", json!({ "Description": long }), "512"),
     ] {
-        let answer = target.management().send("PUT", path, Some(&body)).expect("the HTTP request failed");
-        assert_refused(&format!("{path} {body}"), &answer, 400, words);
+        let response = target.management().send("PUT", path, Some(&body)).expect("the HTTP request failed");
+        assert_refused(&format!("{path} {body}"), &response, 400, words);
     }
 }
 
 #[test]
 fn a_wrong_method_gets_405_with_the_allowed_methods() {
     let mut target = Target::new();
-    let ask = |method: &str, path: &str| -> HttpResponse {
+    let send = |method: &str, path: &str| -> HttpResponse {
         target.management().send(method, path, None).expect("the HTTP request failed")
     };
+
     for path in ROUTES.iter().map(|route| route.path) {
         let allowed: Vec<&str> =
             ROUTES.iter().filter(|route| route.path == path).map(|route| route.method.as_str()).collect();
@@ -149,14 +157,15 @@ fn a_wrong_method_gets_405_with_the_allowed_methods() {
             if allowed.contains(&method) {
                 continue;
             }
-            let answer = ask(method, path);
-            assert_refused(&format!("{method} {path}"), &answer, 405, "not allowed");
-            assert_eq!(answer.header("allow"), Some(&*allowed.join(", ")), "{method} {path}");
+            let response = send(method, path);
+            assert_refused(&format!("{method} {path}"), &response, 405, "not allowed");
+            assert_eq!(response.header("allow"), Some(&*allowed.join(", ")), "{method} {path}");
         }
     }
+
     for (path, words) in [("/v1/kv/a", "the key/value store"), ("/v1/catalog/services", "the service catalog")] {
-        assert_refused(path, &ask("GET", path), 501, words);
+        assert_refused(path, &send("GET", path), 501, words);
     }
-    assert_refused("an unknown path", &ask("GET", "/v2/nothing"), 404, "Invalid URL path");
+    assert_refused("an unknown path", &send("GET", "/v2/nothing"), 404, "Invalid URL path");
     target.assert_unharmed();
 }

@@ -18,7 +18,11 @@ const HALF_A_HANDSHAKE: &[u8] = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
 fn malformed_stalled_and_untrusted_connections_are_closed() {
     let mut target = Target::new();
     let server = target.server();
-    let (http, https, grpc, raft) = (server.http, server.https, server.grpc, server.raft);
+    let http = server.http;
+    let https = server.https;
+    let grpc = server.grpc;
+    let raft = server.raft;
+
     // Open the stalled connections first, so that their timeouts elapse during the other checks.
     let slow_heads: Vec<Raw> = (0..20)
         .map(|_| {
@@ -40,15 +44,17 @@ fn malformed_stalled_and_untrusted_connections_are_closed() {
             connection
         })
         .collect();
+
     send_garbage(http, &[https, grpc, raft]);
     present_untrusted_certificates(&target, &[https, grpc], raft);
+
     for mut connection in slow_heads {
-        let answer = connection.read_to_end();
-        assert!(answer.is_empty() || status(&answer) == 408, "{answer}");
+        let response = connection.read_to_end();
+        assert!(response.is_empty() || status(&response) == 408, "{response}");
     }
-    let answer = slow_body.read_to_end();
-    assert_eq!(status(&answer), 408, "{answer}");
-    assert!(answer.contains("the body did not arrive within"), "{answer}");
+    let response = slow_body.read_to_end();
+    assert_eq!(status(&response), 408, "{response}");
+    assert!(response.contains("the body did not arrive within"), "{response}");
     for mut connection in half_handshakes {
         connection.read_to_end();
     }
@@ -65,31 +71,36 @@ fn send_garbage(plain: SocketAddr, secured: &[SocketAddr]) {
         b"\0",
         b"",
     ];
+
     for address in secured {
         for input in inputs {
-            let answer = Raw::connect(*address).write(input).finish().read_to_end();
-            assert!(!answer.contains("HTTP/1.1 200"), "{address}: {answer}");
+            let response = Raw::connect(*address).write(input).finish().read_to_end();
+            assert!(!response.contains("HTTP/1.1 200"), "{address}: {response}");
         }
     }
     for input in [&random, &HALF_A_HANDSHAKE.to_vec(), &b"GARBAGE\r\n\r\n".to_vec()] {
-        let answer = Raw::connect(plain).write(input).finish().read_to_end();
-        assert!(answer.is_empty() || status(&answer) == 400, "{answer}");
+        let response = Raw::connect(plain).write(input).finish().read_to_end();
+        assert!(response.is_empty() || status(&response) == 400, "{response}");
     }
+
     // One HTTP/2 connection starts with a PING instead of SETTINGS. The other announces an oversized frame.
     for frames in [&b"\0\0\x08\x06\0\0\0\0\0too late"[..], b"\xff\xff\xff\0\0\0\0\0\x01"] {
         let beginning = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", frames].concat();
         Raw::connect(plain).write(beginning).finish().read_to_end();
     }
+
     let many: Vec<String> = (0..200).map(|number| format!("x-{number}")).collect();
     let many: Vec<(&str, &str)> = many.iter().map(|name| (&**name, "a")).collect();
-    let (found, answer) = send_request(plain, "GET /v1/status/leader", &many, &[]);
-    assert_eq!(found, 431, "{answer}");
+    let (found, response) = send_request(plain, "GET /v1/status/leader", &many, &[]);
+    assert_eq!(found, 431, "{response}");
+
     let long = "a".repeat(100_000);
-    let (found, answer) = send_request(plain, "GET /v1/status/leader", &[("x-long", &long)], &[]);
-    assert!([400, 431].contains(&found), "{answer}");
-    let (found, answer) = send_request(plain, &format!("GET /v1/status/leader?{}", "a=b&".repeat(2500)), &[], &[]);
-    assert_eq!(found, 400, "{answer}");
-    assert!(answer.contains("the query has more than"), "{answer}");
+    let (found, response) = send_request(plain, "GET /v1/status/leader", &[("x-long", &long)], &[]);
+    assert!([400, 431].contains(&found), "{response}");
+
+    let (found, response) = send_request(plain, &format!("GET /v1/status/leader?{}", "a=b&".repeat(2500)), &[], &[]);
+    assert_eq!(found, 400, "{response}");
+    assert!(response.contains("the query has more than"), "{response}");
 }
 
 /// Checks that the Raft port rejects clients without a server certificate, and that the public ports accept them.

@@ -49,7 +49,8 @@ fn resident_mib(process: u32) -> u64 {
 #[test]
 fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
     let mut target = Target::new();
-    let (address, process) = (target.server().grpc.to_string(), target.server().process_id());
+    let address = target.server().grpc.to_string();
+    let process = target.server().process_id();
     let roots = target.server().data_directory().join("server-ca.pem");
     let roots = std::fs::read_to_string(roots).expect("failed to read server-ca.pem");
     let before = resident_mib(process);
@@ -57,11 +58,13 @@ fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
     let signer = AwsLcKeyFactory.signer(&key).expect("failed to create a signer for the key");
     let csr = build_csr(&*signer, &RequestedName::Server).expect("failed to build a server CSR");
     let csr = csr.as_bytes().to_vec();
+
     runtime().block_on(async {
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             let roots = ServerRoots::from_pem(&roots).expect("failed to parse server-ca.pem");
-            let (address, csr) = (address.clone(), csr.clone());
+            let address = address.clone();
+            let csr = csr.clone();
             clients.spawn(async move {
                 let channel = channel_to(&address, roots).await.expect("failed to open an anonymous TLS connection");
                 for _ in 0..TRIES {
@@ -77,6 +80,7 @@ fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
                         .await
                         .expect_err("an invalid join token was accepted");
                     assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
+
                     let join = agent::JoinRequest {
                         secret: secret.into(),
                         node_name: "z".repeat(PAYLOAD_BYTES),
@@ -90,14 +94,16 @@ fn unauthenticated_joins_neither_grow_memory_nor_block_operators() {
                 }
             });
         }
+
         // An operator's request succeeds during the flood.
         let body = json!({ "NodeName": "host" });
         let token = block_in_place(|| target.management().send("PUT", "/v1/carrack/agent-token", Some(&body)));
         assert_eq!(token.expect("the HTTP request failed").status, 200);
-        while let Some(ended) = clients.join_next().await {
-            ended.expect("a joining client's task panicked");
+        while let Some(result) = clients.join_next().await {
+            result.expect("a joining client's task panicked");
         }
     });
+
     let grown = resident_mib(process).saturating_sub(before);
     assert!(grown < GROWTH_MIB_MAX, "the server's memory grew by {grown} MiB, which is too much");
     let unused =
@@ -130,9 +136,11 @@ fn a_joining_server_sends_no_plaintext() {
         connection.read_exact(&mut bytes).expect("failed to read from the joining server");
         sender.send(bytes).expect("failed to pass the bytes to the test thread");
     });
+
     let token = target.cluster.join_token("b");
-    let ended = join(&with_address(&token, address));
-    assert_ne!(ended.code, Some(0), "{ended:?}");
+    let result = join(&with_address(&token, address));
+
+    assert_ne!(result.code, Some(0), "{result:?}");
     let first_bytes = receiver.recv_timeout(Duration::from_secs(30)).expect("the joining server sent no bytes");
     assert_eq!(first_bytes, [0x16, 3], "expected a TLS handshake record, got {first_bytes:?}");
 }
@@ -143,17 +151,17 @@ fn a_joining_server_sends_no_plaintext() {
 fn a_joining_server_and_the_cli_reject_a_self_signed_server() {
     let target = Target::new();
     let impostor = start_impostor(&["server.dc1.consul", "localhost"]);
-    let ended = join(&with_address(&target.cluster.join_token("b"), impostor.address));
-    assert_ne!(ended.code, Some(0), "{ended:?}");
-    assert!(ended.errors.contains("none of the presented certificates is the pinned server CA root"), "{ended:?}");
+    let result = join(&with_address(&target.cluster.join_token("b"), impostor.address));
+    assert_ne!(result.code, Some(0), "{result:?}");
+    assert!(result.errors.contains("none of the presented certificates is the pinned server CA root"), "{result:?}");
 
     let roots = target.server().data_directory().join("server-ca.pem");
-    let ended = Carrack::new(["status", "--http-addr", &format!("https://{}", impostor.address)])
+    let result = Carrack::new(["status", "--http-addr", &format!("https://{}", impostor.address)])
         .env("CONSUL_CACERT", &roots)
         .env("CONSUL_HTTP_SSL_VERIFY", "false")
         .env("CONSUL_HTTP_TOKEN", &target.cluster.token)
         .run();
-    assert_ne!(ended.code, Some(0), "{ended:?}");
+    assert_ne!(result.code, Some(0), "{result:?}");
     assert_eq!(impostor.received_bytes(), Vec::<u8>::new(), "the impostor received application data");
 }
 

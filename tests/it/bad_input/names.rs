@@ -37,22 +37,26 @@ const IN_PATHS: &[(&str, u16, &str)] = &[
 #[test]
 fn names_that_need_escaping_are_refused_on_every_route() {
     let mut target = Target::new();
-    let (address, token) = (target.server().http, target.cluster.token.clone());
+    let address = target.server().http;
+    let token = target.cluster.token.clone();
     let headers = [("X-Consul-Token", &*token)];
+
     let long = "a".repeat(129);
     let in_paths = IN_PATHS.iter().copied().chain([(&*long, 400, "at most 128")]);
     for (name, status, words) in in_paths {
         let line = format!("GET /v1/agent/connect/ca/leaf/{name}");
-        let (found, answer) = raw::send_request(address, &line, &headers, &[]);
-        assert_eq!(found, status, "{name}: {answer}");
-        assert!(answer.contains(words), "{name}: {answer}");
-        assert!(!answer.to_lowercase().contains("\nx-injected"), "{name}: {answer}");
+        let (found, response) = raw::send_request(address, &line, &headers, &[]);
+        assert_eq!(found, status, "{name}: {response}");
+        assert!(response.contains(words), "{name}: {response}");
+        assert!(!response.to_lowercase().contains("\nx-injected"), "{name}: {response}");
     }
+
     // Characters that are illegal in a URL path are rejected before routing.
     for line in ["GET /v1/agent/connect/ca/leaf/we\"b\u{1}", "GET /v1/agent/connect/ca/leaf/w\u{435}b"] {
-        let (found, answer) = raw::send_request(address, line, &headers, &[]);
-        assert_eq!(found, 400, "{line}: {answer}");
+        let (found, response) = raw::send_request(address, line, &headers, &[]);
+        assert_eq!(found, 400, "{line}: {response}");
     }
+
     check_names_in_bodies(&target);
     for (path, status) in [
         ("/v1/acl/policy/name/..%2f", 404),
@@ -66,9 +70,10 @@ fn names_that_need_escaping_are_refused_on_every_route() {
         ("/v1/connect/ca/roots?wait=%00", 400),
         ("/v1/connect/ca/roots?stale&consistent", 400),
     ] {
-        let answer = target.management().send("GET", path, None).expect("the HTTP request failed");
-        assert_refused(path, &answer, status, "");
+        let response = target.management().send("GET", path, None).expect("the HTTP request failed");
+        assert_refused(path, &response, status, "");
     }
+
     let removed =
         target.management().send("DELETE", "/v1/carrack/members/%22%0a", None).expect("the HTTP request failed");
     assert_refused("an unknown member", &removed, 404, "no server has this name or id");
@@ -84,11 +89,12 @@ fn check_names_in_bodies(target: &Target) {
             ("/v1/carrack/join-token", json!({ "NodeName": name })),
         ];
         for (path, body) in bodies {
-            let answer = target.management().send("PUT", path, Some(&body)).expect("the HTTP request failed");
-            assert_refused(&format!("{path} {name:?}"), &answer, 400, "");
+            let response = target.management().send("PUT", path, Some(&body)).expect("the HTTP request failed");
+            assert_refused(&format!("{path} {name:?}"), &response, 400, "");
         }
     }
+
     let rules = r#"service "web" { policy = "write" } service "${name}" { policy = "write" "#;
-    let answer = target.management().send("PUT", "/v1/acl/policy", Some(&json!({ "Name": "cut", "Rules": rules })));
-    assert_refused("truncated rules", &answer.expect("the HTTP request failed"), 400, "Invalid Policy");
+    let response = target.management().send("PUT", "/v1/acl/policy", Some(&json!({ "Name": "cut", "Rules": rules })));
+    assert_refused("truncated rules", &response.expect("the HTTP request failed"), 400, "Invalid Policy");
 }

@@ -21,28 +21,32 @@ fn a_csr_needs_exactly_one_local_service_id_and_an_acceptable_key() {
     let mut target = Target::new();
     let signer = Signer::of(target.server()).expect("failed to connect to the gRPC port");
     let key = CsrKey::generate();
+
     let bad = [bad_names(&target, &key), bad_uris(&target, &key), bad_keys(&target, &key), bad_bytes(&target, &key)];
     for (what, csr, words) in bad.into_iter().flatten() {
-        let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
+        let response = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&csr) })));
         // Over HTTP, the size of the PEM text is checked before its content.
-        let of_pem = if csr.len() > 27_000 { "at most" } else { words };
-        assert_refused(what, &answer.expect("the HTTP request failed"), 400, of_pem);
+        let http_error = if csr.len() > 27_000 { "at most" } else { words };
+        assert_refused(what, &response.expect("the HTTP request failed"), 400, http_error);
         let status = signer.sign(&target.cluster.token, &csr).expect_err(what);
         assert_eq!(status.code(), Code::InvalidArgument, "{what}: {status}");
         assert_error_message(what, status.message(), words);
     }
+
     let other = key.request(&[San::Uri(&target.id("web").replace("/default/", "/other/"))]);
     let words = "namespace `other` not found";
-    let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&other) })));
-    assert_refused("another namespace", &answer.expect("the HTTP request failed"), 404, words);
+    let response = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": pem(&other) })));
+    assert_refused("another namespace", &response.expect("the HTTP request failed"), 404, words);
     let status = signer.sign(&target.cluster.token, &other).expect_err("a CSR for another namespace was signed");
     assert!(status.code() == Code::PermissionDenied && status.message().contains(words), "{status}");
     assert!(status.metadata().get("x-carrack-error-reason").is_some_and(|reason| reason == "namespace_not_found"));
+
     target.assert_unharmed();
 }
 
 fn bad_names(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
-    let (web, db) = (target.id("web"), target.id("db"));
+    let web = target.id("web");
+    let db = target.id("db");
     let with = |other| key.request(&[San::Uri(&web), other]);
     let only = "only a single URI SAN and the names of its service";
     vec![
@@ -72,7 +76,8 @@ fn bad_names(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
 }
 
 fn bad_uris(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
-    let (domain, web) = (&target.trust_domain, target.id("web"));
+    let domain = &target.trust_domain;
+    let web = target.id("web");
     let uri = |uri: &str| key.request(&[San::Uri(uri)]);
     let refused = "the name in the CSR is refused";
     vec![
@@ -104,23 +109,23 @@ fn bad_uris(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
 
 fn bad_keys(target: &Target, key: &CsrKey) -> Vec<BadCsr> {
     let names = [alternative_names(&[San::Uri(&target.id("web"))])];
-    let of = |spki: &[u8]| key.request_with(spki, &names);
-    let mut tampered = of(&key.spki());
+    let with_spki = |spki: &[u8]| key.request_with(spki, &names);
+    let mut tampered = with_spki(&key.spki());
     *tampered.last_mut().expect("the CSR is empty") ^= 1;
     let accepted = "accepted key types are EC P-256, EC P-384, Ed25519, ML-DSA, and RSA";
     vec![
         ("a changed signature", tampered, "not signed with its own key"),
-        ("another key", of(&CsrKey::generate().spki()), "not signed with its own key"),
-        ("EC P-224", of(&ec_spki(P224)), accepted),
-        ("EC P-521", of(&ec_spki(P521)), accepted),
-        ("RSA 1024", of(&rsa_spki(1024, true, EXPONENT)), "1024 bits"),
-        ("RSA 8192", of(&rsa_spki(8192, true, EXPONENT)), "8192 bits"),
-        ("RSA 16384", of(&rsa_spki(16384, true, EXPONENT)), "16384 bits"),
-        ("an even modulus", of(&rsa_spki(2048, false, EXPONENT)), "modulus of the RSA key is even"),
-        ("the exponent 1", of(&rsa_spki(2048, true, &[1])), "exponent of the RSA key is 1"),
-        ("an even exponent", of(&rsa_spki(2048, true, &[4])), "exponent of the RSA key is 4"),
-        ("a huge exponent", of(&rsa_spki(2048, true, &[0x7f; 64])), "exponent of the RSA key"),
-        ("no public key", of(&[0x30, 0]), "key"),
+        ("another key", with_spki(&CsrKey::generate().spki()), "not signed with its own key"),
+        ("EC P-224", with_spki(&ec_spki(P224)), accepted),
+        ("EC P-521", with_spki(&ec_spki(P521)), accepted),
+        ("RSA 1024", with_spki(&rsa_spki(1024, true, EXPONENT)), "1024 bits"),
+        ("RSA 8192", with_spki(&rsa_spki(8192, true, EXPONENT)), "8192 bits"),
+        ("RSA 16384", with_spki(&rsa_spki(16384, true, EXPONENT)), "16384 bits"),
+        ("an even modulus", with_spki(&rsa_spki(2048, false, EXPONENT)), "modulus of the RSA key is even"),
+        ("the exponent 1", with_spki(&rsa_spki(2048, true, &[1])), "exponent of the RSA key is 1"),
+        ("an even exponent", with_spki(&rsa_spki(2048, true, &[4])), "exponent of the RSA key is 4"),
+        ("a huge exponent", with_spki(&rsa_spki(2048, true, &[0x7f; 64])), "exponent of the RSA key"),
+        ("no public key", with_spki(&[0x30, 0]), "key"),
     ]
 }
 
@@ -151,6 +156,7 @@ fn text_that_is_not_exactly_one_pem_csr_is_refused() {
     let mut target = Target::new();
     let good = pem(&CsrKey::generate().request(&[San::Uri(&target.id("web"))]));
     let middle = good.len() / 2;
+
     for (what, text, words) in [
         ("truncated PEM", good[..middle].to_owned(), "the CSR is invalid"),
         ("two blocks", format!("{good}{good}"), "2 CERTIFICATE REQUEST blocks, but must have exactly one"),
@@ -163,8 +169,9 @@ fn text_that_is_not_exactly_one_pem_csr_is_refused() {
         ("empty input", String::new(), "Csr is missing"),
         ("oversized text", "A".repeat(60_000), "at most"),
     ] {
-        let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": text })));
-        assert_refused(what, &answer.expect("the HTTP request failed"), 400, words);
+        let response = target.management().send("PUT", "/v1/carrack/sign", Some(&json!({ "Csr": text })));
+        assert_refused(what, &response.expect("the HTTP request failed"), 400, words);
     }
+
     target.assert_unharmed();
 }

@@ -21,10 +21,12 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     let body = json!({ "Csr": pem(&csr) });
     let token = target.token_of("db");
     let text = |field: &str| token[field].as_str().expect("the token lacks a field").to_owned();
-    let (secret, accessor) = (text("SecretID"), text("AccessorID"));
+    let secret = text("SecretID");
+    let accessor = text("AccessorID");
     let management: Uuid = target.cluster.token.parse().expect("the token's secret is not a UUID");
     let digest = secret_digest(&management);
-    let of_digest = Uuid::from_slice(&digest.0[..16]).expect("failed to build a UUID from the digest").to_string();
+    let digest_as_uuid = Uuid::from_slice(&digest.0[..16]).expect("failed to build a UUID from the digest").to_string();
+
     for invalid in [
         "<hidden>",
         "anonymous",
@@ -32,7 +34,7 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
         "*",
         &accessor,
         &digest.to_string(),
-        &of_digest,
+        &digest_as_uuid,
         "00000000-0000-0000-0000-000000000000",
         "00000000-0000-0000-0000-000000000001",
         "00000000-0000-0000-0000-000000000002",
@@ -44,10 +46,10 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
         &"a".repeat(4096),
     ] {
         for path in ["/v1/carrack/sign", "/v1/acl/token", "/v1/connect/ca/configuration", "/v1/carrack/join-token"] {
-            let answer = target.server().client().with_token(invalid).send("PUT", path, Some(&body));
+            let response = target.server().client().with_token(invalid).send("PUT", path, Some(&body));
             assert_refused(
                 &format!("{path} with {invalid:?}"),
-                &answer.expect("the HTTP request failed"),
+                &response.expect("the HTTP request failed"),
                 403,
                 "ACL not found",
             );
@@ -55,6 +57,7 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
         let status = signer.sign(invalid, &csr).expect_err(invalid);
         assert_eq!((status.code(), status.message()), (Code::PermissionDenied, "ACL not found"), "{invalid:?}");
     }
+
     let none = target.server().client().send("PUT", "/v1/carrack/sign", Some(&body)).expect("the HTTP request failed");
     assert_refused("no secret", &none, 403, "Permission denied: anonymous token");
     let empty = target.server().client().with_token("").send("PUT", "/v1/carrack/sign", Some(&body));
@@ -68,18 +71,20 @@ fn invalid_secrets_are_refused_and_a_token_signs_only_for_its_service() {
     let headers = [("X-Consul-Token", "\u{1}\u{7f}"), ("Content-Length", "0")];
     assert_eq!(raw::send_request(target.server().http, "PUT /v1/carrack/sign", &headers, &[]).0, 400);
 
-    let lacks = format!("token with AccessorID '{accessor}' lacks permission 'service:write' on \"web\"");
+    let denial = format!("token with AccessorID '{accessor}' lacks permission 'service:write' on \"web\"");
     let other = target.server().client().with_token(&secret);
-    let answer = other.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the HTTP request failed");
-    assert_refused("another service's token", &answer, 403, &lacks);
-    let answer = other.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("the HTTP request failed");
-    assert_refused("another service's token", &answer, 403, &lacks);
+    let response = other.send("PUT", "/v1/carrack/sign", Some(&body)).expect("the HTTP request failed");
+    assert_refused("another service's token", &response, 403, &denial);
+    let response = other.send("GET", "/v1/agent/connect/ca/leaf/web", None).expect("the HTTP request failed");
+    assert_refused("another service's token", &response, 403, &denial);
     let status = signer.sign(&secret, &csr).expect_err("a CSR was signed with another service's token");
     assert_eq!(status.code(), Code::PermissionDenied);
-    assert_error_message("another service's token", status.message(), &lacks);
+    assert_error_message("another service's token", status.message(), &denial);
+
     let dns = format!("web.default.serviceaccount.identity.linkerd.{}", target.trust_domain);
     let linkerd = json!({ "Csr": pem(&CsrKey::generate().request(&[San::Dns(&dns)])) });
-    let answer = target.management().send("PUT", "/v1/carrack/sign", Some(&linkerd)).expect("the HTTP request failed");
-    assert_refused("a Linkerd name", &answer, 403, "not to DNS names");
+    let response =
+        target.management().send("PUT", "/v1/carrack/sign", Some(&linkerd)).expect("the HTTP request failed");
+    assert_refused("a Linkerd name", &response, 403, "not to DNS names");
     target.assert_unharmed();
 }

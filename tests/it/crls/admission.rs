@@ -17,12 +17,14 @@ use crate::{audit_integrity::team_administrator, backups::expect_failure};
 #[test]
 fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_the_upgrade() {
     let scratch = temporary_directory();
-    let (mut server, home) = (Server::new("a", scratch.path()), scratch.path().join("a"));
+    let mut server = Server::new("a", scratch.path());
+    let home = scratch.path().join("a");
     let archive = GzDecoder::new(&include_bytes!("../../stored/format-3.tar.gz")[..]);
     tar::Archive::new(archive).unpack(&home).expect("failed to unpack the fixture archive");
     let token = fs::read_to_string(home.join("token")).expect("failed to read the token").trim().to_owned();
     server.start(Start::Again);
-    let [before, after, kept] = ["before", "after", "kept"].map(|service| Leaf::issue(&server, &token, service));
+
+    let [before, after, unrevoked] = ["before", "after", "kept"].map(|service| Leaf::issue(&server, &token, service));
     server.carrack(&token, &["leaf", "revoke", &before.serial]).expect_output();
     expect_failure(&server.carrack(&token, &["ca", "crl"]), "upgrade finish");
 
@@ -43,6 +45,7 @@ fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_
         write(&verifier.0.join("crl.pem"), &response.body);
         next.filter(|next| *next > index).unwrap_or_else(|| panic!("expected an index above {index}: {response:?}"))
     };
+
     let mut index = read_after(0);
     thread::scope(|scope| {
         scope.spawn(|| server.carrack(&token, &["leaf", "revoke", &after.serial]).expect_output());
@@ -52,13 +55,14 @@ fn a_data_directory_from_feature_level_3_serves_crls_and_blocking_queries_after_
             verifier.check(after.as_ref(), REVOKED)
         });
     });
-    verifier.assert(&kept, VALID);
+    verifier.assert(&unrevoked, VALID);
 }
 
 #[test]
 fn a_token_subscribes_only_in_its_namespace_and_a_subscriber_blocks_cas_without_crls() {
     const ID: &str = "service/team/web/proxy";
-    let (cluster, scratch) = (Cluster::form(1), temporary_directory());
+    let cluster = Cluster::form(1);
+    let scratch = temporary_directory();
     let operator = client(&cluster);
     let team = team_administrator(&operator);
     let leaf = team.read("/v1/agent/connect/ca/leaf/web").expect("failed to obtain a certificate");
@@ -67,6 +71,7 @@ fn a_token_subscribes_only_in_its_namespace_and_a_subscriber_blocks_cas_without_
         let response = team.send("PUT", "/v1/carrack/crl/subscription/web", Some(&body))?;
         wait::holds(response.status == 200, || response.body)
     });
+
     for (client, method, path) in [
         (&team, "PUT", "subscription/web?ns=default"),
         (&cluster.any().client(), "PUT", "subscription/web?ns=team"),
@@ -85,10 +90,12 @@ fn a_token_subscribes_only_in_its_namespace_and_a_subscriber_blocks_cas_without_
     let generate = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3650 -subj /CN=root \
                     -addext keyUsage=critical,digitalSignature,keyCertSign";
     expect_openssl(&Vec::from_iter(generate.split(' ').chain(["-keyout", &key, "-out", &root])));
-    let (key, root) = (format!("PrivateKey=@{key}"), format!("RootCert=@{root}"));
+    let key = format!("PrivateKey=@{key}");
+    let root = format!("RootCert=@{root}");
     for flags in [&["--plan"][..], &[]] {
         expect_failure(&cluster.carrack(&[&["ca", "config", &key, &root], flags].concat()), "cRLSign");
     }
+
     // The server checks for subscribers before it parses the export.
     let import = || {
         let response = operator.send("PUT", "/v1/carrack/import/consul", Some(&json!("invalid")));
