@@ -1,6 +1,10 @@
 //! A deterministic simulator for multi-datacenter carrack deployments. It runs the production code of `node`, `raft`
 //! and `authority` on simulated networks, disks and clocks. One seed determines the configuration, faults, workload,
 //! keys and timers of a simulation run.
+//!
+//! Start reading at `scenario`, which derives a run's parameters from its seed, and `world`, which runs the hosts.
+//! `workloads` contains the clients, and `faults` injects failures. `invariants` checks the servers and agents, while
+//! `oracle` checks the responses that clients received.
 
 pub mod coverage;
 

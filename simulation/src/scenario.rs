@@ -160,6 +160,7 @@ impl Scenario {
         } else {
             random.random_range(12..=45)
         });
+
         let mut scenario = Self {
             seed,
             servers,
@@ -188,6 +189,7 @@ impl Scenario {
             has_node_pods: seed % 64 == 53,
             plan: Vec::new(),
         };
+
         if takeover::is_takeover_seed(seed) || scenario.has_switchover() {
             return scenario.with_takeover();
         }
@@ -197,20 +199,24 @@ impl Scenario {
         if absences::is_absence_seed(seed) {
             return scenario.with_absences();
         }
+
         scenario.federation = federation(&mut Seed(seed).stream("federation"), &scenario.ca);
         scenario.federation.halt_staleness_max =
             halt_staleness_max(&mut Seed(seed).stream("halts"), &scenario.federation);
         let suspension_max = scenario.ca.root_ttl - scenario.ca.intermediate_ttl * 2;
         scenario.federation.left_alone =
             scenario.federation.left_alone.map(|suspension| suspension.min(suspension_max));
+
         // Each datacenter has at least one client.
         scenario.clients = scenario.clients.max(scenario.datacenters());
         scenario.mesh = mesh(&mut Seed(seed).stream("mesh"), scenario.datacenters());
         scenario.has_crl_subscribers &= !scenario.mesh.agents.is_empty() && !scenario.is_upgraded();
+
         // Selecting slow links by seed number draws no random number, so the scenarios of other seeds stay the same.
         if seed.is_multiple_of(SLOW_LINKS_EVERY) {
             scenario.slow_down_links(&mut Seed(seed).stream("slow links"));
         }
+
         scenario.plan = plan(&scenario, Seed(seed));
         scenario
     }
@@ -219,6 +225,7 @@ impl Scenario {
     fn slow_down_links(&mut self, random: &mut Stream) {
         let one_way = if random.random_ratio(1, 2) { 100 } else { random.random_range(40..100) };
         self.server_latency = Some(Duration::from_millis(one_way));
+
         let default = |name| {
             let setting = key::SERVER.find(name).expect("a Raft timeout setting is missing from the server settings");
             duration::parse(setting.default).expect("the default of a Raft timeout setting is not a valid duration")
@@ -337,6 +344,7 @@ fn federation(random: &mut Stream, ca: &CaConfig) -> FederationScenario {
     if !random.random_ratio(1, 3) {
         return FederationScenario::default();
     }
+
     let count = if random.random_ratio(1, 5) { 2 } else { 1 };
     let secondaries = (0..count).map(|_| if random.random_ratio(1, 3) { 1 } else { 3 }).collect();
     FederationScenario {
@@ -383,6 +391,7 @@ fn ca(random: &mut Stream) -> CaConfig {
     let leaf_ttl = Duration::from_secs(3600 * random.random_range(1..=24));
     // Half of the scenarios use the minimum issuer TTL, so that leaf lifetimes run up against the issuer's expiry.
     let intermediate_ttl = leaf_ttl * if random.random_ratio(1, 2) { 3 } else { random.random_range(3..=30) };
+
     CaConfig {
         leaf_ttl,
         intermediate_ttl,
@@ -419,9 +428,10 @@ mod tests {
     fn generated_scenarios_are_deterministic_and_within_bounds() {
         for seed in 0..300 {
             let scenario = Scenario::derive(seed);
-            let again = serde_json::to_string(&Scenario::derive(seed)).unwrap();
-            assert_eq!(serde_json::from_str::<Scenario>(&again).unwrap(), scenario);
-            assert_eq!(serde_json::to_string(&scenario).unwrap(), again);
+            let json = serde_json::to_string(&Scenario::derive(seed)).unwrap();
+            assert_eq!(serde_json::from_str::<Scenario>(&json).unwrap(), scenario);
+            assert_eq!(serde_json::to_string(&scenario).unwrap(), json);
+
             scenario.ca.validate().unwrap();
             assert!(scenario.raft.election_timeout_min >= scenario.raft.heartbeat_interval * 3);
             assert!(scenario.clients >= scenario.datacenters());

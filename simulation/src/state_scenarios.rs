@@ -42,13 +42,16 @@ fn restore(seed: Seed) -> Result<(), Violation> {
         let named = state.issuance().named_services().all().filter(|record| !record.names.is_empty());
         Vec::from_iter(named.map(|record| (record.service.clone(), record.names.clone())))
     };
+
     for _ in 0..RESTORE_STEPS {
         match random.random_range(0..4) {
             0 => backups.push(primary.state.clone()),
             1 => {
                 let backup = backups.choose(random).expect("there is no backup to restore");
                 Operator { primary, random, now: START }.restore(backup)?;
-                let (found, saved) = (names(&primary.state), names(backup));
+
+                let found = names(&primary.state);
+                let saved = names(backup);
                 ensure(found == saved, "restore_is_exact", || {
                     format!("expected the names {saved:?} after the restore, found {found:?}")
                 })?;
@@ -56,6 +59,7 @@ fn restore(seed: Seed) -> Result<(), Violation> {
             _ => Operator { primary, random, now: START }.assign_name()?,
         }
     }
+
     Ok(())
 }
 

@@ -123,7 +123,8 @@ pub struct Event {
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, micros) = (self.at / 1_000_000, self.at % 1_000_000);
+        let seconds = self.at / 1_000_000;
+        let micros = self.at % 1_000_000;
         write!(f, "{seconds:>5}.{micros:06} {:<10} {:<9} {}", self.subject, self.kind.name(), self.text)
     }
 }
@@ -156,6 +157,7 @@ impl Trace {
         self.hash.update(event.to_string().as_bytes());
         self.hash.update(b"\n");
         self.count += 1;
+
         if self.retention == TraceRetention::Last && self.kept.len() == LAST_EVENTS {
             self.kept.pop_front();
         }
@@ -195,6 +197,7 @@ mod tests {
             assert_eq!((trace.count(), trace.kept().len()), (1001, LAST_EVENTS));
             trace.digest()
         };
+
         assert_eq!(digest("one"), digest("one"));
         assert_ne!(digest("one"), digest("other"));
     }

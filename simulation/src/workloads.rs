@@ -38,7 +38,7 @@ pub(crate) use self::{
 };
 pub use self::{
     attacker::stolen::Credential,
-    progress::{check_at_rest, check_live, check_stands_alone, is_formed, standing},
+    progress::{check_at_rest, check_live, check_stands_alone, describe_hosts, is_formed},
     record::Leaf,
 };
 use crate::{
@@ -73,10 +73,12 @@ fn client_host(number: usize) -> String {
 pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<RunContext>) {
     let context = shared.clone();
     sim.host(OPERATOR, move || operator::run(context.clone()));
+
     if !shared.scenario.is_scripted() {
         let context = shared.clone();
         sim.host(ATTACKER, move || attacker::run(context.clone()));
     }
+
     for number in 0..shared.scenario.clients {
         let context = shared.clone();
         sim.host(client_host(number), move || run_client(context.clone(), number));
@@ -84,11 +86,13 @@ pub fn hosts(sim: &mut turmoil::Sim<'static>, shared: &Arc<RunContext>) {
 }
 
 async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
-    let (host, datacenter) = (client_host(number), shared.scenario.datacenter_of_client(number));
-    let worker = |what| Worker::new(&shared, datacenter, &host, what);
+    let host = client_host(number);
+    let datacenter = shared.scenario.datacenter_of_client(number);
+    let worker = |workload| Worker::new(&shared, datacenter, &host, workload);
     while !is_formed(&shared) {
         sleep(POLL_INTERVAL).await;
     }
+
     let tasks = [
         tokio::task::spawn_local(issue::run(worker("issue"))),
         tokio::task::spawn_local(registers::run(worker("registers"))),
@@ -100,6 +104,7 @@ async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
         tokio::task::spawn_local(intentions::watch(worker("watch intentions"))),
         tokio::task::spawn_local(authorization::query_servers(worker("questions"))),
     ];
+
     let is_first = number < shared.scenario.datacenters();
     let upgrade =
         (is_first && shared.scenario.is_upgraded()).then(|| tokio::task::spawn_local(upgrade::run(worker("upgrade"))));
@@ -111,6 +116,7 @@ async fn run_client(shared: Arc<RunContext>, number: usize) -> turmoil::Result {
     let programs = creates_binding_rules.then(|| tokio::task::spawn_local(agent::programs::bind(worker("programs"))));
     let writes_large_records = number == 0 && shared.scenario.has_large_records();
     let large = writes_large_records.then(|| tokio::task::spawn_local(large_records::run(worker("large records"))));
+
     for task in tasks.into_iter().chain(upgrade).chain(names).chain(acme).chain(svids).chain(programs).chain(large) {
         task.await?;
     }
@@ -127,8 +133,8 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    fn new(shared: &Arc<RunContext>, datacenter: usize, host: &str, what: &str) -> Self {
-        let random = shared.seed.stream(&format!("{what} of {host}"));
+    fn new(shared: &Arc<RunContext>, datacenter: usize, host: &str, workload: &str) -> Self {
+        let random = shared.seed.stream(&format!("{workload} of {host}"));
         let server_ca = shared.server_ca(datacenter).expect("the operator has not recorded the datacenter's server CA");
         let client = Client::new(shared, &server_ca, shared.operator_token());
         Self { shared: shared.clone(), datacenter, host: host.to_owned(), random, client }
@@ -149,7 +155,7 @@ impl Worker {
 
 pub(crate) fn any_server(shared: &RunContext, datacenter: usize, random: &mut Stream) -> String {
     let members = shared.members(datacenter);
-    let up: Vec<Arc<Server>> = members.iter().filter(|server| server.phase() == Phase::Running).cloned().collect();
-    let from = if up.is_empty() || random.random_ratio(1, 20) { members } else { up };
-    from.choose(random).expect("the datacenter has no member servers").host.clone()
+    let running: Vec<Arc<Server>> = members.iter().filter(|server| server.phase() == Phase::Running).cloned().collect();
+    let candidates = if running.is_empty() || random.random_ratio(1, 20) { members } else { running };
+    candidates.choose(random).expect("the datacenter has no member servers").host.clone()
 }

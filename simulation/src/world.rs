@@ -103,12 +103,13 @@ fn parameters(scenario: &Scenario) -> Parameters {
 impl SimulationRun {
     /// Builds a run from a scenario without starting it, and stops the system clock for the calling thread. A process
     /// can build only one run, because Raft uses a process-wide random number generator.
-    pub fn build(scenario: Scenario, keep: TraceRetention) -> Self {
+    pub fn build(scenario: Scenario, retention: TraceRetention) -> Self {
         carrack_still_clock::stop();
         let seed = Seed(scenario.seed);
         carrack_raft::runtime::seed(scenario.seed);
         verifiers::install();
         Parameters::install(parameters(&scenario)).expect("this process has already built a simulation run");
+
         let mut sim = turmoil::Builder::new()
             .rng_seed(scenario.seed)
             .enable_random_order()
@@ -118,25 +119,34 @@ impl SimulationRun {
             .max_message_latency(scenario.latency_max)
             .tcp_capacity(1 << 16)
             .build();
+
         let clock = SimulationClock::default();
         let servers = servers(&scenario, &clock);
         let agents = agents(&scenario, &clock);
-        let shared = Arc::new(RunContext::new(scenario, clock, servers, agents, keep));
+        let shared = Arc::new(RunContext::new(scenario, clock, servers, agents, retention));
         let keys = KeyRegistry::default();
         shared.book().stolen = workloads::StolenMaterial::new(keys.clone());
-        let outside = Arc::new(SimulatedExternalProvider::new(seed, keys.clone(), shared.clone()));
+        let external_provider = Arc::new(SimulatedExternalProvider::new(seed, keys.clone(), shared.clone()));
+
         for server in shared.servers.values() {
-            let (server, shared, keys) = (server.clone(), shared.clone(), keys.clone());
-            let (host, outside) = (server.host.clone(), outside.clone());
-            sim.host(host, move || server.clone().run(shared.clone(), keys.clone(), outside.clone()));
+            let server = server.clone();
+            let shared = shared.clone();
+            let keys = keys.clone();
+            let host = server.host.clone();
+            let external_provider = external_provider.clone();
+            sim.host(host, move || server.clone().run(shared.clone(), keys.clone(), external_provider.clone()));
         }
         for agent in shared.agents.values() {
-            let (agent, shared, keys) = (agent.clone(), shared.clone(), keys.clone());
+            let agent = agent.clone();
+            let shared = shared.clone();
+            let keys = keys.clone();
             sim.host(agent.host.clone(), move || agent.clone().run(shared.clone(), keys.clone()));
         }
         workloads::hosts(&mut sim, &shared);
+
         set_wan_latency(&sim, &shared);
         network::delay_server_links(&sim, &shared);
+
         let injector = FaultInjector::new(shared.clone());
         let invariants = Invariants::new(shared.clone(), keys);
         let takeover = shared.scenario.is_scripted().then(TakeoverInvariants::default);
@@ -159,7 +169,8 @@ impl SimulationRun {
     /// Runs the simulation until it completes or an invariant is violated.
     pub fn run(mut self) -> Report {
         // Outside a simulated host, `Instant` reads the system clock.
-        let began = Instant::now();
+        let started_at = Instant::now();
+
         let first = host_name(PRIMARY, "a");
         if !self.shared.scenario.forms_by_join_secret() {
             self.shared.servers[&first].will_bootstrap();
@@ -171,11 +182,14 @@ impl SimulationRun {
                 .ok_or_else(|| "an initial server is not a voter or cannot issue yet".into())
         };
         let formed = self.step_until("the datacenters form", FORMED_WITHIN * self.slowness(), check_formed);
-        match self.shared.scenario.is_scripted() {
-            true => self.run_script(),
-            false => self.run_workloads(formed),
+
+        if self.shared.scenario.is_scripted() {
+            self.run_script();
+        } else {
+            self.run_workloads(formed);
         }
-        if carrack_still_clock::CAN_STOP && !began.elapsed().is_zero() {
+
+        if carrack_still_clock::CAN_STOP && !started_at.elapsed().is_zero() {
             self.shared.violate("same_seed_same_trace", "the system clock advanced, so libraries saw real time");
         }
         Report::collect(&self.shared)
@@ -185,15 +199,17 @@ impl SimulationRun {
         if is_formed {
             self.run_with_faults();
         }
-        if let Some(asleep) = self.shared.scenario.federation.left_alone.filter(|_| self.shared.holds()) {
-            self.run_without_primary(asleep);
+        if let Some(suspension) = self.shared.scenario.federation.left_alone.filter(|_| self.shared.holds()) {
+            self.run_without_primary(suspension);
         }
         if self.shared.holds() {
             self.heal_and_converge();
         }
+
         self.shared.book().check_history(&self.shared);
         self.invariants.finish();
         self.revoke_a_datacenter();
+
         let seed = Seed(self.shared.scenario.seed);
         if let Err(violation) = crate::state_scenarios::run(seed).and_then(|()| crate::formation::run(seed)) {
             self.shared.violate(&violation.invariant, violation.text);
@@ -222,9 +238,10 @@ impl SimulationRun {
 
     /// Heals the secondaries and takes the primary down. Each secondary must then issue certificates or report why it
     /// cannot.
-    fn run_without_primary(&mut self, asleep: Duration) {
-        self.injector.lose_primary(&mut self.sim, asleep);
+    fn run_without_primary(&mut self, suspension: Duration) {
+        self.injector.lose_primary(&mut self.sim, suspension);
         self.shared.set_stage(Stage::Alone);
+
         let within = WITHOUT_PRIMARY_WITHIN * self.slowness();
         self.step_until(
             "every secondary issues without the primary, or reports why it cannot",
@@ -239,6 +256,7 @@ impl SimulationRun {
         let is_whole = self.random.random_ratio(1, 2);
         self.injector.heal(&mut self.sim, is_whole);
         self.shared.set_stage(Stage::Proving);
+
         let timeouts = self.shared.scenario.raft.election_timeout_max * 10;
         let live_within = timeouts + LIVE_WITHIN * self.slowness();
         if self.step_until(
@@ -266,7 +284,8 @@ impl SimulationRun {
             && let Err(unmet) = crls_converge::check(&self.shared)
         {
             if self.sim.elapsed() > deadline {
-                self.shared.violate(crls_converge::NAME, format!("{unmet}; {}", workloads::standing(&self.shared)));
+                self.shared
+                    .violate(crls_converge::NAME, format!("{unmet}; {}", workloads::describe_hosts(&self.shared)));
             }
             self.step();
             self.injector.supervise_only(&mut self.sim);
@@ -297,12 +316,16 @@ impl SimulationRun {
         while self.shared.holds() {
             self.step();
             self.injector.supervise_only(&mut self.sim);
+
             let Err(unmet) = check(&self.shared) else { return true };
             if self.sim.elapsed() > deadline {
-                let standing = workloads::standing(&self.shared);
+                let host_states = workloads::describe_hosts(&self.shared);
                 self.shared.violate(
                     "liveness",
-                    format!("timed out after {} s waiting until {what}; unmet: {unmet}; {standing}", within.as_secs()),
+                    format!(
+                        "timed out after {} s waiting until {what}; unmet: {unmet}; {host_states}",
+                        within.as_secs()
+                    ),
                 );
             }
         }
@@ -315,14 +338,17 @@ impl SimulationRun {
             Ok(Err(error)) => self.shared.violate("no_panic", format!("a host's software failed: {error}")),
             Err(panic) => self.shared.violate("no_panic", format!("a host panicked: {}", panic_text(&*panic))),
         }
+
         self.shared.clock.set(self.sim.elapsed());
         self.roles.record_changes(&self.shared);
         for agent in self.shared.agents.values() {
             agent.track_connection(&self.shared);
             agent.track_roots(self.shared.clock.micros());
         }
+
         self.crash_exited_servers();
         self.execute_driver_requests();
+
         match &mut self.takeover {
             Some(takeover) => takeover.step(&self.shared),
             None => self.invariants.step(),
@@ -341,8 +367,8 @@ impl SimulationRun {
     }
 
     fn execute_driver_requests(&mut self) {
-        for order in self.shared.take_driver_requests() {
-            match order {
+        for request in self.shared.take_driver_requests() {
+            match request {
                 DriverRequest::Start(host) => start(&mut self.sim, &self.shared, &host),
                 DriverRequest::Kill(host) => kill(&mut self.sim, &self.shared, &host, HostPower::Stays),
                 DriverRequest::Wipe(host) => {
@@ -373,6 +399,7 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: 
         }
         return;
     }
+
     let server = &shared.servers[host];
     if !server.is_up() {
         server.starting();
@@ -383,11 +410,13 @@ pub(crate) fn start(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: 
 /// Kills the process of a server or an agent.
 pub(crate) fn kill(sim: &mut turmoil::Sim<'static>, shared: &RunContext, host: &str, power: HostPower) {
     sim.crash(host);
+
     let disk = shared.disk(host);
     match power {
         HostPower::Stays => disk.kill(),
         HostPower::Goes => disk.crash(),
     }
+
     match shared.agents.get(host) {
         Some(agent) => agent.killed(),
         None => shared.servers[host].killed(),
@@ -453,6 +482,7 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
         ("listen.address", "0.0.0.0".to_owned()),
         ("advertise.address", host.to_owned()),
     ]);
+
     if scenario.has_takeover || scenario.has_absences() {
         flags.remove("without_recovery");
         flags.insert("recovery_recipient", scenario.recovery_key().recipient().to_string());
@@ -467,27 +497,30 @@ fn config(scenario: &Scenario, datacenter: usize, name: &str, host: &str) -> Con
     if scenario.mesh.allows_by_default {
         flags.insert("default_intention_policy", "allow".to_owned());
     }
-    if let Some(most) = scenario.federation.token_staleness_max {
-        flags.insert("acl.token_staleness_max", format!("{}s", most.as_secs()));
+    if let Some(staleness_max) = scenario.federation.token_staleness_max {
+        flags.insert("acl.token_staleness_max", format!("{}s", staleness_max.as_secs()));
     }
-    if let Some(most) = scenario.federation.halt_staleness_max {
-        flags.insert("ca.halt_staleness_max", format!("{}s", most.as_secs()));
+    if let Some(staleness_max) = scenario.federation.halt_staleness_max {
+        flags.insert("ca.halt_staleness_max", format!("{}s", staleness_max.as_secs()));
     }
     if let Some(hint) = scenario.polled_refresh_hint(datacenter) {
         flags.insert("bundle.polled", "true".to_owned());
         flags.insert("bundle.refresh_hint", format!("{}s", hint.as_secs()));
     }
+
     let layers = Layers { file: None, environment: BTreeMap::new(), flags, ..Layers::default() };
     let mut config =
         config::load(&layers, Purpose::Bootstrap).expect("failed to load the simulated server's configuration").config;
     config.raft = scenario.raft;
     config.ca = scenario.ca;
+
     if scenario.forms_by_join_secret() && datacenter == PRIMARY {
         let hosts = SERVER_NAMES.iter().take(scenario.servers).map(|name| host_name(PRIMARY, name));
         config.server_addresses = hosts.map(|host| HostPort { host, port: config.listen.grpc.port() }).collect();
         config.formation.expected_servers = Some(scenario.servers);
         config.formation.join_secret_file = Some(concat!(env!("CARGO_MANIFEST_DIR"), "/join-secret").into());
     }
+
     config
 }
 

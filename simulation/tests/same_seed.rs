@@ -20,6 +20,7 @@ fn the_trace_depends_only_on_the_seed() {
     let [one, again, other] = std::thread::scope(|scope| {
         ["7", "7", "260"].map(|seed| scope.spawn(move || report(&[seed]))).map(|run| run.join().unwrap())
     });
+
     assert_eq!(one["violations"], serde_json::json!([]));
     assert!(one["events"].as_u64() > Some(100), "{one}");
     assert_eq!((&one["digest"], &one["events"]), (&again["digest"], &again["events"]));
@@ -29,6 +30,7 @@ fn the_trace_depends_only_on_the_seed() {
 #[test]
 fn an_additional_seed_counts_toward_coverage_and_missed_points_fail_the_command() {
     let output = simulator(&["run", "--seeds", "0", "--also", "7", "--marks"]);
+
     let [summary, errors] = [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes));
     assert!(summary.starts_with("1 seeds, 0 failed"), "{summary}");
     assert!(summary.replace(' ', "").contains("┆1┆7│"), "no coverage point names seed 7: {summary}");
@@ -45,7 +47,9 @@ fn a_failing_seed_prints_the_replay_command_and_exits_with_1() {
     }
     let file = format!("{}/unreachable-servers.json", env!("CARGO_TARGET_TMPDIR"));
     std::fs::write(&file, saved.to_string()).unwrap();
+
     let output = simulator(&["replay", "--file", &file]);
+
     assert_eq!(output.status.code(), Some(1));
     let stderr = String::from_utf8_lossy(&output.stderr);
     for expected in ["seed 38 FAILED", "no_panic", "configuration: {", &format!("replay --file {file}"), "the last "] {

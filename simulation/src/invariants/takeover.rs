@@ -91,12 +91,15 @@ impl TakeoverRecord {
             committed.remove(&datacenter);
             !committed.is_empty()
         });
+
         let Some(backup) = backup else {
             self.detached.insert(datacenter);
             return;
         };
+
         let newer = self.seen_roots.iter().filter(|id| backup.roots().mesh().find(id).is_none());
         self.roots_after_backup = newer.copied().collect();
+
         let was_activated = |id: &KeyId| {
             let mut roots = self.states.values().filter_map(|state| state.roots().mesh().find(id));
             roots.any(|root| root.phase != RootPhase::Prepared)
@@ -120,13 +123,17 @@ pub struct TakeoverInvariants {
 
 impl TakeoverInvariants {
     pub fn step(&mut self, shared: &RunContext) {
-        let disks = shared.servers.values().map(|it| &it.disk).chain(shared.agents.values().map(|it| &it.disk));
-        disks.for_each(|disk| drop(disk.journal()));
-        for seen in shared.take_observations() {
-            let Observation::Applied(applied) = seen else { continue };
+        let server_disks = shared.servers.values().map(|server| &server.disk);
+        let agent_disks = shared.agents.values().map(|agent| &agent.disk);
+        for disk in server_disks.chain(agent_disks) {
+            drop(disk.journal());
+        }
+
+        for observation in shared.take_observations() {
+            let Observation::Applied(applied) = observation else { continue };
             let server = &shared.servers[&*applied.host];
             let is_new =
-                shared.book().takeover.states.get(&server.datacenter).is_none_or(|it| it.index() < applied.index);
+                shared.book().takeover.states.get(&server.datacenter).is_none_or(|state| state.index() < applied.index);
             if server.belongs() && is_new {
                 self.check_entry(shared, server.datacenter, &applied);
                 super::crl_model::observe(shared, server.datacenter, &applied);
@@ -137,12 +144,16 @@ impl TakeoverInvariants {
                 record.forgotten_roots.extend(Vec::from_iter(new));
             }
         }
+
         self.verifiers.check(shared);
     }
 
     fn check_entry(&mut self, shared: &RunContext, datacenter: usize, applied: &AppliedEntry) {
-        let (before, after, name) = (&applied.before, &applied.after, datacenter_name(datacenter));
+        let before = &applied.before;
+        let after = &applied.after;
+        let name = datacenter_name(datacenter);
         shared.counts().applied += 1;
+
         let mut book = shared.book();
         book.stolen.observe(if after.cluster().primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
         let record = &mut book.takeover;
@@ -151,6 +162,7 @@ impl TakeoverInvariants {
             switchover_is_safe::check_states(shared, &record.states);
         }
         record.seen_roots.extend(after.roots().mesh().bundle().iter().map(|root| root.material.id));
+
         for (subject, committed) in &mut record.withdrawals {
             match (subject.is_trusted_by(before), subject.is_trusted_by(after)) {
                 (true, false) => committed.extend([datacenter]),
@@ -163,11 +175,13 @@ impl TakeoverInvariants {
                 _ => {}
             }
         }
+
         self.verifiers.observe(after);
         if after.cluster().primary().is_none() {
             self.inherited_roots
                 .extend(after.recovery().roots_of_lost_servers(after.roots()).map(|root| root.material.id));
         }
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (Command::EndHandbackHold, _) if before.handback_hold().is_some() => {

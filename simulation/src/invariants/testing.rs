@@ -168,8 +168,11 @@ pub(super) fn applied(host: &str, index: u64, commands: &[Command], outcomes: &[
     let proposals = commands.iter().map(|command| Proposal { proposer: NodeId(1), command: command.clone() });
     let commands = Entry { stamp: Timestamp(index * 1000), proposals: proposals.collect() };
     let digest = digest_of(&commands, outcomes);
+
     let (before, after) = Default::default();
-    let (host, commands, outcomes) = (host.into(), Arc::new(commands), outcomes.into());
+    let host = host.into();
+    let commands = Arc::new(commands);
+    let outcomes = outcomes.into();
     AppliedEntry { host, index, commands, outcomes, digest, before, after }
 }
 
@@ -224,12 +227,13 @@ pub(super) fn token_for(service: &str) -> Token {
 }
 
 /// Returns the event for a received self-signed leaf that has no issuance record.
-pub(super) fn received(asked_at: u64) -> ClientEvent {
+pub(super) fn received(requested_at: u64) -> ClientEvent {
     let mut params = rcgen::CertificateParams::default();
     params.subject_alt_names = vec![rcgen::SanType::URI(WEB.try_into().unwrap())];
     params.is_ca = rcgen::IsCa::ExplicitNoCa;
     params.serial_number = Some(rcgen::SerialNumber::from(vec![9; 20]));
+
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = Der::from(params.self_signed(&key).unwrap().der().as_ref());
-    ClientEvent::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, requested_at: asked_at }
+    ClientEvent::LeafReceived { datacenter: PRIMARY, identity: WEB.into(), certificate, requested_at }
 }

@@ -74,8 +74,8 @@ impl ServerView {
         let own = stores.for_host(host).into_iter().flat_map(|store| store.memberships().take(2).cloned());
         let others = stores.all().filter_map(|(_, store)| store.memberships().next().cloned());
         let others = others.filter(|voters| voters.iter().flatten().copied().collect::<BTreeSet<_>>() == self.voters);
-        let followed = (!self.is_joint).then(|| Arc::new(vec![self.voters.clone()]));
-        own.chain(others).chain(followed).collect()
+        let in_memory = (!self.is_joint).then(|| Arc::new(vec![self.voters.clone()]));
+        own.chain(others).chain(in_memory).collect()
     }
 
     /// Returns whether the server considers itself the leader.

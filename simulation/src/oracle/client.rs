@@ -74,19 +74,20 @@ pub struct ClientOracle {
 
 impl ClientOracle {
     /// Records the start of an operation. From this point on, reads may return the value that it writes.
-    pub fn begin(&mut self, begun: &Invocation) -> Result<(), Violation> {
-        let register = self.registers.entry(begun.key.clone()).or_default();
-        match begun.action {
-            Action::Delete => register.begin_delete(begun),
+    pub fn begin(&mut self, invocation: &Invocation) -> Result<(), Violation> {
+        let register = self.registers.entry(invocation.key.clone()).or_default();
+        match invocation.action {
+            Action::Delete => register.begin_delete(invocation),
             Action::Read | Action::StaleRead => {}
             Action::Write(value) | Action::CompareAndSet { new: value, .. } => {
-                if let Some(first) = register.begin_write(value, begun) {
-                    let shown_by = format!("{} of {} by {}", begun.action, begun.key, begun.client);
+                if let Some(first) = register.begin_write(value, invocation) {
+                    let shown_by = format!("{} of {} by {}", invocation.action, invocation.key, invocation.client);
                     let against = format!("the write by {} at {}", first.client, first.begin);
                     return Err(Violation { anomaly: Anomaly::ValueWrittenTwice, shown_by, against });
                 }
             }
         }
+
         Ok(())
     }
 
@@ -124,8 +125,10 @@ impl ClientOracle {
     fn finish_read(&mut self, operation: &Operation, found: Option<ObservedValue>) -> Result<(), Violation> {
         let Some(register) = self.registers.get_mut(&operation.begun.key) else { return Ok(()) };
         let Some(found) = found else { return check_not_stale(register, operation, None) };
+
         check_written(register, operation, found.value)?;
         check_not_stale(register, operation, Some(found.value))?;
+
         register.observe(found.value, operation);
         record_revision(register, operation, found.value, found.revision)?;
         found.revision.map_or(Ok(()), |revision| self.check_monotonic(operation, revision))
@@ -136,10 +139,12 @@ impl ClientOracle {
     fn check_monotonic(&mut self, operation: &Operation, revision: Revision) -> Result<(), Violation> {
         let reader = (operation.begun.client.clone(), operation.begun.key.clone());
         let (newest, found_at) = *self.newest.entry(reader.clone()).or_insert((revision, operation.end));
+
         if newest > revision && found_at < operation.begun.begin {
             let against = format!("{newest}, which the client had read at {found_at}");
             return Err(violation(Anomaly::BackwardRead, operation, against));
         }
+
         if newest < revision {
             self.newest.insert(reader, (revision, operation.end));
         }
@@ -200,6 +205,7 @@ fn check_expected(register: &mut Register, operation: &Operation, expected: CasP
             None => return Ok(()),
         },
     };
+
     check_written(register, operation, value)?;
     check_not_stale(register, operation, Some(value))?;
     register.observe(value, operation);

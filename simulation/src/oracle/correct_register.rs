@@ -68,13 +68,15 @@ pub(super) fn run(seed: u64, parameters: HistoryParameters) -> Vec<Event> {
     for client in 0..parameters.clients {
         generator.plan(generator.planned, ScheduledStep::Begin(client));
     }
+
     while let Some(((now, _), plan)) = generator.plans.pop_first() {
         match plan {
             ScheduledStep::Begin(client) => generator.begin(client, now),
-            ScheduledStep::Effect(begun) => generator.take_effect(&begun),
-            ScheduledStep::End(client, begun, is_known) => generator.end(client, &begun, is_known, now),
+            ScheduledStep::Effect(invocation) => generator.take_effect(&invocation),
+            ScheduledStep::End(client, invocation, is_known) => generator.end(client, &invocation, is_known, now),
         }
     }
+
     generator.events
 }
 
@@ -98,21 +100,24 @@ impl HistoryGenerator {
         if self.begun == self.parameters.operations {
             return;
         }
+
         self.begun += 1;
         let action = self.draw_action(client);
-        let begun = self.history.begin(&format!("client {client}").into(), &key(), action, now);
-        self.events.push(Event::Begin(begun.clone()));
+        let invocation = self.history.begin(&format!("client {client}").into(), &key(), action, now);
+        self.events.push(Event::Begin(invocation.clone()));
+
         let end = now + self.random.random_range(2..200);
         let is_refused = self.chance(3);
         let is_known = is_refused || !self.chance(self.parameters.unknown_percent);
         if is_known && !is_refused {
             let at = self.random.random_range(now + 1..end);
-            self.plan(at, ScheduledStep::Effect(begun.clone()));
+            self.plan(at, ScheduledStep::Effect(invocation.clone()));
         } else if !is_refused && self.chance(60) {
             let at = now + self.random.random_range(1..2_000);
-            self.plan(at, ScheduledStep::Effect(begun.clone()));
+            self.plan(at, ScheduledStep::Effect(invocation.clone()));
         }
-        self.plan(end, ScheduledStep::End(client, begun, is_known));
+
+        self.plan(end, ScheduledStep::End(client, invocation, is_known));
     }
 
     fn draw_action(&mut self, client: usize) -> Action {
@@ -133,10 +138,11 @@ impl HistoryGenerator {
         }
     }
 
-    fn take_effect(&mut self, begun: &Invocation) {
+    fn take_effect(&mut self, invocation: &Invocation) {
         let revision = self.parameters.has_revisions.then_some(Revision(self.planned * 1_000 + self.written));
         let done = RegisterResponse::Done { revision };
-        let response = match begun.action {
+
+        let response = match invocation.action {
             Action::Read | Action::StaleRead => RegisterResponse::Read(self.register),
             Action::Delete => {
                 self.register = None;
@@ -160,27 +166,33 @@ impl HistoryGenerator {
                 if is_match { done } else { RegisterResponse::Conflict }
             }
         };
+
         // Every change to the register gets a new revision.
         self.planned += 1;
-        self.responses.insert(begun.id, response);
+        self.responses.insert(invocation.id, response);
     }
 
-    fn end(&mut self, client: usize, begun: &Invocation, is_known: bool, now: u64) {
-        let outcome = match self.responses.get(&begun.id) {
+    fn end(&mut self, client: usize, invocation: &Invocation, is_known: bool, now: u64) {
+        let outcome = match self.responses.get(&invocation.id) {
             Some(response) if is_known => Outcome::Ok(*response),
             None if is_known => Outcome::Refused,
             _ => Outcome::Unknown,
         };
-        match (outcome, begun.action.value()) {
+
+        match (outcome, invocation.action.value()) {
             (Outcome::Ok(RegisterResponse::Read(found)), _) => self.seen[client] = found,
             (Outcome::Ok(RegisterResponse::Done { revision }), Some(value)) => {
                 self.seen[client] = Some(ObservedValue { value, revision });
             }
             _ => {}
         }
-        let operation =
-            self.history.finish(begun.id, outcome, now).expect("failed to finish an operation that is not pending");
+
+        let operation = self
+            .history
+            .finish(invocation.id, outcome, now)
+            .expect("failed to finish an operation that is not pending");
         self.events.push(Event::End(operation));
+
         let pause = self.random.random_range(0..50);
         self.plan(now + pause, ScheduledStep::Begin(client));
     }

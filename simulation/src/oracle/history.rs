@@ -18,7 +18,8 @@ pub struct Moment {
 
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (seconds, rest) = (self.nanoseconds / 1_000_000_000, self.nanoseconds % 1_000_000_000);
+        let seconds = self.nanoseconds / 1_000_000_000;
+        let rest = self.nanoseconds % 1_000_000_000;
         write!(f, "{seconds}.{rest:09}s")
     }
 }
@@ -220,6 +221,7 @@ impl History {
     /// Records the start of an operation at `nanoseconds`.
     pub fn begin(&mut self, client: &Arc<str>, key: &Arc<str>, action: Action, nanoseconds: u64) -> Invocation {
         assert!(self.begun < OPERATIONS_MAX as u64, "the run started more than {OPERATIONS_MAX} operations");
+
         let id = OperationId(self.begun);
         self.begun += 1;
         let begin = self.moment(nanoseconds);
@@ -265,13 +267,16 @@ mod tests {
     #[test]
     fn pending_operations_are_unknown_when_the_history_closes() {
         let mut history = History::default();
-        let (client, key) = ("client".into(), "key".into());
+        let client = "client".into();
+        let key = "key".into();
         let write = history.begin(&client, &key, Action::Write(Value(1)), 5);
         let read = history.begin(&client, &key, Action::Read, 6);
+
         let done = Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(9)) });
         let finished = history.finish(write.id, done, 1_000_000_007).unwrap();
         assert_eq!(finished.to_string(), "[0.000000005s .. 1.000000007s] client: write v1 of key: done at r9");
         assert_eq!(history.finish(write.id, done, 8), None);
+
         let closed = history.close(9);
         assert_eq!(
             closed.iter().map(|closed| (closed.begun.id, closed.outcome)).collect::<Vec<_>>(),
@@ -283,11 +288,13 @@ mod tests {
     #[test]
     fn event_order_breaks_ties_within_a_nanosecond() {
         let mut history = History::default();
-        let (client, key) = ("client".into(), "key".into());
+        let client = "client".into();
+        let key = "key".into();
         let first = history.begin(&client, &key, Action::Delete, 5);
         let concurrent = history.begin(&client, &key, Action::Read, 5);
         let first = history.finish(first.id, Outcome::Refused, 5).unwrap();
         let after = history.begin(&client, &key, Action::Read, 5);
+
         assert!(!first.precedes(&concurrent) && first.precedes(&after));
     }
 }

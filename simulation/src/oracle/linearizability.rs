@@ -71,6 +71,7 @@ impl fmt::Display for Counterexample {
             self.key,
             self.prefix.len()
         )?;
+
         let hidden = self.prefix.len().saturating_sub(PREFIX_SHOWN);
         if hidden > 0 {
             writeln!(f, "  ... {hidden} more")?;
@@ -78,6 +79,7 @@ impl fmt::Display for Counterexample {
         for operation in &self.prefix[hidden..] {
             writeln!(f, "  {operation}")?;
         }
+
         match self.register {
             Some(value) => writeln!(f, "then {} holds {value}, and none of these can follow:", self.key)?,
             None => writeln!(f, "then {} is absent, and none of these can follow:", self.key)?,
@@ -98,6 +100,7 @@ pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), Lineari
     if longest > STRETCH_OPERATIONS_MAX {
         return Err(LinearizabilityFailure::TooLong { key: key.clone(), operations: longest });
     }
+
     let problem = SearchProblem::new(operations)
         .map_err(|wrong| LinearizabilityFailure::MismatchedResponse(Box::new(wrong.clone())))?;
     match Search::new(&problem).run(CONFIGURATIONS_MAX) {
@@ -110,6 +113,7 @@ pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), Lineari
             let stuck = stuck.into_iter().map(|position| operations[position].clone()).collect();
             let register = prefix.iter().rev().find(|operation| model::has_changed(operation));
             let register = register.and_then(|operation| operation.begun.action.value());
+
             Err(LinearizabilityFailure::NotLinearizable(Box::new(Counterexample {
                 key: key.clone(),
                 prefix,
@@ -125,17 +129,22 @@ pub fn check_key(key: &Arc<str>, operations: &[Operation]) -> Result<(), Lineari
 fn longest_stretch(operations: &[Operation]) -> usize {
     let mut in_order: Vec<&Operation> = operations.iter().collect();
     in_order.sort_by_key(|operation| operation.begun.begin);
-    let (mut longest, mut current, mut busy_until) = (0, 0, None);
+
+    let mut longest = 0;
+    let mut current = 0;
+    let mut busy_until = None;
     for operation in in_order {
         if busy_until.is_none_or(|until| until < operation.begun.begin) {
             current = 0;
         }
         current += 1;
         longest = longest.max(current);
+
         let is_pending = operation.outcome == Outcome::Unknown && !operation.begun.action.is_read();
         let until = if is_pending { Moment { nanoseconds: u64::MAX, order: u64::MAX } } else { operation.end };
         busy_until = busy_until.max(Some(until));
     }
+
     longest
 }
 

@@ -22,10 +22,16 @@ impl Scenario {
             wan_latency: Duration::from_millis(random.random_range(5..=120)),
             ..FederationScenario::default()
         };
-        (self.ca.root_ttl, self.ca.csr_max_per_second) = (ROOT_TTL, 0);
-        (self.tick, self.chaos) = (self.tick * 2, Duration::from_secs(random.random_range(20..=150)));
-        (self.has_proxies, self.clients, self.identities) = (true, 0, 1);
+
+        self.ca.root_ttl = ROOT_TTL;
+        self.ca.csr_max_per_second = 0;
+        self.tick *= 2;
+        self.chaos = Duration::from_secs(random.random_range(20..=150));
+        self.has_proxies = true;
+        self.clients = 0;
+        self.identities = 1;
         self.has_crl_subscribers = false;
+
         self.plan = plan_for_script(&self, Seed(self.seed));
         self
     }

@@ -35,9 +35,15 @@ impl Scenario {
             ..FederationScenario::default()
         };
         self.mesh = MeshScenario { agents: (0..self.datacenters()).collect(), allows_by_default: true };
-        (self.ca.root_ttl, self.ca.csr_max_per_second) = (ROOT_TTL, 0);
-        (self.tick, self.chaos) = (self.tick * 2, Duration::from_secs(random.random_range(20..=150)));
-        (self.has_takeover, self.clients, self.identities) = (true, 0, 1);
+
+        self.ca.root_ttl = ROOT_TTL;
+        self.ca.csr_max_per_second = 0;
+        self.tick *= 2;
+        self.chaos = Duration::from_secs(random.random_range(20..=150));
+        self.has_takeover = true;
+        self.clients = 0;
+        self.identities = 1;
+
         self.plan = plan_for_script(&self, Seed(self.seed));
         self
     }

@@ -70,6 +70,7 @@ impl Scenario {
             has_node_pods: false,
             plan: Vec::new(),
         };
+
         scenario.plan = plan_of_year(&scenario, Seed(seed));
         scenario
     }
@@ -86,6 +87,7 @@ mod tests {
             let year = Scenario::year(seed, 100);
             year.ca.validate().unwrap();
             assert_eq!(year.chaos, Duration::from_secs(200 * 3600));
+
             let is_rotation = |fault: &Fault| {
                 use OperatorAction::{Rotate, RotateToOtherProvider, RotateWithoutCrossCert};
                 matches!(fault, Fault::Operator(Rotate(_) | RotateWithoutCrossCert(_) | RotateToOtherProvider(_)))
@@ -94,6 +96,7 @@ mod tests {
             assert!(rotations >= 12, "expected at least 12 rotations, found {rotations}");
             assert!(year.plan.len() > 50 && year.plan.iter().all(|planned| planned.at < year.chaos));
             assert!(year.plan.iter().all(|planned| !matches!(planned.fault, Fault::Sleep(_))));
+
             let tenth = Scenario::year(seed, 10);
             assert!(tenth.chaos == year.chaos / 10 && tenth.plan.len() < year.plan.len() / 2);
         }

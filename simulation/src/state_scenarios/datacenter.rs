@@ -77,25 +77,28 @@ pub(super) struct Datacenter {
 impl Datacenter {
     /// Bootstraps a primary with its first root and its management token.
     pub(super) fn new(random: &mut Stream, now: Timestamp) -> Result<Self, Rejection> {
-        let mut own = Self { state: State::default(), node: NodeId(1) };
+        let mut primary = Self { state: State::default(), node: NodeId(1) };
         let bootstrap = Box::new(Bootstrap {
             cluster: Uuid::from_u128(random.random()),
             datacenter: name("dc1"),
             trust_domain: "example.org".parse().expect("failed to parse the trust domain"),
             feature_level: FeatureLevel::SUPPORTED,
             recovery: None,
-            member: new_member(random, own.node),
+            member: new_member(random, primary.node),
             server_root: new_root(random, now),
             config: CaConfig::default(),
         });
-        own.apply(now, Command::Bootstrap(bootstrap))?;
+        primary.apply(now, Command::Bootstrap(bootstrap))?;
+
         let root = new_root(random, now);
-        own.apply(now, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() })?;
-        let expected = own.revision();
-        own.apply(now, Command::ActivateRoot { ca: Ca::Mesh, root: root.id, expected, expected_active: None })?;
+        primary.apply(now, Command::PublishRoot { ca: Ca::Mesh, root: root.clone() })?;
+        let expected = primary.revision();
+        primary.apply(now, Command::ActivateRoot { ca: Ca::Mesh, root: root.id, expected, expected_active: None })?;
+
         let token = Token { accessor: MANAGEMENT, policies: vec![PolicyId::GLOBAL_MANAGEMENT], ..new_token(random) };
-        own.apply(now, Command::BootstrapAcl { token, reset: None })?;
-        Ok(own)
+        primary.apply(now, Command::BootstrapAcl { token, reset: None })?;
+
+        Ok(primary)
     }
 
     pub(super) fn apply(&mut self, now: Timestamp, command: Command) -> Result<Outcome, Rejection> {
@@ -117,18 +120,25 @@ impl Datacenter {
     }
 
     pub(super) fn add_issuer(&mut self, random: &mut Stream, now: Timestamp, root: KeyId) -> Result<KeyId, Rejection> {
-        let (node, key) = (self.node, KeyId(random.random()));
-        let (der, not_before) = (Der::from(key.0.to_vec()), now.minus(Duration::from_secs(60)));
-        let (key_kind, revision) = (KeyKind::EcP256, Revision::default());
+        let node = self.node;
+        let key = KeyId(random.random());
+        let der = Der::from(key.0.to_vec());
+        let not_before = now.minus(Duration::from_secs(60));
+        let key_kind = KeyKind::EcP256;
+        let revision = Revision::default();
+
         self.apply(
             now,
             Command::RequestIssuer(IssuerRequest { node, root, csr: der.clone(), key, key_kind, revision }),
         )?;
-        let (expected, not_after) = (self.revision(), now.plus(300 * DAY));
+
+        let expected = self.revision();
+        let not_after = now.plus(300 * DAY);
         self.apply(
             now,
             Command::RecordIssuer(SignedIssuer { node, expected, certificate: der, not_before, not_after }),
         )?;
+
         Ok(key)
     }
 
@@ -137,7 +147,7 @@ impl Datacenter {
         random: &mut Stream,
         now: Timestamp,
         key: KeyId,
-        (grant, keeper): (Grant, HolderId),
+        (grant, holder): (Grant, HolderId),
     ) -> Result<Outcome, Rejection> {
         let Cluster { trust_domain, datacenter, .. } = self.cluster().clone();
         let issuance = Issuance {
@@ -149,9 +159,10 @@ impl Datacenter {
             not_before: now.minus(Duration::from_secs(60)),
             not_after: now.plus(DAY),
             issuer: key,
-            holder: Arc::new(Holder { id: keeper, slot: "web".into() }),
+            holder: Arc::new(Holder { id: holder, slot: "web".into() }),
             deadline: now.plus(Duration::from_secs(5)),
         };
+
         self.apply(now, Command::RecordIssuance(issuance))
     }
 }

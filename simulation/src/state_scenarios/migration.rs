@@ -26,13 +26,17 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
     let random = &mut seed.stream("migration");
     let primary = &mut Datacenter::new(random, START)?;
     let root = primary.state.roots().mesh().active().expect("the primary has no active root").material.id;
-    let (tokens, mut deleted) = ([(); 4].map(|()| new_token(random)), BTreeSet::new());
+    let tokens = [(); 4].map(|()| new_token(random));
+    let mut deleted = BTreeSet::new();
+
     // Each step advances cluster time by 30 s, because the state machine treats a longer gap as a clock jump.
     let tick = DAY / 2880;
     let leaf_ttl = tick * random.random_range(1..STEPS - LAST_IMPORT);
+
     for step in 0..STEPS {
         let now = START.plus(tick * step);
         primary.tick(now);
+
         match random.random_range(0..8) {
             _ if step == LAST_IMPORT => drop(primary.apply(now, Command::Import(ImportStep::Finish))?),
             choice if step == 0 || (choice == 0 && step < LAST_IMPORT) => {
@@ -40,6 +44,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 let migration =
                     Migration { run, consul_index: step.into(), roots: [root].into(), leaf_ttl, finished_at: None };
                 primary.apply(now, Command::Import(ImportStep::Begin(Arc::new(migration))))?;
+
                 let objects = tokens.clone().map(|token| AclObject::Token(token).annotated(WrittenForm::default()));
                 let changes = objects.map(|object| ImportChange::Put(Arc::new(object))).into();
                 primary.apply(now, Command::Import(ImportStep::Apply { run, changes }))?;
@@ -53,15 +58,18 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
             3 | 4 => drop(Operator { primary, random, now }.prune()?),
             _ => Operator { primary, random, now }.rotate()?,
         }
+
         let is_needed = now <= START.plus(tick * LAST_IMPORT + leaf_ttl);
         let is_trusted = primary.state.roots().mesh().find(&root).is_some();
         ensure(is_trusted || !is_needed, "consul_root_stays_trusted", || {
             format!("Consul's root was pruned at step {step}, before its last leaf expired")
         })?;
+
         let revived = deleted.iter().find(|accessor| primary.state.access().acl().token(**accessor, now).is_some());
         ensure(revived.is_none(), "import_revives_no_token", || {
             format!("an import restored the deleted token {revived:?}")
         })?;
     }
+
     Ok(())
 }

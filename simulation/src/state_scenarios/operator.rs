@@ -30,8 +30,10 @@ impl Operator<'_> {
 
     /// Takes the next step of a forced root rotation, or starts a rotation if none is in progress.
     pub(super) fn rotate(&mut self) -> Result<(), Rejection> {
-        let (state, roots) = (&self.primary.state, self.primary.state.roots().mesh());
+        let state = &self.primary.state;
+        let roots = self.primary.state.roots().mesh();
         let active = roots.active().expect("the primary has no active root").material.id;
+
         let Some(running) = state.roots().rotation() else {
             if state.roots().check_may_rotate(state.cluster()).is_err() {
                 return Ok(());
@@ -48,7 +50,9 @@ impl Operator<'_> {
                 ack_timeout: ACK_TIMEOUT,
             })));
         };
-        let (rotation, expected) = (running.id, running.modified);
+
+        let rotation = running.id;
+        let expected = running.modified;
         let command = match running.root.and_then(|root| roots.find(&root)) {
             _ if running.activated_at.is_some() => Command::FinishRotation { rotation, expected },
             None => {
@@ -56,10 +60,12 @@ impl Operator<'_> {
                 root.key_kind = state.roots().ca_config().config.key_kind;
                 Command::PublishRotationRoot { rotation, expected, root }
             }
-            Some(root) => {
-                let (root, expected) = (root.material.id, root.modified);
-                Command::ActivateRoot { ca: Ca::Mesh, root, expected, expected_active: Some(active) }
-            }
+            Some(root) => Command::ActivateRoot {
+                ca: Ca::Mesh,
+                root: root.material.id,
+                expected: root.modified,
+                expected_active: Some(active),
+            },
         };
         self.apply(command)
     }
@@ -67,8 +73,10 @@ impl Operator<'_> {
     /// Prunes the roots that the leader would prune, and returns their IDs.
     pub(super) fn prune(&mut self) -> Result<Vec<KeyId>, Rejection> {
         let (prunable, _) = prune(&self.primary.state, self.now);
-        prunable.iter().try_for_each(|it| self.apply(Command::PruneRoot { root: it.root, expected: it.expected }))?;
-        Ok(prunable.iter().map(|it| it.root).collect())
+        for candidate in &prunable {
+            self.apply(Command::PruneRoot { root: candidate.root, expected: candidate.expected })?;
+        }
+        Ok(prunable.iter().map(|candidate| candidate.root).collect())
     }
 
     /// Assigns a random DNS name to a random service.
@@ -76,9 +84,11 @@ impl Operator<'_> {
         let service = name(&format!("service-{}", self.random.random_range(0..3)));
         let dns_name = format!("name-{}.example.org", self.random.random_range(0..4));
         let names = BTreeSet::from([dns_name.parse().expect("the generated DNS name is invalid")]);
+
         let current = self.primary.state.issuance().named_services().all().find(|record| record.service == service);
         let expected =
             current.filter(|record| !record.names.is_empty()).map(|record| record.modified).unwrap_or_default();
+
         match self.apply(Command::PutServiceNames { expected, service, names, takes_over: true }) {
             Err(Rejection::Conflict { .. }) => Ok(()),
             result => result,

@@ -43,8 +43,12 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         modified: Revision::default(),
     };
     primary.apply(START, Command::PutAuthMethod { expected: Revision::default(), method: method.into() })?;
-    let (expected, node, mut stored) = (primary.revision(), primary.node, BTreeSet::new());
+
+    let expected = primary.revision();
+    let node = primary.node;
+    let mut stored = BTreeSet::new();
     let grant = Grant::ServiceAccount(ServiceAccount { method: name("k8s"), name: "shop/web".into() }.into());
+
     for step in 0..STEPS {
         let now = START.plus(Duration::from_secs(step.into()));
         let roots = primary.state.roots().mesh().clone();
@@ -68,6 +72,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
                 })?;
             }
         }
+
         let is_consistent = |root: &Arc<Root>| {
             primary.state.roots().issuer_key_kind(&root.material.id).is_post_quantum()
                 == root.material.key_kind.is_post_quantum()
@@ -75,6 +80,7 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
         ensure(roots.bundle().iter().all(is_consistent), "issuer_key_matches_root", || {
             format!("step {step}: only one of a root and its issuer key is post-quantum")
         })?;
+
         let pending = primary.state.roots().rotation().filter(|rotation| rotation.activated_at.is_none());
         let Some(next) = pending.and_then(|rotation| rotation.root) else { continue };
         if !primary.state.issuance().has_issuer(primary.state.cluster(), node, &next) {
@@ -82,14 +88,16 @@ pub(super) fn run(seed: Seed) -> Result<(), Violation> {
             primary.apply(now, Command::AcknowledgeBundle { node, bundle, lagging: LaggingAgents::default() })?;
             primary.add_issuer(random, now, next)?;
         }
+
         let plan = rotate(&primary.state, now, &Presence::default());
         let activates = matches!(plan.step, Some(RotationStep::Activate { .. }));
         // A secondary would send this value to the primary, to report that it is ready for the new root.
         let report = Waits::new(&primary.state, now, &Presence::default()).progress_report();
-        let reports_ready = report.for_root(&next).is_some_and(|it| it.is_acknowledged);
+        let reports_ready = report.for_root(&next).is_some_and(|progress| progress.is_acknowledged);
         ensure([activates, reports_ready] == [stored.contains(&next); 2], "rotation_waits_for_pod_bundle", || {
             format!("step {step}: expected the new root to be ready exactly when the pod bundle has it; {plan:?}")
         })?;
     }
+
     Ok(())
 }

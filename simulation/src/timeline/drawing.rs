@@ -33,12 +33,17 @@ impl Drawing {
     /// Draws the timeline's lanes as SVG, for a run that lasts `ends_at` microseconds.
     pub(super) fn from_lanes(lanes: &[Lane], ends_at: u64) -> Self {
         let milliseconds = (ends_at / 1000).max(1);
-        let (mut shapes, mut texts, mut names) = (String::new(), String::new(), String::new());
+        let mut shapes = String::new();
+        let mut texts = String::new();
+        let mut names = String::new();
+
         let mut top = AXIS_HEIGHT;
         for lane in lanes {
             let height = lane.rows * (ROW + GAP) - GAP;
-            let (name, description) = (escape(&lane.name), escape(lane.description));
+            let name = escape(&lane.name);
+            let description = escape(lane.description);
             line(&mut names, format_args!("<div style=\"top:{top}px\" title=\"{description}\">{name}</div>"));
+
             let foot = height + 4;
             let y = top - 2;
             line(
@@ -48,13 +53,15 @@ impl Drawing {
             for shape in &lane.shapes {
                 draw(&mut shapes, &mut texts, shape, top + shape.row * (ROW + GAP));
             }
+
             top += height + LANE_GAP;
         }
-        let grid = grid(milliseconds, top);
+
+        let (grid_lines, grid_labels) = grid(milliseconds, top);
         let scale = format!("{}.{:06}", WIDTH / milliseconds, WIDTH % milliseconds * 1_000_000 / milliseconds);
         let svg = format!(
             "<svg id=\"drawing\" width=\"{WIDTH}\" height=\"{top}\" data-ms=\"{milliseconds}\" role=\"img\" aria-label=\"timeline\">\n<g id=\"scaled\" transform=\"scale({scale},1)\">\n{}{shapes}</g>\n<g id=\"texts\">\n{}{texts}</g>\n</svg>",
-            grid.0, grid.1
+            grid_lines, grid_labels
         );
         Self { svg, names }
     }
@@ -63,25 +70,30 @@ impl Drawing {
 fn draw(shapes: &mut String, texts: &mut String, shape: &Shape, top: usize) {
     let Shape { form, class, event, .. } = shape;
     let label = escape(&shape.label);
+
     match form {
         ShapeGeometry::Span { from, to } => {
-            let (x, width) = (from / 1000, (to / 1000).saturating_sub(from / 1000).max(1));
+            let x = from / 1000;
+            let width = (to / 1000).saturating_sub(from / 1000).max(1);
             rect(shapes, (class, *event), (x, width), (top, ROW));
             text(texts, (class, &label), (x, x + width), top);
         }
         ShapeGeometry::Strip { from, to } => {
-            let (x, width) = (from / 1000, (to / 1000).saturating_sub(from / 1000).max(1));
+            let x = from / 1000;
+            let width = (to / 1000).saturating_sub(from / 1000).max(1);
             rect(shapes, (class, *event), (x, width), (top + ROW - 4, 4));
         }
         ShapeGeometry::Tick { at } => {
-            let (x, foot) = (at / 1000, top + ROW);
+            let x = at / 1000;
+            let foot = top + ROW;
             line(shapes, format_args!("<path class=\"tick {class}\" data-e=\"{event}\" d=\"M{x} {top}V{foot}\"/>"));
             text(texts, (class, &label), (x, u64::MAX), top);
         }
         ShapeGeometry::Bar { from, percent } => {
             let height = usize::try_from(*percent).unwrap_or(100).clamp(4, 100) * ROW / 100;
             let height = height.max(1);
-            let (x, y) = (from / 1000, top + ROW - height);
+            let x = from / 1000;
+            let y = top + ROW - height;
             line(
                 shapes,
                 format_args!(
@@ -114,7 +126,9 @@ fn text(into: &mut String, (class, label): (&str, &str), (from, to): (u64, u64),
 fn grid(milliseconds: u64, height: usize) -> (String, String) {
     let apart = milliseconds * AXIS_LABEL_SPACING / WIDTH / 1000;
     let step = [1, 2, 5, 10, 20, 30, 60, 120, 300].into_iter().find(|step| *step >= apart).unwrap_or(600);
-    let (mut lines, mut texts) = (String::new(), String::new());
+
+    let mut lines = String::new();
+    let mut texts = String::new();
     for second in (0..=milliseconds / 1000).step_by(usize::try_from(step).unwrap_or(600)) {
         let at = second * 1000;
         line(&mut lines, format_args!("<path class=\"grid\" d=\"M{at} 16V{height}\"/>"));

@@ -49,9 +49,11 @@ pub(super) fn lanes(events: &[&Event], ends_at: u64) -> Vec<Lane> {
     let faults = faults(events, ends_at);
     let mut lanes = vec![coverage_lane(events), fault_lane(&faults), link_lane(&faults)];
     lanes.extend(servers(events).into_iter().map(|host| server_lane(&host, events, &faults, ends_at)));
+
     lanes.push(bars("committed", "log entries committed per second", &committed(events)));
     let issued = events.iter().enumerate().filter(|(_, event)| event.kind == Kind::Issued);
     lanes.push(bars("leaves", "leaf certificates received per second", &issued.map(pair).collect::<Vec<_>>()));
+
     lanes.push(ticks("handshakes", "TLS handshakes between workloads", events, |event| {
         let class = if event.detail == EventDetail::Failed { "bad" } else { "good" };
         (event.kind == Kind::Handshake).then_some(class)
@@ -59,6 +61,7 @@ pub(super) fn lanes(events: &[&Event], ends_at: u64) -> Vec<Lane> {
     lanes.push(ticks("clients", "rejected requests and unknown outcomes", events, |event| {
         (event.kind == Kind::Client && event.detail == EventDetail::Failed).then_some("warn")
     }));
+
     lanes
 }
 
@@ -76,24 +79,28 @@ struct FaultSpan<'a> {
 fn faults<'a>(events: &[&'a Event], ends_at: u64) -> Vec<FaultSpan<'a>> {
     let mut faults: Vec<FaultSpan<'a>> = Vec::new();
     let mut open: BTreeMap<usize, usize> = BTreeMap::new();
-    for (event, it) in events.iter().enumerate() {
-        match &it.detail {
+
+    for (index, event) in events.iter().enumerate() {
+        match &event.detail {
             EventDetail::Began { number, class, hosts, links, lasts } => {
                 if *lasts {
                     open.insert(*number, faults.len());
                 }
-                let to = if *lasts { ends_at } else { it.at };
-                faults.push(FaultSpan { event, number: *number, class, hosts, links, from: it.at, to });
+                let to = if *lasts { ends_at } else { event.at };
+                faults.push(FaultSpan { event: index, number: *number, class, hosts, links, from: event.at, to });
             }
             EventDetail::Ended(number) => {
                 if let Some(fault) = open.remove(number) {
-                    faults[fault].to = it.at;
+                    faults[fault].to = event.at;
                 }
             }
-            EventDetail::AllEnded => std::mem::take(&mut open).into_values().for_each(|fault| faults[fault].to = it.at),
+            EventDetail::AllEnded => {
+                std::mem::take(&mut open).into_values().for_each(|fault| faults[fault].to = event.at)
+            }
             _ => {}
         }
     }
+
     faults
 }
 
@@ -146,15 +153,17 @@ fn stacked(
     spans: Vec<(&FaultSpan<'_>, String)>,
     class: impl Fn(&FaultSpan<'_>) -> &'static str,
 ) -> Lane {
-    let mut ends: Vec<u64> = Vec::new();
+    let mut row_ends: Vec<u64> = Vec::new();
     let mut lane = Lane { name: name.into(), description, ..Lane::default() };
+
     for (fault, label) in spans {
-        let row = ends.iter().position(|end| *end < fault.from).unwrap_or(ends.len());
-        if row == ends.len() {
-            ends.push(0);
+        let row = row_ends.iter().position(|end| *end < fault.from).unwrap_or(row_ends.len());
+        if row == row_ends.len() {
+            row_ends.push(0);
         }
         // Leave room for the label of an instantaneous fault at the initial zoom level.
-        ends[row] = fault.to.max(fault.from + 2 * SECOND);
+        row_ends[row] = fault.to.max(fault.from + 2 * SECOND);
+
         let form = if fault.to == fault.from {
             ShapeGeometry::Tick { at: fault.from }
         } else {
@@ -162,7 +171,8 @@ fn stacked(
         };
         lane.shapes.push(Shape { row, form, class: class(fault), label, event: fault.event });
     }
-    lane.rows = ends.len().max(1);
+
+    lane.rows = row_ends.len().max(1);
     lane
 }
 
@@ -180,7 +190,8 @@ fn server_lane(host: &str, events: &[&Event], faults: &[FaultSpan<'_>], ends_at:
         rows: 1,
         shapes: Vec::new(),
     };
-    let mut since: Option<(usize, u64, &'static str, String)> = None;
+
+    let mut open_span: Option<(usize, u64, &'static str, String)> = None;
     let own = events.iter().enumerate().filter(|(_, event)| &*event.subject == host);
     for (number, event) in own {
         let next = match &event.detail {
@@ -190,9 +201,10 @@ fn server_lane(host: &str, events: &[&Event], faults: &[FaultSpan<'_>], ends_at:
             EventDetail::Life(ProcessLifecycle::Gone | ProcessLifecycle::Refused) => None,
             _ => continue,
         };
-        lane.close(&mut since, event.at);
-        since = next.map(|(class, label)| (number, event.at, class, label));
-        if since.is_none() {
+
+        lane.close(&mut open_span, event.at);
+        open_span = next.map(|(class, label)| (number, event.at, class, label));
+        if open_span.is_none() {
             let class = if event.detail == EventDetail::Life(ProcessLifecycle::Refused) { "bad" } else { "gone" };
             lane.shapes.push(Shape {
                 row: 0,
@@ -203,17 +215,20 @@ fn server_lane(host: &str, events: &[&Event], faults: &[FaultSpan<'_>], ends_at:
             });
         }
     }
-    lane.close(&mut since, ends_at);
+    lane.close(&mut open_span, ends_at);
+
     for fault in faults.iter().filter(|fault| fault.hosts.iter().any(|hit| hit == host)) {
-        let (form, label) = (ShapeGeometry::Strip { from: fault.from, to: fault.to }, String::new());
+        let form = ShapeGeometry::Strip { from: fault.from, to: fault.to };
+        let label = String::new();
         lane.shapes.push(Shape { row: 0, form, class: "fault", label, event: fault.event });
     }
+
     lane
 }
 
 impl Lane {
-    fn close(&mut self, since: &mut Option<(usize, u64, &'static str, String)>, at: u64) {
-        if let Some((event, from, class, label)) = since.take().filter(|(_, from, ..)| *from < at) {
+    fn close(&mut self, open_span: &mut Option<(usize, u64, &'static str, String)>, at: u64) {
+        if let Some((event, from, class, label)) = open_span.take().filter(|(_, from, ..)| *from < at) {
             self.shapes.push(Shape { row: 0, form: ShapeGeometry::Span { from, to: at }, class, label, event });
         }
     }
@@ -255,6 +270,7 @@ fn bars(name: &str, description: &'static str, events: &[(usize, &Event)]) -> La
     for (number, event) in events {
         seconds.entry(event.at / SECOND).or_insert((*number, 0)).1 += 1;
     }
+
     let most = seconds.values().map(|(_, count)| *count).max().unwrap_or(1);
     let shapes = seconds.into_iter().map(|(second, (event, count))| {
         let form = ShapeGeometry::Bar { from: second * SECOND, percent: (count * 100).div_ceil(most) };

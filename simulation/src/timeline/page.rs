@@ -11,7 +11,11 @@ const SCRIPT: &str = include_str!("page.js");
 pub(super) fn page(scenario: &Scenario, report: &Report, events: &[&Event], drawing: &Drawing) -> String {
     let seed = scenario.seed;
     let Drawing { svg, names, .. } = drawing;
-    let (verdict, summary, scenario, list) = (verdict(report), summary(report), table(scenario), list(events));
+    let verdict = verdict(report);
+    let summary = summary(report);
+    let scenario = table(scenario);
+    let list = list(events);
+
     format!(
         r##"<!DOCTYPE html>
 <html lang="en">
@@ -61,6 +65,7 @@ fn verdict(report: &Report) -> String {
     if report.violations.is_empty() {
         return "<p class=\"verdict held\">No invariant was violated.</p>".into();
     }
+
     let items = report
         .violations
         .iter()
@@ -81,6 +86,7 @@ fn summary(report: &Report) -> String {
         ("handshakes", counts.handshakes),
         ("coverage points", report.marks.len() as u64),
     ];
+
     let tiles = tiles.map(|(name, number)| format!("<div><b>{number}</b>{name}</div>"));
     format!("<div class=\"tiles\">{}</div>\n<p class=\"digest\">trace {}</p>", tiles.concat(), escape(&report.digest))
 }
@@ -90,11 +96,14 @@ fn table(scenario: &Scenario) -> String {
     let fields = value.as_object().into_iter().flatten().filter(|(name, _)| *name != "plan");
     let rows = fields
         .map(|(name, value)| format!("<tr><th>{}</th><td>{}</td></tr>", escape(name), escape(&value.to_string())));
+
     let faults = scenario.plan.iter().map(|planned| {
-        let (at, lasts) = (planned.at.as_secs_f64(), planned.lasts.as_secs_f64());
+        let at = planned.at.as_secs_f64();
+        let lasts = planned.lasts.as_secs_f64();
         let fault = escape(&format!("{:?}", planned.fault));
         format!("<tr><th>{}</th><td>{at:.1} s</td><td>{lasts:.1} s</td><td>{fault}</td></tr>", planned.number)
     });
+
     format!(
         "<table>{}</table><table><tr><th>fault</th><th>start</th><th>duration</th><th>kind</th></tr>{}</table>",
         rows.collect::<String>(),
@@ -105,7 +114,8 @@ fn table(scenario: &Scenario) -> String {
 fn list(events: &[&Event]) -> String {
     let mut list = String::new();
     for (number, event) in events.iter().enumerate() {
-        let (kind, text) = (event.kind.name(), escape(&event.to_string()));
+        let kind = event.kind.name();
+        let text = escape(&event.to_string());
         writeln!(list, "<li id=\"e{number}\" class=\"{kind}\">{text}</li>")
             .expect("failed to format the timeline's event list");
     }

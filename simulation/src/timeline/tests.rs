@@ -16,6 +16,7 @@ fn sample_trace() -> Trace {
     let partition = EventDetail::Began { number: 3, class: "partition", hosts: Vec::new(), links, lasts: true };
     let hosts = vec!["dc1-a".to_owned()];
     let slow = EventDetail::Began { number: 4, class: "slow disk", hosts, links: Vec::new(), lasts: true };
+
     let mut trace = Trace::new(TraceRetention::All);
     for event in [
         event(
@@ -52,6 +53,7 @@ fn sample_trace() -> Trace {
 fn every_event_is_in_the_page_with_its_text_escaped() {
     let trace = sample_trace();
     let page = render(&Scenario::derive(1), &Report::none(1), &trace);
+
     for (number, event) in trace.kept().enumerate() {
         let line = escape(&event.to_string());
         assert!(page.contains(&format!("<li id=\"e{number}\" class=\"{}\">{line}</li>", event.kind.name())), "{line}");
@@ -70,6 +72,7 @@ fn lanes_show_roles_faults_links_and_coverage_points() {
         let shapes = lane(name).shapes.iter();
         shapes.map(|shape| format!("{:?} {} {}", shape.form, shape.class, shape.label)).collect::<Vec<_>>()
     };
+
     assert_eq!(
         drawn("dc1-a"),
         [

@@ -42,12 +42,14 @@ pub(super) async fn run(mut worker: Worker, mut replica: Worker) {
         let key = keys.generate(KeyKind::EcP256).expect("failed to generate a key");
         keys.signer(&key).expect("failed to create a signer for the new key")
     };
+
     let mut registered = None;
     while worker.should_continue().await {
         let Some(account) = &registered else {
             registered = register(&mut worker, generate()).await;
             continue;
         };
+
         let deletes_credential = worker.random.random_ratio(1, 8);
         let obtained = obtain(&mut worker, &mut replica, account, &*generate(), deletes_credential).await;
         worker.shared.count_operation("ACME order", obtained.is_some());
@@ -64,7 +66,7 @@ async fn call(worker: &mut Worker, host: &str, method: &str, path: &str, body: O
 
 async fn operate(worker: &mut Worker, method: &str, path: &str, body: Value) -> Option<Value> {
     let host = worker.any_server();
-    call(worker, &host, method, path, Some(body)).await.filter(ApiResponse::is_success).map(|it| it.json())
+    call(worker, &host, method, path, Some(body)).await.filter(ApiResponse::is_success).map(|response| response.json())
 }
 
 fn header(response: &ApiResponse, name: &str) -> Option<String> {
@@ -89,6 +91,7 @@ async fn post(
 ) -> Option<ApiResponse> {
     let host = worker.any_server();
     let nonce = header(&call(worker, &host, "GET", "/acme/new-nonce", None).await?, "replay-nonce")?;
+
     let mut first = None;
     for _ in 0..1 + u8::from(worker.random.random_ratio(1, 3)) {
         // Without a load balancer, each server has its own URLs, so a replay must be signed again.
@@ -100,11 +103,15 @@ async fn post(
             None => protected["jwk"] = jwk::key_members(account.key.public_key()).into(),
         }
         let jws = sign_compact(&*account.key, &protected, payload(&url).as_bytes()).expect("failed to sign a JWS");
+
         let response = call(worker, &host, "POST", path, Some(flatten(&jws))).await?;
-        let (datacenter, nonce, is_accepted) = (worker.datacenter, nonce.clone(), response.is_success());
+        let datacenter = worker.datacenter;
+        let nonce = nonce.clone();
+        let is_accepted = response.is_success();
         worker.shared.saw(Observation::Client(ClientEvent::AcmeResponse { datacenter, nonce, is_accepted }));
         first.get_or_insert(response);
     }
+
     first.filter(ApiResponse::is_success)
 }
 
@@ -118,9 +125,11 @@ async fn register(worker: &mut Worker, key: Arc<dyn Signer>) -> Option<Account> 
     worker.client.set_token(worker.shared.operator_token());
     operate(worker, "PUT", "/v1/carrack/service-names", json!({ "Service": service, "Add": [dns_name(&service)] }))
         .await?;
+
     let created = operate(worker, "PUT", "/v1/carrack/acme/credential", json!({ "Service": service })).await?;
     let mac_key = URL_SAFE_NO_PAD.decode(created["MACKey"].as_str()?).ok()?;
     let account = Account { service, credential: created["KeyID"].as_str()?.into(), key, url: None };
+
     let registration = |url: &str| {
         let protected = json!({ "alg": "HS256", "kid": account.credential, "url": url });
         let parts = [protected, jwk::key_members(account.key.public_key()).into()];
@@ -128,6 +137,7 @@ async fn register(worker: &mut Worker, key: Arc<dyn Signer>) -> Option<Account> 
         let tag = URL_SAFE_NO_PAD.encode(hmac_sha256(&mac_key, input.as_bytes()));
         json!({ "externalAccountBinding": flatten(&format!("{input}.{tag}")) }).to_string()
     };
+
     let url = header(&post(worker, &account, "/acme/new-account", registration).await?, "location");
     Some(Account { url, ..account })
 }
@@ -139,13 +149,17 @@ async fn obtain(
     key: &dyn Signer,
     deletes_credential: bool,
 ) -> Option<()> {
-    let (name, identity) = (dns_name(&account.service), identity(worker, &account.service).to_string());
+    let name = dns_name(&account.service);
+    let identity = identity(worker, &account.service).to_string();
     let identifiers = |_: &str| json!({ "identifiers": [{ "type": "dns", "value": name }] }).to_string();
     let order = post(worker, account, "/acme/new-order", identifiers).await?.json();
+
     let csr = URL_SAFE_NO_PAD.encode(with_names(key, &[], &[&name], false).as_bytes());
-    let (path, payload) = (path_of(&order["finalize"])?, |_: &str| json!({ "csr": csr }).to_string());
-    let asked_at = worker.shared.clock.micros();
+    let path = path_of(&order["finalize"])?;
+    let payload = |_: &str| json!({ "csr": csr }).to_string();
+    let requested_at = worker.shared.clock.micros();
     worker.shared.saw(Observation::Client(ClientEvent::LeafRequested { identity: identity.clone() }));
+
     let concurrent = async {
         if deletes_credential {
             replica.client.set_token(replica.shared.operator_token());
@@ -155,15 +169,17 @@ async fn obtain(
         }
     };
     let order = futures::join!(post(worker, account, path, payload), concurrent).0?.json();
+
     let chain = post(worker, account, path_of(&order["certificate"])?, |_| String::new()).await?;
     let chain = pem::decode_certificates(&String::from_utf8_lossy(&chain.body));
     let certificate = chain.expect("an ACME certificate is not PEM").remove(0);
+
     let datacenter = worker.datacenter;
     worker.shared.saw(Observation::Client(ClientEvent::LeafReceived {
         datacenter,
         identity,
         certificate,
-        requested_at: asked_at,
+        requested_at,
     }));
     worker.shared.mark(CoveragePoint::AcmeLeafIssued);
     Some(())

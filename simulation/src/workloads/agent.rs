@@ -45,16 +45,19 @@ pub(crate) async fn start_agent_workloads(shared: &Arc<RunContext>, agent: &Arc<
     while !is_formed(shared) {
         sleep(POLL_INTERVAL).await;
     }
+
     let worker = |what| AgentWorker::new(shared, agent, what);
     if shared.scenario.has_crl_subscribers {
         tokio::task::spawn_local(crls::run(worker("CRLs")));
     }
+
     if shared.scenario.has_absences() {
         return file_program::run(worker("program")).await;
     }
     if shared.scenario.has_takeover {
         return takeover::keep_certificate(worker("certificate")).await;
     }
+
     tokio::task::spawn_local(leaves::run(worker("leaves")));
     tokio::task::spawn_local(roots::run(worker("roots")));
     tokio::task::spawn_local(authorization::query_agent(worker("questions")));
@@ -98,12 +101,14 @@ impl AgentWorker {
         if !self.has_just_resumed() {
             return self.should_continue().await;
         }
+
         sleep(self.shared.scenario.tick).await;
         self.is_awake().await
     }
 
     fn has_just_resumed(&self) -> bool {
-        let (agent, now) = (&self.agent, self.shared.clock.micros());
+        let agent = &self.agent;
+        let now = self.shared.clock.micros();
         let is_first = agent.is_first_connection_since_wake();
         match agent.connection() {
             Some(connection) => is_first && now < connection.since + EAGER_MICROS,
@@ -139,33 +144,41 @@ impl AgentWorker {
         &self,
         kind: &'static str,
         what: &str,
-        asked_at: u64,
+        requested_at: u64,
         response: &Result<ApiResponse, RequestFailure>,
     ) {
         let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
         self.shared.count_operation(kind, is_success);
+
         let text = match response {
             Ok(response) if is_success => format!("{what}: {} at index {:?}", response.status, response.index),
             Ok(response) => format!("{what}: {} {}", response.status, response.text()),
-            Err(lost) => format!("{what}: {lost}"),
+            Err(failure) => format!("{what}: {failure}"),
         };
         let detail = if is_success { EventDetail::None } else { EventDetail::Failed };
         self.shared.note_detail(&self.agent.host, Kind::Client, detail, text);
+
         if is_success {
-            self.report_served(what, None, asked_at);
+            self.report_served(what, None, requested_at);
         }
     }
 
     /// Reports to the invariants that the agent has served a request successfully.
-    pub(crate) fn report_served(&self, what: &str, token: Option<carrack_authority::acl::AccessorId>, asked_at: u64) {
-        let (datacenter, agent) = (self.agent.datacenter, self.agent.host.clone());
+    pub(crate) fn report_served(
+        &self,
+        what: &str,
+        token: Option<carrack_authority::acl::AccessorId>,
+        requested_at: u64,
+    ) {
+        let datacenter = self.agent.datacenter;
+        let agent = self.agent.host.clone();
         let what = what.to_owned();
         self.shared.saw(Observation::Client(ClientEvent::AgentResponded {
             datacenter,
             agent,
             what,
             token,
-            requested_at: asked_at,
+            requested_at,
         }));
     }
 }

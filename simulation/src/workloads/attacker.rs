@@ -43,14 +43,17 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
     while !is_formed(&shared) {
         sleep(POLL_INTERVAL).await;
     }
+
     for datacenter in 0..shared.scenario.datacenters() {
         tokio::task::spawn_local(replay::present_to_servers(shared.clone(), datacenter));
     }
     tokio::task::spawn_local(replay::watch_status(shared.clone()));
+
     let worker = Worker::new(&shared, PRIMARY, ATTACKER, "attacks");
     let keys = SeededKeyFactory::new(shared.seed, &ProcessIncarnation::new(ATTACKER, 1), KeyRegistry::default());
     let mut attacker = Attacker { worker, keys, stolen_root: None };
     let pause = shared.scenario.chaos / ATTACKS;
+
     loop {
         sleep(pause.mul_f64(attacker.worker.random.random_range(0.5..1.5))).await;
         if shared.stage() != Stage::Living {
@@ -76,6 +79,7 @@ impl Attacker {
             7 => self.use_deleted_token().await,
             _ => self.send_body().await,
         };
+
         self.worker.shared.note(ATTACKER, Kind::Client, format!("{what}: {outcome}"));
         self.worker.shared.count_operation("attack", true);
     }
@@ -102,6 +106,7 @@ impl Attacker {
         if count == 0 {
             return ("a deleted token", "skipped: no token is available".into());
         }
+
         let number = self.worker.random.random_range(0..count);
         let (service, secret) = self.worker.shared.book().deleted_tokens[number].clone();
         let response = match self.worker.random.random_range(0..2) {
@@ -145,7 +150,7 @@ impl Attacker {
                 response.status.to_string()
             }
             Ok(response) => response.status.to_string(),
-            Err(lost) => lost.to_string(),
+            Err(failure) => failure.to_string(),
         }
     }
 }

@@ -31,10 +31,11 @@ pub(super) async fn query_servers(mut worker: Worker) {
         let probe = AuthorizationProbe::draw(&worker.shared, worker.datacenter, &mut worker.random);
         let host = worker.any_server();
         worker.client.set_token(Some(probe.secret.clone()));
-        let asked_at = worker.shared.clock.micros();
+
+        let requested_at = worker.shared.clock.micros();
         let call = ApiRequest { method: "POST", path: PATH, body: Some(probe.body.clone()), within: RESPONSE_TIMEOUT };
         let response = worker.client.call(&host, call).await;
-        probe.check_response(&worker.shared, worker.datacenter, &host, asked_at, &response);
+        probe.check_response(&worker.shared, worker.datacenter, &host, requested_at, &response);
     }
 }
 
@@ -42,16 +43,20 @@ pub(super) async fn query_servers(mut worker: Worker) {
 pub(super) async fn query_agent(mut worker: AgentWorker) {
     let mut allowed: BTreeMap<ConnectionQuery, bool> = BTreeMap::new();
     while worker.should_continue_eagerly().await {
-        let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+        let shared = worker.shared.clone();
+        let agent = worker.agent.clone();
         let probe = AuthorizationProbe::draw(&shared, agent.datacenter, &mut worker.random);
         worker.client.set_token(Some(probe.secret.clone()));
-        let asked_at = shared.clock.micros();
+
+        let requested_at = shared.clock.micros();
         let call = ApiRequest { method: "POST", path: PATH, body: Some(probe.body.clone()), within: RESPONSE_TIMEOUT };
         let response = worker.client.call(&agent.host, call).await;
         if response.as_ref().is_ok_and(ApiResponse::is_success) {
-            worker.report_served("a decision", None, asked_at);
+            worker.report_served("a decision", None, requested_at);
         }
-        let Some(is_allowed) = probe.check_response(&shared, agent.datacenter, &agent.host, asked_at, &response) else {
+
+        let Some(is_allowed) = probe.check_response(&shared, agent.datacenter, &agent.host, requested_at, &response)
+        else {
             continue;
         };
         let Some(question) = probe.question else { continue };
@@ -78,25 +83,27 @@ pub(super) struct AuthorizationProbe {
 impl AuthorizationProbe {
     fn draw(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Self {
         let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
-        let (mut source, (mut destination, mut secret)) = (
-            services.choose(random),
-            services.choose(random).expect("the operator has created no service tokens").clone(),
-        );
+        let mut source = services.choose(random);
+        let (mut destination, mut secret) =
+            services.choose(random).expect("the operator has created no service tokens").clone();
+
         // Prefer the service pairs whose intentions were written recently.
         let written: Vec<(String, String)> = shared.book().written_pairs.iter().cloned().collect();
         if let Some((from, to)) = written.choose(random).filter(|_| random.random_ratio(1, 2)) {
             let find = |name: &String| services.iter().find(|(service, _)| service == name);
-            (source, (destination, secret)) =
-                (find(from).or(source), find(to).cloned().unwrap_or((destination, secret)));
+            source = find(from).or(source);
+            (destination, secret) = find(to).cloned().unwrap_or((destination, secret));
         }
         let source = source.expect("the operator has created no service tokens").0.clone();
+
         if random.random_ratio(INVALID_PERCENT, 100) {
-            return Self::bad(shared, datacenter, random, &source, &destination, secret);
+            return Self::invalid(shared, datacenter, random, &source, &destination, secret);
         }
+
         // The source can be in any datacenter, because intentions match services regardless of datacenter.
         let home = random.random_range(0..shared.scenario.datacenters());
         let uri = identity_of(shared, home, &source).to_string();
-        let serial = random.random_ratio(1, 3).then(|| held_leaf(shared, random, &uri)).flatten();
+        let serial = random.random_ratio(1, 3).then(|| random_leaf_serial(shared, random, &uri)).flatten();
         Self::regular(uri, source, destination, secret, serial)
     }
 
@@ -111,12 +118,13 @@ impl AuthorizationProbe {
         if let Some(serial) = serial {
             body["ClientCertSerial"] = serial.to_string().into();
         }
+
         let what = format!("{source} to {destination}{}", if serial.is_some() { " with a serial" } else { "" });
         Self { what, secret, body, question: Some(ConnectionQuery { source, destination, serial }) }
     }
 
     /// Builds an invalid request that must never be allowed.
-    fn bad(
+    fn invalid(
         shared: &RunContext,
         datacenter: usize,
         random: &mut Stream,
@@ -125,10 +133,12 @@ impl AuthorizationProbe {
         secret: String,
     ) -> Self {
         let good = identity_of(shared, datacenter, source).to_string();
-        let (trust_domain, home) = (shared.book().trust_domain.clone(), datacenter_name(datacenter));
+        let trust_domain = shared.book().trust_domain.clone();
+        let home = datacenter_name(datacenter);
         let trust_domain = trust_domain.expect("the trust domain is not recorded yet");
         let mut body = json!({"Target": destination, "ClientCertURI": good});
         let mut secret = secret;
+
         let what = match random.random_range(0..6) {
             0 => {
                 secret = uuid::Builder::from_random_bytes(random.random()).into_uuid().to_string();
@@ -164,6 +174,7 @@ impl AuthorizationProbe {
                 }
             },
         };
+
         Self { what: format!("{what} to {destination}"), secret, body, question: None }
     }
 
@@ -174,13 +185,14 @@ impl AuthorizationProbe {
         shared: &RunContext,
         datacenter: usize,
         host: &str,
-        asked_at: u64,
+        requested_at: u64,
         response: &Result<ApiResponse, RequestFailure>,
     ) -> Option<bool> {
         let success = response.as_ref().ok().filter(|response| response.is_success());
         let kind = if shared.agents.contains_key(host) { "authorize at an agent" } else { "authorize at a server" };
         // A rejected invalid request counts as a successful operation.
         shared.count_operation(kind, success.is_some() || self.question.is_none());
+
         let Some(success) = success else {
             let text = response
                 .as_ref()
@@ -188,32 +200,36 @@ impl AuthorizationProbe {
             shared.note_detail(host, Kind::Client, EventDetail::Failed, format!("{}: {text}", self.what));
             return None;
         };
-        let (is_allowed, reason) = (success.json()["Authorized"] == true, success.json()["Reason"].to_string());
+
+        let is_allowed = success.json()["Authorized"] == true;
+        let reason = success.json()["Reason"].to_string();
         shared.note(host, Kind::Client, format!("{}: {is_allowed}, {reason}", self.what));
         match &self.question {
             Some(question) => {
-                let (host, question) = (host.to_owned(), question.clone());
+                let host = host.to_owned();
+                let question = question.clone();
                 shared.saw(Observation::Client(ClientEvent::Authorized {
                     datacenter,
                     host,
                     question,
                     is_allowed,
                     reason,
-                    requested_at: asked_at,
+                    requested_at,
                 }));
             }
             None if is_allowed => shared.violate(NAME, format!("{host} allows {}: {reason}", self.what)),
             None => {}
         }
+
         Some(is_allowed)
     }
 }
 
 /// Returns the serial number of a random host's newest leaf for an identity.
-fn held_leaf(shared: &RunContext, random: &mut Stream, uri: &str) -> Option<Serial> {
+fn random_leaf_serial(shared: &RunContext, random: &mut Stream, uri: &str) -> Option<Serial> {
     let book = shared.book();
-    let held: Vec<Serial> = book.newest.iter().filter(|((of, _), _)| of == uri).map(|(_, serial)| *serial).collect();
-    held.choose(random).copied()
+    let serials: Vec<Serial> = book.newest.iter().filter(|((of, _), _)| of == uri).map(|(_, serial)| *serial).collect();
+    serials.choose(random).copied()
 }
 
 /// Returns a leaf that has expired according to both the servers' clocks and cluster time. If all clocks of a
@@ -222,9 +238,12 @@ fn expired_leaf(shared: &RunContext, datacenter: usize, random: &mut Stream) -> 
     let behind =
         shared.servers_of(datacenter).filter(|server| server.belongs()).map(|server| server.clock.ahead().min(0));
     let behind = std::time::Duration::from_millis(behind.max().unwrap_or_default().unsigned_abs());
-    let cluster_times =
-        shared.servers_of(datacenter).filter_map(|server| server.context()).map(|it| it.replica.cluster_time());
+    let cluster_times = shared
+        .servers_of(datacenter)
+        .filter_map(|server| server.context())
+        .map(|context| context.replica.cluster_time());
     let now = shared.clock.now().minus(behind).min(cluster_times.min()?);
+
     let has_expired = |end: Timestamp| end.plus(EXPIRED_FOR) < now;
     let book = shared.book();
     let expired: Vec<_> = book.leaves.values().filter(|leaf| has_expired(leaf.not_after)).collect();

@@ -35,6 +35,7 @@ pub(super) async fn run(mut worker: Worker) {
     if worker.host != client_host(0) || worker.shared.scenario.plan.iter().any(is_forced) {
         return;
     }
+
     // All datacenters share the primary's configuration. `?dc=` sends both reads and writes to the primary.
     let path = format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
     let mut written = ConfigWrites::default();
@@ -42,6 +43,7 @@ pub(super) async fn run(mut worker: Worker) {
         let before = worker.shared.book().configured.clone();
         let Some(mut configuration) = read(&mut worker, &path).await else { continue };
         let after = worker.shared.book().configured.clone();
+
         if before.changes == after.changes {
             for (key, value) in after.known() {
                 if configuration["Config"][key] != *value {
@@ -53,11 +55,13 @@ pub(super) async fn run(mut worker: Worker) {
                 }
             }
         }
+
         let index = configuration["ModifyIndex"].as_u64().unwrap_or_default();
         let found = configuration["Config"][KEY].as_u64().unwrap_or_default();
         if let Err(text) = written.check(index, found) {
             worker.shared.violate(NAME, text);
         }
+
         sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
         let new_value = 1000 + worker.random.random_range(0..100_u64);
         configuration["Config"][KEY] = json!(new_value);
@@ -65,6 +69,7 @@ pub(super) async fn run(mut worker: Worker) {
         let call = ApiRequest { method: "PUT", path: &path, body: Some(configuration), within: RESPONSE_TIMEOUT };
         let outcome = worker.client.call(&host, call).await;
         worker.shared.count_operation("configure", outcome.as_ref().is_ok_and(ApiResponse::is_success));
+
         match outcome {
             // A no-op write leaves the index unchanged, so pending writes may still commit.
             Ok(response) if response.is_success() && new_value == found => {}
@@ -96,6 +101,7 @@ impl ConfigWrites {
             }
             _ => Ok(()),
         };
+
         // A compare-and-set with an older index will be rejected.
         self.pending.retain(|(expected, _)| *expected == index);
         self.last = Some(found);

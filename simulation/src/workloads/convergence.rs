@@ -28,13 +28,16 @@ pub(super) fn not_converged(shared: &RunContext) -> Vec<String> {
         running.map(|context| context.replica.state().state.clone())
     };
     let Some(primary) = state(PRIMARY) else { return vec!["no server of the primary is running".into()] };
+
     let difference = |secondary| match state(secondary) {
         None => Some("no server is running".into()),
         Some(secondary) => replication_difference(&primary, &secondary),
     };
     let secondaries = (0..shared.scenario.datacenters()).skip(1);
     secondaries
-        .filter_map(|it| Some(format!("{} differs from the primary: {}", datacenter_name(it), difference(it)?)))
+        .filter_map(|secondary| {
+            Some(format!("{} differs from the primary: {}", datacenter_name(secondary), difference(secondary)?))
+        })
         .collect()
 }
 
@@ -47,6 +50,7 @@ fn replication_difference(primary: &State, secondary: &State) -> Option<String> 
     if !is_own_record_current {
         return Some("its own datacenter record or server list".into());
     }
+
     // A secondary that has not finished its upgrade receives only the records that its feature level supports.
     let level = secondary.cluster().feature_level();
     Table::ALL.into_iter().find_map(|table| first_difference(primary, secondary, table, level))
@@ -54,7 +58,8 @@ fn replication_difference(primary: &State, secondary: &State) -> Option<String> 
 
 /// Returns a datacenter record with the fields cleared that each datacenter sets locally.
 fn without_local_fields(datacenter: &Datacenter) -> Datacenter {
-    let (created, modified) = (Revision(0), Revision(0));
+    let created = Revision(0);
+    let modified = Revision(0);
     Datacenter { joined_at: Timestamp::EPOCH, created, modified, ..datacenter.clone() }
 }
 
@@ -72,7 +77,8 @@ pub(crate) fn first_difference(
     table: Table,
     level: FeatureLevel,
 ) -> Option<String> {
-    let (created, modified) = (Revision(0), Revision(0));
+    let created = Revision(0);
+    let modified = Revision(0);
     match table {
         Table::Ca if primary.roots().ca_config().config != secondary.roots().ca_config().config => {
             Some("the configuration".into())
@@ -99,6 +105,7 @@ pub(crate) fn first_difference(
                 }
                 root
             };
+
             let roots = |state: &State| -> BTreeMap<_, _> {
                 state.roots().mesh().bundle().iter().map(|root| (root.material.id, normalize(root))).collect()
             };
@@ -140,13 +147,17 @@ pub(crate) fn first_difference(
             let names = |state: &State| -> BTreeMap<_, _> {
                 let named = state.issuance().named_services().all().filter(|_| level >= SERVICE_NAMES);
                 named
-                    .map(|it| (it.service.clone(), AssignedNames { created, modified, ..AssignedNames::clone(it) }))
+                    .map(|record| {
+                        (record.service.clone(), AssignedNames { created, modified, ..AssignedNames::clone(record) })
+                    })
                     .collect()
             };
+
             policy
                 .or_else(|| first_differing_key(&roles(primary), &roles(secondary)).map(|role| format!("role {role}")))
                 .or_else(|| {
-                    first_differing_key(&names(primary), &names(secondary)).map(|of| format!("the DNS names of {of}"))
+                    first_differing_key(&names(primary), &names(secondary))
+                        .map(|service| format!("the DNS names of {service}"))
                 })
         }
         Table::Tokens => {
@@ -163,36 +174,48 @@ pub(crate) fn first_difference(
         Table::Revocations => {
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {
-                let revoked = state
-                    .revocation()
-                    .revoked_leaves()
-                    .all()
-                    .filter(|it| it.until >= now && !secondary.revocation().is_unforwarded(&it.serial));
-                revoked.map(|it| (it.serial, Revocation { created, modified, ..Revocation::clone(it) })).collect()
+                let revoked = state.revocation().revoked_leaves().all().filter(|revocation| {
+                    revocation.until >= now && !secondary.revocation().is_unforwarded(&revocation.serial)
+                });
+                revoked
+                    .map(|revocation| {
+                        (revocation.serial, Revocation { created, modified, ..Revocation::clone(revocation) })
+                    })
+                    .collect()
             };
             first_differing_key(&revoked(primary), &revoked(secondary))
                 .map(|serial| format!("the revocation of {serial}"))
         }
         Table::RevokedIssuers => {
             // A revocation is deleted when its root is no longer trusted, and roots are replicated in another table.
-            let has = |state: &State, root: &KeyId| match state.cluster().supports(EXPOSURE) {
-                true => state.roots().trusted_roots(state.cluster()).contains(root),
-                false => state.roots().mesh().find(root).is_some(),
+            let trusts = |state: &State, root: &KeyId| {
+                if state.cluster().supports(EXPOSURE) {
+                    state.roots().trusted_roots(state.cluster()).contains(root)
+                } else {
+                    state.roots().mesh().find(root).is_some()
+                }
             };
-            let is_leaving = |root: &KeyId| has(secondary, root) && !has(primary, root);
+            let is_leaving = |root: &KeyId| trusts(secondary, root) && !trusts(primary, root);
+
             let now = primary.now().max(secondary.now());
             let revoked = |state: &State| -> BTreeMap<_, _> {
-                let revoked =
-                    state.revocation().revoked_issuers().all().filter(|it| it.until >= now && !is_leaving(&it.root));
-                revoked.map(|it| (it.issuer, it.clone())).collect()
+                let revoked = state
+                    .revocation()
+                    .revoked_issuers()
+                    .all()
+                    .filter(|revocation| revocation.until >= now && !is_leaving(&revocation.root));
+                revoked.map(|revocation| (revocation.issuer, revocation.clone())).collect()
             };
             first_differing_key(&revoked(primary), &revoked(secondary))
                 .map(|issuer| format!("the revoked issuer {issuer}"))
         }
         Table::Intentions => {
             let intentions = |state: &State| -> BTreeMap<_, _> {
-                let intentions = state.access().intentions().all().filter(|it| is_readable(&***it, level));
-                intentions.map(|it| (it.key(), Intention { created, modified, ..Intention::clone(it) })).collect()
+                let intentions =
+                    state.access().intentions().all().filter(|intention| is_readable(&***intention, level));
+                intentions
+                    .map(|intention| (intention.key(), Intention { created, modified, ..Intention::clone(intention) }))
+                    .collect()
             };
             first_differing_key(&intentions(primary), &intentions(secondary))
                 .map(|key| format!("the intention {}", key.0))

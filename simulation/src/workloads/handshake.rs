@@ -73,6 +73,7 @@ pub(crate) fn perform_handshake(
 ) -> Result<(), HandshakeAbort> {
     let mut client_side = Connection::Client(open(client, trust_domain, now).map_err(HandshakeAbort::Client)?);
     let mut server_side = Connection::Server(accept(server, trust_domain, now).map_err(HandshakeAbort::Server)?);
+
     for _ in 0..FLIGHTS_MAX {
         deliver(&mut client_side, &mut server_side).map_err(HandshakeAbort::Server)?;
         deliver(&mut server_side, &mut client_side).map_err(HandshakeAbort::Client)?;
@@ -80,6 +81,7 @@ pub(crate) fn perform_handshake(
             return Ok(());
         }
     }
+
     Err(HandshakeAbort::Stuck)
 }
 
@@ -89,6 +91,7 @@ fn deliver(from: &mut Connection, to: &mut Connection) -> Result<(), Error> {
     while from.wants_write() {
         from.write_tls(&mut records).expect("failed to write the TLS records to a buffer");
     }
+
     let mut unread = records.as_slice();
     while !unread.is_empty() {
         to.read_tls(&mut unread).expect("failed to read the TLS records from the buffer");
@@ -105,6 +108,7 @@ fn open(peer: &HandshakePeer<'_>, trust_domain: &TrustDomain, now: Timestamp) ->
         .with_client_cert_resolver(cert_resolver(peer));
     config.resumption = Resumption::disabled();
     config.enable_sni = false;
+
     let name = ServerName::try_from("workload.invalid").expect("the TLS server name is invalid");
     ClientConnection::new(Arc::new(config), name)
 }
@@ -202,13 +206,12 @@ impl Verifier {
         let anchors: Vec<&[u8]> = self.bundle.iter().map(Der::as_bytes).collect();
         let now = Timestamp::from_seconds(now.as_secs());
         let id = verify_chain(leaf, &others, &anchors, now, usage).map_err(|error| certificate_error(error.into()))?;
-        match id.trust_domain == self.trust_domain {
-            true => Ok(()),
-            false => Err(certificate_error(PeerCertificateError::OtherTrustDomain {
-                id,
-                trust_domain: self.trust_domain.clone(),
-            })),
+
+        if id.trust_domain != self.trust_domain {
+            let trust_domain = self.trust_domain.clone();
+            return Err(certificate_error(PeerCertificateError::OtherTrustDomain { id, trust_domain }));
         }
+        Ok(())
     }
 
     fn verify_signature(

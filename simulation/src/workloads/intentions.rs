@@ -49,11 +49,13 @@ fn own_pairs(worker: &Worker) -> Vec<Pair> {
     // In runs with proxies, write intentions only for the proxied services, so that changes hit open connections.
     let services_max = if worker.shared.scenario.has_programs() { PROGRAMS_MAX } else { usize::MAX };
     let services: Vec<String> = worker.shared.book().service_tokens.keys().take(services_max).cloned().collect();
+
     let named = services.iter().flat_map(|from| services.iter().map(move |to| (from.clone(), to.clone())));
     let mut pairs: Vec<Pair> = named.collect();
     pairs.extend(services.first().map(|service| (ANY.to_owned(), service.clone())));
     pairs.extend(services.last().map(|service| (service.clone(), ANY.to_owned())));
     pairs.push((ANY.into(), ANY.into()));
+
     let own = pairs.into_iter().enumerate().filter(|(number, _)| number % clients == own);
     own.map(|(_, pair)| pair).collect()
 }
@@ -74,20 +76,24 @@ impl Writer {
     async fn write_random(&mut self, worker: &mut Worker, own: &[Pair]) {
         let Some(pair) = own.choose(&mut worker.random).cloned() else { return };
         self.number += 1;
-        let (host, description) = (worker.any_server(), format!("flip {} of {}", self.number, worker.host));
+        let host = worker.any_server();
+        let description = format!("flip {} of {}", self.number, worker.host);
         let path = path(&pair);
         let action = ["allow", "deny", ""][worker.random.random_range(0..3)];
         let (method, body) = match action {
             "" => ("DELETE", None),
             action => ("PUT", Some(json!({"Action": action, "Description": description}))),
         };
+
         let call = ApiRequest { method, path: &path, body, within: RESPONSE_TIMEOUT };
         let response = worker.client.call(&host, call).await;
+
         let written = (!action.is_empty()).then_some(description);
         let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
         worker.shared.count_operation("write an intention", is_done);
         let what = format!("{} to {}: {}", pair.0, pair.1, if action.is_empty() { "deleted" } else { action });
         note(worker, &what, &response);
+
         let possible =
             self.possible.entry(pair.clone()).or_insert_with(|| PossibleDescriptions(BTreeSet::from([None])));
         match &response {
@@ -115,6 +121,7 @@ impl Writer {
         let call = ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT };
         let Ok(response) = worker.client.call(&host, call).await else { return };
         worker.shared.count_operation("read an intention", response.is_success() || response.status == 404);
+
         let found = match response.status {
             200 => response.json()["Description"].as_str().map(str::to_owned),
             404 if response.reason == Some(ErrorReason::IntentionNotFound) => None,
@@ -157,8 +164,9 @@ async fn revoke(worker: &mut Worker, writer: &mut Writer) {
     if writer.revoked >= REVOKED_MAX {
         return;
     }
-    let held: Vec<_> = worker.shared.book().newest.values().copied().collect();
-    let Some(serial) = held.choose(&mut worker.random).copied() else { return };
+
+    let serials: Vec<_> = worker.shared.book().newest.values().copied().collect();
+    let Some(serial) = serials.choose(&mut worker.random).copied() else { return };
     let not_after = worker.shared.book().leaves.get(&serial).map(|leaf| leaf.not_after);
     let Some(not_after) = not_after else { return };
 
@@ -171,6 +179,7 @@ async fn revoke(worker: &mut Worker, writer: &mut Writer) {
     let path = "/v1/carrack/revocation";
     let call = ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT };
     let response = worker.client.call(&host, call).await;
+
     let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("revoke a leaf", is_done);
     note(worker, &format!("revoke the leaf {serial}"), &response);
@@ -181,7 +190,7 @@ fn note(worker: &Worker, what: &str, response: &Result<ApiResponse, RequestFailu
     let (detail, text) = match response {
         Ok(response) if response.is_success() => (EventDetail::None, "done".into()),
         Ok(response) => (EventDetail::Failed, format!("{} {}", response.status, response.text())),
-        Err(lost) => (EventDetail::Failed, lost.to_string()),
+        Err(failure) => (EventDetail::Failed, failure.to_string()),
     };
     worker.shared.note_detail(&worker.host, Kind::Client, detail, format!("{what}: {text}"));
 }
@@ -192,6 +201,7 @@ pub(super) async fn watch(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
     let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
     let mut newest: BTreeMap<(String, u32, String), u64> = BTreeMap::new();
+
     while worker.should_continue().await {
         let Some(destination) = services.choose(&mut worker.random).cloned() else { return };
         let host = worker.any_server();
@@ -199,6 +209,7 @@ pub(super) async fn watch(mut worker: Worker) {
             let starts = worker.shared.servers[&host].starts();
             let known = newest.entry((host.clone(), starts, destination.clone())).or_default();
             let after = *known;
+
             let path =
                 format!("/v1/connect/intentions/match?by=destination&name={destination}&index={after}&wait=2s&stale");
             let call = ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT };
@@ -206,6 +217,7 @@ pub(super) async fn watch(mut worker: Worker) {
             let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
             worker.shared.count_operation("watch intentions", is_success);
             let Some(response) = response.ok().filter(|_| is_success) else { break };
+
             let index = response.index.unwrap_or(0);
             if starts != worker.shared.servers[&host].starts() {
                 break;
@@ -215,7 +227,10 @@ pub(super) async fn watch(mut worker: Worker) {
                 worker.shared.violate("watch_monotone", text);
             }
             *known = index;
-            let (datacenter, host, destination) = (worker.datacenter, host.clone(), destination.clone());
+
+            let datacenter = worker.datacenter;
+            let host = host.clone();
+            let destination = destination.clone();
             worker.shared.saw(Observation::Client(ClientEvent::BlockingQueryReturned {
                 datacenter,
                 host,

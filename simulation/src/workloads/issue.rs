@@ -40,6 +40,7 @@ pub(super) async fn run(mut worker: Worker) {
         KeyRegistry::default(),
     );
     let mut holder = ClientKeys { keys, signers: BTreeMap::new() };
+
     while worker.should_continue().await {
         let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
@@ -74,8 +75,10 @@ impl ClientKeys {
             .choose(&mut worker.random)
             .expect("the list of key types is empty");
         let signer = self.signer(service, kind);
+
         let pending = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
         let response = sign(worker, service, &pending.csr()).await;
+
         let what = format!("leaf of {service}");
         match response {
             // The simulation skipped time while the response was in flight, so the leaf may have expired.
@@ -93,9 +96,9 @@ impl ClientKeys {
                 trace_failure(worker, format!("{what}: {} {}", response.status, response.text()));
                 worker.shared.count_operation("issue", false);
             }
-            Err(lost) => {
+            Err(failure) => {
                 worker.shared.mark(CoveragePoint::OutcomeUnknown);
-                trace_failure(worker, format!("{what}: {lost}"));
+                trace_failure(worker, format!("{what}: {failure}"));
                 worker.shared.count_operation("issue", false);
             }
         }
@@ -107,6 +110,7 @@ impl ClientKeys {
         let number = worker.random.random_range(0..invalid_csrs::KINDS);
         let (what, csr) =
             invalid_csrs::request(number, &*signer, worker.shared.scenario.identities, &identity(worker, service));
+
         let response = sign(worker, service, &csr).await;
         match &response {
             Ok(response) if response.is_success() => {
@@ -117,7 +121,8 @@ impl ClientKeys {
             Ok(response) if response.status < 500 => worker.shared.mark(CoveragePoint::BadCsrRefused),
             _ => {}
         }
-        let text = response.map_or_else(|lost| lost.to_string(), |response| response.status.to_string());
+
+        let text = response.map_or_else(|failure| failure.to_string(), |response| response.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("{what}: {text}"));
         worker.shared.count_operation("bad request", true);
     }
@@ -128,8 +133,8 @@ pub(crate) struct PendingLeafRequest {
     datacenter: usize,
     signer: Arc<dyn Signer>,
     identity: Identity,
-    at: u64,
-    when: Timestamp,
+    requested_at_micros: u64,
+    requested_at: Timestamp,
     skipped: Duration,
 }
 
@@ -138,8 +143,9 @@ impl PendingLeafRequest {
     pub(super) fn new(shared: &RunContext, datacenter: usize, service: &str, signer: Arc<dyn Signer>) -> Self {
         let identity = identity_of(shared, datacenter, service);
         shared.saw(Observation::Client(ClientEvent::LeafRequested { identity: identity.to_string() }));
-        let (at, when) = (shared.clock.micros(), shared.clock.now());
-        Self { datacenter, signer, identity, at, when, skipped: shared.clock.skipped() }
+        let requested_at_micros = shared.clock.micros();
+        let requested_at = shared.clock.now();
+        Self { datacenter, signer, identity, requested_at_micros, requested_at, skipped: shared.clock.skipped() }
     }
 
     /// Starts a request with a key that is derived from `number`, so that each request in a burst has its own key.
@@ -167,6 +173,7 @@ impl PendingLeafRequest {
             shared.violate("served_chain_minimal", text);
             return None;
         };
+
         let serial = CertificateFacts::read(leaf.certificate.as_bytes()).map(|facts| facts.serial);
         received_leaf::validate_received_leaf(
             shared,
@@ -174,15 +181,14 @@ impl PendingLeafRequest {
             &self.identity,
             self.signer.public_key(),
             response,
-            self.when,
+            self.requested_at,
         );
-        let (identity, certificate) = (self.identity.to_string(), leaf.certificate.clone());
-        let (datacenter, asked_at) = (self.datacenter, self.at);
+
         shared.saw(Observation::Client(ClientEvent::LeafReceived {
-            datacenter,
-            identity,
-            certificate,
-            requested_at: asked_at,
+            datacenter: self.datacenter,
+            identity: self.identity.to_string(),
+            certificate: leaf.certificate.clone(),
+            requested_at: self.requested_at_micros,
         }));
         Some((serial.expect("failed to read the leaf's serial number"), leaf))
     }
@@ -207,6 +213,7 @@ pub(super) fn identity_of(shared: &RunContext, datacenter: usize, service: &str)
 pub(super) async fn sign(worker: &mut Worker, service: &str, csr: &Der) -> Result<ApiResponse, RequestFailure> {
     let token = worker.shared.book().service_tokens.get(service).cloned();
     worker.client.set_token(token);
+
     let host = worker.any_server();
     let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, csr), "Slot": worker.host});
     let is_late = worker.shared.stage() != Stage::Living;
@@ -220,8 +227,10 @@ fn parse_leaf(response: &ApiResponse, holder: &str, signer: &Arc<dyn Signer>) ->
     let facts = CertificateFacts::read(certificate.as_bytes()).ok()?;
     let chain_pem = json["ChainPEM"].as_str()?;
     let chain = pem::decode_certificates(chain_pem).ok()?;
+
     let identity = json["SpiffeID"].as_str()?.to_owned();
-    let (holder, key) = (holder.to_owned(), LeafKey(signer.clone()));
+    let holder = holder.to_owned();
+    let key = LeafKey(signer.clone());
     Some(Leaf { identity, holder, key, certificate, chain, not_after: facts.not_after })
 }
 

@@ -26,14 +26,16 @@ pub(super) async fn run(mut worker: Worker) {
         if !worker.should_continue().await {
             return;
         }
+
         worker.client.set_token(worker.shared.operator_token());
-        let (host, call) =
-            (worker.any_server(), ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT });
+        let host = worker.any_server();
+        let call = ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT };
         let response = worker.client.call(&host, call).await;
+
         let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
         written += usize::from(is_done);
         worker.shared.count_operation("large record", is_done);
-        let text = response.map_or_else(|lost| lost.to_string(), |response| response.status.to_string());
+        let text = response.map_or_else(|failure| failure.to_string(), |response| response.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("a large record for {path}: {text}"));
     }
 }
@@ -45,6 +47,7 @@ fn record(number: usize, name: &str) -> Option<(&'static str, Value)> {
         let identity = |number| json!({ "ServiceName": format!("large-{number}"), "Datacenters": datacenters });
         (0..10).map(identity).collect::<Value>()
     };
+
     match number.checked_sub(POLICIES) {
         None => Some(("/v1/acl/policy", json!({ "Name": name, "Rules": "#".repeat(RULES_BYTES_MAX) }))),
         Some(0) => Some(("/v1/acl/role", json!({ "Name": name, "ServiceIdentities": identities() }))),

@@ -37,6 +37,7 @@ pub(super) async fn run(mut worker: Worker) {
             change(&mut worker, &service, name).await;
             continue;
         }
+
         let generate = || {
             let key = keys.generate(KeyKind::EcP256).expect("failed to generate a leaf key");
             keys.signer(&key).expect("failed to create a signer for the new key")
@@ -50,26 +51,30 @@ pub(super) async fn run(mut worker: Worker) {
 async fn change(worker: &mut Worker, service: &str, name: &str) {
     worker.client.set_token(worker.shared.operator_token());
     let takes_over = worker.random.random_ratio(1, 4);
-    let body = match worker.random.random_ratio(2, 3) {
-        // The choice draws no random number, so that the other seeds' runs stay the same.
-        true if worker.shared.scenario.seed % 32 == 19
-            && (worker.shared.clock.micros() / 1_000_000).is_multiple_of(2) =>
-        {
-            json!({ "Service": service, "CommonName": name, "TakeOver": takes_over })
-        }
-        true => json!({ "Service": service, "Add": [name], "TakeOver": takes_over }),
-        false => json!({ "Service": service, "Remove": [name] }),
+    let assigns = worker.random.random_ratio(2, 3);
+    // The choice draws no random number, so that the other seeds' runs stay the same.
+    let is_common_name =
+        worker.shared.scenario.seed % 32 == 19 && (worker.shared.clock.micros() / 1_000_000).is_multiple_of(2);
+    let body = if !assigns {
+        json!({ "Service": service, "Remove": [name] })
+    } else if is_common_name {
+        json!({ "Service": service, "CommonName": name, "TakeOver": takes_over })
+    } else {
+        json!({ "Service": service, "Add": [name], "TakeOver": takes_over })
     };
-    let (host, path) = (worker.any_server(), "/v1/carrack/service-names");
+
+    let host = worker.any_server();
+    let path = "/v1/carrack/service-names";
     let call = ApiRequest { method: "PUT", path, body: Some(body.clone()), within: RESPONSE_TIMEOUT };
     let response = worker.client.call(&host, call).await;
+
     let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     if response.as_ref().is_ok_and(|response| response.status == 400) {
         worker.shared.mark(CoveragePoint::NameRefused);
     }
     worker.shared.count_operation("change DNS names", is_done);
-    let text =
-        response.map_or_else(|lost| lost.to_string(), |response| format!("{} {}", response.status, response.text()));
+    let text = response
+        .map_or_else(|failure| failure.to_string(), |response| format!("{} {}", response.status, response.text()));
     worker.shared.note(&worker.host, Kind::Client, format!("{body}: {text}"));
 }
 
@@ -79,6 +84,7 @@ async fn request_leaf(worker: &mut Worker, service: &str, name: &str, signer: Ar
     let csr = with_names(&*signer, &[uri], &[name], false);
     let pending = PendingLeafRequest::new(&worker.shared, worker.datacenter, service, signer);
     let response = sign(worker, service, &csr).await;
+
     let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("leaf with a DNS name", is_done);
     if let Ok(response) = response

@@ -53,6 +53,7 @@ pub(super) async fn run(shared: Arc<RunContext>) -> turmoil::Result {
         scripted::form_by_join_secret(&mut operator).await;
     }
     operator.form().await?;
+
     if operator.shared.scenario.is_scripted() {
         return scripted::run(operator).await;
     }
@@ -74,17 +75,20 @@ impl Operator {
 
     async fn form(&mut self) -> turmoil::Result {
         let first = self.wait_for_first_server(PRIMARY).await?;
+
         // The operator is on another host, so it needs the bootstrap secret from the first server's data directory.
         let secret = first.disk.files("root").read(carrack_base::data_directory::BOOTSTRAP_SECRET)?;
         self.clients[PRIMARY].set_bootstrap_secret(secret);
         let response = self.clients[PRIMARY].call(&first.host, put("/v1/acl/bootstrap", None)).await?;
         self.clients[PRIMARY].set_bootstrap_secret(None);
+
         let secret =
             response.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", response.text()))?.to_owned();
         self.shared.saw(Observation::Client(ClientEvent::secret("the operator's token", &secret)));
         self.clients[PRIMARY].set_token(Some(secret.clone()));
         self.shared.set_operator_token(secret);
         self.shared.book().trust_domain = first.context().map(|context| context.identity.trust_domain.clone());
+
         self.join_others(PRIMARY).await?;
         for number in 0..self.shared.scenario.identities {
             self.create_service_token(&format!("service-{number}")).await?;
@@ -92,6 +96,7 @@ impl Operator {
         for secondary in 1..self.shared.scenario.datacenters() {
             self.attach(secondary).await?;
         }
+
         for datacenter in 0..self.shared.scenario.datacenters() {
             while !self.can_all_issue(datacenter) {
                 sleep(POLL_INTERVAL).await;
@@ -101,6 +106,7 @@ impl Operator {
             }
         }
         self.join_agents().await?;
+
         self.shared.book().is_formed = true;
         self.shared.mark(CoveragePoint::Formed);
         Ok(())
@@ -112,11 +118,13 @@ impl Operator {
         while first.context().is_none_or(|context| context.replica.state().state.roots().mesh().active().is_none()) {
             sleep(POLL_INTERVAL).await;
         }
+
         let context = first.context().ok_or("the first server stopped while its datacenter was forming")?;
         let state = context.replica.state().state.clone();
         let roots = state.roots().server().bundle();
         let roots: Vec<_> = roots.iter().map(|root| root.material.certificate.clone()).collect();
         let server_ca = pem::encode_certificates(&roots);
+
         self.clients.push(Client::new(&self.shared, &server_ca, self.shared.operator_token()));
         self.shared.set_server_ca(datacenter, server_ca);
         Ok(first)
@@ -124,16 +132,21 @@ impl Operator {
 
     /// Creates a secondary with a federation token of the primary.
     async fn attach(&mut self, secondary: usize) -> turmoil::Result {
-        let (path, body) = ("/v1/carrack/federation/token", json!({"Datacenter": datacenter_name(secondary)}));
+        let path = "/v1/carrack/federation/token";
+        let body = json!({"Datacenter": datacenter_name(secondary)});
         let deadline = self.job_deadline();
         let response = self.retry_until_success(PRIMARY, deadline, "PUT", path, Some(body)).await?;
         let token: FederationTokenText = response.json()["Token"].as_str().unwrap_or_default().parse()?;
-        let (what, bytes) = ("a federation token".to_owned(), token.secret.to_vec());
+
+        let what = "a federation token".to_owned();
+        let bytes = token.secret.to_vec();
         let text = token.expose_text().to_string();
         self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
+
         let first = self.shared.servers_of(secondary).next().ok_or("a datacenter has no server")?.clone();
         first.will_join_primary(token);
         self.shared.order(DriverRequest::Start(first.host.clone()));
+
         self.wait_for_first_server(secondary).await?;
         self.join_others(secondary).await?;
         Ok(())
@@ -155,6 +168,7 @@ impl Operator {
         for datacenter in (0..self.shared.scenario.datacenters()).filter(|_| has_node_pods) {
             self.create_node_auth_method(datacenter).await?;
         }
+
         for agent in self.shared.agents.values().cloned().collect::<Vec<_>>() {
             let (method, path, body) = if has_node_pods {
                 ("POST", "/v1/carrack/agent-login", self.agent_login(&agent))
@@ -163,11 +177,14 @@ impl Operator {
             };
             let deadline = self.job_deadline();
             let response = self.retry_until_success(agent.datacenter, deadline, method, path, Some(body)).await?;
+
             let token: AgentTokenText =
                 response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
-            let (what, bytes) = ("an agent token".to_owned(), token.secret.to_vec());
+            let what = "an agent token".to_owned();
+            let bytes = token.secret.to_vec();
             let text = token.expose_text().to_string();
             self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
+
             agent.will_join(token);
             self.shared.order(DriverRequest::Start(agent.host.clone()));
             while agent.knows().is_none() {
@@ -193,6 +210,7 @@ impl Operator {
         let body = json!({"Description": service, "ServiceIdentities": [{"ServiceName": service}]});
         let deadline = self.job_deadline();
         let response = self.retry_until_success(PRIMARY, deadline, "PUT", "/v1/acl/token", Some(body)).await?;
+
         let secret = response.json()["SecretID"].as_str().ok_or("the response has no SecretID")?.to_owned();
         self.shared.saw(Observation::Client(ClientEvent::secret("a service's token", &secret)));
         self.shared.book().service_tokens.insert(service.to_owned(), secret);
@@ -204,13 +222,13 @@ impl Operator {
             sleep(POLL_INTERVAL).await;
             while let Some(job) = self.shared.next_job() {
                 let text = format!("{job:?}");
-                let done = self.execute(job).await;
-                let (detail, text) = match &done {
+                let result = self.execute(job).await;
+                let (detail, text) = match &result {
                     Ok(()) => (EventDetail::None, format!("{text}: done")),
                     Err(reason) => (EventDetail::Failed, format!("{text}: abandoned: {reason}")),
                 };
                 self.shared.note_detail(OPERATOR, Kind::Client, detail, text);
-                self.shared.count_operation("operator", done.is_ok());
+                self.shared.count_operation("operator", result.is_ok());
                 self.shared.job_done();
             }
         }
@@ -218,56 +236,68 @@ impl Operator {
 
     async fn execute(&mut self, job: OperatorJob) -> Result<(), String> {
         let deadline = self.job_deadline();
-        let (is_late, is_ending) = (self.shared.stage() > Stage::Living, self.shared.stage() > Stage::Alone);
+        let is_late = self.shared.stage() > Stage::Living;
+        let is_ending = self.shared.stage() > Stage::Alone;
+
         match job {
             OperatorJob::Do(..) if is_late => Err("the workload stage of the run is over".into()),
             OperatorJob::Rejoin(host) if is_ending && !self.shared.servers[&host].is_core() => {
                 Err("the server stays down for the rest of the run".into())
             }
-            OperatorJob::Do(at, OperatorAction::AddServer) => self.add_server(at, deadline).await,
-            OperatorJob::Do(at, OperatorAction::RemoveServer(target)) => self.remove_server(at, target, deadline).await,
-            OperatorJob::Do(at, OperatorAction::Transfer(number)) => self.transfer(at, number, deadline).await,
-            OperatorJob::Do(at, OperatorAction::Snapshot) => self.snapshot(at).await,
-            OperatorJob::Do(at, OperatorAction::Halt) => self.halt(at, true, deadline).await,
-            OperatorJob::Undo(at, OperatorAction::Halt) => self.halt(at, false, deadline).await,
-            OperatorJob::Do(at, OperatorAction::LimitRate(rate)) => self.limit_rate(at, rate, deadline).await,
-            OperatorJob::Undo(at, OperatorAction::LimitRate(_)) => {
-                self.limit_rate(at, self.shared.scenario.ca.csr_max_per_second, deadline).await
+            OperatorJob::Do(datacenter, OperatorAction::AddServer) => self.add_server(datacenter, deadline).await,
+            OperatorJob::Do(datacenter, OperatorAction::RemoveServer(target)) => {
+                self.remove_server(datacenter, target, deadline).await
             }
-            OperatorJob::Do(at, OperatorAction::LeafHours(hours)) => {
-                self.set_leaf_ttl(at, Duration::from_secs(3600) * hours, deadline).await
+            OperatorJob::Do(datacenter, OperatorAction::Transfer(number)) => {
+                self.transfer(datacenter, number, deadline).await
             }
-            OperatorJob::Undo(at, OperatorAction::LeafHours(_)) => {
-                self.set_leaf_ttl(at, self.shared.scenario.ca.leaf_ttl, deadline).await
+            OperatorJob::Do(datacenter, OperatorAction::Snapshot) => self.snapshot(datacenter).await,
+            OperatorJob::Do(datacenter, OperatorAction::Halt) => self.halt(datacenter, true, deadline).await,
+            OperatorJob::Undo(datacenter, OperatorAction::Halt) => self.halt(datacenter, false, deadline).await,
+            OperatorJob::Do(datacenter, OperatorAction::LimitRate(rate)) => {
+                self.limit_rate(datacenter, rate, deadline).await
             }
-            OperatorJob::Do(at, OperatorAction::Herd(size)) => self.send_burst(at, size).await,
-            OperatorJob::Do(at, OperatorAction::Rotate(key)) => self.rotate(at, key, deadline).await,
-            OperatorJob::Do(at, OperatorAction::RotateWithoutCrossCert(key)) => {
-                self.rotate_without_cross_signing(at, key, deadline).await
+            OperatorJob::Undo(datacenter, OperatorAction::LimitRate(_)) => {
+                self.limit_rate(datacenter, self.shared.scenario.ca.csr_max_per_second, deadline).await
             }
-            OperatorJob::Do(at, OperatorAction::RotateToOtherProvider(key)) => {
-                self.rotate_to_other_provider(at, key, deadline).await
+            OperatorJob::Do(datacenter, OperatorAction::LeafHours(hours)) => {
+                self.set_leaf_ttl(datacenter, Duration::from_secs(3600) * hours, deadline).await
             }
-            OperatorJob::Do(at, OperatorAction::RotateServerCa) => {
+            OperatorJob::Undo(datacenter, OperatorAction::LeafHours(_)) => {
+                self.set_leaf_ttl(datacenter, self.shared.scenario.ca.leaf_ttl, deadline).await
+            }
+            OperatorJob::Do(datacenter, OperatorAction::Herd(size)) => self.send_burst(datacenter, size).await,
+            OperatorJob::Do(datacenter, OperatorAction::Rotate(key)) => self.rotate(datacenter, key, deadline).await,
+            OperatorJob::Do(datacenter, OperatorAction::RotateWithoutCrossCert(key)) => {
+                self.rotate_without_cross_signing(datacenter, key, deadline).await
+            }
+            OperatorJob::Do(datacenter, OperatorAction::RotateToOtherProvider(key)) => {
+                self.rotate_to_other_provider(datacenter, key, deadline).await
+            }
+            OperatorJob::Do(datacenter, OperatorAction::RotateServerCa) => {
                 let path = "/v1/carrack/ca/server-ca-rotation";
                 // The server refuses this rotation while the clocks may be wrong.
                 let is_acceptable =
                     |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
-                self.retry_until(at, deadline, "PUT", path, Some(json!({})), is_acceptable).await.map(drop)
+                self.retry_until(datacenter, deadline, "PUT", path, Some(json!({})), is_acceptable).await.map(drop)
             }
             OperatorJob::Do(_, OperatorAction::RevokeServer) => self.revoke_server().await,
             OperatorJob::Do(_, OperatorAction::RespondTo(compromised)) => self.respond_to(compromised).await,
-            OperatorJob::Do(at, OperatorAction::WithdrawIssuer) => self.withdraw_issuer(at).await,
-            OperatorJob::Do(at, OperatorAction::RollBack) => self.roll_back(at, deadline).await,
-            OperatorJob::Do(at, OperatorAction::ForceRotation) => self.force_rotation(at, deadline).await,
-            OperatorJob::Undo(at, OperatorAction::SetTimeBack) => self.set_time_back(at, deadline).await,
+            OperatorJob::Do(datacenter, OperatorAction::WithdrawIssuer) => self.withdraw_issuer(datacenter).await,
+            OperatorJob::Do(datacenter, OperatorAction::RollBack) => self.roll_back(datacenter, deadline).await,
+            OperatorJob::Do(datacenter, OperatorAction::ForceRotation) => {
+                self.force_rotation(datacenter, deadline).await
+            }
+            OperatorJob::Undo(datacenter, OperatorAction::SetTimeBack) => {
+                self.set_time_back(datacenter, deadline).await
+            }
             OperatorJob::Do(_, OperatorAction::SetTimeBack) | OperatorJob::Undo(..) => Ok(()),
             OperatorJob::RevokeDatacenter(secondary) => self.revoke_datacenter(secondary).await,
             OperatorJob::Rejoin(host) => {
                 let server = self.shared.servers[&host].clone();
-                let done = self.rejoin(&server, deadline).await;
+                let result = self.rejoin(&server, deadline).await;
                 server.set_rejoining(false);
-                done
+                result
             }
         }
     }
@@ -275,14 +305,17 @@ impl Operator {
     async fn add_server(&mut self, datacenter: usize, deadline: Instant) -> Result<(), String> {
         let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs() && !server.is_up()).cloned();
         let spare = spare.ok_or("no spare host is available")?;
+
         if datacenter == PRIMARY && self.random.random_ratio(1, 2) {
             // Create a root key that is waiting for its certificate. The new server must be able to unseal that key
             // too.
-            let (path, body) = ("/v1/carrack/ca/root-request", json!({"KeyType": "ec-p256"}));
+            let path = "/v1/carrack/ca/root-request";
+            let body = json!({"KeyType": "ec-p256"});
             let is_decided =
                 |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
             self.retry_until(datacenter, deadline, "PUT", path, Some(body), is_decided).await?;
         }
+
         self.join(&spare, deadline).await?;
         self.shared.mark(CoveragePoint::MembersChanged);
         Ok(())
@@ -294,11 +327,13 @@ impl Operator {
         if members.len() < 4 || members.iter().any(|server| server.is_damaged() || server.is_rejoining()) {
             return Err("too few healthy servers would remain".into());
         }
+
         let number = match target {
             FaultTarget::Leader => 0,
             FaultTarget::Follower(number) | FaultTarget::Any(number) => number,
         };
         let server = members[number % members.len()].clone();
+
         self.remove(&server, deadline).await?;
         self.shared.order(DriverRequest::Kill(server.host.clone()));
         self.shared.mark(CoveragePoint::MembersChanged);
@@ -317,6 +352,7 @@ impl Operator {
                 return Err(format!("timed out waiting for the removal of {}", server.host));
             }
         }
+
         server.leaves();
         Ok(())
     }
@@ -335,12 +371,17 @@ impl Operator {
         let response = self.retry_until_success(server.datacenter, deadline, "PUT", path, Some(body)).await?;
         let token: JoinTokenText =
             response.json()["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
-        let (what, bytes, text) = ("a join token".to_owned(), token.secret.to_vec(), token.expose_text().to_string());
+
+        let what = "a join token".to_owned();
+        let bytes = token.secret.to_vec();
+        let text = token.expose_text().to_string();
         self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
+
         self.shared.order(DriverRequest::Wipe(server.host.clone()));
         let expires_at = self.shared.cluster_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
         server.will_join(token.clone(), expires_at);
         self.shared.order(DriverRequest::Start(server.host.clone()));
+
         let deadline = Instant::now() + JOIN_TIMEOUT * self.shared.scenario.slowness();
         while !is_voter(&self.shared, server) {
             let is_lost = self.shared.stage() > Stage::Alone && !server.is_core();
@@ -349,6 +390,7 @@ impl Operator {
             }
             sleep(POLL_INTERVAL).await;
         }
+
         if server.datacenter == PRIMARY {
             self.shared.book().used_join_tokens.push(token);
         }
@@ -360,6 +402,7 @@ impl Operator {
         let leader = leader.ok_or("the datacenter has no leader")?;
         let voters: Vec<_> = leader.replica.subscribe().borrow().membership.voters.iter().copied().collect();
         let to = *voters.get(number % voters.len().max(1)).ok_or("the datacenter has no voters")?;
+
         leader
             .replica
             .transfer_leadership(to, deadline.min(Instant::now() + RESPONSE_TIMEOUT))
@@ -383,6 +426,7 @@ impl Operator {
         }
         self.retry_until_success(datacenter, deadline, "PUT", "/v1/carrack/halt", Some(json!({"Halted": is_halted})))
             .await?;
+
         self.shared.saw(Observation::Client(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
         if is_halted {
             self.shared.mark(CoveragePoint::Halted);
@@ -404,6 +448,7 @@ impl Operator {
             measured.is_some_and(|measured| (measured == 0) == (clock["AheadSeconds"] == 0))
         };
         let clock = self.retry_until(datacenter, deadline, "GET", path, None, is_offset_recorded).await?.json();
+
         // A secondary also needs its cluster time reset if that time makes new issuers from the primary appear expired
         // or nearly expired.
         let ahead = Duration::from_secs(clock["AheadSeconds"].as_u64().unwrap_or_default());
@@ -412,6 +457,7 @@ impl Operator {
         {
             return Ok(());
         }
+
         let path = &format!("{path}/set-back");
         self.retry_until_success(datacenter, deadline, "PUT", path, Some(json!({}))).await?;
         self.shared.mark(CoveragePoint::TimeSetBack);
@@ -432,14 +478,17 @@ impl Operator {
         let tokens: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
         let server_ca = shared.server_ca(datacenter).ok_or("the datacenter has no server CA yet")?;
         let host = any_server(&shared, datacenter, &mut self.random);
+
         let requests = (0..size).zip(tokens.iter().cycle()).map(|(number, (service, token))| {
             let mut client = Client::new(&shared, &server_ca, Some(token.clone()));
-            let (service, host) = (service.clone(), host.clone());
+            let service = service.clone();
+            let host = host.clone();
             let pending = PendingLeafRequest::with_numbered_key(&shared, datacenter, &service, number);
             let csr = pem::encode(pem::CERTIFICATE_REQUEST, &pending.csr());
             let body = json!({"Csr": csr, "Slot": format!("herd-{number}")});
             async move { (pending, client.call(&host, put("/v1/carrack/sign", Some(body))).await) }
         });
+
         for (pending, response) in join_all(requests).await {
             let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
             match response {
@@ -465,9 +514,11 @@ impl Operator {
         // Read from the primary, because the compare-and-set uses the primary's index and a secondary's index differs.
         let path = &format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
         self.shared.book().configured.set(name, None);
+
         while Instant::now() < deadline {
             let mut configuration = self.retry_until_success(datacenter, deadline, "GET", path, None).await?.json();
             configuration["Config"][name] = value.clone();
+
             let is_decided = |response: &ApiResponse| response.is_success() || response.status == 409;
             let body = Some(configuration);
             let response = self.retry_until(datacenter, deadline, "PUT", path, body, is_decided).await?;
@@ -476,6 +527,7 @@ impl Operator {
                 return Ok(());
             }
         }
+
         Err("concurrent configuration writes caused conflicts until the deadline".into())
     }
 
@@ -509,6 +561,7 @@ impl Operator {
                 Ok(response) => format!("{method} {path}: {} {}", response.status, response.text()),
                 Err(reason) => reason,
             };
+
             if Instant::now() > deadline {
                 return Err(failure);
             }

@@ -84,17 +84,20 @@ fn is_fresh(bundle: &Bundle, now: Timestamp) -> bool {
 
 async fn fetch(worker: &mut Worker) {
     let host = worker.any_server();
-    let asked_at = worker.shared.clock.now();
+    let requested_at = worker.shared.clock.now();
     let path = "/v1/connect/ca/roots?pem=true&stale";
     let response =
         worker.client.call(&host, ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT }).await;
+
     let is_success = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("fetch bundle", is_success);
     let Some(response) = response.ok().filter(|response| response.is_success()) else { return };
+
     match pem::decode_certificates(&String::from_utf8_lossy(&response.body)) {
         Ok(roots) if !roots.is_empty() => {
             let revision = Revision(response.index.unwrap_or(u64::MAX));
-            let bundle = Bundle { roots: roots.into(), fetched_at: asked_at, datacenter: worker.datacenter, revision };
+            let bundle =
+                Bundle { roots: roots.into(), fetched_at: requested_at, datacenter: worker.datacenter, revision };
             worker.shared.book().bundles.insert(worker.host.clone(), bundle);
         }
         _ => {
@@ -109,37 +112,32 @@ fn probe(worker: &mut Worker) {
     let now = worker.shared.clock.now();
     let live = live_leaves(worker, now);
     let mut pairs: Vec<(&ProbeCredentials, &ProbeCredentials)> = Vec::new();
-    for opening in live.iter().filter(|credentials| credentials.leaf.holder == worker.host) {
-        pairs.extend(live.iter().map(|accepting| (opening, accepting)));
+    for client in live.iter().filter(|credentials| credentials.leaf.holder == worker.host) {
+        pairs.extend(live.iter().map(|server| (client, server)));
     }
     let (chosen, _) = pairs.partial_shuffle(&mut worker.random, HANDSHAKES_MAX);
+
     let Some(trust_domain) = worker.shared.book().trust_domain.clone() else { return };
-    for (opening, accepting) in chosen {
+    for (client, server) in chosen {
         let book = worker.shared.book();
-        if opening.is_too_old_for(accepting, &book) || accepting.is_too_old_for(opening, &book) {
+        if client.is_too_old_for(server, &book) || server.is_too_old_for(client, &book) {
             continue;
         }
         drop(book);
-        let result = perform_handshake(&opening.peer(), &accepting.peer(), &trust_domain, now);
-        let what = format!(
-            "{} of {} to {} of {}",
-            opening.name(),
-            opening.leaf.holder,
-            accepting.name(),
-            accepting.leaf.holder
-        );
+
+        let result = perform_handshake(&client.peer(), &server.peer(), &trust_domain, now);
+        let what =
+            format!("{} of {} to {} of {}", client.name(), client.leaf.holder, server.name(), server.leaf.holder);
         worker.shared.counts().handshakes += 1;
+
         match result {
             Ok(()) => worker.shared.note(&worker.host, Kind::Handshake, format!("{what}: ok")),
-            Err(failed) => {
-                let text = format!("{what}: {failed}");
+            Err(error) => {
+                let text = format!("{what}: {error}");
                 worker.shared.note_detail(&worker.host, Kind::Handshake, EventDetail::Failed, text);
                 let text = format!(
-                    "{what} at {now}: {failed}; the leaves expire {} and {}, the bundles were fetched {} and {}",
-                    opening.leaf.not_after,
-                    accepting.leaf.not_after,
-                    opening.bundle.fetched_at,
-                    accepting.bundle.fetched_at
+                    "{what} at {now}: {error}; the leaves expire {} and {}, the bundles were fetched {} and {}",
+                    client.leaf.not_after, server.leaf.not_after, client.bundle.fetched_at, server.bundle.fetched_at
                 );
                 worker.shared.violate("no_failed_handshake", text);
             }

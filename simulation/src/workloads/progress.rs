@@ -36,10 +36,10 @@ fn require(holds: bool, unmet: impl FnOnce() -> String) -> Result<(), String> {
 
 /// Checks that every secondary has issued a leaf while the primary is down, or has refused for a valid reason.
 pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
-    let lacking =
+    let unchecked =
         datacenters(shared).skip(1).find(|secondary| !shared.book().checked_without_primary.contains(secondary));
-    lacking.map_or(Ok(()), |it| {
-        Err(format!("{} has neither issued a leaf nor refused for a valid reason", datacenter_name(it)))
+    unchecked.map_or(Ok(()), |secondary| {
+        Err(format!("{} has neither issued a leaf nor refused for a valid reason", datacenter_name(secondary)))
     })
 }
 
@@ -63,6 +63,7 @@ pub fn check_at_rest(shared: &RunContext) -> Result<(), String> {
     require(shared.book().has_read_registers, || "the clients have not read the registers".into())?;
     datacenters(shared).try_for_each(|datacenter| check_datacenter_is_idle(shared, datacenter))?;
     not_converged(shared).into_iter().next().map_or(Ok(()), Err)?;
+
     let unconverged = agents(shared).find(|agent| !has_agent_converged(shared, agent));
     unconverged
         .map_or(Ok(()), |agent| Err(format!("the agent {} has not reconnected and passed its checks", agent.host)))
@@ -86,15 +87,18 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
     let expected: Vec<&Arc<Server>> =
         shared.servers_of(datacenter).filter(|server| server.belongs() && server.is_core()).collect();
     let running: Vec<_> = expected.iter().filter_map(|server| server.context()).collect();
+
     // Check root rotations first, because they take the longest to finish.
     let are_rotated = running.iter().all(|context| are_rotations_done(&context.replica.state().state));
     require(running.len() == expected.len(), "a server is not running")?;
     require(are_rotated, "a rotation or the response to a compromise is unfinished")?;
+
     let has_forwarded = |context: &Arc<ServerContext>| {
         context.replica.state().state.revocation().unforwarded_revocations().count() == 0
     };
     require(running.iter().all(has_forwarded), "a revocation has not been forwarded to the primary")?;
     check_one_leader(shared, datacenter)?;
+
     // The leader deletes the tokens of pods whose service accounts have been deleted.
     let has_orphan = |context: &Arc<ServerContext>| {
         let state = &context.replica.state().state;
@@ -107,10 +111,12 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
         !(shared.scenario.has_pods() && running.iter().any(has_orphan)),
         "a deleted service account still has a token",
     )?;
+
     let statuses: Vec<_> = running.iter().map(|context| context.replica.status()).collect();
     let last = statuses.iter().filter_map(|status| status.last_log).max();
     let is_applied = statuses.iter().all(|status| status.last_log == last && Some(status.applied) == last);
     require(is_applied, "a server has not applied the whole log")?;
+
     require(
         running.iter().all(|context| has_renewed(shared, context)),
         "a server has not renewed its issuer or its certificate",
@@ -123,8 +129,8 @@ fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<()
 /// distrusted.
 fn are_rotations_done(state: &State) -> bool {
     let mut next = state.revocation().compromised_servers().map(|server| respond(state, server));
-    let has_responded =
-        next.all(|it| matches!(it, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
+    let has_responded = next
+        .all(|step| matches!(step, CompromiseStep::Wait(CompromiseBlocker::Clocks | CompromiseBlocker::BundleFull)));
     state.cluster().is_halted()
         || (state.roots().rotation().is_none() && state.roots().pending_activation().is_none() && has_responded)
 }
@@ -132,10 +138,12 @@ fn are_rotations_done(state: &State) -> bool {
 /// Returns whether a server's issuer and server certificate have more than a third of their lifetimes left. Both are
 /// renewed halfway through their lifetimes.
 fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
-    let (applied, now) = (context.replica.state(), shared.clock.now());
+    let applied = context.replica.state();
+    let now = shared.clock.now();
     let issuer = context.issuance_service.issuer().and_then(|id| applied.state.issuance().issuer(&id).cloned());
     let member = applied.state.cluster().member(context.identity.node);
     let certificate = member.and_then(|member| member.certificate.as_ref());
+
     let has_third_left =
         |valid_from: Timestamp, expires_at: Timestamp| expires_at.since(now) > expires_at.since(valid_from) / 3;
     // An issuer that was signed while the clocks were behind cluster time is backdated by the difference, which does
@@ -146,6 +154,7 @@ fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let received_at =
         |issuer: &Issuer| shared.book().issuers_came_at.get(&issuer.id).copied().unwrap_or(issuer.not_before);
     let valid_from = |issuer: &Issuer| issuer.not_before.max(signed_at(issuer)).max(received_at(issuer));
+
     issuer.is_some_and(|issuer| has_third_left(valid_from(&issuer), issuer.not_after))
         && certificate.is_some_and(|certificate| has_third_left(certificate.not_before, certificate.not_after))
 }
@@ -158,7 +167,7 @@ fn check_one_leader(shared: &RunContext, datacenter: usize) -> Result<(), String
 }
 
 /// Describes the state of every server and agent, to help diagnose a violation.
-pub fn standing(shared: &RunContext) -> String {
+pub fn describe_hosts(shared: &RunContext) -> String {
     let lines = shared.servers.values().filter(|server| server.belongs()).map(|server| {
         let Some(context) = server.context() else { return format!("{} is {:?}", server.host, server.phase()) };
         let status = context.replica.status();
@@ -183,12 +192,14 @@ pub fn standing(shared: &RunContext) -> String {
     });
     // Collect the lines before locking the workload record, because `has_renewed` locks it too.
     let lines: Vec<String> = lines.collect();
+
     let book = shared.book();
     let agents = agents(shared).filter(|agent| !has_agent_passed_check(&book, agent)).map(|agent| {
         let reason = book.agent_convergence_errors.get(&(agent.host.clone(), agent.starts()));
         format!("the agent {} is {:?} with connection {:?}: {reason:?}", agent.host, agent.phase(), agent.connection())
     });
     let agents: Vec<String> = agents.chain(not_converged(shared)).collect();
+
     let open = format!("{} open jobs, registers read: {}", shared.open_jobs(), book.has_read_registers);
     lines.into_iter().chain(agents).chain(std::iter::once(open)).collect::<Vec<_>>().join("; ")
 }

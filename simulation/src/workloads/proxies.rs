@@ -74,6 +74,7 @@ impl Pod {
         };
         let state = ProxyState { mesh: self.mesh, anchors, chain: Vec::new(), is_renewing: true };
         shared.book().proxies.pods.insert(self.name.clone(), state);
+
         let token = shared.kubernetes.sign_for_pod(self.datacenter, ACCOUNT, audience, Some(&uid));
         let proxy = Proxy {
             shared: shared.clone(),
@@ -109,6 +110,7 @@ impl Proxy {
             keys.generate(KeyKind::EcP256).and_then(|key| keys.signer(&key)).expect("failed to generate a P-256 key")
         };
         let linkerd_key = generate();
+
         loop {
             self.update(|state| state.is_renewing = true);
             let server = any_server(&self.shared, self.datacenter, &mut random);
@@ -119,6 +121,7 @@ impl Proxy {
                 }
             };
             let is_renewed = matches!(timeout(RESPONSE_TIMEOUT * 4, renewal).await, Ok(Ok(())));
+
             self.shared.count_operation("renew a proxy's certificate", is_renewed);
             self.update(|state| state.is_renewing = !is_renewed);
             sleep(if is_renewed { Duration::from_secs(random.random_range(3..45)) } else { RETRY_DELAY }).await;
@@ -147,19 +150,25 @@ impl Proxy {
         for anchor in &self.shared.book().proxies.pods[&self.name].anchors {
             anchors.add(CertificateDer::from(anchor.as_bytes().to_vec()))?;
         }
+
         let config = ClientConfig::builder_with_details(provider(), Arc::new(self.clock()));
         let config = config.with_protocol_versions(&[&TLS13])?.with_root_certificates(anchors).with_no_client_auth();
         let tls = TlsConnector::from(Arc::new(config));
         let service = ServerName::try_from(format!("linkerd-identity.linkerd.{suffix}"))?;
         let dial = move || {
-            let (tls, service, address) = (tls.clone(), service.clone(), format!("{server}:{LINKERD_PORT}"));
+            let tls = tls.clone();
+            let service = service.clone();
+            let address = format!("{server}:{LINKERD_PORT}");
             async move { tls.connect(service, SimulatedNetwork.connect(&address).await?).await }.boxed()
         };
+
         let identity = format!("{ACCOUNT}.{NAMESPACE}.{suffix}");
         let csr = build_csr(key, &RequestedName::Leaf(&Identity::LinkerdDns(identity.as_str().into())))?;
-        let (token, certificate_signing_request) = (self.token.clone().into(), csr.as_bytes().to_vec().into());
+        let token = self.token.clone().into();
+        let certificate_signing_request = csr.as_bytes().to_vec().into();
         let request = CertifyRequest { identity, token, certificate_signing_request };
         let response = IdentityClient::new(channel(dial).await?).certify(request).await?.into_inner();
+
         let chain = std::iter::once(&response.leaf_certificate).chain(&response.intermediate_certificates);
         self.update(|state| state.chain = chain.map(|der| Der::from(&der[..])).collect());
         Ok(())
@@ -171,17 +180,21 @@ impl Proxy {
         let roots = ServerRoots::from_pem(&self.shared.server_ca(self.datacenter).ok_or("there is no server CA")?)?;
         let dialer = Arc::new(ClientDialer::new(Arc::new(SimulatedNetwork), roots, &self.clock(), Alpn::Http2));
         let dial = move || {
-            let (dialer, address) = (dialer.clone(), format!("{server}:{ISTIO_PORT}"));
+            let dialer = dialer.clone();
+            let address = format!("{server}:{ISTIO_PORT}");
             async move { dialer.dial(&address).await }.boxed()
         };
+
         let id = format!("spiffe://{}/ns/{NAMESPACE}/sa/{ACCOUNT}", self.trust_domain());
         let csr = build_csr(key, &RequestedName::Leaf(&Identity::Spiffe(id.parse()?)))?;
         let csr = pem::encode(pem::CERTIFICATE_REQUEST, &csr);
         let mut request = tonic::Request::new(IstioCertificateRequest { csr, validity_duration: 0 });
         request.metadata_mut().insert("authorization", format!("Bearer {}", self.token).parse()?);
         let response = IstioCertificateServiceClient::new(channel(dial).await?).create_certificate(request).await?;
+
         let (roots, chain) = response.get_ref().cert_chain.split_last().ok_or("the response has no certificate")?;
-        let (anchors, chain) = (pem::decode_certificates(roots)?, pem::decode_certificates(&chain.concat())?);
+        let anchors = pem::decode_certificates(roots)?;
+        let chain = pem::decode_certificates(&chain.concat())?;
         self.update(|state| (state.anchors, state.chain) = (anchors, chain));
         Ok(())
     }

@@ -34,10 +34,12 @@ pub(super) async fn run(mut worker: Worker) {
     let client: Arc<str> = worker.host.as_str().into();
     // The newest revision of each register that this client has seen.
     let mut seen = vec![None; worker.shared.scenario.registers];
+
     while worker.should_continue().await {
         let register = worker.random.random_range(0..seen.len());
         let action = random_action(&mut worker, seen[register]);
         let key: Arc<str> = format!("register-{register}").into();
+
         let invocation = worker.shared.book().begin(&worker.shared, &client, &key, action);
         let (location, outcome) = perform(&mut worker, register, action).await;
         if let Outcome::Ok(RegisterResponse::Done { revision: Some(revision) })
@@ -45,6 +47,7 @@ pub(super) async fn run(mut worker: Worker) {
         {
             seen[register] = Some(revision);
         }
+
         match outcome {
             Outcome::Unknown => worker.shared.mark(CoveragePoint::OutcomeUnknown),
             Outcome::Ok(RegisterResponse::Conflict) => worker.shared.mark(CoveragePoint::CasLost),
@@ -56,6 +59,7 @@ pub(super) async fn run(mut worker: Worker) {
         worker.shared.count_operation(name(action), matches!(outcome, Outcome::Ok(_)));
         worker.shared.book().finish(&worker.shared, &invocation, outcome);
     }
+
     if worker.host == super::client_host(0) {
         read_all(&mut worker, &client, seen.len()).await;
         worker.shared.book().has_read_registers = true;
@@ -71,6 +75,7 @@ async fn read_all(worker: &mut Worker, client: &Arc<str>, registers: usize) {
             let (location, outcome) = perform(worker, register, Action::Read).await;
             worker.shared.note(&worker.host, Kind::Client, format!("last read of {key} {location}: {outcome}"));
             worker.shared.book().finish(&worker.shared, &invocation, outcome);
+
             if matches!(outcome, Outcome::Ok(_)) {
                 break;
             }
@@ -112,7 +117,10 @@ async fn perform(worker: &mut Worker, register: usize, action: Action) -> (Strin
         PRIMARY => format!("/v1/acl/policy/{id}?{query}"),
         _ => format!("/v1/acl/policy/{id}?{query}&dc={}", datacenter_name(PRIMARY)),
     };
-    let (read_path, stale_path, write_path) = (path("consistent"), path("stale"), path(""));
+    let read_path = path("consistent");
+    let stale_path = path("stale");
+    let write_path = path("");
+
     let outcome = match action {
         Action::Read => read(worker, &host, &read_path).await,
         Action::StaleRead => read(worker, &host, &stale_path).await,
@@ -145,6 +153,7 @@ async fn read(worker: &mut Worker, host: &str, path: &str) -> Outcome {
     let within = if worker.random.random_ratio(1, 3) { RESPONSE_TIMEOUT * 2 } else { RESPONSE_TIMEOUT };
     let result = worker.client.call(host, ApiRequest { method: "GET", path, body: None, within }).await;
     let Ok(response) = result else { return Outcome::Refused };
+
     match response.status {
         200 => {
             let json = response.json();
@@ -202,6 +211,7 @@ async fn compare_and_set(
         modified: id::Revision::default(),
     };
     let command = Command::PutPolicy { expected: revision, policy };
+
     let server = worker.shared.servers[host].clone();
     let proposed = server.execute(move |context| {
         Box::pin(async move { context.replica.propose(command, Instant::now() + PROPOSAL_TIMEOUT).await })

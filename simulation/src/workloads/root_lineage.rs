@@ -33,21 +33,29 @@ impl RootLineage {
             self.note_published(datacenter, root.material.id, root.created);
             self.not_before_times.insert(root.material.id, root.material.not_before);
         }
+
         let previous = before.roots().mesh().bundle().into_iter().map(|root| root.material.id);
-        let compromised = previous.filter(|root| before.roots().tainted(root).is_some_and(|it| it.is_compromised));
+        let compromised =
+            previous.filter(|root| before.roots().tainted(root).is_some_and(|taint| taint.is_compromised));
         self.removed_as_compromised
             .extend(compromised.filter(|root| datacenter == PRIMARY && after.roots().mesh().find(root).is_none()));
+
         let active = |state: &State| state.roots().mesh().active().map(|root| root.material.id);
         // Only the primary's activations are recorded, because a secondary may skip some.
         if let (PRIMARY, Some(previous), Some(active)) = (datacenter, active(before), active(after))
             && previous != active
         {
             self.note_activated(previous, active);
+
             // Use the rotation's cross-signing setting, and not whether a cross-signed certificate exists. A root that
             // a rollback reactivates keeps its earlier cross-signed certificate.
             let skips_cross_signing =
                 |rotation: &Rotation| !rotation.is_cross_signed && rotation.cause != RotationCause::RollBack;
-            if after.roots().rotation().is_some_and(|it| it.root == Some(active) && skips_cross_signing(it)) {
+            if after
+                .roots()
+                .rotation()
+                .is_some_and(|rotation| rotation.root == Some(active) && skips_cross_signing(rotation))
+            {
                 self.not_cross_signed.insert(active);
             }
         }
@@ -102,7 +110,8 @@ impl RootLineage {
     /// is too old if it predates both `root` and the root that cross-signed it. If no cross-signed certificate is
     /// served, the previously active root counts as the signer.
     fn is_too_old(&self, datacenter: usize, revision: Revision, root: &KeyId, cross_signer: Option<&KeyId>) -> bool {
-        let is_before = |root: &KeyId| self.published.get(&(datacenter, *root)).is_some_and(|it| revision < *it);
+        let is_before =
+            |root: &KeyId| self.published.get(&(datacenter, *root)).is_some_and(|published| revision < *published);
         self.is_unknown(datacenter, revision, root)
             || (is_before(root) && cross_signer.or_else(|| self.previous.get(root)).is_some_and(is_before))
     }
@@ -115,44 +124,47 @@ mod tests {
     #[test]
     fn a_bundle_survives_one_rotation_but_not_two() {
         let id = |number: u8| KeyId([number; 20]);
-        let mut generations = RootLineage::default();
+        let mut lineage = RootLineage::default();
         for (root, created) in [(1, 2), (2, 5), (3, 8)] {
-            generations.note_published(0, id(root), Revision(created));
+            lineage.note_published(0, id(root), Revision(created));
         }
-        generations.note_activated(id(1), id(2));
-        generations.note_activated(id(2), id(3));
+        lineage.note_activated(id(1), id(2));
+        lineage.note_activated(id(2), id(3));
+
         for (revision, root, is_too_old) in [(2, 1, false), (2, 2, false), (2, 3, true), (5, 3, false), (9, 3, false)] {
-            let found = generations.is_too_old(0, Revision(revision), &id(root), None);
+            let found = lineage.is_too_old(0, Revision(revision), &id(root), None);
             assert_eq!(
                 found, is_too_old,
                 "wrong is_too_old result for the bundle at revision {revision} and root {root}"
             );
         }
         assert!(
-            !generations.is_too_old(1, Revision(0), &id(3), None),
+            !lineage.is_too_old(1, Revision(0), &id(3), None),
             "expected a datacenter without recorded roots not to have an outdated trust bundle"
         );
+
         // After a rollback, root 2 keeps its cross-signature from root 1.
-        generations.note_activated(id(3), id(2));
-        assert!(!generations.is_too_old(0, Revision(2), &id(2), Some(&id(1))));
-        assert!(!generations.is_too_old(0, Revision(2), &id(2), None));
+        lineage.note_activated(id(3), id(2));
+        assert!(!lineage.is_too_old(0, Revision(2), &id(2), Some(&id(1))));
+        assert!(!lineage.is_too_old(0, Revision(2), &id(2), None));
     }
 
     #[test]
     fn a_root_that_is_not_cross_signed_must_be_in_the_bundle() {
         let id = |number: u8| KeyId([number; 20]);
-        let mut generations = RootLineage::default();
-        generations.note_published(0, id(1), Revision(2));
-        generations.note_published(0, id(2), Revision(5));
-        generations.note_activated(id(1), id(2));
+        let mut lineage = RootLineage::default();
+        lineage.note_published(0, id(1), Revision(2));
+        lineage.note_published(0, id(2), Revision(5));
+        lineage.note_activated(id(1), id(2));
         assert!(
-            !generations.is_too_old(0, Revision(2), &id(2), None),
+            !lineage.is_too_old(0, Revision(2), &id(2), None),
             "expected the older trust bundle to verify the cross-signed root 2"
         );
-        generations.not_cross_signed.insert(id(2));
+
+        lineage.not_cross_signed.insert(id(2));
         for (datacenter, revision, is_unknown) in [(0, 4, true), (0, 5, false), (1, 9, true)] {
-            assert_eq!(generations.is_unknown(datacenter, Revision(revision), &id(2)), is_unknown);
-            assert_eq!(generations.is_too_old(datacenter, Revision(revision), &id(2), None), is_unknown);
+            assert_eq!(lineage.is_unknown(datacenter, Revision(revision), &id(2)), is_unknown);
+            assert_eq!(lineage.is_too_old(datacenter, Revision(revision), &id(2), None), is_unknown);
         }
     }
 }

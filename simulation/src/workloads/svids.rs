@@ -17,14 +17,17 @@ const SIGNING_TIMEOUT: std::time::Duration = RESPONSE_TIMEOUT.saturating_mul(3);
 pub(super) async fn run(mut worker: Worker) {
     while worker.should_continue().await {
         worker.client.set_token(worker.shared.operator_token());
-        let (host, path) = (worker.any_server(), "/v1/carrack/jwt-svid");
+        let host = worker.any_server();
+        let path = "/v1/carrack/jwt-svid";
         let body = Some(json!({ "Service": "web", "Audience": ["somebody"] }));
         let response =
             worker.client.call(&host, ApiRequest { method: "PUT", path, body, within: SIGNING_TIMEOUT }).await;
+
         let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
         worker.shared.count_operation("JWT-SVID", is_done);
         let text = response.as_ref().map_or_else(ToString::to_string, |response| response.status.to_string());
         worker.shared.note(&worker.host, Kind::Client, format!("a JWT-SVID from {host}: {text}"));
+
         if let Some(key) = response.ok().filter(|_| is_done).and_then(|response| key_of(&response.json())) {
             worker.shared.saw(Observation::Client(ClientEvent::JwtSigned { key }));
         }

@@ -28,6 +28,7 @@ pub(super) async fn run(mut worker: Worker) {
         worker.shared.server_ca(worker.datacenter).expect("the operator has not recorded the datacenter's server CA");
     let mut holder = Client::new(&worker.shared, &server_ca, None);
     let mut remote_clients = local::remote_clients(&worker);
+
     while worker.should_continue().await {
         number += 1;
         if number % 8 == 4 && worker.datacenter == PRIMARY && !remote_clients.is_empty() {
@@ -54,6 +55,7 @@ pub(super) async fn run(mut worker: Worker) {
             roles::run_case(&mut worker, &mut holder, number).await;
             continue;
         }
+
         let service = format!("brief-{}-{number}", worker.host);
         if let Some((accessor, secret)) = create_token(&mut worker, &service).await {
             use_and_delete(&mut worker, &mut holder, &service, &accessor, &secret).await;
@@ -68,10 +70,13 @@ async fn create_token(worker: &mut Worker, service: &str) -> Option<(String, Str
     let host = worker.any_server();
     let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: RESPONSE_TIMEOUT };
     let response = worker.client.call(&host, call).await;
+
     let is_created = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("create token", is_created);
+
     let json = response.ok().filter(|response| response.is_success())?.json();
-    let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
+    let accessor = json["AccessorID"].as_str()?;
+    let secret = json["SecretID"].as_str()?;
     worker.shared.saw(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
     Some((accessor.to_owned(), secret.to_owned()))
 }
@@ -95,11 +100,13 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
             format!("token {accessor} was created, but a consistent read on {host} rejects it"),
         );
     }
+
     worker.client.set_token(worker.shared.operator_token());
     let path = format!("/v1/acl/token/{accessor}");
     let delete = ApiRequest { method: "DELETE", path: &path, body: None, within: RESPONSE_TIMEOUT };
     let deleted = if worker.random.random_ratio(1, 3) {
-        let (shared, delay) = (worker.shared.clone(), worker.shared.scenario.latency_max);
+        let shared = worker.shared.clone();
+        let delay = worker.shared.scenario.latency_max;
         let datacenter = worker.datacenter;
         let delay = delay.mul_f64(worker.random.random_range(0.0..3.0));
         let deleter = worker.any_server();
@@ -111,6 +118,7 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
     } else {
         worker.client.call(&host, delete).await
     };
+
     let is_deleted = deleted.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("delete token", is_deleted);
     if !is_deleted {
@@ -118,6 +126,7 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
     }
     worker.shared.book().deleted_tokens.push((service.to_owned(), secret.to_owned()));
     worker.shared.note(&worker.host, Kind::Client, format!("token {accessor} is deleted"));
+
     worker.client.set_token(Some(secret.to_owned()));
     let host = worker.any_server();
     if let Ok(response) = worker.client.call(&host, read_self(RESPONSE_TIMEOUT)).await
@@ -136,6 +145,7 @@ async fn request_leaf_from(shared: &RunContext, datacenter: usize, holder: &mut 
     let call = ApiRequest { method: "PUT", path: "/v1/carrack/sign", body: Some(body), within: RESPONSE_TIMEOUT };
     let response = holder.call(host, call).await.ok().filter(ApiResponse::is_success);
     shared.count_operation("issue while the token is deleted", response.is_some());
+
     if let Some(response) = response.filter(|_| !pending.spans_time_skip(shared)) {
         drop(pending.receive(shared, host, &response));
     }

@@ -16,6 +16,7 @@ const OLD_RELEASE_FRACTION: f64 = 0.3;
 pub(super) async fn run(mut worker: Worker) {
     let shared = worker.shared.clone();
     sleep(shared.scenario.chaos.mul_f64(OLD_RELEASE_FRACTION)).await;
+
     for server in shared.servers_of(worker.datacenter) {
         // The server runs the new release after its next restart, whether this workload, a fault or the operator causes
         // it.
@@ -23,6 +24,7 @@ pub(super) async fn run(mut worker: Worker) {
         if server.phase() != Phase::Running || !worker.should_continue().await {
             continue;
         }
+
         let starts = server.starts();
         shared.order(DriverRequest::Kill(server.host.clone()));
         shared.order(DriverRequest::Start(server.host.clone()));
@@ -30,11 +32,14 @@ pub(super) async fn run(mut worker: Worker) {
             sleep(POLL_INTERVAL).await;
         }
     }
+
     while worker.should_continue().await {
         worker.client.set_token(shared.operator_token());
-        let (host, path) = (worker.any_server(), "/v1/carrack/upgrade/finish");
+        let host = worker.any_server();
+        let path = "/v1/carrack/upgrade/finish";
         let call = ApiRequest { method: "PUT", path, body: None, within: RESPONSE_TIMEOUT };
         let response = worker.client.call(&host, call).await;
+
         let is_finished = response.is_ok_and(|response| response.is_success());
         shared.count_operation("finish an upgrade", is_finished);
         if is_finished {

@@ -37,6 +37,7 @@ impl LatestIndexes {
             shared.violate("watch_monotone", format!("{host} returned index {index} after {newest} for the roots"));
         }
         *newest = index.max(*newest);
+
         if is_consistent {
             if index < self.consistent {
                 let text = format!(
@@ -56,14 +57,17 @@ async fn watch_roots(worker: &mut Worker, host: &str, seen: &mut LatestIndexes) 
     let mode = ["", "&consistent", "&stale"][worker.random.random_range(0..3)];
     let is_consistent = mode == "&consistent";
     // A blocking query uses this server's last index. A consistent read does not block.
-    let path = match is_consistent {
-        true => "/v1/connect/ca/roots?consistent".to_owned(),
-        false => format!("/v1/connect/ca/roots?index={newest}&wait=2s{mode}"),
+    let path = if is_consistent {
+        "/v1/connect/ca/roots?consistent".to_owned()
+    } else {
+        format!("/v1/connect/ca/roots?index={newest}&wait=2s{mode}")
     };
+
     let response =
         worker.client.call(host, ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT }).await;
     let is_success = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("watch roots", is_success);
+
     let Ok(response) = response else { return };
     if response.is_success() && starts == worker.shared.servers[host].starts() {
         seen.check(&worker.shared, host, response.index.unwrap_or(0), is_consistent);
@@ -78,6 +82,7 @@ async fn read_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
     let is_success = response.as_ref().is_ok_and(|response| response.is_success());
     worker.shared.count_operation("read issuances", is_success);
     let Some(response) = response.ok().filter(|response| response.is_success()) else { return after };
+
     let mut expected = after;
     for record in response.json()["Records"].as_array().cloned().unwrap_or_default() {
         let sequence = record["Sequence"].as_u64().unwrap_or(0);
@@ -89,6 +94,7 @@ async fn read_issuances(worker: &mut Worker, host: &str, after: u64) -> u64 {
         }
         expected = sequence;
     }
+
     worker.shared.note(&worker.host, Kind::Client, format!("read issuances of {host} up to {expected}"));
     expected.max(after)
 }

@@ -265,7 +265,8 @@ impl AgentHost {
     /// Clears the process state after the agent was killed.
     pub(super) fn killed(&self) {
         let mut process = self.process();
-        (process.caches, process.tracked) = (None, AgentConnections::default());
+        process.caches = None;
+        process.tracked = AgentConnections::default();
         if !matches!(process.phase, Phase::Refused(_)) {
             process.phase = Phase::Off;
         }
@@ -275,7 +276,9 @@ impl AgentHost {
     pub(super) fn starting(&self, now: u64) {
         let mut process = self.process();
         process.starts += 1;
-        (process.phase, process.woke_at, process.is_asleep) = (Phase::Starting, now, false);
+        process.phase = Phase::Starting;
+        process.woke_at = now;
+        process.is_asleep = false;
         process.connections_at_wake = 0;
         process.before_sleep = None;
     }
@@ -285,10 +288,12 @@ impl AgentHost {
         if self.phase() != Phase::Starting {
             return Ok(());
         }
+
         let join = self.process().token.clone().filter(|_| !self.has_joined());
         let how = if join.is_some() { "join" } else { "restart" };
         let text = format!("starts ({how}), incarnation {}", self.starts());
         shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Starting), text);
+
         let http = ([127, 0, 0, 1], HTTP_PORT).into();
         let options = AgentOptions {
             data_dir: PathBuf::from("/simulated"),
@@ -301,12 +306,13 @@ impl AgentHost {
             servers: self.process().servers.clone(),
             join,
         };
+
         let ports = self.ports(&shared, keys);
         match Agent::start(options, ports.clone()).await {
             Ok(agent) => {
                 if shared.scenario.has_programs() {
-                    let (path, auth_method) =
-                        (SOCKET.into(), Name::parse("auth method", "unix").expect("the auth method name is invalid"));
+                    let path = SOCKET.into();
+                    let auth_method = Name::parse("auth method", "unix").expect("the auth method name is invalid");
                     let pod_auth_method = Name::parse("auth method", NODE_AUTH_METHOD).ok();
                     let pod_auth_method = pod_auth_method.filter(|_| shared.scenario.has_node_pods);
                     let socket = SocketSettings { pod_auth_method, ..SocketSettings::new(path, auth_method) };
@@ -332,6 +338,7 @@ impl AgentHost {
                 Some(AgentCaches { followed: agent.state_cache().clone(), leaves: agent.leaves().clone() });
             process.phase = Phase::Running;
         }
+
         shared.note_detail(
             &self.host,
             Kind::Process,
@@ -344,12 +351,12 @@ impl AgentHost {
     }
 
     fn ports(&self, shared: &RunContext, keys: KeyRegistry) -> AgentPorts {
-        let start = ProcessIncarnation::new(self.host.as_str(), self.starts().into());
+        let incarnation = ProcessIncarnation::new(self.host.as_str(), self.starts().into());
         let disk = self.disk.clone();
         AgentPorts {
             wall_clock: Arc::new(self.clock.clone()),
-            entropy: Arc::new(SeededEntropy::new(shared.seed, &start)),
-            key_factory: Arc::new(SeededKeyFactory::new(shared.seed, &start, keys)),
+            entropy: Arc::new(SeededEntropy::new(shared.seed, &incarnation)),
+            key_factory: Arc::new(SeededKeyFactory::new(shared.seed, &incarnation, keys)),
             network: Arc::new(SimulatedNetwork),
             sockets: Arc::new(self.sockets.clone()),
             open_files: OpenFileLimit::UNLIMITED,
@@ -371,18 +378,22 @@ impl AgentHost {
     pub(super) fn track_connection(&self, shared: &RunContext) {
         let mut process = self.process();
         let Some(caches) = &process.caches else { return };
-        let (last_contact, now) = (caches.followed.last_contact(), shared.clock.micros());
+        let last_contact = caches.followed.last_contact();
+        let now = shared.clock.micros();
         let server = last_contact.server.as_deref().map(|address| host_of(address).to_owned());
+
         let tracked = &mut process.tracked;
         let is_new = server.as_ref() != tracked.connection.as_ref().map(|connection| &connection.server);
         if is_new {
             tracked.connection = server.map(|server| Connection { server, since: now, last_contact: now });
             tracked.last_contact = last_contact.at;
+
             let text = match &tracked.connection {
                 Some(connection) => format!("is connected to {}", connection.server),
                 None => "is not connected to a server".into(),
             };
             shared.note(&self.host, Kind::State, text);
+
             let is_connected = tracked.connection.is_some();
             tracked.record_new_connection(shared);
             process.all_connections += u32::from(is_connected);

@@ -154,16 +154,20 @@ mod tests {
     fn steps_and_drift_add_up_until_the_clock_is_healed() {
         let world = SimulationClock::default();
         let clock = HostClock::new(world.clone());
+
         clock.step(-5000);
         clock.set_drift(1000);
         world.set(Duration::from_secs(1000));
         assert_eq!(world.now().0 - BEGIN.0, 1_000_000);
         assert_eq!(clock.now().0, world.now().0 - 5000 + 1000);
+
         clock.set_drift(0);
         world.set(Duration::from_secs(2000));
         assert_eq!(clock.ahead(), -4000);
+
         clock.heal();
         assert_eq!((clock.now(), clock.max_error()), (world.now(), Duration::from_secs(4)));
+
         world.skip(Duration::from_secs(86_400));
         assert_eq!(clock.now().0, BEGIN.0 + 2_000_000 + 86_400_000);
     }

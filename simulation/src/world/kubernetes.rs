@@ -109,6 +109,7 @@ impl Kubernetes {
     /// Creates or recreates a service account, and returns its UID.
     pub fn create_account(&self, datacenter: usize, name: &str, now: u64) -> String {
         self.delete_account(datacenter, name, now);
+
         let mut clusters = self.lock();
         let cluster = clusters.0.entry(datacenter).or_default();
         let uid = format!("{name}.{}", cluster.deleted.len());
@@ -145,9 +146,11 @@ impl Kubernetes {
         let mut clusters = self.lock();
         let cluster = clusters.0.entry(datacenter).or_default();
         let uid = cluster.accounts.get(account).cloned().unwrap_or_default();
+
         let claims = json!({ "aud": [audience], "sub": user(account), "jti": cluster.signed.len() }).to_string();
         let parts = [r#"{"alg":"RS256"}"#, &claims, "of the cluster"];
         let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+
         cluster.signed.insert(
             token.clone(),
             ServiceAccountToken { account: account.into(), uid, audience: audience.into(), pod: pod.map(Into::into) },
@@ -160,7 +163,8 @@ impl Kubernetes {
         let clusters = self.lock();
         let cluster = clusters.0.get(&datacenter)?;
         let ServiceAccountToken { uid, audience, .. } = cluster.signed.get(token)?.clone();
-        let (deleted_at, reviewed_at) = (cluster.deleted.get(&uid).copied(), cluster.reviewed.get(token).copied());
+        let deleted_at = cluster.deleted.get(&uid).copied();
+        let reviewed_at = cluster.reviewed.get(token).copied();
         Some(TokenGroundTruth { uid, audience, deleted_at, reviewed_at })
     }
 
@@ -172,7 +176,8 @@ impl Kubernetes {
     /// Draws the API server's behavior and latency for the next request.
     fn behavior(&self, is_healed: bool) -> (ApiServerBehavior, Duration) {
         let random = &mut self.lock().1;
-        let (behavior, quick) = (random.random_range(0..12), random.random_range(2..40));
+        let behavior = random.random_range(0..12);
+        let base_millis = random.random_range(2..40);
         let behavior = match behavior {
             _ if is_healed => ApiServerBehavior::Healthy,
             0 => ApiServerBehavior::Slow,
@@ -181,9 +186,10 @@ impl Kubernetes {
             4 => ApiServerBehavior::ReturnsWrongIdentity,
             _ => ApiServerBehavior::Healthy,
         };
+
         // A login times out after ten seconds, unless its auth method sets another timeout.
-        let slow = if behavior == ApiServerBehavior::Slow { random.random_range(500..15_000) } else { 0 };
-        (behavior, Duration::from_millis(quick + slow))
+        let extra_millis = if behavior == ApiServerBehavior::Slow { random.random_range(500..15_000) } else { 0 };
+        (behavior, Duration::from_millis(base_millis + extra_millis))
     }
 
     fn respond(
@@ -197,6 +203,7 @@ impl Kubernetes {
         if behavior == ApiServerBehavior::Unavailable {
             return (503, json!({ "kind": "Status", "reason": "ServiceUnavailable" }));
         }
+
         let mut clusters = self.lock();
         let cluster = clusters.0.entry(datacenter).or_default();
         match path.rsplit('/').next().unwrap_or_default() {
@@ -223,8 +230,10 @@ impl Cluster {
         if self.deleted.get(&signed.uid).is_some_and(|at| at + REVIEW_CACHE_MICROS < now) {
             return json!({ "error": "service account has been deleted" });
         }
-        let is_audience_valid =
-            spec["audiences"].as_array().is_none_or(|requested| requested.iter().any(|it| *it == signed.audience));
+
+        let is_audience_valid = spec["audiences"]
+            .as_array()
+            .is_none_or(|requested| requested.iter().any(|audience| *audience == signed.audience));
         let user =
             if behavior == ApiServerBehavior::ReturnsWrongIdentity { user("somebody") } else { user(&signed.account) };
         let mut user = json!({ "username": user, "uid": signed.uid });
@@ -234,6 +243,7 @@ impl Cluster {
                 user["extra"]["authentication.kubernetes.io/node-name"] = json!([scheduled.node]);
             }
         }
+
         match behavior {
             ApiServerBehavior::ConfirmsNoAudience => json!({ "authenticated": true, "user": user }),
             _ if is_audience_valid => json!({ "authenticated": true, "user": user, "audiences": [signed.audience] }),
@@ -283,6 +293,7 @@ impl ApiClient for SimulatedApi {
                     serde_json::from_slice(&body).map_err(|error| error.to_string())?
                 }
             };
+
             let clusters = &self.shared.kubernetes;
             let (behavior, latency) = clusters.behavior(self.shared.stage() >= Stage::Proving);
             // The response is computed after the delay, so it reflects changes made in the meantime.
@@ -308,11 +319,15 @@ mod tests {
     fn reviews_briefly_accept_deleted_accounts_and_old_versions_ignore_audiences() {
         let clusters = Kubernetes::new(Seed(1).stream("kubernetes"));
         clusters.create_account(0, "web", 0);
-        let (ours, other) = (clusters.sign(0, "web", AUDIENCE), clusters.sign(0, "web", "vault"));
+        let ours = clusters.sign(0, "web", AUDIENCE);
+        let other = clusters.sign(0, "web", "vault");
+
         assert_eq!(reviewed(&clusters, ApiServerBehavior::Healthy, &ours, 1)["authenticated"], true);
         assert_eq!(reviewed(&clusters, ApiServerBehavior::Healthy, &other, 1)["authenticated"], Value::Null);
+
         let old = reviewed(&clusters, ApiServerBehavior::ConfirmsNoAudience, &other, 1);
         assert_eq!((&old["authenticated"], &old["audiences"]), (&true.into(), &Value::Null));
+
         clusters.delete_account(0, "web", 2);
         assert_eq!(reviewed(&clusters, ApiServerBehavior::Healthy, &ours, 3)["authenticated"], true);
         assert_eq!(
@@ -320,6 +335,7 @@ mod tests {
             Value::Null
         );
         assert_eq!(clusters.respond(0, ApiServerBehavior::Healthy, "/serviceaccounts/web", &Value::Null, 3).0, 404);
+
         let truth = clusters.truth(0, &ours).unwrap();
         assert_eq!((truth.deleted_at, truth.reviewed_at), (Some(2), Some(3 + REVIEW_CACHE_MICROS)));
     }

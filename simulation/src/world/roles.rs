@@ -19,8 +19,10 @@ impl RoleTracker {
                 self.0.remove(host);
                 continue;
             };
+
             let leadership = context.replica.subscribe();
-            let (role, term) = (leadership.borrow().role, leadership.borrow().term);
+            let role = leadership.borrow().role;
+            let term = leadership.borrow().term;
             if self.0.get(host) != Some(&(role, term)) {
                 self.0.insert(host.clone(), (role, term));
                 let description = match role {

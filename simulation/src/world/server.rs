@@ -177,9 +177,9 @@ impl Server {
         process.condition.belongs = true;
     }
 
-    /// Sets the token with which the server joins when it next starts with an empty data directory. `ends_at` is the
+    /// Sets the token with which the server joins when it next starts with an empty data directory. `expires_at` is the
     /// token's expiry in cluster time.
-    pub fn will_join(&self, token: JoinTokenText, ends_at: Option<Timestamp>) {
+    pub fn will_join(&self, token: JoinTokenText, expires_at: Option<Timestamp>) {
         let mut process = self.process();
         process.first_start = Some(FirstStart::Join(token));
         process.phase = Phase::Off;
@@ -187,7 +187,7 @@ impl Server {
             belongs: true,
             is_core: process.condition.is_core,
             release: process.condition.release,
-            join_token_expires_at: ends_at,
+            join_token_expires_at: expires_at,
             ..ServerCondition::default()
         };
     }
@@ -274,6 +274,7 @@ impl Server {
         if DISK_FAULT_MESSAGES.iter().any(|fails| reason.contains(fails)) {
             return true;
         }
+
         !self.has_identity()
             && matches!(self.process().phase, Phase::Refused(_))
             && matches!(self.process().first_start, Some(FirstStart::Join(_)))
@@ -328,6 +329,7 @@ impl Server {
             // The caller may have stopped waiting.
             Box::pin(async move { drop(reply.send(working.await)) })
         });
+
         let queue = self.process().work.clone()?;
         queue.try_send(work).ok()?;
         drop(queue);
@@ -358,8 +360,8 @@ impl Server {
 
     /// Whether the server's data directory is initialized.
     pub fn has_identity(&self) -> bool {
-        let place: Arc<dyn StorageBackend> = Arc::new(DiskDataDirectory(self.disk.clone()));
-        let contents = DataDirectory::new(Path::new("/"), place).contents();
+        let storage: Arc<dyn StorageBackend> = Arc::new(DiskDataDirectory(self.disk.clone()));
+        let contents = DataDirectory::new(Path::new("/"), storage).contents();
         matches!(contents, Ok(DirectoryState::Initialised(_)))
     }
 
@@ -368,15 +370,17 @@ impl Server {
         self: Arc<Self>,
         shared: Arc<RunContext>,
         keys: KeyRegistry,
-        outside: Arc<SimulatedExternalProvider>,
+        external_provider: Arc<SimulatedExternalProvider>,
     ) -> turmoil::Result {
         if self.phase() != Phase::Starting {
             return Ok(());
         }
-        let ports = self.ports(&shared, keys, outside);
+
+        let ports = self.ports(&shared, keys, external_provider);
         if self.recover_if_requested(&shared, &ports).await {
             return Ok(());
         }
+
         let (mut config, restart) = self.arguments();
         config.key_encryption = self.begin_key_migration(&shared);
         let start = match (self.has_identity(), self.process().first_start.clone()) {
@@ -386,6 +390,7 @@ impl Server {
             (false, Some(FirstStart::BootstrapSecondary(token))) => StartMode::BootstrapSecondary(token),
             (false, Some(FirstStart::Join(token))) => StartMode::Join(token),
         };
+
         let how = match &start {
             StartMode::Restart | StartMode::Restored => "restart",
             StartMode::Bootstrap => "bootstrap",
@@ -400,6 +405,7 @@ impl Server {
             EventDetail::Life(ProcessLifecycle::Starting),
             format!("starts ({how}), incarnation {}", self.starts()),
         );
+
         let started = Node::start(config, start, ports).await;
         self.finish_key_migration(&shared, &started);
         match started {
@@ -418,6 +424,7 @@ impl Server {
                 tokio::spawn(work(context.clone()));
             }
         });
+
         {
             let mut process = self.process();
             process.context = Some(node.context().clone());
@@ -429,16 +436,19 @@ impl Server {
             process.first_start = process.first_start.take().filter(|start| matches!(start, FirstStart::Join(_)));
             process.node = Some(node.context().identity.node);
         }
+
         if self.process().condition.has_lost_durable_state {
             let text = format!("{} is serving although it has lost durable Raft state", self.host);
             shared.violate("lost_data_is_refused", text);
         }
         let serves = format!("serves as server {}", node.context().identity.node);
         shared.note_detail(&self.host, Kind::Process, EventDetail::Life(ProcessLifecycle::Serving), serves);
+
         if stopped.await.is_err() {
             // The sender of the shutdown signal is dropped only when the process is killed.
             return std::future::pending().await;
         }
+
         {
             let mut process = self.process();
             (process.context, process.work) = (None, None);
@@ -455,6 +465,7 @@ impl Server {
             // The startup error is only a consequence of the fatal error, which is already recorded.
             return;
         }
+
         shared.note_detail(
             &self.host,
             Kind::Process,
@@ -468,11 +479,16 @@ impl Server {
         self: &Arc<Self>,
         shared: &Arc<RunContext>,
         keys: KeyRegistry,
-        outside: Arc<SimulatedExternalProvider>,
+        external_provider: Arc<SimulatedExternalProvider>,
     ) -> ServerPorts {
         let start = ProcessIncarnation::new(self.host.as_str(), self.starts().into());
-        let (disk, dying) = (self.disk.clone(), (self.clone(), shared.clone()));
-        let fatal: FatalHook = Arc::new(move |reason| dying.0.handle_fatal_error(&dying.1, reason));
+        let disk = self.disk.clone();
+        let fatal: FatalHook = {
+            let server = self.clone();
+            let shared = shared.clone();
+            Arc::new(move |reason| server.handle_fatal_error(&shared, reason))
+        };
+
         ServerPorts {
             supports: self.release(),
             wall_clock: Arc::new(self.clock.clone()),
@@ -483,7 +499,7 @@ impl Server {
             )),
             sealer: Arc::new(SeededSealer::new(shared.seed, &start, keys.clone())),
             executor: Arc::new(InlineExecutor),
-            providers: vec![outside],
+            providers: vec![external_provider],
             network: Arc::new(SimulatedNetwork),
             api_servers: Arc::new(SimulatedApiServers(shared.clone())),
             open_files: OpenFileLimit::UNLIMITED,
@@ -504,6 +520,7 @@ impl Server {
             EventDetail::Life(ProcessLifecycle::Gone),
             format!("exits with a fatal error: {reason}"),
         );
+
         if self.belongs() && reason.contains(NEEDS_NEWER_RELEASE) {
             // A rolling upgrade must not stop servers that still run the previous release.
             shared.violate("feature_level_respected", format!("{} exits with a fatal error: {reason}", self.host));
@@ -511,6 +528,7 @@ impl Server {
         if reason.contains(NOT_ENCODED) {
             shared.violate("accepted_fits_a_snapshot", format!("{} exits with a fatal error: {reason}", self.host));
         }
+
         self.process().phase = Phase::Fatal(reason.into());
     }
 
@@ -521,11 +539,14 @@ impl Server {
 
 /// Returns network hooks that pass a server's outgoing traffic to the invariants if it may contain a private key.
 fn taps(host: &str, shared: &Arc<RunContext>, keys: KeyRegistry) -> TapFactory {
-    let (host, shared): (Arc<str>, _) = (host.into(), shared.clone());
+    let host: Arc<str> = host.into();
+    let shared = shared.clone();
     Arc::new(move |port| {
-        let (host, shared, mut sieve) = (host.clone(), shared.clone(), SecretPrefilter::new(keys.clone()));
+        let host = host.clone();
+        let shared = shared.clone();
+        let mut prefilter = SecretPrefilter::new(keys.clone());
         Box::new(move |written| {
-            if let Some(bytes) = sieve.take(written) {
+            if let Some(bytes) = prefilter.take(written) {
                 shared.saw(Observation::Peer(PeerTraffic { host: host.clone(), port, bytes }));
             }
         })

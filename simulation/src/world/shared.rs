@@ -167,7 +167,7 @@ impl RunContext {
         clock: SimulationClock,
         servers: BTreeMap<String, Arc<Server>>,
         agents: BTreeMap<String, Arc<AgentHost>>,
-        keep: TraceRetention,
+        retention: TraceRetention,
     ) -> Self {
         Self {
             seed: Seed(scenario.seed),
@@ -182,7 +182,7 @@ impl RunContext {
             elections_disrupted_at: AtomicU64::default(),
             wrong_clocks_until: AtomicU64::default(),
             marks: CoveragePoints::default(),
-            trace: Mutex::new(Trace::new(keep)),
+            trace: Mutex::new(Trace::new(retention)),
             violations: Mutex::default(),
             orders: Mutex::default(),
             counts: Mutex::default(),
@@ -213,6 +213,7 @@ impl RunContext {
     pub fn violate(&self, invariant: &str, text: impl Into<String>) {
         let text = text.into();
         self.note("world", Kind::Violation, format!("{invariant}: {text}"));
+
         let mut violations = lock(&self.violations);
         if violations.len() < VIOLATIONS_MAX {
             violations.push(Violation { invariant: invariant.into(), text });
@@ -292,6 +293,7 @@ impl RunContext {
     pub fn check_kill_trigger(&self, host: &str, commands: &Entry) {
         let mut kill_trigger = lock(&self.kill_trigger);
         let Some((datacenter, step)) = kill_trigger.set else { return };
+
         let is_armed_step = self.servers[host].datacenter == datacenter
             && commands.proposals.iter().any(|proposal| LeaderStep::from_command(&proposal.command) == Some(step));
         let leads = || {
@@ -448,6 +450,7 @@ impl RunContext {
         let statuses = self.servers_of(datacenter).filter_map(|server| Some(server.context()?.replica.status()));
         let statuses: Vec<Status> = statuses.collect();
         let newest = statuses.iter().max_by_key(|status| status.leadership.membership.id.index())?;
+
         let membership = &newest.leadership.membership;
         let is_committed = membership.id.index() <= newest.committed;
         (is_committed && !membership.is_joint).then(|| membership.voters.clone())

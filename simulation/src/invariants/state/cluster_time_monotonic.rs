@@ -48,17 +48,20 @@ impl Invariant for ClusterTimeMonotonic {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         // A single server can start with a wrong clock, become the leader and commit within one step.
         self.on_step_end(context);
-        let (before, after) = (applied.before.now(), applied.after.now());
+
+        let before = applied.before.now();
+        let after = applied.after.now();
         let stamp = applied.before.cluster().clock().to_cluster_time(applied.commands.stamp);
         let clock: &SimulationClock = &context.shared.clock;
+
         // A leader's first entry contains no commands other than `RecordClocks`.
         let has_commands =
             applied.commands.proposals.iter().any(|proposal| !matches!(proposal.command, Command::RecordClocks { .. }));
-        let is_back = has_commands && stamp.0 + BACK_MS_MAX < before.0;
+        let is_stamp_too_old = has_commands && stamp.0 + BACK_MS_MAX < before.0;
         let sets_back = |command: &Command| matches!(command, Command::SetTimeBack { .. });
         let is_set_back = applied.commands.proposals.iter().any(|proposal| sets_back(&proposal.command));
         let lowest = if is_set_back { before.min(clock.now()).minus(SET_BACK_TOLERANCE) } else { before.max(stamp) };
-        if is_back || after < lowest {
+        if is_stamp_too_old || after < lowest {
             let index = applied.index;
             let text = format!(
                 "entry {index} with timestamp {stamp} moved cluster time from {before} to {after}; expected at least \
@@ -66,6 +69,7 @@ impl Invariant for ClusterTimeMonotonic {
             );
             context.shared.violate(NAME, text);
         }
+
         let was_wrong = self.last_wrong_at.is_some_and(|at| clock.micros() < at + SKEW_EFFECT_MICROS);
         let ahead = after.since(clock.now());
         let ahead = u64::try_from(ahead.as_millis()).unwrap_or(u64::MAX);
@@ -78,6 +82,7 @@ impl Invariant for ClusterTimeMonotonic {
             );
             context.shared.violate(NAME, text);
         }
+
         self.allowed_offset_ms =
             if was_wrong { allowed_offset(ahead) } else { self.allowed_offset_ms.min(allowed_offset(ahead)) };
     }
@@ -85,6 +90,7 @@ impl Invariant for ClusterTimeMonotonic {
     fn on_step_end(&mut self, context: &InvariantContext<'_>) {
         let members = context.shared.members(context.datacenter);
         let ahead = members.iter().filter(|server| server.clock.ahead() > CLOCK_TOLERANCE_MS).count();
+
         // A new leader may get clock readings from only a bare majority. Their lower median is correct as long as it
         // falls on a clock that is not ahead.
         let majority = members.len() / 2 + 1;
@@ -109,10 +115,12 @@ mod tests {
     }
 
     fn apply_commands(commands: &[Command], before: u64, stamp: u64, after: u64) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), ClusterTimeMonotonic::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = ClusterTimeMonotonic::default();
         let mut entry = applied("a", 7, commands, &[Outcome::Done]);
         (entry.before, entry.after) = (stamped(6, before), stamped(7, after));
         std::sync::Arc::make_mut(&mut entry.commands).stamp = Timestamp(stamp);
+
         invariant.on_first_apply(&fixture.context(), &entry);
         fixture
     }

@@ -34,7 +34,9 @@ impl Invariant for NoPrematureExpiry {
         {
             return;
         }
-        let (before, after) = (count_records(&applied.before), count_records(&applied.after));
+
+        let before = count_records(&applied.before);
+        let after = count_records(&applied.after);
         if after.0 < before.0 || after.1 < before.1 {
             let index = applied.index;
             let text = format!(
@@ -74,12 +76,15 @@ mod tests {
         let token = StateRecord::Token(Arc::new(token_for("web")));
         let retired = root(KeyId([1; 20]), RootPhase::Retired, 1, 1);
         let active = root(KeyId([2; 20]), RootPhase::Active, 2, 2);
-        let at = |others| {
+
+        let state_with = |others| {
             let mut state = state([retired.clone(), active.clone()], others);
             state.apply(7, &Entry { stamp: Timestamp(now), proposals: Vec::new() });
             state
         };
-        (entry.before, entry.after) = (at(vec![token.clone()]), at(if is_deleted { Vec::new() } else { vec![token] }));
+        (entry.before, entry.after) =
+            (state_with(vec![token.clone()]), state_with(if is_deleted { Vec::new() } else { vec![token] }));
+
         NoPrematureExpiry.on_first_apply(&fixture.context(), &entry);
         fixture
     }

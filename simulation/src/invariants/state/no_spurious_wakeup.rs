@@ -26,7 +26,8 @@ impl Invariant for NoSpuriousWakeup {
         if applied.before.modified(&WatchKey::Intentions) == applied.after.modified(&WatchKey::Intentions) {
             return;
         }
-        let (written, is_one_empty) = self.written.entry(applied.index).or_default();
+
+        let (written, emptied_destination) = self.written.entry(applied.index).or_default();
         // Replay each command, because one may delete a destination's last intention and the next may add another.
         let mut before = applied.before.clone();
         for count in 1..=applied.commands.proposals.len() {
@@ -34,8 +35,8 @@ impl Invariant for NoSpuriousWakeup {
             let proposals = applied.commands.proposals[..count].to_vec();
             after.apply(applied.index, &Entry { stamp: applied.commands.stamp, proposals });
             for name in changed_destinations(&before, &after) {
-                *is_one_empty |= !Party::parse("destination", &name)
-                    .is_ok_and(|it| after.access().intentions().has_destination(&it));
+                *emptied_destination |= !Party::parse("destination", &name)
+                    .is_ok_and(|destination| after.access().intentions().has_destination(&destination));
                 written.insert(name);
             }
             before = after;
@@ -47,9 +48,10 @@ impl Invariant for NoSpuriousWakeup {
         if *after == 0 || index <= after {
             return;
         }
+
         let mut since = self.written.range(after + 1..=*index);
-        let is_relevant = |(_, (written, is_one_empty)): (&u64, &(BTreeSet<String>, bool))| {
-            *is_one_empty || written.contains(destination) || written.contains(ANY)
+        let is_relevant = |(_, (written, emptied_destination)): (&u64, &(BTreeSet<String>, bool))| {
+            *emptied_destination || written.contains(destination) || written.contains(ANY)
         };
         if !since.any(is_relevant) {
             let text = format!(
@@ -66,7 +68,9 @@ fn changed_destinations(before: &State, after: &State) -> BTreeSet<String> {
     let rows = |state: &State| -> BTreeMap<_, _> {
         state.access().intentions().all().map(|row| (row.key(), row.clone())).collect()
     };
-    let (before, after) = (rows(before), rows(after));
+    let before = rows(before);
+    let after = rows(after);
+
     let keys = before.keys().chain(after.keys());
     let changed = keys.filter(|key| before.get(*key) != after.get(*key));
     changed.filter_map(|key| Some(after.get(key).or(before.get(key))?.destination.to_string())).collect()
@@ -79,7 +83,8 @@ mod tests {
 
     fn woken(invariant: &mut NoSpuriousWakeup, after: u64, index: u64) -> InvariantFixture {
         let fixture = InvariantFixture::new();
-        let (host, destination) = ("a".into(), "db".into());
+        let host = "a".into();
+        let destination = "db".into();
         invariant.on_client_event(
             &fixture.context(),
             &ClientEvent::BlockingQueryReturned { datacenter: 0, host, destination, after, index },
@@ -92,6 +97,7 @@ mod tests {
         let own = |name: &str| (BTreeSet::from([name.to_owned()]), false);
         let mut invariant =
             NoSpuriousWakeup { written: BTreeMap::from([(5, own("db")), (6, own("web")), (7, own("*"))]) };
+
         woken(&mut invariant, 4, 5).assert_holds();
         woken(&mut invariant, 6, 7).assert_holds();
         woken(&mut invariant, 6, 6).assert_holds();

@@ -21,6 +21,7 @@ impl Invariant for RejectedChangesNothing {
         if applied.outcomes.is_empty() || !is_rejected {
             return;
         }
+
         self.rejected += 1;
         if self.rejected % SAMPLE_INTERVAL == 1 && !is_unchanged(applied) {
             let text = format!(
@@ -46,10 +47,12 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
     fn apply_rejected(after: State) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), RejectedChangesNothing::default());
+        let fixture = InvariantFixture::new();
+        let mut invariant = RejectedChangesNothing::default();
         let rejected = Outcome::Rejected(Rejection::NotBootstrapped);
         let mut entry = applied("a", 7, &[Command::SetHalt { halted: true }], &[rejected]);
         entry.after = after;
+
         invariant.on_first_apply(&fixture.context(), &entry);
         fixture
     }

@@ -38,7 +38,7 @@ impl SameIndexSameState {
     }
 
     fn compare(&mut self, context: &InvariantContext<'_>, host: &str, index: u64, state: &State) {
-        if self.states.get(&index).is_some_and(|kept| kept.to_records().eq(state.to_records())) {
+        if self.states.get(&index).is_some_and(|stored| stored.to_records().eq(state.to_records())) {
             self.compared.insert(index);
         } else {
             self.compare_digest(context, host, index, state);
@@ -49,9 +49,11 @@ impl SameIndexSameState {
         let Ok(found) = state_digest(state) else {
             return context.shared.violate(NAME, format!("the state of {host} at {index} cannot be encoded"));
         };
-        let kept = || self.states.get(&index).and_then(|state| state_digest(state).ok());
-        let expected = self.digests.get(&index).copied().or_else(kept).unwrap_or(found);
+
+        let stored = || self.states.get(&index).and_then(|state| state_digest(state).ok());
+        let expected = self.digests.get(&index).copied().or_else(stored).unwrap_or(found);
         self.digests.insert(index, expected);
+
         if expected != found {
             let text =
                 format!("{host} has state digest {found} at index {index}, expected {expected} as on another server");
@@ -100,7 +102,8 @@ mod tests {
     use crate::invariants::testing::{InvariantFixture, applied, stamped};
 
     fn compare(one: &State, other: &State) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
+        let fixture = InvariantFixture::new();
+        let mut invariant = SameIndexSameState::new(Seed(1));
         for (host, state) in [("a", one), ("b", other)] {
             let installed = InstalledSnapshot { host: host.into(), index: 9, state: state.clone(), is_start: true };
             invariant.on_snapshot_install(&fixture.context(), &installed);
@@ -117,14 +120,17 @@ mod tests {
 
     /// One server applies entry 7 and `later` more entries. Then a second server reaches the state `other` at entry 7.
     fn compare_late(later: usize, other: State) -> InvariantFixture {
-        let (fixture, mut invariant) = (InvariantFixture::new(), SameIndexSameState::new(Seed(1)));
+        let fixture = InvariantFixture::new();
+        let mut invariant = SameIndexSameState::new(Seed(1));
         invariant.interval = 7;
+
         let first = AppliedEntry { after: stamped(7, 5), ..applied("a", 7, &[], &[]) };
         invariant.on_first_apply(&fixture.context(), &first);
         invariant.on_apply(&fixture.context(), &first);
-        (8..)
-            .take(later)
-            .for_each(|index| invariant.on_first_apply(&fixture.context(), &applied("a", index, &[], &[])));
+        for index in (8..).take(later) {
+            invariant.on_first_apply(&fixture.context(), &applied("a", index, &[], &[]));
+        }
+
         invariant.on_apply(&fixture.context(), &AppliedEntry { after: other, ..applied("b", 7, &[], &[]) });
         fixture
     }

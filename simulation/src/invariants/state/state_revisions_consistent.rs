@@ -39,7 +39,10 @@ pub(crate) struct StateRevisionsConsistent;
 
 impl Invariant for StateRevisionsConsistent {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        let (index, before, after) = (applied.index, &applied.before, &applied.after);
+        let index = applied.index;
+        let before = &applied.before;
+        let after = &applied.after;
+
         if after.index() != index || before.index() >= index {
             let text = format!(
                 "entry {index} moved the state's index from {} to {}, expected an increase to {index}",
@@ -48,25 +51,30 @@ impl Invariant for StateRevisionsConsistent {
             );
             context.shared.violate(NAME, text);
         }
+
         for key in TABLES {
-            let (was, is) = (before.modified(&key).0, after.modified(&key).0);
-            if is != was && is != index {
+            let old = before.modified(&key).0;
+            let new = after.modified(&key).0;
+            if new != old && new != index {
                 context.shared.violate(
                     NAME,
                     format!(
-                        "entry {index} moved the revision of {key:?} from {was} to {is}, expected {was} or {index}"
+                        "entry {index} moved the revision of {key:?} from {old} to {new}, expected {old} or {index}"
                     ),
                 );
             }
         }
+
         if applied.outcomes.len() != applied.commands.proposals.len() {
-            let (outcomes, commands) = (applied.outcomes.len(), applied.commands.proposals.len());
+            let outcomes = applied.outcomes.len();
+            let commands = applied.commands.proposals.len();
             context.shared.violate(NAME, format!("entry {index} has {outcomes} outcomes for {commands} commands"));
         }
     }
 
     fn on_snapshot_install(&mut self, context: &InvariantContext<'_>, installed: &InstalledSnapshot) {
-        let (index, state) = (installed.index, &installed.state);
+        let index = installed.index;
+        let state = &installed.state;
         if state.index() > index || TABLES.iter().any(|key| state.modified(key).0 > index) {
             let text = format!("{} installed a snapshot at index {index} that has later changes", installed.host);
             context.shared.violate(NAME, text);
@@ -95,6 +103,7 @@ mod tests {
         let fixture = InvariantFixture::new();
         let mut entry = applied("a", 7, &[], &[]);
         entry.after = stamped(7, 1);
+
         StateRevisionsConsistent.on_first_apply(&fixture.context(), &entry);
         fixture.assert_holds();
     }
@@ -104,6 +113,7 @@ mod tests {
         let fixture = InvariantFixture::new();
         let mut entry = applied("a", 7, &[], &[]);
         entry.after = stamped(6, 1);
+
         StateRevisionsConsistent.on_first_apply(&fixture.context(), &entry);
         fixture.assert_violated(NAME);
     }

@@ -52,14 +52,17 @@ impl Verifiers {
             return;
         }
         self.next_check_at = shared.clock.micros() + INTERVAL_MICROS;
+
         for (host, agent) in &shared.agents {
             let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
             let verifier = self.agents.entry(host.clone()).or_default();
             let roots = Vec::from_iter(bundle.roots().iter().map(|root| root.material.id));
+
             let mut keys = roots.iter().chain(bundle.update.jwt_keys.iter().map(|key| &key.id));
             if let Some(key) = keys.find(|key| verifier.revoked_keys.contains(key)) {
                 shared.violate("revoked_stays_rejected", format!("{host} trusts the revoked key {key} again"));
             }
+
             verifier.revoked_keys.extend(bundle.update.revoked_keys.keys());
             verifier.former_roots.extend(roots);
             verifier.bundle = Some(bundle);
@@ -129,20 +132,23 @@ fn verify(shared: &RunContext, chain: &[Der], bundle: &CachedBundle) -> Result<(
 pub(crate) fn check_mesh(shared: &RunContext, datacenters: &BTreeSet<usize>, primary: &State) -> Result<(), String> {
     let agents = Vec::from_iter(shared.agents.values().filter(|agent| datacenters.contains(&agent.datacenter)));
     let roots = BTreeSet::from_iter(primary.roots().mesh().bundle().iter().map(|root| root.material.id));
+
     for verifier in &agents {
         let bundle = verifier.knows().and_then(|caches| caches.followed.bundle()).filter(|bundle| {
             bundle.disputed_roots.is_empty()
-                && BTreeSet::from_iter(bundle.roots().iter().map(|it| it.material.id)) == roots
+                && BTreeSet::from_iter(bundle.roots().iter().map(|root| root.material.id)) == roots
         });
         let bundle = bundle.ok_or_else(|| format!("{} does not have the primary's trust bundle", verifier.host))?;
+
         for holder in &agents {
             let chain = shared.book().takeover.certificates.get(&holder.host).cloned();
-            let chain =
-                chain.filter(|it| primary.roots().mesh().active().is_some_and(|root| root.material.id == root_of(it)));
+            let chain = chain
+                .filter(|chain| primary.roots().mesh().active().is_some_and(|root| root.material.id == root_of(chain)));
             let chain = chain.ok_or_else(|| format!("{} has no certificate under the active root", holder.host))?;
             verify(shared, &chain, &bundle)?;
         }
     }
+
     Ok(())
 }
 

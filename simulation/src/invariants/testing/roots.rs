@@ -20,7 +20,7 @@ use super::stamped;
 pub(in crate::invariants) const NODE: NodeId = NodeId(1);
 
 pub(in crate::invariants) fn root(id: KeyId, phase: RootPhase, activation: u64, created: u64) -> StateRecord {
-    let made = NewRoot {
+    let material = NewRoot {
         id,
         provider: String::new(),
         certificate: Der::from(id.0.as_slice()),
@@ -30,10 +30,13 @@ pub(in crate::invariants) fn root(id: KeyId, phase: RootPhase, activation: u64, 
         not_after: Timestamp(u64::MAX),
         sealed_key: None,
     };
-    let (created, modified, phase_since) = (Revision(created), Revision(created), Timestamp(0));
+
+    let created = Revision(created);
+    let modified = created;
+    let phase_since = Timestamp(0);
     StateRecord::Root(
         Ca::Mesh,
-        Arc::new(Root { material: made, phase, activation, cross_cert: None, phase_since, created, modified }),
+        Arc::new(Root { material, phase, activation, cross_cert: None, phase_since, created, modified }),
     )
 }
 
@@ -77,6 +80,7 @@ pub(in crate::invariants) fn state(roots: [StateRecord; 2], others: Vec<StateRec
         panic!("expected the first state record to be the head record")
     };
     (head.mesh_activation, head.next_node) = (2, NodeId(2));
+
     let cluster = Cluster {
         id: uuid::Uuid::nil(),
         datacenter: Name::parse("datacenter", "dc1").unwrap(),
@@ -85,6 +89,7 @@ pub(in crate::invariants) fn state(roots: [StateRecord; 2], others: Vec<StateRec
         feature_level: FeatureLevel::SUPPORTED,
         is_halted: false,
     };
+
     let records = [StateRecord::Head(head), StateRecord::Cluster(Arc::new(cluster)), member()];
     State::from_records(records.into_iter().chain(roots).chain(others)).unwrap()
 }

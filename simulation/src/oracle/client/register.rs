@@ -129,6 +129,7 @@ impl Register {
     pub(super) fn record_pair(&mut self, value: Value, revision: Revision) -> Option<(Value, Revision)> {
         let known_value = *self.values.entry(revision).or_insert(value);
         let known_revision = *self.revisions.entry(value).or_insert(revision);
+
         if known_value != value {
             return Some((known_value, revision));
         }
@@ -148,10 +149,12 @@ impl Register {
         if self.confirmed.range(..=at).next_back().is_some_and(|(_, before)| before.begin >= begin) {
             return;
         }
+
         let is_older = |(moment, later): (&Moment, &ConfirmedWrite)| (later.begin <= begin).then_some(*moment);
         while let Some(moment) = self.confirmed.range(at..).next().and_then(is_older) {
             self.confirmed.remove(&moment);
         }
+
         self.confirmed.insert(at, ConfirmedWrite { begin, is_delete, evidence, shown_by: operation.to_string() });
     }
 }

@@ -31,7 +31,9 @@ type Step = (&'static str, Action, Outcome);
 
 /// Runs the steps sequentially and returns the anomaly of the last one. Asserts that the earlier steps have none.
 fn last_anomaly(steps: &[Step]) -> Option<Anomaly> {
-    let (mut history, mut oracle) = (History::default(), ClientOracle::default());
+    let mut history = History::default();
+    let mut oracle = ClientOracle::default();
+
     let mut last = None;
     for (position, (client, action, outcome)) in steps.iter().enumerate() {
         assert_eq!(last, None, "unexpected anomaly before step {position}");
@@ -40,6 +42,7 @@ fn last_anomaly(steps: &[Step]) -> Option<Anomaly> {
         let operation = history.finish(begun.id, *outcome, position as u64 * 10 + 5).unwrap();
         last = last.or(oracle.finish(&operation).err());
     }
+
     last.map(|violation| violation.anomaly)
 }
 
@@ -69,6 +72,7 @@ fn each_anomaly_is_detected() {
         (Anomaly::RevisionChanged, &[("a", write(1), DONE), ("b", read, found_at(1, 7)), ("b", read, found_at(1, 8))]),
         (Anomaly::ValueWrittenTwice, &[("a", write(1), DONE), ("b", write(1), DONE)]),
     ];
+
     for (anomaly, steps) in cases {
         assert_eq!(last_anomaly(steps), Some(*anomaly), "{steps:?}");
     }
@@ -86,6 +90,7 @@ fn valid_histories_have_no_anomaly() {
         &[("a", write(1), Outcome::Refused), ("b", read, ABSENT)],
         &[("a", write(1), DONE), ("b", replace(1, 2), Outcome::Ok(RegisterResponse::Conflict)), ("b", read, found(1))],
     ];
+
     for steps in cases {
         assert_eq!(last_anomaly(steps), None, "{steps:?}");
     }
@@ -93,13 +98,16 @@ fn valid_histories_have_no_anomaly() {
 
 #[test]
 fn rejecting_an_observed_write_is_an_anomaly() {
-    let (mut history, mut oracle) = (History::default(), ClientOracle::default());
+    let mut history = History::default();
+    let mut oracle = ClientOracle::default();
     let writing = history.begin(&"a".into(), &key(), write(1), 0);
     oracle.begin(&writing).unwrap();
     let reading = history.begin(&"b".into(), &key(), Action::Read, 1);
     oracle.begin(&reading).unwrap();
     oracle.finish(&history.finish(reading.id, found(1), 2).unwrap()).unwrap();
+
     let violation = oracle.finish(&history.finish(writing.id, Outcome::Refused, 3).unwrap()).unwrap_err();
+
     assert_eq!(violation.anomaly, Anomaly::RefusedEffect);
     assert!(violation.to_string().contains("b: read of register: v1"), "{violation}");
 }
@@ -123,11 +131,14 @@ fn generated_histories_pass_until_a_stale_read_is_injected() {
             has_compare_and_set: seed.is_multiple_of(2),
             has_revisions: (seed / 2).is_multiple_of(2),
         };
+
         let events = run(seed, parameters);
         assert_eq!(first_violation(&events), None, "seed {seed}");
+
         let Some(changed) = with_a_stale_read(&events) else { continue };
         changed_count += 1;
         assert!(first_violation(&changed).is_some(), "seed {seed}");
     }
+
     assert!(changed_count > 280, "expected more than 280 histories with a stale read, got {changed_count}");
 }

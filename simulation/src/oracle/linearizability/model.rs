@@ -58,7 +58,8 @@ impl SearchProblem {
     /// Converts operations to steps. Returns the first operation whose response does not match its request as an error.
     pub(super) fn new(operations: &[Operation]) -> Result<Self, &Operation> {
         let index = ValueIndex::new(operations);
-        let (has_unseen_revisions, unseen) = (index.has_unseen, index.unseen());
+        let has_unseen_revisions = index.has_unseen;
+        let unseen = index.unseen();
         let mut problem = Self {
             known: vec![],
             unknown: vec![],
@@ -66,18 +67,22 @@ impl SearchProblem {
             has_unseen_revisions,
             unseen,
         };
+
         for (position, operation) in operations.iter().enumerate() {
             let Some((precondition, new_state)) =
                 index.transition(operation).map_err(|MismatchedResponse| operation)?
             else {
                 continue;
             };
-            let (begin, end) = (operation.begun.begin, operation.end);
+
+            let begin = operation.begun.begin;
+            let end = operation.end;
             let step = Step { operation: position, begin, end, precondition, new_state };
             problem.has_inexact_preconditions |= matches!(precondition, StepPrecondition::OtherThan(_));
             let steps = if operation.outcome == Outcome::Unknown { &mut problem.unknown } else { &mut problem.known };
             steps.push(step);
         }
+
         problem.known.sort_by_key(|step| step.begin);
         problem.unknown.sort_by_key(|step| step.begin);
         Ok(problem)
@@ -120,17 +125,19 @@ impl ValueIndex {
                 _ => {}
             }
         }
+
         let mut index = Self { states: BTreeMap::new(), revisions, has_unseen: false };
         for operation in operations {
             index.add_references(operation);
         }
+
         if index.has_unseen {
             // Any written value could have the unseen revision, so each needs its own state.
-            operations
-                .iter()
-                .filter_map(|operation| operation.begun.action.value())
-                .for_each(|value| index.assign_state(value));
+            for value in operations.iter().filter_map(|operation| operation.begun.action.value()) {
+                index.assign_state(value);
+            }
         }
+
         index
     }
 
@@ -138,6 +145,7 @@ impl ValueIndex {
         if let Outcome::Ok(RegisterResponse::Read(Some(observed))) = operation.outcome {
             self.assign_state(observed.value);
         }
+
         if let Action::CompareAndSet { expected, .. } = operation.begun.action {
             match expected {
                 CasPrecondition::Absent => {}
@@ -170,7 +178,8 @@ impl ValueIndex {
         &self,
         operation: &Operation,
     ) -> Result<Option<(StepPrecondition, Option<State>)>, MismatchedResponse> {
-        let (action, outcome) = (operation.begun.action, operation.outcome);
+        let action = operation.begun.action;
+        let outcome = operation.outcome;
         Ok(Some(match (action, outcome) {
             (_, Outcome::Refused)
             | (Action::Read | Action::StaleRead, Outcome::Unknown)

@@ -47,7 +47,7 @@ impl Configuration {
         }
     }
 
-    fn happened(&self) -> usize {
+    fn applied_count(&self) -> usize {
         self.first_open + self.beyond.len()
     }
 
@@ -56,11 +56,13 @@ impl Configuration {
             StepId::Known(step) => (&mut self.beyond, step),
             StepId::Unknown(step) => (&mut self.used, step),
         };
-        let place = list.binary_search(&step).unwrap_or_else(|place| place);
-        list.insert(place, step);
+        let position = list.binary_search(&step).unwrap_or_else(|position| position);
+        list.insert(position, step);
+
         let adjacent = self.beyond.iter().zip(self.first_open..).take_while(|(step, open)| **step == *open).count();
         self.beyond.drain(..adjacent);
         self.first_open += adjacent;
+
         self.state = new_state.unwrap_or(self.state);
     }
 }
@@ -125,7 +127,10 @@ pub(super) struct Search<'a> {
 impl<'a> Search<'a> {
     /// Prepares a search for a linearization of `problem`.
     pub(super) fn new(problem: &'a SearchProblem) -> Self {
-        let (mut writers, mut dependents, mut observers) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut writers = BTreeMap::new();
+        let mut dependents = BTreeMap::new();
+        let mut observers = BTreeMap::new();
+
         let known = problem.known.iter().enumerate().map(|(step, known)| (StepId::Known(step), known));
         let unknown = problem.unknown.iter().enumerate().map(|(step, unknown)| (StepId::Unknown(step), unknown));
         for (id, step) in known.chain(unknown) {
@@ -139,6 +144,7 @@ impl<'a> Search<'a> {
                 dependents.entry(state).or_insert_with(Vec::new).push(known);
             }
         }
+
         Self { problem, writers, dependents, observers, nodes: Vec::new(), tried: VisitedConfigurations::default() }
     }
 
@@ -146,12 +152,14 @@ impl<'a> Search<'a> {
     pub(super) fn run(mut self, configurations_max: usize) -> SearchOutcome {
         let start = Configuration { first_open: 0, beyond: vec![], used: vec![], state: ABSENT };
         self.nodes.push(Node { configuration: start, parent: 0, steps: vec![], lost: None });
+
         let mut stack = vec![0];
         while let Some(node) = stack.pop() {
             let configuration = self.nodes[node].configuration.clone();
             if configuration.first_open == self.problem.known.len() {
                 return SearchOutcome::Found;
             }
+
             // The search pops from a stack, so push the likeliest successor last.
             for steps in self.successors(&configuration).into_iter().rev() {
                 let (next, lost) = self.after(&configuration, &steps);
@@ -163,22 +171,27 @@ impl<'a> Search<'a> {
                 }
                 self.nodes.push(Node { configuration: next, parent: node, steps, lost });
             }
+
             if self.nodes.len() > configurations_max {
                 return SearchOutcome::GaveUp;
             }
         }
+
         self.explain()
     }
 
     fn explain(&self) -> SearchOutcome {
-        let happened = |node: &usize| (self.nodes[*node].configuration.happened(), std::cmp::Reverse(*node));
-        let best = (0..self.nodes.len()).max_by_key(happened).expect("the linearizability search has no nodes");
-        let (mut prefix, mut node) = (Vec::new(), best);
+        let applied_count = |node: &usize| (self.nodes[*node].configuration.applied_count(), std::cmp::Reverse(*node));
+        let best = (0..self.nodes.len()).max_by_key(applied_count).expect("the linearizability search has no nodes");
+
+        let mut prefix = Vec::new();
+        let mut node = best;
         while node != 0 {
             prefix.extend(self.nodes[node].steps.iter().rev().map(|step| self.step(*step).operation));
             node = self.nodes[node].parent;
         }
         prefix.reverse();
+
         let Node { configuration, lost, .. } = &self.nodes[best];
         let stuck = match lost {
             Some(state) => self.remaining_dependents(*state, configuration).collect(),
@@ -200,7 +213,8 @@ impl<'a> Search<'a> {
     /// Returns the steps with a known outcome that can be linearized next, sorted by end time. These are the remaining
     /// steps that started before any remaining step ended.
     fn candidates(&self, configuration: &Configuration) -> Vec<usize> {
-        let (mut found, mut horizon) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut horizon = None;
         for (step, known) in self.problem.known.iter().enumerate().skip(configuration.first_open) {
             if horizon.is_some_and(|horizon| horizon < known.begin) {
                 break;
@@ -210,6 +224,7 @@ impl<'a> Search<'a> {
                 found.push(step);
             }
         }
+
         found.retain(|step| horizon.is_some_and(|horizon| self.problem.known[*step].begin < horizon));
         found.sort_by_key(|step| self.problem.known[*step].end);
         found
@@ -221,15 +236,18 @@ impl<'a> Search<'a> {
         let state = configuration.state;
         let precondition = |step: &usize| self.problem.known[*step].precondition;
         let is_met = |step: &usize| self.problem.is_met(precondition(step), state);
+
         // A read-only step whose precondition holds can be applied immediately, without trying alternatives.
         let free = candidates.iter().find(|step| self.problem.known[**step].new_state.is_none() && is_met(step));
         if let Some(free) = free {
             return vec![vec![StepId::Known(*free)]];
         }
+
         let (ready, waiting): (Vec<usize>, Vec<usize>) = candidates.iter().partition(|step| is_met(step));
         let (hidden, ready) = self.split_hidden(&ready, candidates.first().copied());
         let mut sequences: Vec<Vec<StepId>> =
             ready.iter().map(|step| self.with_hidden(&[StepId::Known(*step)], &hidden)).collect();
+
         let horizon = candidates.first().map(|first| self.problem.known[*first].end);
         let available: Vec<usize> = (0..self.problem.unknown.len())
             .take_while(|unknown| horizon.is_some_and(|horizon| self.problem.unknown[*unknown].begin < horizon))
@@ -241,6 +259,7 @@ impl<'a> Search<'a> {
                 sequences.push(self.with_hidden(&chain, &hidden));
             }
         }
+
         sequences
     }
 
@@ -248,17 +267,19 @@ impl<'a> Search<'a> {
     /// requires and no remaining step can restore.
     fn after(&self, configuration: &Configuration, steps: &[StepId]) -> (Configuration, Option<State>) {
         let mut next = configuration.clone();
-        let mut left = Vec::with_capacity(steps.len());
+        let mut previous_states = Vec::with_capacity(steps.len());
         for step in steps {
-            left.push(next.state);
+            previous_states.push(next.state);
             next.apply(*step, self.step(*step).new_state);
         }
+
         let is_past = |state: &State| {
             let mut writers = self.writers.get(state).into_iter().flatten();
             *state != next.state && writers.all(|writer| next.has(*writer))
         };
         let is_lost = |state: &State| is_past(state) && self.remaining_dependents(*state, &next).next().is_some();
-        let lost = left.into_iter().find(is_lost);
+        let lost = previous_states.into_iter().find(is_lost);
+
         next.state = self.canonical(next.state, &next);
         (next, lost)
     }
@@ -300,6 +321,7 @@ impl<'a> Search<'a> {
                 && known.precondition == StepPrecondition::Anything
                 && known.new_state == Some(UNREFERENCED)
         };
+
         let hidden = ready.iter().copied().filter(|step| is_hidden(*step)).collect();
         (hidden, ready.iter().copied().filter(|step| !is_hidden(*step) || Some(*step) == first).collect())
     }
@@ -325,14 +347,16 @@ impl<'a> Search<'a> {
             if !self.problem.is_met(precondition, new_state) {
                 continue;
             }
+
             // Deletes are interchangeable, and so are writes of unreferenced values. Try only the earliest of each
             // kind.
             let canonical = self.canonical(new_state, from);
-            let is_like_others =
+            let is_interchangeable =
                 step.precondition == StepPrecondition::Anything && matches!(canonical, ABSENT | UNREFERENCED);
-            if is_like_others && !interchangeable.insert(canonical) {
+            if is_interchangeable && !interchangeable.insert(canonical) {
                 continue;
             }
+
             if self.problem.is_met(step.precondition, from.state) {
                 chains.push(vec![last]);
             } else if !matches!(precondition, StepPrecondition::OtherThan(_)) {
@@ -343,6 +367,7 @@ impl<'a> Search<'a> {
                 chains.extend(before.map(|chain| [chain, vec![last]].concat()));
             }
         }
+
         chains
     }
 }

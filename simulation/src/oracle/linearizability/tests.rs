@@ -67,6 +67,7 @@ fn a_valid_sequential_history_passes() {
     history.then("b", Action::Delete, DONE).then("a", Action::Read, ABSENT).then("a", Action::Delete, DONE);
     let create = Action::CompareAndSet { expected: CasPrecondition::Absent, new: Value(4) };
     history.then("a", create, DONE).then("b", Action::Read, found(4));
+
     assert_eq!(history.check(), Ok(()));
 }
 
@@ -74,9 +75,11 @@ fn a_valid_sequential_history_passes() {
 fn a_counterexample_shows_the_longest_prefix_and_the_stuck_operations() {
     let mut history = HistoryBuilder::default();
     history.then("a", write(1), DONE).then("a", write(2), DONE).then("b", Action::Read, found(1));
+
     let counterexample = counterexample(&history);
     assert_eq!((counterexample.prefix.len(), counterexample.register), (2, Some(Value(2))));
     assert_eq!(counterexample.stuck.len(), 1);
+
     let text = counterexample.to_string();
     assert!(text.starts_with("register is not linearizable; the longest possible order has 2 operations:"), "{text}");
     assert!(text.contains("holds v2") && text.ends_with("b: read of register: v1"), "{text}");
@@ -86,16 +89,22 @@ fn a_counterexample_shows_the_longest_prefix_and_the_stuck_operations() {
 fn a_lost_update_a_phantom_and_a_resurrected_value_fail() {
     let mut lost = HistoryBuilder::default();
     lost.then("a", write(1), DONE).then("a", replace(1, 2), DONE).then("b", replace(1, 3), DONE);
+
     let mut phantom = HistoryBuilder::default();
     phantom.then("a", write(1), DONE).then("b", Action::Read, found(9));
+
     let mut resurrected = HistoryBuilder::default();
     resurrected.then("a", write(1), DONE).then("a", Action::Delete, DONE).then("b", Action::Read, found(1));
+
     let mut vanished = HistoryBuilder::default();
     vanished.then("a", write(1), DONE).then("b", Action::Read, ABSENT);
+
     let mut refused = HistoryBuilder::default();
     refused.then("a", write(1), Outcome::Refused).then("b", Action::Read, found(1));
+
     let mut spurious_conflict = HistoryBuilder::default();
     spurious_conflict.then("a", write(1), DONE).then("b", replace(1, 2), CONFLICT);
+
     for history in [lost, phantom, resurrected, vanished, refused, spurious_conflict] {
         counterexample(&history);
     }
@@ -105,11 +114,14 @@ fn a_lost_update_a_phantom_and_a_resurrected_value_fail() {
 fn concurrent_compare_and_sets_from_one_revision_cannot_both_succeed() {
     let mut history = HistoryBuilder::default();
     history.then("a", write(1), Outcome::Ok(RegisterResponse::Done { revision: Some(Revision(7)) }));
+
     let replace = |new| Action::CompareAndSet { expected: CasPrecondition::Revision(Revision(7)), new: Value(new) };
-    let (first, second) = (history.begin("a", replace(2), 20), history.begin("b", replace(3), 20));
+    let first = history.begin("a", replace(2), 20);
+    let second = history.begin("b", replace(3), 20);
     history.end(&first, DONE, 30);
     let one = HistoryBuilder(history.0.clone());
     history.end(&second, DONE, 30);
+
     assert_eq!(one.check(), Ok(()));
     assert_eq!(counterexample(&history).stuck.len(), 1);
 }
@@ -118,11 +130,13 @@ fn concurrent_compare_and_sets_from_one_revision_cannot_both_succeed() {
 fn overlapping_operations_may_have_happened_in_either_order() {
     for seen in [1, 2] {
         let mut history = HistoryBuilder::default();
-        let (first, second) = (history.begin("a", write(1), 0), history.begin("b", write(2), 5));
+        let first = history.begin("a", write(1), 0);
+        let second = history.begin("b", write(2), 5);
         let early = history.begin("c", Action::Read, 6);
         history.end(&early, ABSENT, 7);
         history.end(&first, DONE, 10);
         history.end(&second, DONE, 11);
+
         let late = history.begin("c", Action::Read, 20);
         history.end(&late, found(seen), 21);
         assert_eq!(history.check(), Ok(()));
@@ -157,6 +171,7 @@ fn unknown_operations_can_be_chained() {
     let mut broken = HistoryBuilder(history.0.clone());
     history.then("b", Action::Read, found(3)).then("b", replace(3, 4), DONE);
     assert_eq!(history.check(), Ok(()));
+
     broken.then("b", Action::Read, found(3)).then("b", Action::Read, found(1));
     counterexample(&broken);
 }
@@ -167,6 +182,7 @@ fn a_conflict_can_be_explained_by_an_unknown_operation_once() {
     let mut history = HistoryBuilder::default();
     history.then("a", write(1), Outcome::Unknown).then("b", create(2), CONFLICT);
     assert_eq!(history.check(), Ok(()));
+
     history.then("b", Action::Delete, DONE).then("b", create(3), CONFLICT);
     counterexample(&history);
 }
@@ -177,6 +193,7 @@ fn an_unseen_revision_matches_only_values_without_a_known_revision() {
     let mut possible = HistoryBuilder::default();
     possible.then("a", write(1), Outcome::Unknown).then("b", replace, DONE);
     assert_eq!(possible.check(), Ok(()));
+
     let mut impossible = HistoryBuilder::default();
     impossible.then("a", write(1), DONE).then("a", Action::Read, found_at(1, 7)).then("b", replace, DONE);
     counterexample(&impossible);
@@ -206,6 +223,7 @@ fn too_many_operations_without_a_quiescent_point_fail() {
         }
         history.check()
     };
+
     assert_eq!(history(false), Ok(()));
     assert_eq!(
         history(true),
@@ -248,11 +266,13 @@ pub(in crate::oracle) fn with_a_stale_read(events: &[Event]) -> Option<Vec<Event
     let operations = operations(events);
     let done = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok(RegisterResponse::Done { .. }));
     let reads = operations.iter().rev().skip(operations.len() / 4);
+
     for read in reads.filter(|read| matches!(read.outcome, Outcome::Ok(RegisterResponse::Read(_)))) {
         let replaced_by = operations.iter().rev().filter(done).find(|newer| newer.precedes(&read.begun));
         let Some(newer) = replaced_by else { continue };
         let is_older = |older: &&Operation| older.precedes(&newer.begun) && older.begun.action.value().is_some();
         let Some(older) = operations.iter().rev().filter(done).find(is_older) else { continue };
+
         let Outcome::Ok(RegisterResponse::Done { revision }) = older.outcome else { continue };
         let value = older.begun.action.value()?;
         let outcome = Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { value, revision })));
@@ -274,6 +294,7 @@ fn a_read_of_a_replaced_value_never_passes() {
         let failure = check_key(&key(), &operations(&changed)).unwrap_err();
         assert!(matches!(failure, LinearizabilityFailure::NotLinearizable(_)), "seed {seed}: {failure}");
     }
+
     assert!(changed_count > 140, "expected more than 140 histories with a stale read, got {changed_count}");
 }
 

@@ -21,29 +21,38 @@ use crate::{
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(mut worker: AgentWorker) {
-    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+    let shared = worker.shared.clone();
+    let agent = worker.agent.clone();
     let is_enforcing = shared.book().crls.is_enforcing(&agent.host);
+
     // Some first subscriptions race with faults and rotations.
     if !is_enforcing && worker.random.random_ratio(1, 3) {
         sleep(Duration::from_millis(worker.random.random_range(0..20_000))).await;
     }
+
     let Some(caches) = agent.knows() else { return };
     let subscription = caches.followed.crls().subscribe(SUBSCRIBER, is_enforcing);
-    let (mut loaded, mut renew_at) = (None, Timestamp::EPOCH);
+    let mut loaded = None;
+    let mut renew_at = Timestamp::EPOCH;
+
     loop {
-        let (now, ttl) = (shared.clock.now(), shared.scenario.ca.leaf_ttl);
+        let now = shared.clock.now();
+        let ttl = shared.scenario.ca.leaf_ttl;
         if renew_at <= now {
             subscription.set_expiry(now.plus(ttl));
             renew_at = now.plus(ttl / 2);
         }
+
         let Ok(set) = timeout(RENEWAL_CHECK_INTERVAL, subscription.next(loaded.as_ref())).await else { continue };
         let reload_millis_max = if worker.random.random_ratio(1, 3) { 5000 } else { 500 };
         sleep(Duration::from_millis(worker.random.random_range(0..reload_millis_max))).await;
         worker.is_awake().await;
+
         let crls = parse(&set.pem);
         let sizes = Vec::from_iter(crls.iter().map(|(signer, serials)| format!("{signer} ({})", serials.len())));
         shared.note(&agent.host, Kind::Client, format!("loads the CRLs of revision {}: {sizes:?}", set.revision));
         shared.count_operation("load CRLs", true);
+
         shared.book().crls.load(&shared, &agent, set.revision, crls);
         subscription.acknowledge(&set);
         loaded = Some(set);
@@ -55,8 +64,11 @@ pub(super) fn parse(pem: &str) -> LoadedCrls {
     let crls = Pem::iter_from_buffer(pem.as_bytes()).map(|block| {
         let block = block.expect("the CRL file is not valid PEM");
         let (_, crl) = parse_x509_crl(&block.contents).expect("a CRL is not valid DER");
+
         let signer = crl.extensions().iter().find_map(|extension| match extension.parsed_extension() {
-            ParsedExtension::AuthorityKeyIdentifier(it) => Some(KeyId::from_identifier(it.key_identifier.as_ref()?.0)),
+            ParsedExtension::AuthorityKeyIdentifier(identifier) => {
+                Some(KeyId::from_identifier(identifier.key_identifier.as_ref()?.0))
+            }
             _ => None,
         });
         let serials = crl.iter_revoked_certificates().map(|entry| {
@@ -65,6 +77,7 @@ pub(super) fn parse(pem: &str) -> LoadedCrls {
             octets.iter_mut().rev().zip(entry.raw_serial().iter().rev()).for_each(|(octet, read)| *octet = *read);
             Serial(octets)
         });
+
         (signer.expect("a CRL has no authority key identifier"), serials.collect())
     });
     crls.collect()

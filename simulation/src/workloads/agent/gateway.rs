@@ -49,14 +49,17 @@ pub(super) async fn run(mut worker: AgentWorker, remote: String, datacenter: usi
             return;
         }
     };
+
     let table = format!("[routes]\n'*.internal.{trust_domain}' = '{remote}'").parse();
     let gateway = Gateway::new(Arc::new(SimulatedRelayNetwork), &table.expect("invalid routes"), CONNECTIONS_MAX);
     let listener = SimulatedRelayNetwork.listen(([127, 0, 0, 1], GATEWAY_PORT).into()).await;
     tokio::task::spawn_local(gateway.run(listener.expect("failed to listen on the gateway's port")));
+
     for (port, named) in failover_lists(datacenter).into_iter().cycle() {
         if !worker.should_continue().await {
             return;
         }
+
         let Ok(mut connection) = SimulatedNetwork.connect(&format!("127.0.0.1:{port}")).await else { continue };
         if matches!(timeout(RESPONSE_TIMEOUT, exchange(&mut connection, 1)).await, Ok(Ok(()))) {
             let host = worker.agent.host.clone();

@@ -48,6 +48,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
             send_burst(&worker).await;
             continue;
         }
+
         let services: Vec<(String, String)> = worker.shared.book().service_tokens.clone().into_iter().collect();
         let (service, secret) =
             services.choose(&mut worker.random).expect("the operator has created no service tokens").clone();
@@ -56,9 +57,11 @@ pub(super) async fn run(mut worker: AgentWorker) {
             Some(index) => format!("{}?index={index}&wait=2s", path(&service)),
             None => path(&service),
         };
+
         let pending = AgentLeafRequest::begin(&worker.shared, &worker.agent);
         let response = worker.fetch(&path).await;
-        worker.note("leaf of an agent", &format!("leaf of {service}"), pending.asked_at, &response);
+        worker.note("leaf of an agent", &format!("leaf of {service}"), pending.requested_at, &response);
+
         let Some(response) = response.ok().filter(ApiResponse::is_success) else { continue };
         indices.check(&worker, &service, &response);
         pending.take(&service, &response);
@@ -91,7 +94,8 @@ async fn send_burst(worker: &AgentWorker) {
     let services: Vec<(String, String)> = worker.shared.book().service_tokens.clone().into_iter().collect();
     let all = services.iter().cycle().take(services.len() * BURST_REQUESTS_PER_SERVICE);
     let requests = all.map(|(service, secret)| {
-        let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+        let shared = worker.shared.clone();
+        let agent = worker.agent.clone();
         let mut client = Client::for_agent(&shared, Some(secret.clone()));
         async move {
             let pending = AgentLeafRequest::begin(&shared, &agent);
@@ -99,15 +103,17 @@ async fn send_burst(worker: &AgentWorker) {
             (service.clone(), pending, response)
         }
     });
+
     let mut served = 0;
     for (service, pending, response) in join_all(requests).await {
         let response: Result<ApiResponse, RequestFailure> = response;
-        worker.note("leaf of an agent in a herd", &format!("leaf of {service}"), pending.asked_at, &response);
+        worker.note("leaf of an agent in a herd", &format!("leaf of {service}"), pending.requested_at, &response);
         if let Some(response) = response.ok().filter(ApiResponse::is_success) {
             served += 1;
             pending.take(&service, &response);
         }
     }
+
     if served > services.len() {
         worker.shared.mark(CoveragePoint::HerdAtAgent);
     }
@@ -117,15 +123,16 @@ async fn send_burst(worker: &AgentWorker) {
 pub(super) struct AgentLeafRequest {
     shared: Arc<RunContext>,
     agent: Arc<AgentHost>,
-    pub(super) asked_at: u64,
+    pub(super) requested_at: u64,
     /// The time on the agent's clock when the request started.
     started_by_agent_clock: Timestamp,
 }
 
 impl AgentLeafRequest {
     pub(super) fn begin(shared: &Arc<RunContext>, agent: &Arc<AgentHost>) -> Self {
-        let (asked_at, started_by_agent_clock) = (shared.clock.micros(), agent_time(agent));
-        Self { shared: shared.clone(), agent: agent.clone(), asked_at, started_by_agent_clock }
+        let requested_at = shared.clock.micros();
+        let started_by_agent_clock = agent_time(agent);
+        Self { shared: shared.clone(), agent: agent.clone(), requested_at, started_by_agent_clock }
     }
 
     /// Validates the leaf in a successful HTTP response, and records it for the workloads on this host. Returns the
@@ -138,52 +145,58 @@ impl AgentLeafRequest {
     }
 
     /// Validates and records a leaf that the caller has already parsed, such as an SVID from the Workload API.
-    pub(super) fn accept_leaf(&self, service: &str, found: Result<ServedLeaf, String>) -> Option<CertificateFacts> {
+    pub(super) fn accept_leaf(&self, service: &str, served: Result<ServedLeaf, String>) -> Option<CertificateFacts> {
         let shared = &self.shared;
-        let found = match found {
-            Ok(found) => found,
+        let served = match served {
+            Ok(served) => served,
             Err(reason) => {
                 shared.violate(NAME, format!("the leaf of {service} that {} served: {reason}", self.agent.host));
                 return None;
             }
         };
-        let facts = found.facts.clone();
-        if let Err((name, reason)) = self.validate(service, &found) {
+
+        let facts = served.facts.clone();
+        if let Err((name, reason)) = self.validate(service, &served) {
             shared.violate(name, format!("the leaf of {service} that {} served: {reason}", self.agent.host));
             return None;
         }
-        self.keep(facts.serial, found);
+
+        self.record_leaf(facts.serial, served);
         Some(facts)
     }
 
-    fn validate(&self, service: &str, found: &ServedLeaf) -> Result<(), (&'static str, String)> {
+    fn validate(&self, service: &str, served: &ServedLeaf) -> Result<(), (&'static str, String)> {
         let identity = identity_of(&self.shared, self.agent.datacenter, service);
-        if let Some(text) = find_mismatch(&found.facts, &identity, found.signer.public_key()) {
+        if let Some(text) = find_mismatch(&served.facts, &identity, served.signer.public_key()) {
             return Err(("exactly_one_identity", text));
         }
-        if found.identity != identity.to_string() {
-            return Err((NAME, format!("the response reports the identity {}; expected {identity}", found.identity)));
+        if served.identity != identity.to_string() {
+            return Err((NAME, format!("the response reports the identity {}; expected {identity}", served.identity)));
         }
-        check_chain_nesting(&self.shared, &found.facts, &self.leaf(found));
+        check_chain_nesting(&self.shared, &served.facts, &self.leaf(served));
+
         // The agent's clock may have jumped, or its host may have been suspended, while the response was in flight.
         let times = [self.started_by_agent_clock, agent_time(&self.agent)];
-        let is_valid_at = |at: &Timestamp| found.facts.not_before <= *at && *at < found.facts.not_after;
+        let is_valid_at = |at: &Timestamp| served.facts.not_before <= *at && *at < served.facts.not_after;
         let Some(at) = times.into_iter().find(is_valid_at) else {
-            let (from, to) = (found.facts.not_before, found.facts.not_after);
+            let from = served.facts.not_before;
+            let to = served.facts.not_after;
             return Err((
                 NAME,
                 format!("valid from {from} to {to}, but requested at {} and received at {}", times[0], times[1]),
             ));
         };
-        self.verify(found, at)
+
+        self.verify(served, at)
     }
 
     /// Verifies the chain against the trust bundle of the serving agent, and of every other agent that has been
     /// connected for longer than `PUBLISHED_WITHIN_MICROS`.
-    fn verify(&self, found: &ServedLeaf, at: Timestamp) -> Result<(), (&'static str, String)> {
-        let leaf = found.certificate.as_bytes();
-        let chain: Vec<&[u8]> = found.chain.iter().map(Der::as_bytes).collect();
+    fn verify(&self, served: &ServedLeaf, at: Timestamp) -> Result<(), (&'static str, String)> {
+        let leaf = served.certificate.as_bytes();
+        let chain: Vec<&[u8]> = served.chain.iter().map(Der::as_bytes).collect();
         let now = self.shared.clock.micros();
+
         let mut verified: Vec<Vec<Der>> = Vec::new();
         let others = self.shared.agents.values().filter(|other| other.host != self.agent.host);
         for agent in std::iter::once(&self.agent).chain(others) {
@@ -195,18 +208,21 @@ impl AgentLeafRequest {
             if (!is_own && !is_connected) || verified.contains(&anchors) {
                 continue;
             }
-            if is_own && found.chain.iter().any(|der| anchors.contains(der)) {
+
+            if is_own && served.chain.iter().any(|der| anchors.contains(der)) {
                 return Err((NAME, "the chain includes a root".into()));
             }
+
             let bytes: Vec<&[u8]> = anchors.iter().map(Der::as_bytes).collect();
             if let Err(error) = verify_twice(leaf, &chain, &bytes, at)
-                && !self.may_reject(&found.chain, agent)
+                && !self.may_reject(&served.chain, agent)
             {
                 let name = if is_own { NAME } else { "published_before_used" };
                 return Err((name, format!("the trust bundle of {} rejects it: {error}", agent.host)));
             }
             verified.push(anchors);
         }
+
         Ok(())
     }
 
@@ -218,9 +234,11 @@ impl AgentLeafRequest {
     fn may_reject(&self, chain: &[Der], agent: &AgentHost) -> bool {
         let issuer = chain.first().and_then(|der| CertificateFacts::read(der.as_bytes()).ok());
         let root = issuer.and_then(|issuer| issuer.authority_key_id);
+
         let server = agent.connection().and_then(|connection| self.shared.servers.get(&connection.server).cloned());
         let applied = server.and_then(|server| server.context()).map(|context| context.replica.status().applied);
         let revision = Revision(applied.unwrap_or(0));
+
         let lineage = &self.shared.book().generations;
         root.is_some_and(|root| {
             if agent.host == self.agent.host {
@@ -233,20 +251,21 @@ impl AgentLeafRequest {
         })
     }
 
-    fn leaf(&self, found: &ServedLeaf) -> Leaf {
+    fn leaf(&self, served: &ServedLeaf) -> Leaf {
         Leaf {
-            identity: found.identity.clone(),
+            identity: served.identity.clone(),
             holder: self.agent.host.clone(),
-            key: LeafKey(found.signer.clone()),
-            certificate: found.certificate.clone(),
-            chain: found.chain.clone(),
-            not_after: found.facts.not_after,
+            key: LeafKey(served.signer.clone()),
+            certificate: served.certificate.clone(),
+            chain: served.chain.clone(),
+            not_after: served.facts.not_after,
         }
     }
 
-    fn keep(&self, serial: Serial, found: ServedLeaf) {
+    fn record_leaf(&self, serial: Serial, served: ServedLeaf) {
         let shared = &self.shared;
-        let leaf = self.leaf(&found);
+        let leaf = self.leaf(&served);
+
         {
             let mut book = shared.book();
             if book.leaves.contains_key(&serial) {
@@ -259,9 +278,12 @@ impl AgentLeafRequest {
             }
             book.receive(serial, leaf);
         }
-        let text = format!("leaf of {}: {serial}, expires {}", found.identity, found.facts.not_after);
+
+        let text = format!("leaf of {}: {serial}, expires {}", served.identity, served.facts.not_after);
         shared.note(&self.agent.host, Kind::Issued, text);
-        let (datacenter, identity, certificate) = (self.agent.datacenter, found.identity, found.certificate);
+        let datacenter = self.agent.datacenter;
+        let identity = served.identity;
+        let certificate = served.certificate;
         shared.saw(Observation::Client(ClientEvent::AgentLeafReceived { datacenter, identity, certificate }));
     }
 }
@@ -278,12 +300,14 @@ pub(super) struct ServedLeaf {
 fn read(response: &ApiResponse) -> Result<ServedLeaf, String> {
     let json = response.json();
     let text = |field: &str| json[field].as_str().ok_or_else(|| format!("the response has no {field}"));
-    let (certificates, key) = (text("CertPEM")?, text("PrivateKeyPEM")?);
+    let certificates = text("CertPEM")?;
+    let key = text("PrivateKeyPEM")?;
     for (field, text) in [("CertPEM", certificates), ("PrivateKeyPEM", key)] {
         if !text.ends_with("-----\n") {
             return Err(format!("{field} does not end in a newline"));
         }
     }
+
     let certificates = pem::decode_certificates(certificates).map_err(|error| error.to_string())?;
     ServedLeaf::new(certificates, key, text("ServiceURI")?.to_owned())
 }
@@ -294,8 +318,10 @@ impl ServedLeaf {
         if certificates.len() < 2 {
             return Err("the chain has no issuer certificate".into());
         }
+
         let certificate = certificates.remove(0);
         let facts = CertificateFacts::read(certificate.as_bytes()).map_err(|error| error.to_string())?;
+
         let key = AwsLcKeyFactory.import(key).map_err(|error| error.to_string())?;
         // The key factory is needed only for deterministic signatures. It generates no key, so its seed is arbitrary.
         let signers = SeededKeyFactory::new(
@@ -307,6 +333,7 @@ impl ServedLeaf {
         if facts.public_key != *signer.public_key() {
             return Err("the private key does not match the certificate".into());
         }
+
         Ok(Self { certificate, chain: certificates, facts, identity, signer })
     }
 }

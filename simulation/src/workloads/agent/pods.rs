@@ -1,5 +1,5 @@
-//! Simulates pods that fetch their identity from their node's agent. A compromised agent can report any pod's UID, so the
-//! programs also connect from the cgroups of other nodes' pods.
+//! Simulates pods that fetch their identity from their node's agent. A compromised agent can report any pod's UID, so
+//! the programs also connect from the cgroups of other nodes' pods.
 
 use rand::{RngExt, seq::IteratorRandom};
 use tokio::time::timeout;
@@ -21,14 +21,19 @@ pub(crate) fn node_of(agent: &AgentHost) -> String {
 
 pub(super) async fn run(mut worker: AgentWorker) {
     while worker.should_continue().await {
-        let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+        let shared = worker.shared.clone();
+        let agent = worker.agent.clone();
         let Some((service, _)) = programs(&shared).into_iter().choose(&mut worker.random) else { continue };
+
         // Another node has the same name as this agent.
-        let (datacenter, agent_node) = (agent.datacenter, node_of(&agent));
+        let datacenter = agent.datacenter;
+        let agent_node = node_of(&agent);
         let node = if worker.random.random_ratio(1, 2) { &agent_node } else { &agent.name };
         let pod = Box::new(shared.kubernetes.schedule_pod(datacenter, &format!("{service}-{node}"), &service, node));
+
         let response = timeout(RESPONSE_TIMEOUT, fetch_svids(agent.sockets.for_pod(&pod.uid))).await;
         shared.count_operation("identity of a pod", matches!(response, Ok(Ok(_))));
+
         let identities = match response {
             Ok(Ok(svids)) => svids.into_iter().map(|svid| svid.spiffe_id).collect(),
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Vec::new(),

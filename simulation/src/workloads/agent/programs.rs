@@ -48,12 +48,15 @@ pub(crate) async fn bind(mut worker: Worker) {
     for (service, user) in programs(&worker.shared) {
         let selector = format!("unix.uid == {user}");
         let rule = json!({ "AuthMethod": "unix", "BindType": "service", "BindName": service, "Selector": selector });
+
         loop {
             worker.client.set_token(worker.shared.operator_token());
-            let (host, path) = (worker.any_server(), "/v1/acl/binding-rule");
+            let host = worker.any_server();
+            let path = "/v1/acl/binding-rule";
             let call = ApiRequest { method: "PUT", path, body: Some(rule.clone()), within: SERVER_RESPONSE_TIMEOUT };
             let is_done = worker.client.call(&host, call).await.as_ref().is_ok_and(ApiResponse::is_success);
             worker.shared.count_operation("write a rule for programs", is_done);
+
             // A failed write may have committed. Retrying is safe, because a duplicate rule is harmless.
             if is_done || !worker.should_continue().await {
                 break;
@@ -65,17 +68,22 @@ pub(crate) async fn bind(mut worker: Worker) {
 /// Repeatedly fetches and checks the SVID of a random program.
 pub(super) async fn run(mut worker: AgentWorker) {
     while worker.should_continue().await {
-        let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+        let shared = worker.shared.clone();
+        let agent = worker.agent.clone();
         let Some((service, user)) = programs(&shared).into_iter().choose(&mut worker.random) else { continue };
-        let (pending, woke_at) = (AgentLeafRequest::begin(&shared, &agent), agent.woke_at());
+
+        let pending = AgentLeafRequest::begin(&shared, &agent);
+        let woke_at = agent.woke_at();
         let response = timeout(RESPONSE_TIMEOUT, fetch_svids(agent.sockets.for_user(user))).await;
         let response =
             response.unwrap_or_else(|_| Err(Status::deadline_exceeded("the Workload API request timed out")));
         shared.count_operation("identity at a socket", response.is_ok());
+
         if agent.is_asleep() || agent.woke_at() != woke_at {
             // The response may have been sent before the host was suspended, so it may be stale.
             continue;
         }
+
         match response {
             Ok(svids) => check_svids(&pending, &shared, agent.datacenter, &agent.host, &service, svids),
             Err(status) => {
@@ -83,6 +91,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
                 shared.note_detail(&agent.host, Kind::Client, EventDetail::Failed, text);
             }
         }
+
         // Half of the iterations add a short delay, to vary the timing of the requests.
         if worker.random.random_ratio(1, 2) {
             sleep(POLL_INTERVAL).await;
@@ -94,6 +103,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
 pub(super) async fn fetch_svids(sockets: impl LocalSockets + 'static) -> Result<Vec<X509svid>, Status> {
     let sockets = Arc::new(sockets);
     let channel = channel(move || sockets.connect(SOCKET.as_ref())).await?;
+
     let mut request = Request::new(X509svidRequest {});
     request.metadata_mut().insert("workload.spiffe.io", MetadataValue::from_static("true"));
     let mut responses = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(request).await?.into_inner();
@@ -110,10 +120,11 @@ fn check_svids(
     svids: Vec<X509svid>,
 ) {
     let expected = identity_of(shared, datacenter, service).to_string();
-    let named: Vec<&str> = svids.iter().map(|svid| &*svid.spiffe_id).collect();
-    if named != [&*expected] {
-        return shared.violate(NAME, format!("{host} gave the program of {service} the keys of {named:?}"));
+    let identities: Vec<&str> = svids.iter().map(|svid| &*svid.spiffe_id).collect();
+    if identities != [&*expected] {
+        return shared.violate(NAME, format!("{host} gave the program of {service} the keys of {identities:?}"));
     }
+
     for svid in svids {
         if pending.accept_leaf(service, parse_svid(&svid)).is_some() {
             shared.mark(CoveragePoint::ProgramKnown);

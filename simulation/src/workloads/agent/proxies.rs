@@ -56,9 +56,11 @@ struct ProxyRoute {
 impl ProxyRoute {
     /// Routes each host's service to the next host's service. If there is only one host, it connects to itself.
     fn for_agent(shared: &RunContext, agent: &AgentHost) -> Option<Self> {
-        let (hosts, programs) = (shared.agents.values().cloned().collect::<Vec<_>>(), programs(shared));
+        let hosts = shared.agents.values().cloned().collect::<Vec<_>>();
+        let programs = programs(shared);
         let own = hosts.iter().position(|host| host.host == agent.host)?;
         let other = (own + 1) % hosts.len();
+
         let (source, user) = programs.get(own % programs.len().max(1))?.clone();
         let destination = programs.get(other % programs.len())?.0.clone();
         let revoked = programs.get((own + 1) % programs.len())?.clone();
@@ -71,18 +73,20 @@ impl ProxyRoute {
     }
 
     fn options(&self, agent: &AgentHost) -> ProxyOptions {
-        let at = |address| vec![RemoteGroup { datacenter: None, addresses: vec![address], sni: None }];
+        let groups_at = |address| vec![RemoteGroup { datacenter: None, addresses: vec![address], sni: None }];
         let name = |text: &str| Name::parse("service", text).expect("a simulated service name is invalid");
+
         let upstream = Upstream {
             target: UpstreamTarget::Service(name(&self.destination)),
             listen: ([127, 0, 0, 1], UPSTREAM_PORT).into(),
-            groups: at(self.remote(agent)),
+            groups: groups_at(self.remote(agent)),
         };
         let revoked = Upstream {
             target: UpstreamTarget::Service(name(&self.revoked.0)),
             listen: ([127, 0, 0, 1], revoked_upstream::LISTEN_PORT).into(),
-            groups: at(format!("127.0.0.1:{}", revoked_upstream::REMOTE_PORT)),
+            groups: groups_at(format!("127.0.0.1:{}", revoked_upstream::REMOTE_PORT)),
         };
+
         ProxyOptions {
             service: Some(name(&self.source)),
             namespace: None,
@@ -94,8 +98,10 @@ impl ProxyRoute {
 }
 
 pub(super) async fn run(mut worker: AgentWorker) {
-    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+    let shared = worker.shared.clone();
+    let agent = worker.agent.clone();
     let Some(route) = ProxyRoute::for_agent(&shared, &agent) else { return };
+
     let ports = ProxyPorts {
         wall_clock: Arc::new(agent.clock.clone()),
         network: Arc::new(SimulatedRelayNetwork),
@@ -140,15 +146,19 @@ async fn run_proxy(options: ProxyOptions, ports: ProxyPorts, restart: Arc<Notify
 
 /// Sends messages until an echo fails or the workload stops. Returns the number of echoes received.
 async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection: &mut BoxedStream) -> u64 {
-    let (shared, hosts) = (worker.shared.clone(), [worker.agent.clone(), route.other.clone()]);
+    let shared = worker.shared.clone();
+    let hosts = [worker.agent.clone(), route.other.clone()];
+
     let mut echoes = 0;
     loop {
-        let (asked_at, woke_at) = (shared.clock.micros(), hosts.each_ref().map(|host| host.woke_at()));
-        let result = timeout(RESPONSE_TIMEOUT, exchange(connection, asked_at)).await;
+        let requested_at = shared.clock.micros();
+        let woke_at = hosts.each_ref().map(|host| host.woke_at());
+        let result = timeout(RESPONSE_TIMEOUT, exchange(connection, requested_at)).await;
         if !matches!(result, Ok(Ok(()))) {
             return echoes;
         }
         echoes += 1;
+
         let has_slept =
             hosts.iter().any(|host| host.is_asleep()) || hosts.each_ref().map(|host| host.woke_at()) != woke_at;
         if !has_slept {
@@ -162,9 +172,10 @@ async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection:
                 question,
                 is_allowed: true,
                 reason: "the proxy kept the connection open".into(),
-                requested_at: asked_at.saturating_sub(REAUTHORIZE_MICROS),
+                requested_at: requested_at.saturating_sub(REAUTHORIZE_MICROS),
             }));
         }
+
         if !worker.should_continue().await {
             return echoes;
         }
@@ -173,10 +184,10 @@ async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection:
 
 pub(super) async fn exchange(connection: &mut BoxedStream, message: u64) -> io::Result<()> {
     connection.write_all(&message.to_be_bytes()).await?;
-    match connection.read_u64().await? == message {
-        true => Ok(()),
-        false => Err(io::Error::other("the echo differs from the message that was sent")),
+    if connection.read_u64().await? != message {
+        return Err(io::Error::other("the echo differs from the message that was sent"));
     }
+    Ok(())
 }
 
 /// Runs the echo server behind a proxy. With `restart`, the proxy starts to drain whenever a client has connected.

@@ -52,13 +52,15 @@ pub(super) async fn run(mut worker: AgentWorker, user: u32) {
         };
         let Some(svid) = svids.first() else { continue };
         let (upstream, leaf) = upstream(&worker, svid);
+
         for _ in 0..CONNECTIONS_PER_LEAF {
-            let Ok(Ok(mut ends)) = timeout(LOCAL_TIMEOUT, connect(&upstream)).await else { continue };
+            let Ok(Ok(mut streams)) = timeout(LOCAL_TIMEOUT, connect(&upstream)).await else { continue };
             if !has_revoked {
                 has_revoked = revoke(&mut worker, &leaf).await;
             }
+
             let close_at = Instant::now() + CONNECTION_LIFETIME;
-            while Instant::now() < close_at && send(&worker, &leaf, &mut ends).await {
+            while Instant::now() < close_at && send(&worker, &leaf, &mut streams).await {
                 if !worker.should_continue().await {
                     return;
                 }
@@ -68,17 +70,21 @@ pub(super) async fn run(mut worker: AgentWorker, user: u32) {
 }
 
 fn upstream(worker: &AgentWorker, svid: &X509svid) -> (MeshTls, CertificateFacts) {
-    const VALID: &str = "the agent returned an invalid X.509-SVID";
+    const INVALID_SVID: &str = "the agent returned an invalid X.509-SVID";
     let agent = worker.agent.clone();
     let mesh = MeshTls::new(TlsClock::new(move || agent_time(&agent)));
-    let chain = der::split(&svid.x509_svid).expect(VALID);
-    let key = AwsLcKeyFactory.import(&pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key))).expect(VALID);
-    let trust_domain = svid.spiffe_id.parse::<SpiffeId>().expect(VALID).trust_domain;
+
+    let chain = der::split(&svid.x509_svid).expect(INVALID_SVID);
+    let key =
+        AwsLcKeyFactory.import(&pem::encode("PRIVATE KEY", &Der::from(&*svid.x509_svid_key))).expect(INVALID_SVID);
+    let trust_domain = svid.spiffe_id.parse::<SpiffeId>().expect(INVALID_SVID).trust_domain;
     let credential = ServerCredential { key, chain_pem: pem::encode_certificates(&chain) };
-    mesh.set_identity(&credential, trust_domain.clone()).expect(VALID);
-    let bundles = [(trust_domain, der::split(&svid.bundle).expect(VALID))].into();
+    mesh.set_identity(&credential, trust_domain.clone()).expect(INVALID_SVID);
+
+    let bundles = [(trust_domain, der::split(&svid.bundle).expect(INVALID_SVID))].into();
     mesh.update_trust(TrustUpdate { bundles, ..TrustUpdate::default() });
-    (mesh, CertificateFacts::read(chain[0].as_bytes()).expect(VALID))
+
+    (mesh, CertificateFacts::read(chain[0].as_bytes()).expect(INVALID_SVID))
 }
 
 /// Opens a connection through the proxy, and returns the client's stream and the upstream's stream.
@@ -96,15 +102,20 @@ async fn send(
     leaf: &CertificateFacts,
     (program, upstream): &mut (BoxedRelayStream, BoxedRelayStream),
 ) -> bool {
-    let (shared, agent) = (&worker.shared, &worker.agent);
-    let (sent_at, woke_at) = (shared.clock.micros(), agent.woke_at());
+    let shared = &worker.shared;
+    let agent = &worker.agent;
+    let sent_at = shared.clock.micros();
+    let woke_at = agent.woke_at();
+
     let sending = async {
         program.write_u8(1).await?;
         upstream.read_u8().await
     };
     let has_arrived = matches!(timeout(LOCAL_TIMEOUT, sending).await, Ok(Ok(_)));
+
     if has_arrived && !agent.is_asleep() && agent.woke_at() == woke_at {
-        let (host, sent_at) = (agent.host.clone(), sent_at.saturating_sub(REAUTHORIZE_MICROS));
+        let host = agent.host.clone();
+        let sent_at = sent_at.saturating_sub(REAUTHORIZE_MICROS);
         shared.saw(Observation::Client(ClientEvent::UpstreamReached {
             datacenter: agent.datacenter,
             host,
@@ -112,16 +123,19 @@ async fn send(
             sent_at,
         }));
     }
+
     has_arrived
 }
 
 async fn revoke(worker: &mut AgentWorker, leaf: &CertificateFacts) -> bool {
     let shared = worker.shared.clone();
     let Some(server_ca) = shared.server_ca(0) else { return false };
+
     let body = json!({ "SerialNumber": leaf.serial.to_string(), "NotAfter": leaf.not_after.to_string() });
     let call = ApiRequest { method: "PUT", path: "/v1/carrack/revocation", body: Some(body), within: RESPONSE_TIMEOUT };
     let server = any_server(&shared, 0, &mut worker.random);
     let response = Client::new(&shared, &server_ca, shared.operator_token()).call(&server, call).await;
+
     let is_done = response.as_ref().is_ok_and(ApiResponse::is_success);
     shared.count_operation("revoke the leaf of an upstream", is_done);
     shared.note(&worker.agent.host, Kind::Client, format!("revoking the upstream's leaf {}: {is_done}", leaf.serial));

@@ -12,17 +12,17 @@ const ROOTS: &str = "/v1/agent/connect/ca/roots";
 pub(super) async fn run(mut worker: AgentWorker) {
     let mut newest = 0;
     while worker.should_continue().await {
-        let asked_at = worker.shared.clock.micros();
+        let requested_at = worker.shared.clock.micros();
         if worker.random.random_ratio(1, 4) {
             fetch_bundle(&mut worker).await;
             continue;
         }
-        let path = match worker.random.random_ratio(1, 2) {
-            true => ROOTS.to_owned(),
-            false => format!("{ROOTS}?index={newest}&wait=2s"),
-        };
+
+        let path =
+            if worker.random.random_ratio(1, 2) { ROOTS.to_owned() } else { format!("{ROOTS}?index={newest}&wait=2s") };
         let response = worker.fetch(&path).await;
-        worker.note("roots of an agent", "roots", asked_at, &response);
+        worker.note("roots of an agent", "roots", requested_at, &response);
+
         let Some(response) = response.ok().filter(|response| response.is_success()) else { continue };
         let index = response.index.unwrap_or(0);
         if index < newest {
@@ -35,13 +35,16 @@ pub(super) async fn run(mut worker: AgentWorker) {
 
 /// Fetches the trust bundle with which the workloads on this host verify their peers.
 async fn fetch_bundle(worker: &mut AgentWorker) {
-    let (asked_at, fetched_at) = (worker.shared.clock.micros(), worker.shared.clock.now());
+    let requested_at = worker.shared.clock.micros();
+    let fetched_at = worker.shared.clock.now();
     let response = worker.fetch(&format!("{ROOTS}?pem=true")).await;
-    worker.note("roots of an agent", "bundle", asked_at, &response);
+    worker.note("roots of an agent", "bundle", requested_at, &response);
+
     let Some(response) = response.ok().filter(|response| response.is_success()) else { return };
     match pem::decode_certificates(&String::from_utf8_lossy(&response.body)) {
         Ok(roots) if !roots.is_empty() => {
-            let (datacenter, revision) = (worker.agent.datacenter, Revision(response.index.unwrap_or(u64::MAX)));
+            let datacenter = worker.agent.datacenter;
+            let revision = Revision(response.index.unwrap_or(u64::MAX));
             let bundle = Bundle { roots: roots.into(), fetched_at, datacenter, revision };
             worker.shared.book().bundles.insert(worker.agent.host.clone(), bundle);
         }

@@ -26,6 +26,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
         .server_ca(worker.agent.datacenter)
         .expect("the operator has not recorded the datacenter's server CA");
     let mut servers = Client::new(&worker.shared, &server_ca, worker.shared.operator_token());
+
     let mut number = 0;
     while worker.should_continue().await {
         number += 1;
@@ -41,17 +42,21 @@ async fn create_token(worker: &mut AgentWorker, servers: &mut Client, service: &
     let body = json!({"Description": service, "ServiceIdentities": [{"ServiceName": service}]});
     let call = ApiRequest { method: "PUT", path: "/v1/acl/token", body: Some(body), within: RESPONSE_TIMEOUT };
     let json = servers.call(&host, call).await.ok().filter(ApiResponse::is_success)?.json();
-    let (accessor, secret) = (json["AccessorID"].as_str()?, json["SecretID"].as_str()?);
+
+    let accessor = json["AccessorID"].as_str()?;
+    let secret = json["SecretID"].as_str()?;
     worker.shared.saw(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
     Some((AccessorId(accessor.parse().ok()?), secret.to_owned()))
 }
 
 /// Uses the token, deletes it while a blocking query is waiting, and then keeps sending requests with it.
 async fn run_case(worker: &mut AgentWorker, servers: &mut Client, service: &str, accessor: AccessorId, secret: String) {
-    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+    let shared = worker.shared.clone();
+    let agent = worker.agent.clone();
     let mut holder = Client::for_agent(&shared, Some(secret));
     let first = request_leaf(worker, &mut holder, service, accessor, "").await;
     let index = first.and_then(|response| response.index).unwrap_or(0);
+
     let host = any_server(&shared, agent.datacenter, &mut worker.random);
     let path = format!("/v1/acl/token/{accessor}");
     let delay = shared.scenario.latency_max.mul_f64(worker.random.random_range(1.0..10.0));
@@ -60,6 +65,7 @@ async fn run_case(worker: &mut AgentWorker, servers: &mut Client, service: &str,
         let delete = ApiRequest { method: "DELETE", path: &path, body: None, within: RESPONSE_TIMEOUT };
         servers.call(&host, delete).await.is_ok_and(|response| response.is_success())
     };
+
     let query = format!("?index={index}&wait=8s");
     let is_deleted = if index > 0 {
         let (is_deleted, waited) = tokio::join!(deleting, request_leaf(worker, &mut holder, service, accessor, &query));
@@ -71,6 +77,7 @@ async fn run_case(worker: &mut AgentWorker, servers: &mut Client, service: &str,
         deleting.await
     };
     shared.note(&agent.host, Kind::Client, format!("deleted token {accessor} of {service}: {is_deleted}"));
+
     let tries = RETRY_DELETED_FOR.as_millis() / shared.scenario.think.as_millis().max(1) / 2;
     for _ in 0..tries.min(10) {
         if !is_deleted || !worker.should_continue().await {
@@ -91,9 +98,10 @@ async fn request_leaf(
     let response = get(holder, &worker.agent, &format!("{}{query}", leaves::path(service))).await;
     let is_success = response.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("leaf of a brief token", is_success);
+
     let response = response.ok()?;
     if is_success {
-        worker.report_served(&format!("a leaf of {service}"), Some(token), pending.asked_at);
+        worker.report_served(&format!("a leaf of {service}"), Some(token), pending.requested_at);
         pending.take(service, &response);
     }
     Some(response)

@@ -71,12 +71,14 @@ impl Attacker {
         let Some((token, expires_at)) = self.create_join_token("1s").await else {
             return "skipped: no token is available".into();
         };
+
         for _ in 0..POLLS_MAX {
             if self.has_passed(&expires_at) {
                 return self.try_join(&*token.secret, token.node_name.as_str()).await;
             }
             sleep(POLL_INTERVAL).await;
         }
+
         "skipped: the token has not expired yet".into()
     }
 
@@ -90,7 +92,9 @@ impl Attacker {
     async fn create_join_token(&mut self, ttl: &str) -> Option<(JoinTokenText, String)> {
         let name = format!("absent-{}", self.worker.random.random_range(0..u32::MAX));
         self.worker.client.set_token(self.worker.shared.operator_token());
-        let (host, body) = (self.worker.any_server(), json!({"NodeName": name, "TTL": ttl}));
+
+        let host = self.worker.any_server();
+        let body = json!({"NodeName": name, "TTL": ttl});
         let path = "/v1/carrack/join-token";
         let call = ApiRequest { method: "PUT", path, body: Some(body), within: RESPONSE_TIMEOUT };
         let response = self.worker.client.call(&host, call).await.ok()?.json();
@@ -103,6 +107,7 @@ impl Attacker {
         let host = self.worker.any_server();
         let store = request.store_id.clone();
         let response = timeout(GRPC_TIMEOUT, self.send_join(&host, request)).await;
+
         let is_member = self.worker.shared.servers.values().filter_map(|server| server.context()).any(|context| {
             context.replica.state().state.cluster().members().any(|member| member.store.0.as_slice() == &*store)
         });
@@ -116,6 +121,7 @@ impl Attacker {
             }
             Err(_) => "timed out".into(),
         };
+
         if is_member || response.starts_with("admitted") {
             self.worker
                 .shared
@@ -128,9 +134,11 @@ impl Attacker {
         let csr = build_csr(&*self.new_key(), &RequestedName::Server).expect("failed to build the server CSR");
         let mut store_id = [0; 16];
         self.worker.random.fill_bytes(&mut store_id);
+
         let incarnation = ProcessIncarnation::new(ATTACKER, self.worker.random.next_u64());
         let sealer = SeededSealer::new(self.worker.shared.seed, &incarnation, KeyRegistry::default());
         let sealing = sealer.generate().expect("failed to generate an age identity");
+
         JoinRequest {
             secret: secret.to_vec().into(),
             node_name: name.to_owned(),
@@ -150,11 +158,14 @@ impl Attacker {
         let roots = self.worker.shared.server_ca(self.worker.datacenter).unwrap_or_default();
         let roots = ServerRoots::from_pem(&roots).map_err(|error| Status::unavailable(error.to_string()))?;
         let dialer = ClientDialer::new(Arc::new(SimulatedNetwork), roots, &clock, Alpn::Http2);
+
         let address = format!("{host}:{GRPC_PORT}");
         let dial = move || {
-            let (dialer, address) = (dialer.clone(), address.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
             async move { dialer.dial(&address).await }.boxed()
         };
+
         Ok(ClusterClient::new(channel(dial).await?).join(request).await?.into_inner())
     }
 }

@@ -41,9 +41,11 @@ pub(super) async fn present_to_servers(shared: Arc<RunContext>, datacenter: usiz
 
 /// Presents stolen credentials to the agent of this host.
 pub(crate) async fn present_to_agent(mut worker: AgentWorker) {
-    let (shared, agent) = (worker.shared.clone(), worker.agent.clone());
+    let shared = worker.shared.clone();
+    let agent = worker.agent.clone();
     // An agent keeps its state in memory, so each process is a separate verifier.
     let name = format!("agent {} (incarnation {})", agent.host, agent.starts());
+
     loop {
         sleep(INTERVAL).await;
         let bundle = agent.knows().and_then(|caches| caches.followed.bundle()).filter(|_| !agent.is_asleep());
@@ -60,11 +62,15 @@ pub(super) async fn watch_status(shared: Arc<RunContext>) {
         sleep(READ_INTERVAL).await;
         let has_keys = !shared.book().stolen.keys_revoked_at(u64::MAX).is_empty();
         let Some(host) = shared.oldest_leader(PRIMARY).filter(|_| has_keys) else { continue };
-        let Some(index) = shared.servers[&host].context().map(|it| it.replica.state().state.index()) else { continue };
+        let Some(index) = shared.servers[&host].context().map(|context| context.replica.state().state.index()) else {
+            continue;
+        };
+
         let request = ApiRequest { method: "GET", path: "/v1/carrack/status", body: None, within: RESPONSE_TIMEOUT };
         let Some(response) = worker.client.call(&host, request).await.ok().filter(ApiResponse::is_success) else {
             continue;
         };
+
         let status =
             serde_json::from_slice(&response.body).expect("failed to parse the response of /v1/carrack/status");
         shared.saw(Observation::Client(ClientEvent::StatusRead { index, status: Box::new(status) }));
@@ -84,24 +90,29 @@ impl Verifier<'_> {
     /// Presents one stolen credential, and reports the verdict to the invariants.
     async fn present(self, shared: &RunContext, client: &mut Client, random: &mut Stream) {
         let all = shared.book().stolen.credentials();
-        let (leaves, keys): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| matches!(it, Credential::Leaf(_)));
+        let (leaves, keys): (Vec<_>, Vec<_>) =
+            all.into_iter().partition(|credential| matches!(credential, Credential::Leaf(_)));
         let candidates = Vec::from_iter(leaves.choose(random).into_iter().chain(&keys).copied());
         let Some(credential) = candidates.choose(random).copied() else { return };
         let Some(presentation) = shared.book().presentation(credential, shared.clock.now()) else { return };
         let chain = presentation.chains.choose(random).expect("the stolen credential has no certificate chain");
         let leaf = CertificateFacts::read(presentation.leaf.as_bytes()).expect("failed to parse the attacker's leaf");
+
         let certificates = pem::encode_certificates(std::iter::once(&presentation.leaf).chain(chain));
         let body = json!({"Target": "service-0", "ClientCertURI": leaf.uris[0], "ClientCert": certificates});
         client.set_token(shared.book().service_tokens.get("service-0").cloned());
-        let (path, body) = ("/v1/agent/connect/authorize", Some(body));
+        let path = "/v1/agent/connect/authorize";
+        let body = Some(body);
         let response =
             client.call(self.host, ApiRequest { method: "POST", path, body, within: RESPONSE_TIMEOUT }).await;
         let Some(response) = response.ok().filter(ApiResponse::is_success) else { return };
+
         let reason = response.json()["Reason"].as_str().unwrap_or_default().to_owned();
         let has_had_root = shared.book().generations.was_published(self.datacenter, self.revision, &presentation.root);
         // If the credential has several chains, a chain other than the rejected one might still reach a trusted root.
         let is_untrusted =
             reason.ends_with("signed by an unknown CA") && has_had_root && presentation.chains.len() == 1;
+
         // A reason that cites an intention or the default policy means that the certificate itself was accepted.
         let verdict = if reason.starts_with("Matched ") || reason.starts_with("Default ") {
             Verdict::Accepted

@@ -75,6 +75,7 @@ impl Attacker {
             self.stolen_root = Some(StolenRoot { host: server.host.clone(), root });
             return None;
         };
+
         let host = self.worker.any_server();
         let target = self.worker.shared.servers[&host].context()?;
         let state = target.replica.state().state.clone();
@@ -83,8 +84,11 @@ impl Attacker {
         if !is_former || state.now().since(active.phase_since) < FORMER_ROOT_GRACE {
             return None;
         }
+
         let key_holder = self.worker.shared.servers[&stolen.host].context()?;
-        let (root, key, member) = (stolen.root.clone(), self.new_key(), state.cluster().members().next()?.clone());
+        let root = stolen.root.clone();
+        let key = self.new_key();
+        let member = state.cluster().members().next()?.clone();
         let now = self.worker.shared.clock.now();
         let to_sign = ServerToSign {
             csr: VerifiedServerCsr::for_local_key(&*key),
@@ -96,6 +100,7 @@ impl Attacker {
         };
         let certificate = key_holder.builtin.sign_server(&root, &to_sign).ok()?;
         let presented = certified_key([&certificate.der, &root.material.certificate], &LeafKey(key));
+
         let result = timeout(GRPC_TIMEOUT, self.call(ServerPort::Raft, &host, Some(presented))).await;
         let outcome = match result {
             Ok(Ok(call)) => {
@@ -120,6 +125,7 @@ impl Attacker {
         if let Some(tried) = self.impersonate_under_former_root().await {
             return tried;
         }
+
         let (what, presented) = match self.worker.random.random_range(0..3) {
             0 => ("a leaf on a server port", self.stolen_leaf()),
             1 => ("a server certificate of another CA on a server port", self.forge_server_certificate()),
@@ -129,6 +135,7 @@ impl Attacker {
         let port =
             if is_federation && self.worker.random.random_ratio(1, 2) { ServerPort::Wan } else { ServerPort::Raft };
         let host = self.worker.any_server();
+
         let result = timeout(GRPC_TIMEOUT, self.call(port, &host, presented)).await;
         let outcome = match result {
             Ok(Ok(call)) => {
@@ -163,8 +170,10 @@ impl Attacker {
         let now = self.worker.shared.clock.now();
         let any = self.worker.shared.servers.values().find_map(|server| server.context())?;
         let own = &any.identity;
-        let (root_key, key) = (self.new_key(), self.new_key());
+        let root_key = self.new_key();
+        let key = self.new_key();
         let serial = || Serial::from_random([7; 20]);
+
         let profile = ServerRootProfile {
             cluster: &own.cluster,
             datacenter: &own.datacenter,
@@ -174,6 +183,7 @@ impl Attacker {
         };
         let root = create_server_root(&*root_key, &profile).ok()?;
         let authority = CertificateAuthority::new(root.der.clone(), root_key).ok()?;
+
         let id = ServerId { cluster: own.cluster, datacenter: own.datacenter.clone(), node: own.node };
         let csr = VerifiedServerCsr::for_local_key(&*key);
         let profile = ServerProfile {
@@ -200,7 +210,8 @@ impl Attacker {
         let config: Arc<ClientConfig> = client(presented, TlsClock::new(move || clock.now()));
         let address = format!("{host}:{}", port.number());
         let dial = move || {
-            let (connector, address) = (TlsConnector::from(config.clone()), address.clone());
+            let connector = TlsConnector::from(config.clone());
+            let address = address.clone();
             async move {
                 let stream = SimulatedNetwork.connect(&address).await?;
                 let name =
@@ -210,6 +221,7 @@ impl Attacker {
             .boxed()
         };
         let channel = channel(dial).await?;
+
         if port == ServerPort::Wan {
             let path = "/v1/status/leader".to_owned();
             let mut request = tonic::Request::new(CallRequest {
@@ -221,12 +233,14 @@ impl Attacker {
             let response = CallsClient::new(channel).call(request).await;
             return if was_processed(&response) { Ok("Call") } else { response.map(|_| "Call") };
         }
+
         let mut client = RaftClient::new(channel);
         let mut request = tonic::Request::new(ReadClockRequest {});
         request.set_timeout(RESPONSE_TIMEOUT);
         if was_processed(&client.read_clock(request).await) {
             return Ok("ReadClock");
         }
+
         let read = client.read_index(ReadIndexRequest {}).await;
         if was_processed(&read) { Ok("ReadIndex") } else { read.map(|_| "ReadIndex") }
     }
@@ -243,9 +257,9 @@ fn was_processed<T>(response: &Result<T, Status>) -> bool {
 
 /// Returns the message of the innermost error in the source chain.
 fn root_cause(error: &dyn std::error::Error) -> String {
-    let mut first = error;
-    while let Some(cause) = first.source() {
-        first = cause;
+    let mut innermost = error;
+    while let Some(cause) = innermost.source() {
+        innermost = cause;
     }
-    first.to_string()
+    innermost.to_string()
 }

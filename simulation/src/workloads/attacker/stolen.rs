@@ -108,12 +108,17 @@ impl StolenMaterial {
 
     /// Collects the certificates that a committed entry publishes, and steals the credentials that it revokes.
     pub(crate) fn observe(&mut self, datacenter: usize, applied: &AppliedEntry) {
-        let (state, index) = (&applied.after, applied.index);
+        let state = &applied.after;
+        let index = applied.index;
         let is_changed = |key| applied.before.modified(&key) != state.modified(&key);
         if is_changed(WatchKey::Revocations) {
-            state.revocation().revoked_leaves().all().for_each(|it| self.steal(Credential::Leaf(it.serial), index));
+            for revocation in state.revocation().revoked_leaves().all() {
+                self.steal(Credential::Leaf(revocation.serial), index);
+            }
         }
-        let Some(own) = state.cluster().identity().filter(|_| datacenter == PRIMARY).map(|it| it.datacenter.clone())
+
+        let Some(own) =
+            state.cluster().identity().filter(|_| datacenter == PRIMARY).map(|cluster| cluster.datacenter.clone())
         else {
             return;
         };
@@ -121,10 +126,12 @@ impl StolenMaterial {
         if tables.into_iter().any(is_changed) {
             self.collect_certificates(state, &own);
         }
+
         // Older feature levels do not record cross-signatures (docs/reference/advisories.md).
         if !applied.before.cluster().supports(levels::EXPOSURE) {
             return;
         }
+
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
             match (&proposal.command, outcome) {
                 (Command::RevokeRoot { root, .. }, Outcome::Done) => {
@@ -142,12 +149,16 @@ impl StolenMaterial {
                 _ => {}
             }
         }
+
         // A revoked server has access to new keys until it is removed, so this runs after every entry.
         for (datacenter, node) in self.revoked_servers.clone() {
-            let issuers = self.issuers.iter().filter(|(_, it)| it.datacenter == datacenter && it.node == node);
+            let issuers =
+                self.issuers.iter().filter(|(_, issuer)| issuer.datacenter == datacenter && issuer.node == node);
             let roots = self.roots_of_servers.get(&node).into_iter().flatten().filter(|_| datacenter == own);
             let keys = issuers.map(|(id, _)| Credential::Issuer(*id)).chain(roots.copied().map(Credential::Root));
-            Vec::from_iter(keys).into_iter().for_each(|key| self.steal(key, index));
+            for key in Vec::from_iter(keys) {
+                self.steal(key, index);
+            }
         }
     }
 
@@ -160,22 +171,30 @@ impl StolenMaterial {
             let id = root.material.id;
             self.roots.insert(id, root.material.certificate.clone());
             self.valid_from = self.valid_from.max(root.material.not_before);
+
             if let Some(cross_cert) = &root.cross_cert {
-                let (known, signed) = (self.cross_certs.entry(id).or_default(), &cross_cert.certificate);
+                let known = self.cross_certs.entry(id).or_default();
+                let signed = &cross_cert.certificate;
                 if known.iter().all(|(_, certificate)| certificate != signed) {
                     known.push((cross_cert.signed_by, signed.clone()));
                 }
                 self.valid_from = self.valid_from.max(cross_cert.not_before);
             }
+
             for member in state.cluster().members() {
                 self.roots_of_servers.entry(member.node).or_default().insert(id);
             }
         }
-        let local = state.issuance().issuers().map(|it| (it.id, own, it.node, it.root, &it.certificate));
-        let remote =
-            state.issuance().remote_issuers().map(|it| (it.id, &it.datacenter, it.node, it.root, &it.certificate));
+
+        let local =
+            state.issuance().issuers().map(|issuer| (issuer.id, own, issuer.node, issuer.root, &issuer.certificate));
+        let remote = state
+            .issuance()
+            .remote_issuers()
+            .map(|issuer| (issuer.id, &issuer.datacenter, issuer.node, issuer.root, &issuer.certificate));
         for (id, datacenter, node, root, certificate) in local.chain(remote) {
-            let (datacenter, certificate) = (datacenter.clone(), certificate.clone());
+            let datacenter = datacenter.clone();
+            let certificate = certificate.clone();
             self.issuers.insert(id, SeenIssuer { datacenter, node, root, certificate });
         }
     }
@@ -191,7 +210,8 @@ impl StolenMaterial {
 
     /// Returns the root and issuer keys that the primary had revoked at a log index.
     pub(crate) fn keys_revoked_at(&self, index: u64) -> Vec<Credential> {
-        let keys = self.revoked.iter().filter(|(it, at)| !matches!(it, Credential::Leaf(_)) && **at <= index);
+        let keys =
+            self.revoked.iter().filter(|(credential, at)| !matches!(credential, Credential::Leaf(_)) && **at <= index);
         keys.map(|(credential, _)| *credential).collect()
     }
 
@@ -200,22 +220,26 @@ impl StolenMaterial {
         if let Some((leaf, _)) = self.forged.get(&credential).filter(|(_, not_after)| now < *not_after) {
             return Some(leaf.clone());
         }
+
         let facts = CertificateFacts::read(certificate.as_bytes()).expect("failed to parse a CA certificate");
         let signer = self.keys.signer(&facts.public_key.id).expect("failed to find the stolen CA key");
         let datacenter = id.datacenter().expect("the service's SPIFFE ID has no datacenter").clone();
         let issuer =
             LeafIssuer::new(certificate.clone(), &facts, Arc::clone(&signer), id.trust_domain.clone(), datacenter);
+
         let csr = VerifiedCsr::for_local_key(&*signer, Identity::Spiffe(id.clone()));
         let serial = Serial::from_random(facts.public_key.id.0);
         let profile = LeafProfile { csr: &csr, serial, now, clocks: now, ttl: FORGED_TTL };
         let leaf = issuer.expect("failed to load the stolen CA key with its certificate").sign(&profile).ok()?;
+
         self.forged.insert(credential, (leaf.der.clone(), leaf.facts.not_after));
         Some(leaf.der)
     }
 
     /// Extends `chain`, which ends below `root`, with every sequence of cross-signed certificates.
     fn extend_chain(&self, chain: Vec<Der>, root: &KeyId) -> Vec<Vec<Der>> {
-        let unused = self.cross_certs.get(root).into_iter().flatten().filter(|(_, it)| !chain.contains(it));
+        let unused =
+            self.cross_certs.get(root).into_iter().flatten().filter(|(_, certificate)| !chain.contains(certificate));
         let longer = unused.filter(|_| chain.len() < INTERMEDIATES_MAX).flat_map(|(signer, certificate)| {
             self.extend_chain([chain.as_slice(), std::slice::from_ref(certificate)].concat(), signer)
         });
@@ -231,18 +255,26 @@ impl WorkloadRecord {
         let name = |text| Name::parse("name", text).expect("a name in the forged SPIFFE ID is invalid");
         let id = SpiffeId::service(self.trust_domain.clone()?, name("dc1"), name("service-0"));
         let stolen = &mut self.stolen;
+
         let (root, certificate) = match credential {
             Credential::Root(root) => (root, stolen.roots.get(&root)?.clone()),
-            Credential::Issuer(issuer) => stolen.issuers.get(&issuer).map(|it| (it.root, it.certificate.clone()))?,
+            Credential::Issuer(issuer) => {
+                stolen.issuers.get(&issuer).map(|seen| (seen.root, seen.certificate.clone()))?
+            }
             Credential::Leaf(serial) => {
                 let issuer = self.leaves.get(&serial)?.chain.first()?;
-                stolen.issuers.values().find(|it| it.certificate == *issuer).map(|it| (it.root, issuer.clone()))?
+                stolen
+                    .issuers
+                    .values()
+                    .find(|seen| seen.certificate == *issuer)
+                    .map(|seen| (seen.root, issuer.clone()))?
             }
         };
         let leaf = match credential {
             Credential::Leaf(serial) => self.leaves.get(&serial)?.certificate.clone(),
             _ => stolen.forge(credential, &certificate, &id, now)?,
         };
+
         let presentation = Presentation { leaf, root, chains: stolen.extend_chain(vec![certificate], &root) };
         let is_valid = stolen.valid_from <= now && presentation.verifies(&[stolen.roots.get(&root)?], now);
         is_valid.then_some(presentation)

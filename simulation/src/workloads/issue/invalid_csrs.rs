@@ -55,6 +55,7 @@ pub(in crate::workloads) fn with_names(signer: &dyn Signer, uris: &[String], dns
     if is_ca {
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     }
+
     let request = params.serialize_request(&AsSigningKey(signer)).expect("failed to sign the CSR");
     Der::from(request.der().as_ref())
 }

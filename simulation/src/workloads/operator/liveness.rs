@@ -23,15 +23,17 @@ use crate::{
 /// Runs each of a datacenter's liveness checks when the simulation run reaches the stage for it.
 pub(super) async fn check(shared: Arc<RunContext>, datacenter: usize) {
     let server_ca = shared.server_ca(datacenter).expect("the operator has not recorded the datacenter's server CA");
-    let (random, client) =
-        (shared.seed.stream(&format!("life of {datacenter}")), Client::new(&shared, &server_ca, None));
+    let random = shared.seed.stream(&format!("life of {datacenter}"));
+    let client = Client::new(&shared, &server_ca, None);
     let mut checker = LivenessChecker { shared, datacenter, client, random };
+
     while checker.shared.stage() == Stage::Living {
         sleep(POLL_INTERVAL).await;
     }
     if datacenter != PRIMARY && checker.shared.stage() == Stage::Alone {
         checker.issue_without_primary().await;
     }
+
     while checker.shared.stage() == Stage::Alone {
         sleep(POLL_INTERVAL).await;
     }
@@ -56,6 +58,7 @@ impl LivenessChecker {
             .map(|(name, secret)| (name.clone(), secret.clone()))
             .expect("the operator has created no service tokens");
         self.client.set_token(Some(secret));
+
         let mut number = 0;
         loop {
             number += 1;
@@ -63,6 +66,7 @@ impl LivenessChecker {
             let pending = PendingLeafRequest::with_numbered_key(&self.shared, self.datacenter, &service, number);
             let body = json!({"Csr": pem::encode(pem::CERTIFICATE_REQUEST, &pending.csr()), "Slot": "alone"});
             let response = self.client.call(&host, put("/v1/carrack/sign", Some(body))).await;
+
             let text = match response {
                 Ok(response) if response.is_success() => {
                     drop(pending.receive(&self.shared, OPERATOR, &response));
@@ -77,6 +81,7 @@ impl LivenessChecker {
                     continue;
                 }
             };
+
             let name = datacenter_name(self.datacenter);
             self.shared.note(OPERATOR, Kind::State, format!("{name} has lost the primary, and {host} returned {text}"));
             self.shared.book().checked_without_primary.insert(self.datacenter);
@@ -97,27 +102,32 @@ impl LivenessChecker {
                     && issuer.not_after > context.replica.cluster_time()
             })
         };
+
         if response.status == 503 && self.is_halt_unknown(&state, context.replica.cluster_time(), response) {
             self.shared.mark(CoveragePoint::HaltUnknown);
             return true;
         }
+
         let names_primary = response.text().contains(&datacenter_name(PRIMARY));
         if response.status == 503 && names_primary && !is_live(&state) {
             self.shared.mark(CoveragePoint::RefusedWithoutPrimary);
             return true;
         }
+
         if response.status == 503
             && state.cluster().clock().is_too_far_ahead()
             && response.text().contains("clock set-back")
         {
             return true;
         }
+
         if response.status == 503
             && state.cluster().is_halted()
             && matches!(response.code.as_str(), "halted" | "halt_unknown")
         {
             return true;
         }
+
         let Some(staleness_max) = self.shared.scenario.federation.token_staleness_max else { return false };
         let is_stale = state.federation().replication_progress(Table::Tokens).last_contact.plus(staleness_max)
             < context.replica.cluster_time();
@@ -142,12 +152,14 @@ impl LivenessChecker {
             let host = any_server(&self.shared, self.datacenter, &mut self.random);
             let body = json!({"Name": name, "Rules": ""});
             let written = self.client.call(&host, put("/v1/acl/policy", Some(body))).await;
+
             let outcome =
                 written.as_ref().map_or_else(ToString::to_string, |response| format!("status {}", response.status));
             self.shared
                 .book()
                 .liveness_errors
                 .insert(self.datacenter, format!("the last write to {host} returned {outcome}"));
+
             if written.is_ok_and(|response| response.is_success()) {
                 let path = format!("/v1/acl/policy/name/{name}?consistent");
                 let call = ApiRequest { method: "GET", path: &path, body: None, within: RESPONSE_TIMEOUT };
@@ -159,6 +171,7 @@ impl LivenessChecker {
                     return;
                 }
             }
+
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -16,11 +16,13 @@ const AGENT_ACCOUNT: &str = "agent";
 impl Operator {
     /// Creates the service accounts, and an auth method that names each agent after its pod.
     pub(super) async fn create_node_auth_method(&mut self, datacenter: usize) -> Result<(), String> {
-        let (shared, deadline) = (self.shared.clone(), self.job_deadline());
+        let shared = self.shared.clone();
+        let deadline = self.job_deadline();
         let services = Vec::from_iter(shared.book().service_tokens.keys().cloned());
         for account in services.iter().map(String::as_str).chain([AGENT_ACCOUNT]) {
             shared.kubernetes.create_account(datacenter, account, shared.clock.micros());
         }
+
         let config = json!({
             "Host": Kubernetes::url(datacenter),
             "ServiceAccountJWT": shared.kubernetes.sign(datacenter, "reviewer", AUDIENCE),
@@ -28,6 +30,7 @@ impl Operator {
         });
         let method = json!({ "Name": NODE_AUTH_METHOD, "Type": "kubernetes", "Config": config });
         self.retry_until_success(datacenter, deadline, "PUT", "/v1/acl/auth-method", Some(method)).await?;
+
         for (operator, kind, name) in [("==", "node", "${pod.name}"), ("!=", "service", "${serviceaccount.name}")] {
             let selector = format!("serviceaccount.name {operator} {AGENT_ACCOUNT}");
             let rule =

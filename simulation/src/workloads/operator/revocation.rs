@@ -49,9 +49,11 @@ impl Operator {
     async fn revoke_issuer_under(&mut self, root: &Value) -> Result<(), String> {
         let deadline = self.optional_step_deadline();
         let status = self.retry_until_success(PRIMARY, deadline, "GET", "/v1/carrack/status", None).await?.json();
-        let issuers = status["Ca"]["Issuers"].as_array().into_iter().flatten().filter(|it| it["RootId"] == *root);
+        let issuers =
+            status["Ca"]["Issuers"].as_array().into_iter().flatten().filter(|issuer| issuer["RootId"] == *root);
         let issuers = Vec::from_iter(issuers);
         let issuer = issuers.choose(&mut self.random).ok_or("the root has no issuer")?;
+
         self.revoke("issuer-revocation", json!({"IssuerID": issuer["Id"], "Force": true})).await?;
         self.rotate_and_wait().await?;
         self.revoke_root(root).await
@@ -74,12 +76,15 @@ impl Operator {
     /// Revokes a removed server of a secondary through the API. The datacenters' leaders must complete the rest of the
     /// response without the operator.
     async fn revoke_server_of_secondary(&mut self) -> Result<(), String> {
-        let (count, deadline) = (self.shared.scenario.datacenters(), self.job_deadline());
+        let count = self.shared.scenario.datacenters();
+        let deadline = self.job_deadline();
         let secondary = if count > 1 { self.random.random_range(1..count) } else { Err("there is no secondary")? };
+
         if self.shared.members(secondary).len() < 4 {
             self.add_server(secondary, deadline).await?;
         }
         self.remove_server(secondary, FaultTarget::Any(1), deadline).await?;
+
         let node = self.removed_last(secondary)?.ok_or("no server has a record of a removed member")?;
         self.revoke("ca/server-revocation", json!({"Datacenter": datacenter_name(secondary), "NodeID": node.0})).await
     }
@@ -89,10 +94,12 @@ impl Operator {
     pub(super) async fn revoke_datacenter(&mut self, secondary: usize) -> Result<(), String> {
         let name = datacenter_name(secondary);
         if self.random.random_ratio(1, 2) {
-            let (path, deadline) = (format!("/v1/carrack/federation/{name}"), self.optional_step_deadline());
+            let path = format!("/v1/carrack/federation/{name}");
+            let deadline = self.optional_step_deadline();
             self.retry_until_success(PRIMARY, deadline, "DELETE", &path, None).await?;
         }
         self.revoke("ca/datacenter-revocation", json!({"Datacenter": name})).await?;
+
         // Each round revokes the tainted roots. The leader then taints the roots that cross-signed them.
         for _ in 0..3 {
             let status = self.settled_ca_status(self.optional_step_deadline()).await?;
@@ -106,8 +113,10 @@ impl Operator {
 
     async fn revoke(&mut self, route: &str, body: Value) -> Result<(), String> {
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
-        let (path, deadline) = (format!("/v1/carrack/{route}"), self.optional_step_deadline());
+        let path = format!("/v1/carrack/{route}");
+        let deadline = self.optional_step_deadline();
         let response = self.retry_until(PRIMARY, deadline, "PUT", &path, Some(body), is_decided).await?;
+
         sleep(PAUSE).await;
         if response.is_success() { Ok(()) } else { Err(response.text()) }
     }

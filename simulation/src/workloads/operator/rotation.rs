@@ -46,6 +46,7 @@ impl Operator {
         let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let roots = status["Roots"].as_array().ok_or("the CA status lists no roots")?;
         let active = roots.iter().find(|root| root["Phase"] == "active").ok_or("no root is active")?;
+
         let provider = if active["Provider"] == OUTSIDE { BUILTIN } else { OUTSIDE };
         self.begin_rotation(datacenter, json!({"KeyType": key.as_str(), "Provider": provider}), deadline).await
     }
@@ -75,6 +76,7 @@ impl Operator {
         let (kind, bits) = key.consul_type_and_bits();
         configuration["Config"]["PrivateKeyType"] = json!(kind);
         configuration["Config"]["PrivateKeyBits"] = json!(bits);
+
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let response = self.retry_until(datacenter, deadline, "PUT", path, Some(configuration), is_decided).await?;
         if response.is_success() { Ok(()) } else { Err(response.text()) }
@@ -84,9 +86,12 @@ impl Operator {
         let status = self.retry_until_success(datacenter, deadline, "GET", "/v1/carrack/ca", None).await?.json();
         let known = [&status["Rotation"]["ID"], &status["LastRotation"]["ID"]];
         let id = known.into_iter().find(|id| !id.is_null()).ok_or("there is no root rotation to roll back")?.clone();
+
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
-        let (path, body) = ("/v1/carrack/ca/rollback", Some(json!({ "ID": id, "GiveUp": true })));
+        let path = "/v1/carrack/ca/rollback";
+        let body = Some(json!({ "ID": id, "GiveUp": true }));
         let response = self.retry_until(datacenter, deadline, "PUT", path, body.clone(), is_decided).await?;
+
         // Simulate a second operator who has read the same status and sends the same rollback.
         if response.is_success() && self.random.random_ratio(1, 2) {
             self.retry_until(datacenter, deadline, "PUT", path, body, is_decided).await?;
@@ -100,8 +105,10 @@ impl Operator {
         if status["Rotation"]["CutOffIfForced"].as_array().is_some_and(|verifiers| !verifiers.is_empty()) {
             return Err("forcing the rotation would cut off verifiers".into());
         }
+
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
-        let (path, body) = (format!("/v1/carrack/ca/rotation/{id}"), json!({"Action": "force"}));
+        let path = format!("/v1/carrack/ca/rotation/{id}");
+        let body = json!({"Action": "force"});
         let response = self.retry_until(datacenter, deadline, "PUT", &path, Some(body), is_decided).await?;
         if response.is_success() { Ok(()) } else { Err(response.text()) }
     }

@@ -27,7 +27,7 @@ use crate::{
     client::ApiResponse,
     invariants::takeover::Subject,
     trace::Kind,
-    workloads::{StatusClient, standing},
+    workloads::{StatusClient, describe_hosts},
     world::{
         PRIMARY,
         server::Server,
@@ -54,6 +54,7 @@ pub(super) async fn form_by_join_secret(operator: &mut Operator) {
     let shared = operator.shared.clone();
     let servers = Vec::from_iter(shared.servers_of(PRIMARY).take(shared.scenario.servers));
     servers.iter().for_each(|server| server.will_form());
+
     for is_kill in [false, false, true] {
         let host = servers.choose(&mut operator.random).expect("the primary has no servers").host.clone();
         shared.order(if is_kill { DriverRequest::Kill(host) } else { DriverRequest::Start(host) });
@@ -62,8 +63,11 @@ pub(super) async fn form_by_join_secret(operator: &mut Operator) {
 }
 
 pub(super) async fn run(operator: Operator) -> turmoil::Result {
-    let (shared, formed_at) = (operator.shared.clone(), Instant::now());
-    let (members, backups, tokens) = ((0..shared.scenario.datacenters()).collect(), BTreeMap::new(), Vec::new());
+    let shared = operator.shared.clone();
+    let formed_at = Instant::now();
+    let members = (0..shared.scenario.datacenters()).collect();
+    let backups = BTreeMap::new();
+    let tokens = Vec::new();
     let status = StatusClient::new(&shared);
     let mut operator = ScriptedOperator {
         shared: shared.clone(),
@@ -87,8 +91,9 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         operator.run_with_takeovers().await
     };
     if let Err(violation) = result {
-        shared.violate(&violation.invariant, format!("{}; {}", violation.text, standing(&shared)));
+        shared.violate(&violation.invariant, format!("{}; {}", violation.text, describe_hosts(&shared)));
     }
+
     shared.book().takeover.is_finished = true;
     Ok(())
 }
@@ -114,15 +119,18 @@ impl ScriptedOperator {
             self.create_token(self.primary).await?;
         }
         self.add_partner().await?;
+
         for _ in 0..self.operator.random.random_range(1..=2) {
             for datacenter in self.members.clone() {
                 if self.backups.get(&datacenter).is_none_or(Vec::is_empty) || self.chance(3) {
                     self.back_up(datacenter).await?;
                 }
             }
+
             for _ in 0..self.operator.random.random_range(2..=6) {
                 self.change().await?;
             }
+
             self.lose_datacenter().await?;
         }
         Ok(())

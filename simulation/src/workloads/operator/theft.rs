@@ -23,14 +23,17 @@ impl Operator {
         if !is_outside {
             return Ok(());
         }
+
         let deadline = self.optional_step_deadline();
         let status = self.settled_ca_status(deadline).await?;
         for root in status["Roots"].as_array().into_iter().flatten().filter(|root| root["Tainted"].is_string()) {
-            let (path, body) = ("/v1/carrack/ca/root-revocation", json!({"RootID": root["ID"], "Force": true}));
+            let path = "/v1/carrack/ca/root-revocation";
+            let body = json!({"RootID": root["ID"], "Force": true});
             let is_decided =
                 |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
             self.retry_until(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         }
+
         self.rotate_to_outside().await
     }
 
@@ -66,8 +69,10 @@ impl Operator {
             }
             self.remove_server(PRIMARY, FaultTarget::Any(1), deadline).await?;
         }
+
         let node = self.removed_last(PRIMARY)?.ok_or("no server has a record of a removed member")?;
-        let (path, body) = ("/v1/carrack/ca/server-revocation", json!({"NodeID": node.0, "Reason": "stolen"}));
+        let path = "/v1/carrack/ca/server-revocation";
+        let body = json!({"NodeID": node.0, "Reason": "stolen"});
         let is_decided = |response: &ApiResponse| response.is_success() || REFUSAL_STATUSES.contains(&response.status);
         let response = self.retry_until(PRIMARY, deadline, "PUT", path, Some(body), is_decided).await?;
         if response.is_success() { Ok(()) } else { Err(response.text()) }

@@ -43,7 +43,8 @@ pub(super) async fn run_case(
     number: u32,
 ) {
     let service = format!("local-{}-{number}", worker.host);
-    let (accessor, secret) = (uuid(worker), uuid(worker));
+    let accessor = uuid(worker);
+    let secret = uuid(worker);
     worker.shared.saw(Observation::Client(ClientEvent::secret("a local token", &secret)));
     let collision = match worker.random.random_range(0..3) {
         _ if worker.datacenter == PRIMARY => TokenCollision::Nothing,
@@ -51,6 +52,7 @@ pub(super) async fn run_case(
         1 => TokenCollision::Id,
         _ => TokenCollision::Secret,
     };
+
     let body = json!({
         "AccessorID": accessor, "SecretID": secret, "Local": true, "ServiceIdentities": [{"ServiceName": service}],
     });
@@ -59,12 +61,14 @@ pub(super) async fn run_case(
     if !is_created {
         return;
     }
+
     let other = if collision == TokenCollision::Nothing {
         None
     } else {
         create_colliding_token(worker, collision, &accessor, &secret).await
     };
     sleep(worker.shared.scenario.think * worker.random.random_range(0..6)).await;
+
     holder.set_token(Some(secret.clone()));
     let host = worker.any_server();
     if let Some(found) = read_self(holder, &host).await
@@ -74,9 +78,11 @@ pub(super) async fn run_case(
         worker.shared.violate(NAME, text);
     }
     request_leaf_from(&worker.shared.clone(), worker.datacenter, holder, &host, &service).await;
+
     if collision != TokenCollision::Secret {
         present_in_other_datacenters(worker, remote_clients, &accessor, &secret).await;
     }
+
     delete(worker, &accessor, "").await;
     if let Some(other) = other {
         delete(worker, &other, &format!("?dc={}", datacenter_name(PRIMARY))).await;
@@ -109,12 +115,14 @@ async fn create_colliding_token(
         TokenCollision::Secret | TokenCollision::Nothing => (uuid(worker), secret.to_owned()),
     };
     worker.shared.saw(Observation::Client(ClientEvent::secret("a token that collides with a local one", &own_secret)));
+
     worker.client.set_token(worker.shared.operator_token());
     let body = json!({"AccessorID": own_accessor, "SecretID": own_secret, "Description": "like a local one"});
     let host = worker.any_server();
     let path = format!("/v1/acl/token?dc={}", datacenter_name(PRIMARY));
     let call = ApiRequest { method: "PUT", path: &path, body: Some(body), within: RESPONSE_TIMEOUT };
     let response = worker.client.call(&host, call).await;
+
     let is_created = response.as_ref().is_ok_and(ApiResponse::is_success);
     worker.shared.count_operation("create a token like a local one", is_created);
     // The caller must also delete a token whose creation has an unknown outcome.
@@ -155,7 +163,8 @@ async fn present_in_other_datacenters(
 
 async fn delete(worker: &mut Worker, accessor: &str, query: &str) {
     worker.client.set_token(worker.shared.operator_token());
-    let (host, path) = (worker.any_server(), format!("/v1/acl/token/{accessor}{query}"));
+    let host = worker.any_server();
+    let path = format!("/v1/acl/token/{accessor}{query}");
     let call = ApiRequest { method: "DELETE", path: &path, body: None, within: RESPONSE_TIMEOUT };
     let is_deleted = worker.client.call(&host, call).await.is_ok_and(|response| response.is_success());
     worker.shared.note(&worker.host, Kind::Client, format!("deleted token {accessor}{query}: {is_deleted}"));

@@ -28,6 +28,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
         Ed25519KeyPair::from_seed_unchecked(&PROVIDER_KEY_SEED).expect("failed to derive the identity provider's key");
     let public = URL_SAFE_NO_PAD.encode(provider_key.public_key());
     let keys = json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": public }] }).to_string();
+
     worker.client.set_token(worker.shared.operator_token());
     let config = json!({ "JWTValidationPubKeys": [keys], "ClaimMappings": { "sub": "service" } });
     let method = json!({ "Name": service, "Type": "jwt", "MaxTokenTTL": "1h", "Config": config });
@@ -37,6 +38,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     }
     let rule = json!({ "AuthMethod": service, "BindType": "service", "BindName": "${value.service}" });
     write(worker, "PUT", "/v1/acl/binding-rule", Some(rule)).await;
+
     // The validity period is wide enough for any simulated clock skew.
     let claims = json!({ "sub": service, "nbf": 1, "exp": 32_503_680_000_u64 }).to_string();
     let signed = [r#"{"alg":"EdDSA"}"#, &claims].map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
@@ -48,10 +50,12 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
         worker.shared.saw(Observation::Client(ClientEvent::secret("the token of a login", secret)));
         holder.set_token(Some(secret.to_owned()));
         request_leaf(worker, holder, &service).await;
+
         if write(worker, "DELETE", &format!("/v1/acl/auth-method/{service}"), None).await.is_some() {
             worker.shared.mark(CoveragePoint::AuthMethodDeleted);
         }
         request_leaf(worker, holder, &service).await;
     }
+
     sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
 }

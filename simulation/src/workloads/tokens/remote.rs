@@ -15,17 +15,24 @@ use crate::{
 /// Creates a global token with `?dc=`, reads with it in that secondary, and deletes it.
 pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
     let get = |path| ApiRequest { method: "GET", path, body: None, within: RESPONSE_TIMEOUT };
-    let (host, secondary) = (worker.any_server(), datacenter_name(PRIMARY + 1));
+    let host = worker.any_server();
+    let secondary = datacenter_name(PRIMARY + 1);
     worker.client.set_token(worker.shared.operator_token());
+
     let Ok(federation) = worker.client.call(&host, get("/v1/carrack/federation")).await else { return };
     let federation = if federation.is_success() { federation.json() } else { return };
     let mut datacenters = federation["Datacenters"].as_array().into_iter().flatten();
-    if !datacenters.any(|it| it["Name"] == *secondary && it["FeatureLevel"].as_u64() >= Some(TOKEN_DIGESTS.0.into())) {
+    if !datacenters.any(|datacenter| {
+        datacenter["Name"] == *secondary && datacenter["FeatureLevel"].as_u64() >= Some(TOKEN_DIGESTS.0.into())
+    }) {
         return;
     }
-    let (accessor, secret) = (uuid(worker), uuid(worker));
+
+    let accessor = uuid(worker);
+    let secret = uuid(worker);
     let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("the token secret is not a UUID"));
     worker.shared.saw(Observation::Client(chosen));
+
     let body = json!({ "AccessorID": accessor, "SecretID": secret, "Policies": [{ "Name": "global-management" }] });
     let [create, status, own] =
         ["acl/token", "carrack/remote/status", "acl/token/self"].map(|route| format!("/v1/{route}?dc={secondary}"));
@@ -37,5 +44,6 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
             worker.shared.mark(CoveragePoint::DigestAccepted);
         }
     }
+
     write(worker, "DELETE", &format!("/v1/acl/token/{accessor}?dc={secondary}"), None).await;
 }

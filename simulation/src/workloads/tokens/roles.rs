@@ -19,6 +19,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     let role = json!({ "Name": service, "ServiceIdentities": [{ "ServiceName": service }] });
     // Creating the role fails until the cluster's feature level supports roles.
     let Some(role) = write(worker, "PUT", "/v1/acl/role", Some(role)).await else { return };
+
     let token = json!({ "Description": service, "Roles": [{ "Name": service }] });
     if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await
         && let Some(secret) = token["SecretID"].as_str()
@@ -26,14 +27,17 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
         worker.shared.saw(Observation::Client(ClientEvent::secret("a token with a role", secret)));
         holder.set_token(Some(secret.to_owned()));
         request_leaf(worker, holder, &service).await;
+
         let path = format!("/v1/acl/role/{}", role["ID"].as_str().unwrap_or_default());
         if write(worker, "DELETE", &path, None).await.is_some() {
             worker.shared.mark(CoveragePoint::RoleDeleted);
         }
         request_leaf(worker, holder, &service).await;
+
         let path = format!("/v1/acl/token/{}", token["AccessorID"].as_str().unwrap_or_default());
         write(worker, "DELETE", &path, None).await;
     }
+
     sleep(worker.shared.scenario.think * worker.random.random_range(0..4)).await;
 }
 

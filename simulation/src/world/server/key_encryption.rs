@@ -40,6 +40,7 @@ impl Server {
         if !shared.scenario.has_key_encryption {
             return keys.settings();
         }
+
         let mut random = shared.seed.stream(&format!("wrapping key of {} at start {}", self.host, self.starts()));
         if keys.current == keys.last_started {
             keys.current = [None, Some(0), Some(1)][random.random_range(0..3)];
@@ -49,9 +50,11 @@ impl Server {
             let text = format!("changes its wrapping key from {:?} to {:?}", keys.last_started, keys.current);
             shared.note(&self.host, Kind::Process, text);
         }
+
         let changes = if keys.current.and(keys.last_started).is_some() { 1 } else { MIGRATION_CHANGES_MAX };
         let crashes = is_migration && random.random_ratio(2, 3);
         self.disk.crash_after_key_changes(crashes.then(|| random.random_range(0..changes)));
+
         self.process().wrapping_keys = keys;
         keys.settings()
     }
@@ -67,6 +70,7 @@ impl Server {
             (Ok(_), Some(_), None) => shared.mark(CoveragePoint::KeysDecrypted),
             _ => {}
         }
+
         if started.is_ok() {
             self.process().wrapping_keys.last_started = keys.current;
         }

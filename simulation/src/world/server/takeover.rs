@@ -30,7 +30,9 @@ impl Server {
     /// Makes the next process write the data directory from `backup`, and exit.
     pub fn will_recover(&self, backup: Arc<UnlockedBackup>) {
         let mut process = self.process();
-        (process.first_start, process.takeover.backup, process.takeover.join_primary) = (None, Some(backup), None);
+        process.first_start = None;
+        process.takeover.backup = Some(backup);
+        process.takeover.join_primary = None;
     }
 
     /// Returns whether the recovery that [`Self::will_recover`] requested has yet to finish.
@@ -55,7 +57,8 @@ impl Server {
 
     /// Returns the settings, and the start mode for an existing data directory.
     pub(super) fn arguments(&self) -> (Config, StartMode) {
-        let (mut config, process) = (self.config.clone(), self.process());
+        let mut config = self.config.clone();
+        let process = self.process();
         config.server_addresses.extend(process.takeover.server_addresses.iter().cloned());
         (config, process.takeover.join_primary.clone().map_or(StartMode::Restart, StartMode::Reattach))
     }
@@ -71,6 +74,7 @@ impl Server {
             later_roots: Vec::new(),
             key_encryption: self.process().wrapping_keys.settings(),
         };
+
         let recovered = loop {
             match recover(&backup, &options, ports).await {
                 // After an injected signing failure, the operator reruns `carrack snapshot recover`, as its error
@@ -83,6 +87,7 @@ impl Server {
             Ok(_) => shared.note(&self.host, Kind::Process, format!("is recovered from index {}", backup.head.index)),
             Err(error) => shared.violate("takeover_completes", format!("{}: {}", self.host, format_chain(&error))),
         }
+
         let mut process = self.process();
         (process.takeover.backup, process.phase) = (None, Phase::Off);
         true

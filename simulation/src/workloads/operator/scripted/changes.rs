@@ -18,8 +18,10 @@ const PARTNER: &str = "partner.example";
 impl ScriptedOperator {
     /// Makes one random change in the primary datacenter, such as a root rotation or a revocation.
     pub(super) async fn change(&mut self) -> Outcome {
-        let (primary, state) = (self.primary, state_of(&self.shared, self.primary)?);
+        let primary = self.primary;
+        let state = state_of(&self.shared, self.primary)?;
         let is_cross_signed = self.chance(2);
+
         match self.operator.random.random_range(0..9) {
             0 | 1 => {
                 self.create_token(primary).await?;
@@ -31,7 +33,7 @@ impl ScriptedOperator {
             }
             3 => {
                 let chain = self.shared.book().takeover.certificates.values().next().cloned().unwrap_or_default();
-                let Some(leaf) = chain.first().and_then(|it| CertificateFacts::read(it.as_bytes()).ok()) else {
+                let Some(leaf) = chain.first().and_then(|der| CertificateFacts::read(der.as_bytes()).ok()) else {
                     return Ok(());
                 };
                 self.withdraw(primary, Subject::Leaf(leaf.serial, leaf.not_after)).await?;
@@ -57,6 +59,7 @@ impl ScriptedOperator {
                 self.withdraw(primary, Subject::Root(former)).await?;
             }
         }
+
         self.pause(3).await;
         Ok(())
     }
@@ -64,6 +67,7 @@ impl ScriptedOperator {
     pub(super) async fn create_token(&mut self, primary: usize) -> Outcome<Subject> {
         let body = json!({"ServiceIdentities": [{"ServiceName": "web"}]});
         let created = self.request(primary, "PUT", "/v1/acl/token", Some(body)).await?;
+
         let accessor = created["AccessorID"].as_str().and_then(|id| id.parse().ok());
         let token = Subject::Token(AccessorId(accessor.ok_or_else(|| format!("a token has no accessor: {created}"))?));
         self.tokens.push(token.clone());
@@ -92,6 +96,7 @@ impl ScriptedOperator {
             }
             Subject::Root(id) => revoke("ca/root-revocation", json!({"RootID": id.to_string(), "Force": true})),
         };
+
         self.tokens.retain(|token| *token != subject);
         self.shared.book().takeover.withdrawals.entry(subject.clone()).or_default();
         let response = self.attempt(datacenter, method, &path, body).await?;
@@ -104,6 +109,7 @@ impl ScriptedOperator {
         let former = self.settled_root().await?;
         let body = json!({"ForceWithoutCrossSigning": !is_cross_signed});
         let response = self.attempt(self.primary, "PUT", "/v1/carrack/ca/rotation", Some(body)).await?;
+
         let active = self.settled_root().await?;
         self.note(format!("rotates from {former} to {active}: {} {}", response.status, response.text()));
         Ok(former)
@@ -122,8 +128,10 @@ impl ScriptedOperator {
     /// Waits until no rotation is running, and returns the active root.
     pub(super) async fn settled_root(&mut self) -> Outcome<KeyId> {
         let is_settled = |response: &ApiResponse| response.is_success() && response.json()["Rotation"].is_null();
-        let (primary, deadline) = (self.primary, Instant::now() + STEP_TIMEOUT);
+        let primary = self.primary;
+        let deadline = Instant::now() + STEP_TIMEOUT;
         let status = self.operator.retry_until(primary, deadline, "GET", "/v1/carrack/ca", None, is_settled).await?;
+
         let roots = status.json()["Roots"].as_array().cloned().unwrap_or_default();
         let id = |root: &Value| root["ID"].as_str()?.parse().ok();
         Ok(roots.iter().find(|root| root["Phase"] == "active").and_then(id).ok_or("no root is active".to_owned())?)
@@ -139,15 +147,19 @@ impl ScriptedOperator {
                 .ok_or(format!("{name} has no succession key"))
         };
         self.wait(COMPLETES, has_succession_key).await?;
+
         let deadline = Instant::now() + STEP_TIMEOUT;
         let archive = self.operator.retry_until_success(datacenter, deadline, "GET", "/v1/snapshot", None).await?.body;
+
         let unlock = || {
-            let (backup, key) = (Backup::verify(&archive)?, self.shared.scenario.recovery_key());
+            let backup = Backup::verify(&archive)?;
+            let key = self.shared.scenario.recovery_key();
             let state = backup.state()?;
             let secrets = secrets::recover((&backup, &state), &[key], &AgeSealer, &AwsLcKeyFactory);
             secrets.map(|secrets| UnlockedBackup { head: backup.head, state, secrets })
         };
         let backup = unlock().map_err(|error| format!("a backup cannot be opened: {error}"))?;
+
         self.note(format!("backs up {} at index {}", datacenter_name(datacenter), backup.head.index));
         self.backups.entry(datacenter).or_default().push(Arc::new(backup));
         Ok(())

@@ -45,6 +45,7 @@ impl ScriptedOperator {
         let members = self.shared.members(datacenter);
         let running = |_: &_| members[0].context().ok_or("the recovered server is not running".into());
         let state = self.wait(COMPLETES, running).await?.replica.state().state.clone();
+
         let revision = state.recovery().takeover().map_or(state.index(), |takeover| takeover.revision.0);
         if revision <= lost.index()
             || state.cluster().members().any(|member| member.node < lost.cluster().own_servers().next)
@@ -53,10 +54,13 @@ impl ScriptedOperator {
                 format!("the lost servers reached index {}, and the recovery has index {revision}", lost.index());
             return Err(violation("indexes_grow_across_recovery", text));
         }
+
         // The later steps read the datacenter's state from the entries that it has applied.
         self.wait(COMPLETES, |shared| state_of(shared, datacenter)).await?;
+
         let is_dropped = |record: &StateRecord| matches!(record.survival(), Survival { is_backed_up: false, .. });
-        let dropped = |state: &State| Vec::from_iter(state.to_records().filter(is_dropped).map(|it| format!("{it:?}")));
+        let dropped =
+            |state: &State| Vec::from_iter(state.to_records().filter(is_dropped).map(|record| format!("{record:?}")));
         let saved = dropped(backup);
         match dropped(&state).into_iter().find(|record| saved.contains(record)) {
             Some(record) => {
@@ -76,9 +80,12 @@ impl ScriptedOperator {
                         || context.replica.state().state.cluster().superseded_by().is_some()
                 })
             };
-            lost.iter().find(|server| !is_fenced(server)).map_or(Ok(()), |it| Err(format!("{} is not fenced", it.host)))
+            lost.iter()
+                .find(|server| !is_fenced(server))
+                .map_or(Ok(()), |server| Err(format!("{} is not fenced", server.host)))
         };
         self.wait("lost_servers_are_fenced", are_fenced).await?;
+
         // Query each server twice, because the first request may use a dead connection from before its restart.
         for server in lost.iter().chain(lost) {
             let csr = PendingLeafRequest::with_numbered_key(&self.shared, server.datacenter, "service-0", 0).csr();
@@ -86,6 +93,7 @@ impl ScriptedOperator {
             let Ok(response) = self.operator.clients[server.datacenter].call(&server.host, request).await else {
                 continue;
             };
+
             // A fenced server must respond with a 5xx status. A 4xx status would mean that this request is malformed.
             if response.status < 500 {
                 let text = format!("{} responded with {} {}", server.host, response.status, response.text());
@@ -120,9 +128,12 @@ impl ScriptedOperator {
         invariant: &str,
         is_expected: impl Fn(&[Value]) -> bool,
     ) -> Outcome<Vec<Value>> {
-        let problems = |it: &ApiResponse| it.json()["ProblemDetails"].as_array().cloned().unwrap_or_default();
-        let is_acceptable =
-            |it: &ApiResponse| it.is_success() && it.json()["Role"] == "leader" && is_expected(&problems(it));
+        let problems =
+            |response: &ApiResponse| response.json()["ProblemDetails"].as_array().cloned().unwrap_or_default();
+        let is_acceptable = |response: &ApiResponse| {
+            response.is_success() && response.json()["Role"] == "leader" && is_expected(&problems(response))
+        };
+
         let deadline = Instant::now() + STEP_TIMEOUT;
         let status =
             self.operator.retry_until(datacenter, deadline, "GET", "/v1/carrack/status", None, is_acceptable).await;
@@ -135,16 +146,20 @@ impl ScriptedOperator {
     pub(super) async fn converge(&mut self, taken_over: Option<&State>) -> Outcome {
         let is_merged = |problems: &[Value]| !has_problem(problems, &["handback_pending", "recovery_hold"]);
         let problems = self.wait_for_status(self.primary, COMPLETES, is_merged).await?;
-        let owed = self.shared.book().takeover.owed();
+
+        let withdrawn = self.shared.book().takeover.owed();
         let state = state_of(&self.shared, self.primary)?;
         // A revoked root that is active in the primary stays in the trust bundle until the operator replaces it.
         let is_reported =
-            |it: &Subject| matches!(it, Subject::Root(_)) && has_problem(&problems, &["root_compromised"]);
-        if let Some(subject) = owed.iter().find(|it| it.is_trusted_by(&state) && !is_reported(it)) {
+            |subject: &Subject| matches!(subject, Subject::Root(_)) && has_problem(&problems, &["root_compromised"]);
+        if let Some(subject) = withdrawn.iter().find(|subject| subject.is_trusted_by(&state) && !is_reported(subject)) {
             return Err(violation("revocation_survives_takeover", format!("the primary trusts {subject:?} again")));
         }
         self.check_withdrawals(false).await?;
-        for token in self.tokens.clone().iter().filter(|it| taken_over.is_some_and(|state| it.is_trusted_by(state))) {
+
+        for token in
+            self.tokens.clone().iter().filter(|token| taken_over.is_some_and(|state| token.is_trusted_by(state)))
+        {
             if !token.is_trusted_by(&state_of(&self.shared, self.primary)?) {
                 return Err(violation(
                     "valid_token_survives",
@@ -152,10 +167,12 @@ impl ScriptedOperator {
                 ));
             }
         }
+
         if self.chance(3) {
             self.settled_root().await?;
             self.replace_all_roots().await?;
         }
+
         let deadline = Instant::now() + STEP_TIMEOUT;
         while let Err(text) = self.repair_mesh().await? {
             if Instant::now() > deadline {
@@ -166,6 +183,7 @@ impl ScriptedOperator {
             }
             self.pause(4).await;
         }
+
         self.check_withdrawals(true).await?;
         self.shared.book().takeover.detached.retain(|datacenter| !self.members.contains(datacenter));
         self.wait(harm_is_reported::NAME, |shared| shared.book().harms.find_unreported().map_or(Ok(()), Err)).await?;
@@ -185,13 +203,15 @@ impl ScriptedOperator {
             self.replace_all_roots().await?;
             return Ok(Err(format!("the status still reports the problems {}", Value::from(problems))));
         }
+
         let roots = state_of(&self.shared, self.primary)?.roots().mesh().bundle();
         let anchors = Vec::from_iter(roots.iter().map(|root| &root.material.certificate));
-        let owed = self.shared.book().takeover.owed();
-        if let Some(subject) = owed.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {
+        let withdrawn = self.shared.book().takeover.owed();
+        if let Some(subject) = withdrawn.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {
             let text = format!("the status reports no problem, but a leaf that is forged with {subject:?} verifies");
             return Err(violation("status_reports_revoked_trust", text));
         }
+
         Ok(check_mesh(&self.shared, &self.members, &state_of(&self.shared, self.primary)?))
     }
 
@@ -199,8 +219,10 @@ impl ScriptedOperator {
     /// Roots and issuers are checked only after `repair_mesh`, because the operator must first replace a root that is
     /// in use.
     async fn check_withdrawals(&mut self, includes_keys: bool) -> Outcome {
-        let owed = self.shared.book().takeover.owed();
-        for (subject, datacenter) in owed.iter().flat_map(|it| self.members.clone().into_iter().map(move |at| (it, at)))
+        let withdrawn = self.shared.book().takeover.owed();
+        for (subject, datacenter) in withdrawn
+            .iter()
+            .flat_map(|subject| self.members.clone().into_iter().map(move |datacenter| (subject, datacenter)))
         {
             let (path, id, must_be_listed) = match subject {
                 Subject::Token(accessor) => ("/v1/acl/tokens", accessor.to_string(), false),
@@ -212,8 +234,10 @@ impl ScriptedOperator {
                 }
                 Subject::Root(_) | Subject::Issuer { .. } => continue,
             };
-            let is_in_effect =
-                |it: &ApiResponse| it.is_success() && String::from_utf8_lossy(&it.body).contains(&id) == must_be_listed;
+
+            let is_in_effect = |response: &ApiResponse| {
+                response.is_success() && String::from_utf8_lossy(&response.body).contains(&id) == must_be_listed
+            };
             let deadline = Instant::now() + STEP_TIMEOUT;
             self.operator.retry_until(datacenter, deadline, "GET", path, None, is_in_effect).await.map_err(|text| {
                 let text = format!("{} trusts {subject:?} again: {text}", datacenter_name(datacenter));

@@ -46,16 +46,20 @@ impl ScriptedOperator {
 
     async fn recover(&mut self, datacenter: usize) -> Outcome {
         // A secondary's backup from before a promotion names the former primary, and would need another reattachment.
-        let (primary, usable) = (datacenter_name(self.primary), self.backups.entry(datacenter).or_default());
+        let primary = datacenter_name(self.primary);
+        let usable = self.backups.entry(datacenter).or_default();
         usable.retain(|backup| backup.state.cluster().primary().is_none_or(|name| name.as_str() == primary));
         if usable.is_empty() {
             self.back_up(datacenter).await?;
         }
+
         // The operator usually finds an old backup first, and a newer one for the next recovery.
-        let (is_oldest, is_reused) = (self.chance(2), self.chance(4));
+        let is_oldest = self.chance(2);
+        let is_reused = self.chance(4);
         let backups = self.backups.get_mut(&datacenter).expect("the datacenter has no backup");
         let position = if is_oldest { 0 } else { self.operator.random.random_range(0..backups.len()) };
         let backup = if is_reused { backups[position].clone() } else { backups.remove(position) };
+
         let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs()).cloned();
         let before = state_of(&self.shared, datacenter)?;
         let mut lost = self.destroy(datacenter, Some(&backup)).await;
@@ -64,6 +68,7 @@ impl ScriptedOperator {
         lost.retain(|_| moves);
         // The backup may not list every lost server.
         lost.iter().for_each(|lost| server.add_server_address(&lost.host));
+
         server.signing.fail(false);
         server.will_recover(backup.clone());
         self.shared.order(DriverRequest::Wipe(server.host.clone()));
@@ -72,6 +77,7 @@ impl ScriptedOperator {
         let is_written = |_: &_| (!server.is_recovery_pending()).then_some(()).ok_or("not recovered".into());
         self.pause(1).await;
         self.wait(COMPLETES, is_written).await?;
+
         if moves {
             self.announce_address(&server);
             // Restart the old servers before the recovered one, so that agents and secondaries connect to the old
@@ -79,11 +85,13 @@ impl ScriptedOperator {
             lost.iter().for_each(|server| self.shared.order(DriverRequest::Start(server.host.clone())));
             self.pause(15).await;
         }
+
         // Sometimes stop the secondaries, so that agents reconnect first and the recovered primary times out waiting
         // for the secondaries' records.
-        let late = Vec::from_iter(self.secondaries().into_iter().flat_map(|it| self.shared.members(it)));
+        let late = Vec::from_iter(self.secondaries().into_iter().flat_map(|secondary| self.shared.members(secondary)));
         let late = if datacenter == self.primary && self.chance(2) { late } else { Vec::new() };
         self.stop(&late).await;
+
         let anchors = pem::encode_certificates(&backup.state.roots().server_trust_anchors());
         self.operator.clients[datacenter] = Client::new(&self.shared, &anchors, self.shared.operator_token());
         self.start(std::slice::from_ref(&server));
@@ -91,11 +99,13 @@ impl ScriptedOperator {
             self.pause(HANDBACK_HOLD_MAX.as_secs() * 2).await;
             self.start(&late);
         }
+
         self.check_recovered_state(datacenter, &before, &backup.state).await?;
         self.check_fenced(&lost).await?;
         self.check_peers_have_left(&lost).await?;
         self.stop(&lost).await;
         self.converge((datacenter == self.primary).then_some(&backup.state)).await?;
+
         if self.chance(3) {
             let spare = self.shared.servers_of(datacenter).find(|server| !server.belongs()).cloned();
             let spare = spare.expect("the datacenter has no spare host");
@@ -105,6 +115,7 @@ impl ScriptedOperator {
                 |shared: &_| is_voter(shared, &spare).then_some(()).ok_or(format!("the join failed: {joined:?}"));
             self.wait(COMPLETES, votes).await?;
         }
+
         self.shared.mark(CoveragePoint::DatacenterRecovered);
         Ok(())
     }
@@ -127,27 +138,33 @@ impl ScriptedOperator {
         self.members.remove(&former);
         let backups = self.backups.remove(&former).unwrap_or_default();
         self.backups.remove(&successor);
+
         let root = state_of(&self.shared, successor)?.root_after_promotion()?;
         let key = backups.iter().find_map(|backup| backup.root_key(&root.material)).map(String::from_utf8_lossy);
-        let (key, is_late) = (key.filter(|_| !self.chance(3)), self.chance(3));
+        let key = key.filter(|_| !self.chance(3));
+        let is_late = self.chance(3);
         let body = json!({"PrivateKey": key.as_ref().filter(|_| !is_late)});
         self.request(successor, "PUT", PROMOTION, Some(body)).await?;
         self.set_primary(successor);
         let promoted = state_of(&self.shared, successor)?;
+
         if let Some(key) = key.filter(|_| is_late) {
             self.pause(5).await;
             let body = json!({"RootID": root.material.id.to_string(), "PrivateKey": key});
             self.request(successor, "PUT", "/v1/carrack/ca/root-key", Some(body)).await?;
         }
+
         for other in self.secondaries() {
             self.promote_second(other).await?;
             self.reattach(other).await?;
         }
         self.converge(Some(&promoted)).await?;
         self.shared.mark(CoveragePoint::SecondaryPromoted);
+
         if self.chance(3) {
             return Ok(());
         }
+
         // The former primary comes back. It is either fenced first, or steps down when given the new primary's token.
         if self.chance(2) {
             self.check_fenced(&lost).await?;
@@ -166,32 +183,38 @@ impl ScriptedOperator {
         if state_of(&self.shared, other)?
             .federation()
             .datacenters()
-            .all(|it| it.name.as_str() != datacenter_name(self.primary))
+            .all(|datacenter| datacenter.name.as_str() != datacenter_name(self.primary))
         {
             return Ok(());
         }
+
         let stopped = if self.chance(2) { self.shared.members(self.primary) } else { Vec::new() };
         self.stop(&stopped).await;
-        let began_at = self.formed_at.elapsed();
+        let started_at = self.formed_at.elapsed();
         let response = self.attempt(other, "PUT", PROMOTION, Some(json!({}))).await?;
         self.start(&stopped);
         if state_of(&self.shared, other)?.cluster().primary().is_some() && !response.is_success() {
             return Ok(());
         }
-        let (name, now) = (datacenter_name(other), self.formed_at.elapsed());
+
+        let name = datacenter_name(other);
+        let now = self.formed_at.elapsed();
         let mut faults = self.shared.scenario.plan.iter();
-        if stopped.is_empty() && faults.all(|it| it.at > now || it.at + it.lasts + CALM_AFTER < began_at) {
+        if stopped.is_empty() && faults.all(|fault| fault.at > now || fault.at + fault.lasts + CALM_AFTER < started_at)
+        {
             let text = format!("{name} was promoted although it can reach the new primary");
             return Err(Violation { invariant: "one_primary_or_reported".into(), text });
         }
+
         self.note(format!("promotes {name} too"));
         self.shared.book().takeover.detached.insert(other);
         self.backups.remove(&other);
         if let Some(token) = self.tokens.choose(&mut self.operator.random).cloned() {
             self.withdraw(other, token).await?;
         }
+
         for primary in [self.primary, other] {
-            let is_reported = |problems: &[Value]| problems.iter().any(|it| it["Code"] == "second_primary");
+            let is_reported = |problems: &[Value]| problems.iter().any(|problem| problem["Code"] == "second_primary");
             self.wait_for_status(primary, "one_primary_or_reported", is_reported).await?;
         }
         self.shared.mark(CoveragePoint::TwoPrimariesMerged);
@@ -199,19 +222,22 @@ impl ScriptedOperator {
     }
 
     async fn reattach(&mut self, datacenter: usize) -> Outcome {
-        let (name, primary) = (datacenter_name(datacenter), datacenter_name(self.primary));
+        let name = datacenter_name(datacenter);
+        let primary = datacenter_name(self.primary);
         let body = json!({"Datacenter": name});
         let created = self.request(self.primary, "PUT", "/v1/carrack/federation/token", Some(body)).await?;
         let token = created["Token"].as_str().unwrap_or_default().parse().map_err(|error| format!("{error}"))?;
+
         let server = self.shared.members(datacenter).choose(&mut self.operator.random).cloned();
         let server = server.expect("the datacenter has no member servers");
         self.note(format!("reattaches {name} through {}", server.host));
         server.will_reattach(token);
         self.restart(&server.host);
         sleep(Duration::from_secs(1)).await;
+
         let is_attached = |shared: &_| {
             let state = state_of(shared, datacenter)?;
-            let is_attached = state.cluster().primary().is_some_and(|it| it.as_str() == primary)
+            let is_attached = state.cluster().primary().is_some_and(|current| current.as_str() == primary)
                 && !state.recovery().is_reattaching();
             let has_root = state.roots().mesh().active().is_some();
             (is_attached && has_root).then_some(()).ok_or(format!("{name} has not reattached to {primary}"))

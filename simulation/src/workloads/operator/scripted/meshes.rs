@@ -41,6 +41,7 @@ impl ScriptedOperator {
     pub(super) async fn run_with_proxies(&mut self) -> Outcome {
         let mut pods = self.install_meshes().await?;
         tokio::task::spawn_local(check_continuously(self.shared.clone()));
+
         for _ in 0..self.operator.random.random_range(3..=5) {
             match self.operator.random.random_range(0..8) {
                 0 => self.roll_back_under(&mut pods).await?,
@@ -48,6 +49,7 @@ impl ScriptedOperator {
                 2 | 3 => self.replace_stolen_issuer(&mut pods).await?,
                 _ => self.rotate_under(&mut pods).await?,
             }
+
             // A new pod gets a certificate under the new root immediately, and keeps the anchors of its deployment.
             if let Some(pod) = pods.iter_mut().choose(&mut self.operator.random).filter(|_| self.chance(2)) {
                 let anchors = self.shared.book().proxies.pods[&pod.name].anchors.clone();
@@ -68,6 +70,7 @@ impl ScriptedOperator {
             // The server refuses to create the auth method if an earlier attempt has already created it.
             self.attempt(datacenter, "PUT", "/v1/acl/auth-method", Some(method)).await?;
         }
+
         let both = [MeshKind::Linkerd, MeshKind::Istio];
         let meshes = [&both[..1], &both[1..], &both[..]][self.operator.random.random_range(0..3)];
         let mut pods = Vec::new();
@@ -75,12 +78,12 @@ impl ScriptedOperator {
             pods.push(Pod::new(mesh, self.operator.random.random_range(0..self.members.len()), number));
         }
         self.restart_pods(&mut pods, |_| true).await?;
+
         // Wait until the primary knows about every proxy, because a forced rotation does not wait for the secondaries
         // to report theirs.
         let are_known = |shared: &RunContext| {
             let known = state_of(shared, PRIMARY)?.meshes_without(&[], shared.clock.now());
-            let is_complete =
-                |it: &&OutdatedMesh| !matches!(it, OutdatedMesh::Istio(it) if it.count < PODS_PER_MESH as u64);
+            let is_complete = |mesh: &&OutdatedMesh| !matches!(mesh, OutdatedMesh::Istio(proxies) if proxies.count < PODS_PER_MESH as u64);
             (known.iter().filter(is_complete).count() == meshes.len())
                 .then_some(())
                 .ok_or("a proxy is not recorded yet".into())
@@ -105,11 +108,13 @@ impl ScriptedOperator {
             for datacenter in &self.members {
                 bundles.push(bundle(&state_of(shared, *datacenter)?));
             }
-            let is_replicated =
-                |it: &Vec<Der>| it.len() == bundles[0].len() && it.iter().all(|root| bundles[0].contains(root));
+            let is_replicated = |roots: &Vec<Der>| {
+                roots.len() == bundles[0].len() && roots.iter().all(|root| bundles[0].contains(root))
+            };
             bundles.iter().all(is_replicated).then(|| bundles[0].clone()).ok_or("the trust bundles differ".into())
         };
         let anchors = self.wait(COMPLETES, replicated_bundle).await?;
+
         for pod in pods.iter_mut().filter(|pod| is_selected(pod.mesh)) {
             self.restart_pod(pod, &anchors).await?;
         }
@@ -142,12 +147,13 @@ impl ScriptedOperator {
 
     /// Does what `carrack ca status` advises, until no rotation is running.
     async fn follow_rotation(&mut self, pods: &mut [Pod]) -> Outcome {
-        let began = Instant::now();
+        let started_at = Instant::now();
         loop {
             let rotation = self.request(PRIMARY, "GET", "/v1/carrack/ca", None).await?["Rotation"].take();
             if rotation.is_null() {
                 return Ok(());
             }
+
             if rotation["Paused"] == true {
                 self.shared.mark(CoveragePoint::RotationPausedForLinkerd);
                 self.restart_pods(pods, |mesh| mesh == MeshKind::Linkerd).await?;
@@ -155,12 +161,13 @@ impl ScriptedOperator {
                 self.attempt(PRIMARY, "PUT", &path, Some(json!({"Action": "resume"}))).await?;
             } else if rotation["OutdatedIstioProxies"] != 0 && !rotation["RootID"].is_null() {
                 self.shared.mark(CoveragePoint::RotationWaitedForIstio);
-                if began.elapsed() > ISTIO_PATIENCE {
+                if started_at.elapsed() > ISTIO_PATIENCE {
                     self.restart_pods(pods, |mesh| mesh == MeshKind::Istio).await?;
                     self.confirm("istio").await?;
                 }
             }
-            if began.elapsed() > STEP_TIMEOUT {
+
+            if started_at.elapsed() > STEP_TIMEOUT {
                 return Err(format!("the root rotation did not finish in time: {rotation}").into());
             }
             sleep(Duration::from_secs(1)).await;
@@ -176,6 +183,7 @@ impl ScriptedOperator {
             self.attempt(PRIMARY, "PUT", &format!("{ROTATION}/{id}"), Some(json!({"Action": "force"}))).await?;
         }
         self.settled_root().await?;
+
         for _ in 0..5 {
             let problems = self.current_problems().await?;
             let rejection = self.shared.book().proxies.find_rejection(self.shared.clock.now());
@@ -185,19 +193,23 @@ impl ScriptedOperator {
             }
             self.pause(10).await;
         }
+
         self.end_emergency(pods).await
     }
 
     /// Follows the manual's procedure for a stolen issuer key. Unless the status reports that a mesh still trusts a
     /// revoked root, no proxy may accept a leaf that is forged with a revoked key.
     async fn replace_stolen_issuer(&mut self, pods: &mut [Pod]) -> Outcome {
-        let (state, root) = (state_of(&self.shared, PRIMARY)?, self.settled_root().await?);
+        let state = state_of(&self.shared, PRIMARY)?;
+        let root = self.settled_root().await?;
         let Some(issuer) = state.issuance().issuers().find(|issuer| issuer.root == root) else { return Ok(()) };
         let stolen = [Subject::Issuer { id: issuer.id, root }, Subject::Root(root)];
+
         self.withdraw(PRIMARY, stolen[0].clone()).await?;
         self.rotate_under(pods).await?;
         self.shared.book().proxies.is_emergency = true;
         self.withdraw(PRIMARY, stolen[1].clone()).await?;
+
         for is_restarted in [false, true] {
             if is_restarted {
                 self.end_emergency(pods).await?;
@@ -207,8 +219,9 @@ impl ScriptedOperator {
                 self.shared.mark(CoveragePoint::MeshTrustedRevokedRoot);
                 continue;
             }
+
             let verifiers = Vec::from_iter(
-                self.shared.book().proxies.verifiers().map(|(name, it)| (name.clone(), it.anchors.clone())),
+                self.shared.book().proxies.verifiers().map(|(name, proxy)| (name.clone(), proxy.anchors.clone())),
             );
             for (name, anchors) in verifiers {
                 if let Some(key) =
@@ -225,7 +238,8 @@ impl ScriptedOperator {
     /// Returns the problems in a status that is at least as new as the primary's latest entry.
     async fn current_problems(&mut self) -> Outcome<Vec<Value>> {
         let index = state_of(&self.shared, PRIMARY)?.index();
-        let is_current = |it: &ApiResponse| it.is_success() && it.json()["AppliedIndex"].as_u64() >= Some(index);
+        let is_current =
+            |response: &ApiResponse| response.is_success() && response.json()["AppliedIndex"].as_u64() >= Some(index);
         let deadline = Instant::now() + STEP_TIMEOUT;
         let status =
             self.operator.retry_until(PRIMARY, deadline, "GET", "/v1/carrack/status", None, is_current).await?;
@@ -238,6 +252,7 @@ impl ScriptedOperator {
         self.restart_pods(pods, |_| true).await?;
         self.confirm("linkerd").await?;
         self.confirm("istio").await?;
+
         let codes = ["mesh_cut_off", "mesh_trusts_revoked_root"];
         self.wait_for_status(PRIMARY, COMPLETES, |problems| !has_problem(problems, &codes)).await?;
         self.shared.book().proxies.is_emergency = false;
