@@ -67,18 +67,26 @@ fn count_records(figures: &mut Figures, column: &str, state: &State) {
 }
 
 pub(crate) fn run(arguments: &AcmeArguments) -> anyhow::Result<()> {
-    let (cluster, mut figures) = (Cluster::form(3), Figures::default());
+    let cluster = Cluster::form(3);
+    let mut figures = Figures::default();
     let credentials =
-        Vec::from_iter((0..arguments.clients).map(|it| create_credential(&cluster, &format!("web-{it}"))));
-    let cpu_seconds =
-        || cluster.servers.iter().map(|it| Ok(usage(it.process_id())?.cpu_seconds)).sum::<anyhow::Result<f64>>();
+        Vec::from_iter((0..arguments.clients).map(|number| create_credential(&cluster, &format!("web-{number}"))));
+    let cpu_seconds = || {
+        cluster.servers.iter().map(|server| Ok(usage(server.process_id())?.cpu_seconds)).sum::<anyhow::Result<f64>>()
+    };
     let orders = f64::from(arguments.clients * arguments.orders);
+
     for round in 1..=arguments.repeat {
         progress(&format!("round {round}"));
-        let (start, cpu_before, cluster) = (wait::now(), cpu_seconds()?, &cluster);
+        let start = wait::now();
+        let cpu_before = cpu_seconds()?;
+        let cluster = &cluster;
         thread::scope(|scope| {
-            credentials.iter().for_each(|it| drop(scope.spawn(move || place_orders(cluster, it, arguments.orders))));
+            for credential in &credentials {
+                scope.spawn(move || place_orders(cluster, credential, arguments.orders));
+            }
         });
+
         figures.add("after the load", "orders per second", orders / start.elapsed().as_secs_f64());
         figures.add("after the load", "server CPU per order, ms", (cpu_seconds()? - cpu_before) * 1e3 / orders);
     }
@@ -88,6 +96,7 @@ pub(crate) fn run(arguments: &AcmeArguments) -> anyhow::Result<()> {
     cluster.carrack(&["snapshot", "save", &file.display().to_string()]).expect_output();
     let mut state = Backup::verify(&fs::read(file)?)?.state()?;
     count_records(&mut figures, "after the load", &state);
+
     let end = state.now().plus(ORDER_TTL + 6 * IDLE_ENTRY_INTERVAL);
     while state.now() < end {
         let before = state.now();
@@ -95,5 +104,6 @@ pub(crate) fn run(arguments: &AcmeArguments) -> anyhow::Result<()> {
         ensure!(state.now() > before, "cluster time does not advance");
     }
     count_records(&mut figures, "61 minutes later", &state);
+
     figures.print(arguments.json)
 }

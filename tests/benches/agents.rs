@@ -76,15 +76,18 @@ struct Change {
 
 pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
     let mut cluster = Cluster::form(4);
-    let (hosts, tokens) = (join(&mut cluster, arguments.connections)?, tokens(&cluster)?);
+    let hosts = join(&mut cluster, arguments.connections)?;
+    let tokens = tokens(&cluster)?;
     let server = cluster.server(SERVER);
-    let (grpc, process) = (server.grpc.to_string(), server.process_id());
+    let grpc = server.grpc.to_string();
+    let process = server.process_id();
     let roots = ServerRoots::from_pem(&std::fs::read_to_string(server.data_directory().join("server-ca.pem"))?)?;
     let bench = Bench {
         client: cluster.any().client().with_token(&cluster.token),
         tracker: Arc::default(),
         streams: arguments.streams,
     };
+
     runtime().block_on(async {
         let before = memory(process)?.resident_mib;
         let mut channels = Vec::new();
@@ -93,9 +96,11 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
         }
         sleep(Duration::from_secs(2)).await;
         let connected = memory(process)?.resident_mib;
+
         let mut running = JoinSet::new();
         for number in 0..arguments.streams {
-            let (channel, token) = (channels[number % channels.len()].clone(), tokens[number % tokens.len()]);
+            let channel = channels[number % channels.len()].clone();
+            let token = tokens[number % tokens.len()];
             let destinations =
                 vec![SHARED_DESTINATION.to_owned(), format!("service-{}", number % arguments.destinations)];
             running.spawn(follower::follow(channel, token, destinations, bench.tracker.clone()));
@@ -103,9 +108,11 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
         within("the streams to open", bench.tracker.open(bench.streams)).await?;
         sleep(Duration::from_secs(2)).await;
         let open = memory(process)?.resident_mib;
+
         let started = Instant::now();
         within("the streams to receive their initial state", bench.tracker.complete(bench.streams)).await?;
         let sync_seconds = started.elapsed().as_secs_f64();
+
         let used = usage(process)?.cpu_seconds;
         sleep(IDLE_PERIOD).await;
         let cost = Cost {
@@ -115,6 +122,7 @@ pub(crate) fn run(arguments: &AgentsArguments) -> anyhow::Result<()> {
             subscription_bytes: (memory(process)?.resident_mib - open) * f64::from(1 << 20) / count(bench.streams),
             idle_cpu: (usage(process)?.cpu_seconds - used) / IDLE_PERIOD.as_secs_f64(),
         };
+
         let changes = bench.changes(&cluster).await?;
         print(arguments, &cost, &changes)
     })
@@ -176,6 +184,7 @@ impl Bench {
                 Update::Intentions(update) => update.intentions.iter().any(|row| contains(row, mark.as_bytes())),
                 _ => false,
             });
+
             let path = format!("/v1/connect/intentions/exact?source=web&destination={SHARED_DESTINATION}");
             all.extend(self.change("PUT", &path, Some(&body), matcher).await?);
         }
@@ -190,6 +199,7 @@ impl Bench {
             let leaf = leaf.map_err(anyhow::Error::msg)?.json();
             let serial = leaf["SerialNumber"].as_str().context("the leaf has no SerialNumber")?.to_owned();
             let bytes = serial.split(':').map(|byte| u8::from_str_radix(byte, 16)).collect::<Result<Vec<u8>, _>>()?;
+
             let matcher: UpdateMatcher = Arc::new(move |update| match update {
                 Update::Revoked(update) => update.serials.iter().any(|serial| contains(serial, &bytes)),
                 _ => false,
@@ -209,6 +219,7 @@ impl Bench {
             Update::Bundle(update) => !update.servers.contains(&gone),
             _ => false,
         });
+
         let path = format!("/v1/carrack/members/{}", removed.name);
         let all = self.change("DELETE", &path, None, matcher).await?;
         Ok(Change { what: "a new bundle", latencies: Latencies::new(all) })
@@ -226,6 +237,7 @@ impl Bench {
         let started = Instant::now();
         let response = self.client.send_async(method, path, body).await.map_err(anyhow::Error::msg)?;
         ensure!(response.status == 200, "{method} {path} failed: {} {}", response.status, response.body);
+
         let arrivals = within("a change to reach every stream", self.tracker.arrivals(self.streams)).await?;
         Ok(arrivals.into_iter().map(|at| at.duration_since(started)).collect())
     }
@@ -267,12 +279,14 @@ fn print(arguments: &AgentsArguments, cost: &Cost, changes: &[Change]) -> anyhow
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
+
     println!("{streams} streams over {connections} connections, initial sync took {:.1} s", cost.sync_seconds);
     println!(
         "server memory: {:.0} KiB per connection, {:.0} bytes per stream, {:.0} bytes for its subscriptions",
         cost.connection_kib, cost.stream_bytes, cost.subscription_bytes
     );
     println!("idle server CPU: {:.1} % of a core\n", cost.idle_cpu * 100.0);
+
     let mut table = Table::new();
     table.set_header(["propagation to the streams", "min ms", "p50 ms", "p99 ms", "max ms"]);
     for change in changes {

@@ -70,12 +70,14 @@ struct DecisionLatencies {
 
 pub(crate) fn run(arguments: &AuthorizeArguments) -> anyhow::Result<()> {
     let decided = [1, 100, 10_000].map(decide).into_iter().collect::<anyhow::Result<Vec<_>>>()?;
+
     let cluster = Cluster::form(3);
     let directory = tempfile::tempdir()?;
     let agent = started_agent(&cluster, directory.path())?;
     let setup = Setup::new(&cluster)?;
     let server = cluster.any();
     let targets = [("agent", agent.http, agent.process_id()), ("server", server.http, server.process_id())];
+
     let runtime = http_load::runtime()?;
     let mut lines = Vec::new();
     for (role, address, process) in targets {
@@ -89,6 +91,7 @@ pub(crate) fn run(arguments: &AuthorizeArguments) -> anyhow::Result<()> {
             }
         }
     }
+
     let decision = (AUTHORIZE, server.client().with_token(&setup.token), serde_json::from_str(&setup.body)?);
     let compared = namespaces::compare(&cluster, &arguments.full, &decision)?;
     print(arguments.json, &decided, &lines, &compared)
@@ -98,6 +101,7 @@ pub(crate) fn run(arguments: &AuthorizeArguments) -> anyhow::Result<()> {
 pub(crate) fn started_agent(cluster: &Cluster, directory: &std::path::Path) -> anyhow::Result<Agent> {
     let created = cluster.any().carrack(&cluster.token, &["token", "agent", "--node", "bench", "--format", "json"]);
     let token = created.expect_json()["Token"].as_str().context("the output has no Token")?.to_owned();
+
     let mut agent = Agent::new("bench", directory);
     agent.start(Some(&token));
     agent.wait_until_ready();
@@ -119,10 +123,12 @@ impl Setup {
             let put = client.send("PUT", &path, Some(&json!({ "Action": action }))).map_err(anyhow::Error::msg)?;
             ensure!(put.status == 200, "cannot write an intention: {} {}", put.status, put.body);
         }
+
         let identity = json!({ "ServiceIdentities": [{ "ServiceName": "db" }] });
         let created = client.send("PUT", "/v1/acl/token", Some(&identity)).map_err(anyhow::Error::msg)?.json();
         let token = created["SecretID"].as_str().context("the new token has no SecretID")?.to_owned();
         cluster.wait_until_known(&token);
+
         let status = cluster.any().status(&cluster.token).map_err(anyhow::Error::msg)?;
         let domain = status["TrustDomain"].as_str().context("the status has no TrustDomain")?;
         let body = json!({
@@ -166,6 +172,7 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
     let names = (0..sources).map(|number| Party::parse("source", &format!("web-{number}")));
     let rows = names.map(|name| Ok(allow(name?, Party::Service(target.clone()))));
     let rows = IntentionsBySource::new(rows.collect::<anyhow::Result<Vec<Intention>>>()?);
+
     let trust_domain: TrustDomain = "bench.carrack".parse()?;
     let source = Name::parse("source", &format!("web-{}", sources / 2))?;
     let client =
@@ -190,6 +197,7 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
         issuers: &[],
         now: Timestamp(1_800_000_000_000),
     };
+
     let decide = || {
         authorize(
             black_box(&rows).matching(black_box(&Source::from(&source))),
@@ -198,6 +206,7 @@ fn decide(sources: usize) -> anyhow::Result<DecisionLatencies> {
         )
     };
     ensure!(decide().is_allowed, "expected the decision to allow the connection, but it denied it");
+
     let sample = |_| {
         let started = Instant::now();
         for _ in 0..BATCH_SIZE {
@@ -284,10 +293,12 @@ fn print(
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
+
     println!("in-process decision, by number of sources of the destination:");
     for one in decided {
         println!("  {:>6} sources  p50 {:.0} ns, p99 {:.0} ns", one.sources, one.nanoseconds(50), one.nanoseconds(99));
     }
+
     let mut table = Table::new();
     table.set_header(["target", "path", "clients", "/s", "/ limit", "p50 ms", "p99 ms", "CPU us", "refused"]);
     for pair in lines.chunks(2) {

@@ -55,13 +55,15 @@ pub(crate) struct BackupArguments {
 
 #[expect(clippy::print_stdout, reason = "the result of a command")]
 pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
-    let (directory, key) = (tempfile::tempdir()?, AgeSealer.generate()?);
+    let directory = tempfile::tempdir()?;
+    let key = AgeSealer.generate()?;
     let [backup, key_file] =
         ["bench.snap", "recovery.key"].map(|name| directory.path().join(name).display().to_string());
     fs::write(&key_file, key.expose_text())?;
     let recipient = key.recipient().to_string();
     let mut cluster = Cluster::form_with(3, &["--recovery-recipient", &recipient, "--trust-domain", TRUST_DOMAIN]);
     let certificates = fill(&cluster, arguments)?;
+
     let intentions = |method, body| {
         let client = cluster.any().client().with_token(&cluster.token);
         (0..INTENTIONS).try_for_each(|number| {
@@ -75,7 +77,9 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
     intentions("PUT", Some(&allow))?;
 
     let save = || cluster.leader_server().command(&cluster.token, &["snapshot", "save", &backup]);
-    let (save_seconds, bytes) = (seconds(save())?, fs::metadata(&backup)?.len());
+    let save_seconds = seconds(save())?;
+    let bytes = fs::metadata(&backup)?.len();
+
     let duration = Duration::from_secs(arguments.seconds);
     let idle = issue(&cluster, arguments.clients, duration)?;
     let end = wait::now() + duration;
@@ -86,14 +90,17 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
         (issue(&cluster, arguments.clients, duration), saves.join())
     });
     let saves = saves.ok().context("the thread that saves has panicked")??;
+
     intentions("DELETE", None)?;
     let restore_seconds = seconds(cluster.leader_server().command(&cluster.token, &["snapshot", "restore", &backup]))?;
 
     cluster.kill_all();
-    let (mut server, began) = (Server::new("recovered", directory.path()), wait::now());
+    let mut server = Server::new("recovered", directory.path());
+    let started_at = wait::now();
     let recover_seconds = seconds(server.recover_command(&backup, &key_file))?;
     server.start(Start::Again);
     server.wait_until_ready();
+
     let figures = json!({
         "certificates": certificates,
         "tokens": arguments.tokens,
@@ -104,7 +111,7 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
         "p99_ms_during_saves": during_saves?.percentile_ms(99),
         "restore_seconds": restore_seconds,
         "recover_seconds": recover_seconds,
-        "recover_until_ready_seconds": began.elapsed().as_secs_f64(),
+        "recover_until_ready_seconds": started_at.elapsed().as_secs_f64(),
     });
     println!("{}", serde_json::to_string_pretty(&figures)?);
     Ok(())
@@ -112,19 +119,20 @@ pub(crate) fn run(arguments: &BackupArguments) -> anyhow::Result<()> {
 
 /// Creates the tokens and certificates, and returns the number of certificates.
 fn fill(cluster: &Cluster, arguments: &BackupArguments) -> anyhow::Result<usize> {
-    let (client, next) = (cluster.leader_server().client().with_token(&cluster.token), Arc::new(AtomicUsize::new(0)));
+    let client = cluster.leader_server().client().with_token(&cluster.token);
+    let next = Arc::new(AtomicUsize::new(0));
     let clients = (0..FILLING_CLIENTS).map(|_| create_service_tokens(client.clone(), next.clone(), arguments.tokens));
     runtime().block_on(try_join_all(clients))?;
     issue_at_least(cluster, arguments.certificates)
 }
 
-/// Issues at least `wanted` certificates, and returns their number.
+/// Issues at least `minimum` certificates, and returns their number.
 #[expect(clippy::print_stderr, reason = "filling takes minutes")]
-pub(crate) fn issue_at_least(cluster: &Cluster, wanted: usize) -> anyhow::Result<usize> {
+pub(crate) fn issue_at_least(cluster: &Cluster, minimum: usize) -> anyhow::Result<usize> {
     let mut certificates = 0;
-    while certificates < wanted {
+    while certificates < minimum {
         certificates += issue(cluster, FILLING_CLIENTS, FILLING_ROUND)?.count();
-        eprintln!("issued {certificates} of {wanted} certificates");
+        eprintln!("issued {certificates} of {minimum} certificates");
     }
     Ok(certificates)
 }
@@ -135,10 +143,12 @@ fn issue(cluster: &Cluster, clients: usize, duration: Duration) -> anyhow::Resul
         cluster.carrack(&["acl", "token", "create", "--service-identity", "bench", "--format", "json"]).expect_json();
     let token = token["SecretID"].as_str().context("the new token has no SecretID")?;
     cluster.wait_until_known(token);
+
     let roots = ServerRoots::from_pem(&fs::read_to_string(cluster.any().data_directory().join("server-ca.pem"))?)?;
     let id = SpiffeId::service(TRUST_DOMAIN.parse()?, Name::parse("dc", "dc1")?, Name::parse("service", "bench")?);
     // The clients share their CSRs, because generating keys for each would take longer than issuing.
     let csrs = csrs(&id)?;
+
     let results = runtime().block_on(async {
         let mut ready = Vec::new();
         for server in cluster.servers.iter().cycle().take(clients) {
@@ -149,18 +159,19 @@ fn issue(cluster: &Cluster, clients: usize, duration: Duration) -> anyhow::Resul
             ready.into_iter().map(|(client, csrs)| tokio::spawn(client::run(client, token.into(), csrs, end)));
         anyhow::Ok(try_join_all(running).await?)
     })?;
+
     let latencies = Latencies::new(results.iter().flat_map(|client| client.latencies.clone()).collect());
     ensure!(
         latencies.count() > 0,
         "no certificate was issued: {:?}",
-        results.iter().find_map(|it| it.refusals.first())
+        results.iter().find_map(|client| client.refusals.first())
     );
     Ok(latencies)
 }
 
 /// Runs a command that must succeed, and returns its duration in seconds.
 fn seconds(command: Carrack) -> anyhow::Result<f64> {
-    let began = wait::now();
+    let started_at = wait::now();
     command.run().output_or_reason().map_err(anyhow::Error::msg)?;
-    Ok(began.elapsed().as_secs_f64())
+    Ok(started_at.elapsed().as_secs_f64())
 }

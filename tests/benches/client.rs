@@ -25,17 +25,19 @@ pub(crate) async fn run(
 ) -> ClientResults {
     let mut results = ClientResults::default();
     for csr in csrs.iter().cycle() {
-        let began = Instant::now();
-        if began >= end {
+        let started_at = Instant::now();
+        if started_at >= end {
             break;
         }
+
         let mut request = Request::new(SignRequest { csr: csr.clone(), slot: String::new() });
         match token.parse() {
             Ok(value) => drop(request.metadata_mut().insert("x-consul-token", value)),
             Err(error) => results.refusals.push(format!("the token is not a valid gRPC metadata value: {error}")),
         }
+
         match client.sign(request).await {
-            Ok(_) => results.latencies.push(began.elapsed()),
+            Ok(_) => results.latencies.push(started_at.elapsed()),
             Err(status) => results.refusals.push(status.to_string()),
         }
     }

@@ -54,18 +54,24 @@ pub(crate) fn run(arguments: &CrlsArguments) -> anyhow::Result<()> {
         steps().all(|(entries, previous)| (previous + SAMPLES..=CRL_ENTRIES_MAX).contains(entries)),
         "--entries must ascend in steps of at least {SAMPLES}, up to {CRL_ENTRIES_MAX}"
     );
-    let (cluster, agents) = (Cluster::form(3), usize::from(arguments.agents));
-    let (operator, tracker) = (cluster.any().client().with_token(&cluster.token), Arc::new(StreamTracker::with_crls()));
+
+    let cluster = Cluster::form(3);
+    let agents = usize::from(arguments.agents);
+    let operator = cluster.any().client().with_token(&cluster.token);
+    let tracker = Arc::new(StreamTracker::with_crls());
     progress("joining agents");
     let fleet = Fleet::connect(&cluster, agents, tracker.clone())?;
-    let (bench, mut figures) = (Bench { cluster, operator, tracker, agents }, Figures::default());
+    let bench = Bench { cluster, operator, tracker, agents };
+    let mut figures = Figures::default();
     bench.wait_for_acknowledgements("")?;
+
     let result = steps().try_for_each(|(entries, previous)| {
         let column = format!("{entries} entries");
         progress(&format!("measuring with {column}"));
         bench.add_entries(entries - previous - SAMPLES)?;
         (0..SAMPLES).try_for_each(|_| bench.time_revocation(&mut |row, value| figures.add(&column, row, value)))
     });
+
     // Print the partial results even if the benchmark failed, because they took minutes to measure.
     figures.print(arguments.json)?;
     fleet.disconnect().and(result)
@@ -85,10 +91,13 @@ impl Bench {
         if count == 0 {
             return Ok(());
         }
+
         let token = put(&self.operator, "/v1/acl/token", &json!({ "Policies": [{ "Name": "global-management" }] }))?;
-        let (holder, accessor) = (self.operator.with_token(&text(&token, "/SecretID")?), text(&token, "/AccessorID")?);
+        let holder = self.operator.with_token(&text(&token, "/SecretID")?);
+        let accessor = text(&token, "/AccessorID")?;
         let serials = stream::iter(0..count).map(|_| issue(&holder)).buffer_unordered(CLIENTS);
         runtime().block_on(serials.try_collect::<Vec<_>>())?;
+
         let revoked = self.cluster.carrack(&["leaf", "revoke", "--accessor", &accessor, "--watch", "--timeout", "5m"]);
         ensure!(revoked.code == Some(0), "cannot revoke {count} certificates: {}", revoked.errors);
         Ok(())
@@ -97,21 +106,27 @@ impl Bench {
     fn time_revocation(&self, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
         let serial = runtime().block_on(issue(&self.operator))?;
         thread::sleep(PAUSE);
+
         let servers = Vec::from_iter(self.cluster.servers.iter().map(Server::process_id));
-        let (signed, own) = (self.count_signed_crls()?, [std::process::id()]);
-        let (server_cpu, own_cpu) = (cpu_seconds(&servers)?, cpu_seconds(&own)?);
+        let signed = self.count_signed_crls()?;
+        let own = [std::process::id()];
+        let server_cpu = cpu_seconds(&servers)?;
+        let own_cpu = cpu_seconds(&own)?;
+
         // Searching each agent's CRL for the serial number would take CPU time from the servers.
         self.tracker.expect(Arc::new(|update| matches!(update, Update::CrlsComplete(_))));
         let command = self.cluster.any().command(&self.cluster.token, &["leaf", "revoke", &serial]);
-        let began = Instant::now();
+        let started_at = Instant::now();
         let revocation = thread::spawn(|| command.run().output_or_reason());
-        let acknowledged = self.wait_for_acknowledgements(&serial).map(|()| began.elapsed());
+        let acknowledged = self.wait_for_acknowledgements(&serial).map(|()| started_at.elapsed());
         revocation.join().expect("the revocation thread panicked").map_err(Error::msg)?;
         let acknowledged = acknowledged?;
+
         let arrivals = runtime()
             .block_on(async { timeout(wait::DEFAULT_TIMEOUT, self.tracker.arrivals(self.agents)).await })??;
         ensure!(self.count_signed_crls()? == signed + 1, "an unrelated CRL was signed during the measurement");
-        let arrivals = Latencies::new(arrivals.into_iter().map(|at| at.duration_since(began)).collect());
+
+        let arrivals = Latencies::new(arrivals.into_iter().map(|at| at.duration_since(started_at)).collect());
         add("first agent has the CRL, ms", arrivals.percentile_ms(0));
         add("half of the agents have the CRL, ms", arrivals.percentile_ms(50));
         add("all agents have the CRL, ms", arrivals.percentile_ms(100));

@@ -19,7 +19,8 @@ impl Samples {
     }
 
     fn summary(&self) -> String {
-        let (median, (min, max)) = (self.median(), self.range());
+        let median = self.median();
+        let (min, max) = self.range();
         let digits = usize::from(median < 100.0) + usize::from(median < 10.0);
         match self.0.len() {
             1 => format!("{median:.digits$}"),
@@ -43,6 +44,7 @@ impl Figures {
                 names.push(name.into());
             }
         }
+
         let samples = self.cells.entry(column.into()).or_default().entry(row.into()).or_insert(Samples(Vec::new()));
         samples.0.push(value);
         samples.0.sort_by(f64::total_cmp);
@@ -60,6 +62,7 @@ impl Figures {
             println!("{}", serde_json::to_string_pretty(&self.cells)?);
             return Ok(());
         }
+
         let mut table = Table::new();
         table.load_style(ASCII_MARKDOWN);
         table.set_header(std::iter::once("median (range)").chain(self.columns.iter().map(String::as_str)));
@@ -88,6 +91,7 @@ mod tests {
         [900.0, 100.0, 300.0, 200.0].into_iter().for_each(|value| figures.add("b", "rate", value));
         figures.add("a", "rate", 1.234);
         figures.add("c", "other", 1.0);
+
         let row = Vec::from_iter(figures.row("rate").map(|(column, samples)| (column, samples.map(Samples::summary))));
         assert_eq!(row, [("b", Some("250 (100 to 900)".into())), ("a", Some("1.23".into())), ("c", None)]);
     }

@@ -159,17 +159,19 @@ impl StreamTracker {
 /// Runs one agent stream until it closes. The stream subscribes to the trust bundle, an ACL token, the intentions of
 /// `destinations` and the revoked certificates, and acknowledges each trust bundle.
 pub(crate) async fn follow(channel: Channel, token: Uuid, destinations: Vec<String>, tracker: Arc<StreamTracker>) {
-    let (crls, problems) = (CrlSubscriptions::default(), LeafFileProblems::default());
+    let crls = CrlSubscriptions::default();
+    let problems = LeafFileProblems::default();
     let subscriber = tracker.wants_crls.then(|| crls.subscribe("files:/etc/nginx/tls", false));
     let result = tokio::select! {
         result = run(channel.clone(), token, destinations, subscriber, &tracker) => result,
         () = crls.report(&problems, |report| send_report(channel.clone(), report)), if tracker.wants_crls => return,
     };
-    let ended = match result {
+
+    let reason = match result {
         Ok(()) => "the server closed the stream".to_owned(),
         Err(error) => format!("{error:#}"),
     };
-    tracker.ended.lock().unwrap_or_else(PoisonError::into_inner).push(ended);
+    tracker.ended.lock().unwrap_or_else(PoisonError::into_inner).push(reason);
     tracker.changed.notify_one();
 }
 
@@ -178,7 +180,9 @@ async fn send_report(channel: Channel, report: SubscriberReport) -> Result<Revis
         CrlSubscriber { name: report.name, acknowledged: report.acknowledged.0, expires_at_ms: report.expires_at.0 };
     let call = |request| async move { AgentsClient::new(channel).subscribe_to_crls(request).await };
     let admission = call_with_timeout(REPORT_TIMEOUT, request, call).await;
-    admission.map(|it| Revision(it.revision)).map_err(|status| ReportError::Unavailable(status.to_string()))
+    admission
+        .map(|admission| Revision(admission.revision))
+        .map_err(|status| ReportError::Unavailable(status.to_string()))
 }
 
 async fn run(
@@ -196,39 +200,41 @@ async fn run(
     let mut responses = client.follow(request).await?.into_inner();
     next(&mut responses).await?.context("the stream closed before its first message")?;
     tracker.count(&tracker.open);
+
     tracker.may_subscribe.subscribe().wait_for(|may_subscribe| *may_subscribe).await?;
     let mut subscriptions = vec![What::Bundle(Nothing {}), What::Token(token.as_bytes().to_vec().into())];
     subscriptions.extend(destinations.into_iter().map(What::Destination));
     subscriptions.push(What::Revoked(Nothing {}));
-    let (mut missing, mut last) = (BTreeSet::new(), 0);
+    let mut missing = BTreeSet::new();
+    let mut last = 0;
     for (number, what) in (BUNDLE..).zip(subscriptions) {
         missing.insert(number);
-        ask(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
+        send(&requests, Payload::Subscribe(Subscribe { number, what: Some(what), by: 0 })).await?;
     }
     if let Some(subscriber) = &subscriber {
         subscriber.set_expiry(SystemClock.now().plus(SUBSCRIBER_TTL));
-        ask(&requests, Payload::WantsCrls(Nothing {})).await?;
+        send(&requests, Payload::WantsCrls(Nothing {})).await?;
     }
 
     let mut trust = None;
-    while let Some(FollowResponse { number, revision, update: what }) = next(&mut responses).await? {
-        let Some(what) = what else { continue };
-        match &what {
+    while let Some(FollowResponse { number, revision, update }) = next(&mut responses).await? {
+        let Some(update) = update else { continue };
+        match &update {
             Update::Refused(reason) => anyhow::bail!("the server rejected a subscription: {reason}"),
             Update::Bundle(bundle) => {
                 let roots = bundle_from_wire(bundle.clone())?.roots.iter().map(|root| root.material.id).collect();
                 trust = Some(loaded_trust_to_wire(&LoadedTrust::from_roots(roots)));
-                ask(&requests, Payload::HasBundle(revision)).await?;
+                send(&requests, Payload::HasBundle(revision)).await?;
             }
             _ => {}
         }
         // Heartbeats arrive slightly more often than a real agent repeats its report.
-        if let (Update::Bundle(_) | Update::Alive(_), Some(trust)) = (&what, &trust) {
-            ask(&requests, Payload::LoadedTrust(trust.clone())).await?;
+        if let (Update::Bundle(_) | Update::Alive(_), Some(trust)) = (&update, &trust) {
+            send(&requests, Payload::LoadedTrust(trust.clone())).await?;
         }
 
-        tracker.record(&what, &mut last);
-        if let (Update::CrlsComplete(_), Some(subscriber)) = (&what, &subscriber) {
+        tracker.record(&update, &mut last);
+        if let (Update::CrlsComplete(_), Some(subscriber)) = (&update, &subscriber) {
             // The CRLs are discarded, because a copy for each agent would take gigabytes.
             subscriber.acknowledge(&CrlSet { revision: Revision(revision), pem: String::new() });
         }
@@ -243,6 +249,6 @@ async fn next(responses: &mut Streaming<FollowResponse>) -> anyhow::Result<Optio
     Ok(responses.message().await?)
 }
 
-async fn ask(requests: &mpsc::Sender<FollowRequest>, ask: Payload) -> anyhow::Result<()> {
-    requests.send(FollowRequest { payload: Some(ask) }).await.context("cannot send a request: the stream is closed")
+async fn send(requests: &mpsc::Sender<FollowRequest>, payload: Payload) -> anyhow::Result<()> {
+    requests.send(FollowRequest { payload: Some(payload) }).await.context("cannot send a request: the stream is closed")
 }

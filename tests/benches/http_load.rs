@@ -96,6 +96,7 @@ impl Connection {
                 break end + HEAD_END.len();
             }
         };
+
         let (status, length) = read_head(&self.read[..head])?;
         while length.map_or_else(|| !self.read.ends_with(LAST_CHUNK), |length| self.read.len() < head + length) {
             self.read_more().await?;
@@ -118,6 +119,7 @@ fn read_head(head: &[u8]) -> anyhow::Result<(u16, Option<usize>)> {
     let mut lines = head.split("\r\n");
     let status =
         lines.next().and_then(|line| line.split(' ').nth(1)).context("the response has no status code")?.parse()?;
+
     let length = lines.find_map(|line| {
         let (name, value) = line.split_once(':')?;
         name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse().ok()).flatten()
@@ -138,20 +140,24 @@ pub(crate) async fn round(
     for address in addresses.iter().cycle().take(clients) {
         connections.push(Connection::open(*address).await?);
     }
-    let began = Instant::now();
-    let end = began + length;
+
+    let started_at = Instant::now();
+    let end = started_at + length;
     let mut running = JoinSet::new();
     for (client, connection) in connections.into_iter().enumerate() {
         let encode = encode.clone();
         running.spawn(run(connection, end, move |number| encode(client, number)));
     }
-    let (mut samples, mut refused) = (Vec::new(), (0, None));
+
+    let mut samples = Vec::new();
+    let mut refused = (0, None);
     while let Some(client) = running.join_next().await {
-        let (one, (count, first)) = client??;
-        samples.extend(one);
+        let (client_samples, (count, first)) = client??;
+        samples.extend(client_samples);
         refused = (refused.0 + count, refused.1.or(first));
     }
-    let seconds = began.elapsed().as_secs_f64();
+
+    let seconds = started_at.elapsed().as_secs_f64();
     let latencies = Latencies::new(samples.iter().map(|(_, latency)| *latency).collect());
     Ok(Round { clients, seconds, latencies, samples, refused })
 }
@@ -163,15 +169,17 @@ async fn run(
     end: Instant,
     encode: impl Fn(usize) -> Vec<u8>,
 ) -> anyhow::Result<ClientResults> {
-    let (mut latencies, mut refused) = (Vec::new(), (0, None));
+    let mut latencies = Vec::new();
+    let mut refused = (0, None);
     for number in 0.. {
         let request = encode(number);
-        let began = Instant::now();
-        if began >= end {
+        let started_at = Instant::now();
+        if started_at >= end {
             break;
         }
+
         match connection.send(&request).await? {
-            (200, _) => latencies.push((began, began.elapsed())),
+            (200, _) => latencies.push((started_at, started_at.elapsed())),
             (status, body) => {
                 refused.0 += 1;
                 refused.1.get_or_insert_with(|| format!("{status} {}", String::from_utf8_lossy(body)));

@@ -85,6 +85,7 @@ pub(crate) fn run(arguments: &IntentionsArguments) -> anyhow::Result<()> {
         token: cluster.token.clone(),
         length: Duration::from_secs(arguments.seconds),
     };
+
     let (lines, woken) = http_load::runtime()?.block_on(measure(&target, arguments))?;
     print(arguments.json, syncs, &lines, &woken)
 }
@@ -97,11 +98,13 @@ async fn measure(target: &Target, arguments: &IntentionsArguments) -> anyhow::Re
         let one = |client, row| (format!("web-{client}-{row}"), "one".to_owned());
         lines.push(target.write("one destination", *clients, one).await?);
     }
+
     target.fill("many", arguments.sources).await?;
     let few = |client, _| ("source".to_owned(), format!("few-{client}"));
     let many = |client, _| (format!("source-{client}"), "many".to_owned());
     lines.push(target.write("1 source each", CLIENTS, few).await?);
     lines.push(target.write(&format!("one with {} sources", arguments.sources), CLIENTS, many).await?);
+
     let watched = target.watch(arguments.watchers).await?;
     let what = format!("{} blocking queries on others", arguments.watchers);
     lines.push(target.write(&what, CLIENTS, few).await?);
@@ -123,6 +126,7 @@ impl Target {
             let (source, destination) = row(client, number % ROWS_PER_CLIENT);
             put(&source, &destination, &token, &format!("change {number}"))
         };
+
         let before = self.cpu_seconds()?;
         let round = http_load::round(&self.addresses, clients, self.length, encode).await?;
         Ok(RoundResult { what: what.into(), round, cpu_seconds: self.cpu_seconds()? - before })
@@ -133,7 +137,8 @@ impl Target {
         let next = Arc::new(AtomicUsize::new(0));
         let mut running = JoinSet::new();
         for address in self.addresses.iter().cycle().take(CLIENTS) {
-            let (mut connection, next) = (Connection::open(*address).await?, next.clone());
+            let mut connection = Connection::open(*address).await?;
+            let next = next.clone();
             let token = self.token.clone();
             running.spawn(async move {
                 loop {
@@ -147,6 +152,7 @@ impl Target {
                 }
             });
         }
+
         while let Some(client) = running.join_next().await {
             client??;
         }
@@ -162,11 +168,13 @@ impl Target {
             let destination = watched_destination(number);
             let write_status = connection.send(&put("web", &destination, &self.token, "watched")).await?.0;
             ensure!(write_status == 200, "cannot write an intention: status {write_status}");
+
             let path = format!("/v1/connect/intentions/match?by=destination&name={destination}");
             let (_, body) = connection.send(&request("GET", &path, &self.token, "")).await?;
             let index = last_index(body).context("the match response has no ModifyIndex")?;
             let blocking = format!("{path}&index={index}&wait={WAIT_SECONDS}s");
             connection.write(&request("GET", &blocking, &self.token, "")).await?;
+
             let woken = woken.clone();
             tasks.spawn(async move {
                 let result = connection.read_response().await.map(|(status, _)| status);
@@ -174,6 +182,7 @@ impl Target {
                 result
             });
         }
+
         // Give the servers a second to register the blocking queries.
         sleep(Duration::from_secs(1)).await;
         ensure!(woken.load(Ordering::Relaxed) == 0, "blocking queries returned before any write");
@@ -215,12 +224,14 @@ impl PendingQueries {
     /// destination makes its query return.
     async fn finish(self, target: &Target) -> anyhow::Result<WakeCounts> {
         let by_others = self.woken.load(Ordering::Relaxed);
+
         let mut connection = Connection::open(target.addresses[0]).await?;
         let own = self.waiting.min(10);
         for number in 0..own {
             connection.send(&put("web", &watched_destination(number), &target.token, "changed")).await?;
         }
         sleep(Duration::from_secs(1)).await;
+
         let by_own = self.woken.load(Ordering::Relaxed) - by_others;
         ensure!(by_own == own, "{own} watched destinations were written, and {by_own} of their queries returned");
         Ok(WakeCounts { waiting: self.waiting, by_others, by_own })
@@ -273,6 +284,7 @@ fn print(as_json: bool, syncs: f64, lines: &[RoundResult], woken: &WakeCounts) -
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
+
     println!("limit: {syncs:.0} durable appends/s\n");
     let mut table = Table::new();
     table.set_header(["workload", "clients", "writes/s", "/ appends", "p50 ms", "p99 ms", "CPU us/write", "refused"]);
@@ -280,6 +292,7 @@ fn print(as_json: bool, syncs: f64, lines: &[RoundResult], woken: &WakeCounts) -
         table.add_row(line.to_row(syncs));
     }
     println!("{table}");
+
     let WakeCounts { waiting, by_others, by_own } = woken;
     println!(
         "\nof {waiting} blocking queries, writes to other destinations woke {by_others}, and to their own {by_own}"

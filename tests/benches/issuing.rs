@@ -82,7 +82,8 @@ impl Workload {
 
     /// Issues at least `certificates` certificates.
     pub(crate) fn fill(&self, certificates: usize) -> anyhow::Result<Vec<Round>> {
-        let (mut rounds, mut issued) = (Vec::new(), 0);
+        let mut rounds = Vec::new();
+        let mut issued = 0;
         while issued < certificates {
             let round = self.run(CLIENTS, FILL_STEP)?;
             ensure!(round.latencies.count() > 0, "no certificate was issued: {}", round.refused.1.unwrap_or_default());

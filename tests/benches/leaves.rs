@@ -65,6 +65,7 @@ pub(crate) fn run(arguments: &LeavesArguments) -> anyhow::Result<()> {
     let mut cluster = Cluster::form_with(3, &Vec::from_iter(arguments.server_flag.iter().map(String::as_str)));
     let limits = limits::measure(&cluster.any().data_directory())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+
     let mut rounds = Vec::new();
     for clients in &arguments.clients {
         let target = target(&mut cluster, arguments)?;
@@ -104,20 +105,23 @@ async fn round(target: Target, clients: usize, arguments: &LeavesArguments) -> a
         let address = &target.addresses[position % target.addresses.len()];
         ready.push((grpc::connect(address, target.roots.clone()).await?, csrs(&target.id)?));
     }
+
     let processes = &target.processes;
     let before = processes.iter().map(|process| usage(*process)).collect::<anyhow::Result<Vec<Usage>>>()?;
-    let began = Instant::now();
-    let end = began + Duration::from_secs(arguments.seconds);
+    let started_at = Instant::now();
+    let end = started_at + Duration::from_secs(arguments.seconds);
     let token = target.token;
     let running = ready.into_iter().map(|(client, csrs)| tokio::spawn(client::run(client, token.clone(), csrs, end)));
     let running: Vec<_> = running.collect();
+
     let mut results = ClientResults::default();
     for client in running {
         let one = client.await?;
         results.latencies.extend(one.latencies);
         results.refusals.extend(one.refusals);
     }
-    let seconds = began.elapsed().as_secs_f64();
+
+    let seconds = started_at.elapsed().as_secs_f64();
     let after = processes.iter().map(|process| usage(*process)).collect::<anyhow::Result<Vec<Usage>>>()?;
     Ok(figures(clients, seconds, results, &before, &after))
 }
@@ -198,8 +202,11 @@ fn print(as_json: bool, limits: &Limits, rounds: &[Round]) -> anyhow::Result<()>
         println!("{}", serde_json::to_string_pretty(&figures)?);
         return Ok(());
     }
-    let (leaves, syncs) = (limits.leaves_per_core, limits.syncs);
+
+    let leaves = limits.leaves_per_core;
+    let syncs = limits.syncs;
     println!("limits: {leaves:.0} CSRs verified and leaves signed/s on one core, {syncs:.0} durable appends/s\n");
+
     let mut table = Table::new();
     table.set_header([
         "clients",

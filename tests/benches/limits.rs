@@ -48,9 +48,10 @@ fn leaves() -> anyhow::Result<f64> {
     let id = SpiffeId::service(trust_domain, datacenter, Name::parse("service", "bench")?);
     let signer = signer()?;
     let csr = build_csr(&*signer, &RequestedName::Leaf(&Identity::Spiffe(id)))?;
-    let began = Instant::now();
+
+    let started_at = Instant::now();
     let mut count = 0_u64;
-    while began.elapsed() < MEASURED_FOR {
+    while started_at.elapsed() < MEASURED_FOR {
         let csr = VerifiedCsr::verify(csr.as_bytes(), &CsrLimits::default())?;
         let mut serial = [0; 20];
         serial[12..].copy_from_slice(&(count + 1).to_be_bytes());
@@ -58,24 +59,29 @@ fn leaves() -> anyhow::Result<f64> {
         issuer.sign(&LeafProfile { csr: &csr, serial: Serial::from_random(serial), now, clocks: now, ttl })?;
         count += 1;
     }
-    Ok(rate(count, began))
+    Ok(rate(count, started_at))
 }
 
 /// Returns the microseconds of P-256 arithmetic for one certificate: with a new key, and with a CSR to verify.
 pub(crate) fn cryptography_micros() -> anyhow::Result<(f64, f64)> {
     let generate = || EcdsaKeyPair::generate(&ECDSA_P256_SHA256_ASN1_SIGNING);
-    let (issuer, random, message) = (generate()?, SystemRandom::new(), [7; RECORD_BYTES]);
+    let issuer = generate()?;
+    let random = SystemRandom::new();
+    let message = [7; RECORD_BYTES];
     let signature = issuer.sign(&random, &message)?;
     let public_key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, issuer.public_key().as_ref());
+
     let with_signature = |operation: &dyn Fn() -> Result<(), Unspecified>| {
-        let (began, mut count) = (Instant::now(), 0);
-        while began.elapsed() < MEASURED_FOR / 2 {
+        let started_at = Instant::now();
+        let mut count = 0;
+        while started_at.elapsed() < MEASURED_FOR / 2 {
             operation()?;
             issuer.sign(&random, &message)?;
             count += 1;
         }
-        anyhow::Ok(1e6 / rate(count, began))
+        anyhow::Ok(1e6 / rate(count, started_at))
     };
+
     Ok((
         with_signature(&|| generate().map(drop))?,
         with_signature(&|| public_key.verify(&message, signature.as_ref()))?,
@@ -84,13 +90,16 @@ pub(crate) fn cryptography_micros() -> anyhow::Result<(f64, f64)> {
 
 fn leaf_issuer(trust_domain: &TrustDomain, datacenter: &Name, now: Timestamp) -> anyhow::Result<LeafIssuer> {
     let ttl = Duration::from_secs(365 * 86_400);
-    let (root_signer, issuer_signer) = (signer()?, signer()?);
+    let root_signer = signer()?;
+    let issuer_signer = signer()?;
     let root =
         create_root(&*root_signer, &RootProfile { trust_domain, serial: Serial::from_random([1; 20]), now, ttl })?;
+
     let csr = build_csr(&*issuer_signer, &RequestedName::Issuer(trust_domain))?;
     let csr = VerifiedIssuerCsr::verify(csr.as_bytes(), &CsrLimits::default())?;
     let authority = CertificateAuthority::new(root.der.clone(), root_signer)?;
-    let (server, serial) = (Name::parse("node", "a")?, Serial::from_random([2; 20]));
+    let server = Name::parse("node", "a")?;
+    let serial = Serial::from_random([2; 20]);
     let profile = IssuerProfile { csr: &csr, trust_domain, datacenter, server: &server, serial, now, ttl: ttl / 2 };
     let certificate: Der = sign_issuer(&authority, &profile)?.der;
     Ok(LeafIssuer::new(certificate, &root.facts, issuer_signer, trust_domain.clone(), datacenter.clone())?)
@@ -104,19 +113,21 @@ fn signer() -> anyhow::Result<Arc<dyn Signer>> {
 pub(crate) fn syncs(directory: &Path) -> anyhow::Result<f64> {
     let path = directory.join("bench-syncs");
     let mut file = File::create(&path)?;
-    let began = Instant::now();
+
+    let started_at = Instant::now();
     let mut count = 0_u64;
-    while began.elapsed() < MEASURED_FOR {
+    while started_at.elapsed() < MEASURED_FOR {
         file.write_all(&[7; RECORD_BYTES])?;
         file.sync_data()?;
         count += 1;
     }
+
     std::fs::remove_file(&path)?;
-    Ok(rate(count, began))
+    Ok(rate(count, started_at))
 }
 
-fn rate(count: u64, began: Instant) -> f64 {
+fn rate(count: u64, started_at: Instant) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "an approximate rate is enough")]
     let count = count as f64;
-    count / began.elapsed().as_secs_f64()
+    count / started_at.elapsed().as_secs_f64()
 }

@@ -46,7 +46,9 @@ pub(crate) fn run(arguments: &LoginsArguments) -> anyhow::Result<()> {
     let cluster = Cluster::form(1);
     let platforms = [("jwt", jwt(arguments.clients)), ("kubernetes", kubernetes(arguments.clients))];
     let runtime = http_load::runtime()?;
-    let (server, mut lines) = (cluster.any(), Vec::new());
+
+    let server = cluster.any();
+    let mut lines = Vec::new();
     for number in 0..arguments.repeat {
         for (kind, platform) in &platforms {
             // Each round uses a new auth method, because the number of login tokens per method is limited.
@@ -56,15 +58,18 @@ pub(crate) fn run(arguments: &LoginsArguments) -> anyhow::Result<()> {
                 request("POST", LOGIN, "", &json!({ "AuthMethod": name, "BearerToken": bearer }).to_string())
             });
             let requests: Vec<Vec<u8>> = requests.collect();
+
             let before = usage(server.process_id())?.cpu_seconds;
             let length = Duration::from_secs(arguments.seconds);
-            let (addresses, clients) = ([server.http], arguments.clients);
+            let addresses = [server.http];
+            let clients = arguments.clients;
             let round = http_load::round(&addresses, clients, length, move |client, _| requests[client].clone());
             let round = runtime.block_on(round)?;
             let cpu_seconds = usage(server.process_id())?.cpu_seconds - before;
             lines.push(RoundResult { kind, round, cpu_seconds });
         }
     }
+
     print(arguments.json, &lines)
 }
 
@@ -93,6 +98,7 @@ fn kubernetes(clients: usize) -> IdentityProvider {
         kubernetes.token("shop", &name, &[])
     });
     let jwts = jwts.collect();
+
     let config =
         json!({ "Host": kubernetes.address.to_string(), "CACert": kubernetes.ca, "ServiceAccountJWT": reviewer });
     let method = json!({ "Type": "kubernetes", "Config": config });
@@ -106,6 +112,7 @@ impl IdentityProvider {
         let mut method = self.method.clone();
         method["Name"] = json!(name);
         let rule = json!({ "AuthMethod": name, "BindType": "service", "BindName": self.bind_name });
+
         let client = cluster.any().client().with_token(&cluster.token);
         for (path, body) in [("/v1/acl/auth-method", method), ("/v1/acl/binding-rule", rule)] {
             let put = client.send("PUT", path, Some(&body)).map_err(anyhow::Error::msg)?;
@@ -163,6 +170,7 @@ fn print(as_json: bool, lines: &[RoundResult]) -> anyhow::Result<()> {
         println!("{}", serde_json::to_string_pretty(&json!({ "rounds": rounds, "kubernetes_to_jwt": ratio }))?);
         return Ok(());
     }
+
     let mut table = Table::new();
     table.set_header(["method", "clients", "/s", "p50 ms", "p99 ms", "CPU us", "refused"]);
     for line in lines {

@@ -75,10 +75,12 @@ pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<()> {
     let cluster = Cluster::form(3);
     let directory = tempfile::tempdir()?;
     let agent = started_agent(&cluster, directory.path())?;
-    let (server, token) = (cluster.any(), cluster.token.clone());
+    let server = cluster.any();
+    let token = cluster.token.clone();
     let status = server.status(&token).map_err(anyhow::Error::msg)?;
     let domain = status["TrustDomain"].as_str().context("the status has no TrustDomain")?.to_owned();
     let fill = CacheFiller { token: token.clone(), domain };
+
     let costs = http_load::runtime()?.block_on(async {
         let mut costs = Vec::new();
         // Use a fresh server for each measurement, because the allocator would reuse freed memory and hide the growth.
@@ -89,6 +91,7 @@ pub(crate) fn run(arguments: &MemoryArguments) -> anyhow::Result<()> {
         costs.extend(fill.agent(server.http, agent.http, agent.process_id(), arguments.services).await?);
         anyhow::Ok(costs)
     })?;
+
     let listed = agent.client().with_token(&token).read("/v1/carrack/agent/cache").map_err(anyhow::Error::msg)?;
     let cached = listed["Leaves"].as_array().map_or(0, Vec::len);
     ensure!(cached >= arguments.services, "the agent caches {cached} leaves, expected at least {}", arguments.services);
@@ -129,6 +132,7 @@ impl CacheFiller {
         // not measured.
         send_all(agent, 1, |number| self.leaf(number)).await?;
         send_all(agent, 1, |number| self.authorize(number)).await?;
+
         let leaf = |number| self.leaf(number);
         let leaves = cost("a leaf that the agent keeps", process, count, send_all(agent, count, leaf)).await?;
         let authorize = |number| self.authorize(number);
@@ -148,13 +152,15 @@ async fn cost(
     work: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<Cost> {
     sleep(SETTLE).await;
-    let (before, began) = (memory(process)?.resident_mib, Instant::now());
+    let before = memory(process)?.resident_mib;
+    let started_at = Instant::now();
     work.await?;
-    let seconds = began.elapsed().as_secs_f64();
+    let seconds = started_at.elapsed().as_secs_f64();
+
     sleep(SETTLE).await;
-    let more = memory(process)?.resident_mib - before;
+    let growth_mib = memory(process)?.resident_mib - before;
     #[expect(clippy::cast_precision_loss, reason = "an approximate figure is enough")]
-    let bytes = more * f64::from(1 << 20) / count as f64;
+    let bytes = growth_mib * f64::from(1 << 20) / count as f64;
     Ok(Cost { what, count, bytes, seconds })
 }
 
@@ -164,7 +170,9 @@ async fn send_all(address: SocketAddr, count: usize, encode: impl Fn(usize) -> V
     let requests: Arc<Vec<Vec<u8>>> = Arc::new((0..count).map(encode).collect());
     let mut running = JoinSet::new();
     for _ in 0..CLIENTS.min(count) {
-        let (mut connection, next, requests) = (Connection::open(address).await?, next.clone(), requests.clone());
+        let mut connection = Connection::open(address).await?;
+        let next = next.clone();
+        let requests = requests.clone();
         running.spawn(async move {
             while let Some(request) = requests.get(next.fetch_add(1, Ordering::Relaxed)) {
                 let (status, body) = connection.send(request).await?;
@@ -173,6 +181,7 @@ async fn send_all(address: SocketAddr, count: usize, encode: impl Fn(usize) -> V
             anyhow::Ok(())
         });
     }
+
     while let Some(client) = running.join_next().await {
         client??;
     }
@@ -192,18 +201,22 @@ async fn blocked(
     for _ in 0..queries.div_ceil(STREAMS) {
         connections.push(http_2(address).await?);
     }
+
     let separator = if path.contains('?') { '&' } else { '?' };
     let mut index = 0;
     for connection in &mut connections {
         index = index.max(current_index(connection, path, token).await?);
     }
     let blocking = format!("{path}{separator}index={index}&wait=600s");
-    let (returned, mut waiting) = (Arc::new(AtomicUsize::new(0)), JoinSet::new());
+
+    let returned = Arc::new(AtomicUsize::new(0));
+    let mut waiting = JoinSet::new();
     let wait = async {
         for number in 0..queries {
             let connection = &mut connections[number / STREAMS];
             connection.ready().await?;
-            let (pending, returned) = (connection.send_request(http_2_request(&blocking, token)?), returned.clone());
+            let pending = connection.send_request(http_2_request(&blocking, token)?);
+            let returned = returned.clone();
             waiting.spawn(async move {
                 drop(pending.await);
                 returned.fetch_add(1, Ordering::Relaxed);
@@ -212,6 +225,7 @@ async fn blocked(
         anyhow::Ok(())
     };
     let cost = cost(what, process, queries, wait).await?;
+
     let returned = returned.load(Ordering::Relaxed);
     ensure!(returned == 0, "{returned} of {queries} blocking queries returned early");
     Ok(cost)
@@ -226,6 +240,7 @@ async fn blocked_on_http_1(path: &str, token: &str, address: SocketAddr, process
         ensure!(connection.send(&request("GET", path, token, "")).await?.0 == 200, "GET {path} failed");
         connections.push(connection);
     }
+
     // The query waits for an index far above the current `X-Consul-Index`, so it stays blocked.
     let blocking = request("GET", &format!("{path}{separator}index={}&wait=600s", u64::from(u32::MAX)), token, "");
     let wait = async {
@@ -269,6 +284,7 @@ fn print(as_json: bool, costs: &[Cost]) -> anyhow::Result<()> {
         println!("{}", serde_json::to_string_pretty(&figures.collect::<Vec<_>>())?);
         return Ok(());
     }
+
     for Cost { what, count, bytes, seconds } in costs {
         println!("{what:<48} {bytes:>7.0} bytes each, of {count} ({seconds:.1} s)");
     }
