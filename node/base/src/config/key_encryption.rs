@@ -98,16 +98,35 @@ impl WrappingKey {
     }
 }
 
+/// The location of a wrapping key is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ParseWrappingKeyError {
+    #[error("the value does not begin with file:, vault: or pkcs11:")]
+    UnknownBackend,
+    #[error("the path of the file is not absolute")]
+    RelativeFile,
+    #[error("{name} is not an absolute path")]
+    RelativePath { name: &'static str },
+    #[error("an attribute does not have the form NAME=VALUE")]
+    MalformedAttribute,
+    #[error("the attribute `{redacted_name}` is not one of {}", .known.join(", "))]
+    UnknownAttribute { redacted_name: String, known: Vec<&'static str> },
+    #[error("{name} is empty or repeated")]
+    EmptyOrRepeated { name: &'static str },
+    #[error("the attribute {missing} is missing")]
+    MissingAttribute { missing: &'static str },
+}
+
 impl FromStr for WrappingKey {
-    type Err = String;
+    type Err = ParseWrappingKeyError;
 
     /// An error never quotes a value, which may be a secret that was pasted by mistake.
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (backend, rest) = match text.trim().split_once(':') {
             Some(("file", path)) => (WrappingBackend::File, path),
             Some(("vault", rest)) => (WrappingBackend::Vault, rest),
             Some(("pkcs11", rest)) => (WrappingBackend::Pkcs11, rest),
-            _ => return Err("the value does not begin with file:, vault: or pkcs11:".into()),
+            _ => return Err(ParseWrappingKeyError::UnknownBackend),
         };
         let attributes = match backend {
             WrappingBackend::File => [(FILE, rest.to_owned())].into(),
@@ -116,32 +135,38 @@ impl FromStr for WrappingKey {
 
         let is_path = |name: &str| name.ends_with(FILE) || matches!(name, "Module" | "CAPath");
         match attributes.iter().find(|(name, value)| is_path(name) && !value.starts_with('/')) {
-            Some((&FILE, _)) => Err("the path of the file is not absolute".into()),
-            Some((name, _)) => Err(format!("{name} is not an absolute path")),
+            Some((&FILE, _)) => Err(ParseWrappingKeyError::RelativeFile),
+            Some((&name, _)) => Err(ParseWrappingKeyError::RelativePath { name }),
             None => Ok(Self { backend, attributes }),
         }
     }
 }
 
-fn parse_attributes(backend: WrappingBackend, text: &str) -> Result<BTreeMap<&'static str, String>, String> {
+fn parse_attributes(
+    backend: WrappingBackend,
+    text: &str,
+) -> Result<BTreeMap<&'static str, String>, ParseWrappingKeyError> {
     let (required, optional) = backend.attributes();
     let known = [required, optional].concat();
 
     let mut attributes = BTreeMap::new();
     for pair in text.split(SEPARATOR).map(str::trim).filter(|pair| !pair.is_empty()) {
-        let (name, value) = pair.split_once('=').ok_or("an attribute does not have the form NAME=VALUE")?;
+        let (name, value) = pair.split_once('=').ok_or(ParseWrappingKeyError::MalformedAttribute)?;
         let name = name.trim();
         let value = value.trim();
-        let Some(name) = known.iter().find(|known| known.eq_ignore_ascii_case(name)) else {
-            return Err(format!("the attribute `{}` is not one of {}", Redacted::new(name), known.join(", ")));
+        let Some(&name) = known.iter().find(|known| known.eq_ignore_ascii_case(name)) else {
+            return Err(ParseWrappingKeyError::UnknownAttribute {
+                redacted_name: Redacted::new(name).to_string(),
+                known,
+            });
         };
-        if value.is_empty() || attributes.insert(*name, value.to_owned()).is_some() {
-            return Err(format!("{name} is empty or repeated"));
+        if value.is_empty() || attributes.insert(name, value.to_owned()).is_some() {
+            return Err(ParseWrappingKeyError::EmptyOrRepeated { name });
         }
     }
 
     match required.iter().find(|name| !attributes.contains_key(*name)) {
-        Some(missing) => Err(format!("the attribute {missing} is missing")),
+        Some(&missing) => Err(ParseWrappingKeyError::MissingAttribute { missing }),
         None => Ok(attributes),
     }
 }

@@ -1,32 +1,38 @@
 //! Backslash escapes in double-quoted strings.
 
+/// A string has an invalid escape.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum EscapeError {
+    #[error("a string ends with a backslash")]
+    TrailingBackslash,
+    #[error("`\\{}` is not a valid escape; write `\\\\` for a backslash, or use backticks", .escaped.escape_debug())]
+    Unknown { escaped: char },
+    #[error("the escapes in a string do not form valid UTF-8")]
+    NotUtf8,
+}
+
 /// Decodes Go's string escapes. An unknown escape is an error unless `keeps_unknown` is set. In that case it keeps its
 /// backslash, so that `\d` reaches the regular expression.
-pub(super) fn decode(raw: &str, keeps_unknown: bool) -> Result<String, String> {
+pub(super) fn decode(raw: &str, keeps_unknown: bool) -> Result<String, EscapeError> {
     let mut bytes = Vec::with_capacity(raw.len());
     let mut rest = raw;
 
     while let Some((before, after)) = rest.split_once('\\') {
         bytes.extend_from_slice(before.as_bytes());
-        let escaped = after.chars().next().ok_or("a string ends with a backslash")?;
+        let escaped = after.chars().next().ok_or(EscapeError::TrailingBackslash)?;
         let length = match decode_one(after, &mut bytes) {
             Some(length) => length,
             None if keeps_unknown => {
                 bytes.extend_from_slice(format!("\\{escaped}").as_bytes());
                 escaped.len_utf8()
             }
-            None => {
-                let escaped = escaped.escape_debug();
-                return Err(format!(
-                    "`\\{escaped}` is not a valid escape; write `\\\\` for a backslash, or use backticks"
-                ));
-            }
+            None => return Err(EscapeError::Unknown { escaped }),
         };
         rest = &after[length..];
     }
 
     bytes.extend_from_slice(rest.as_bytes());
-    String::from_utf8(bytes).map_err(|_| "the escapes in a string do not form valid UTF-8".into())
+    String::from_utf8(bytes).map_err(|_| EscapeError::NotUtf8)
 }
 
 /// Appends the value of the Go escape at the start of `text`, which follows a backslash. Returns the escape's length in

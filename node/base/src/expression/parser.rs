@@ -3,7 +3,10 @@
 use carrack_authority::redacted::Redacted;
 use regex::Regex;
 
-use super::{Comparison, Expression, Node, ParseExpressionError, Selector, escapes, pattern::RegexBudget};
+use super::{
+    Comparison, Expression, Node, ParseExpressionError, Selector, escapes,
+    pattern::{PatternError, RegexBudget},
+};
 
 /// Maximum length of an expression.
 const BYTES_MAX: usize = 8 * 1024;
@@ -272,7 +275,7 @@ impl Parser {
                 Ok(decoded)
             }
             Err(_) if self.origin == ExpressionOrigin::Stored => Ok(legacy),
-            Err(what) => Err(ParseExpressionError { what, position }),
+            Err(error) => Err(ParseExpressionError { what: error.to_string(), position }),
         }
     }
 
@@ -284,16 +287,18 @@ impl Parser {
             (Ok(text.clone()), text)
         };
 
+        let decoded = decoded.map_err(PatternError::Escape);
         match decoded.and_then(|decoded| Ok((self.budget.compile(&decoded)?, decoded))) {
             Ok((regex, decoded)) => {
                 let [current, previous] = [&decoded, &legacy].map(|text| escapes::without_redundant_escapes(text));
                 self.has_changed_meaning |= current != previous;
                 Ok(regex)
             }
-            Err(what) if self.origin == ExpressionOrigin::Stored => {
+            Err(error) if self.origin == ExpressionOrigin::Stored => {
+                let what = error.to_string();
                 self.budget.compile_untranslated(&legacy).map_err(|_| ParseExpressionError { what, position })
             }
-            Err(what) => Err(ParseExpressionError { what, position }),
+            Err(error) => Err(ParseExpressionError { what: error.to_string(), position }),
         }
     }
 

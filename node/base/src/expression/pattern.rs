@@ -3,6 +3,8 @@
 use carrack_authority::redacted::Redacted;
 use regex::{Regex, RegexBuilder};
 
+use super::escapes::EscapeError;
+
 /// Maximum compiled size of one pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 /// Maximum total compiled size of the patterns in a new expression. Each pattern gets an equal share.
@@ -10,6 +12,22 @@ const EXPRESSION_BYTES_MAX: usize = 2 << 20;
 /// Maximum number of character classes in the case-insensitive patterns of a new expression. Case-folding a wide class
 /// takes milliseconds, and happens before the size limit applies.
 const FOLDED_CLASSES_MAX: usize = 32;
+
+/// The reason why a pattern cannot be compiled. The `pattern` fields are already redacted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PatternError {
+    #[error(transparent)]
+    Escape(#[from] EscapeError),
+    #[error("case-insensitive patterns may have at most {FOLDED_CLASSES_MAX} character classes in total")]
+    TooManyFoldedClasses,
+    #[error(
+        "the regular expression `{pattern}` needs more than {limit} bytes to compile; use fewer \
+         patterns or smaller repetition counts"
+    )]
+    TooLarge { pattern: String, limit: usize },
+    #[error("`{pattern}` is not a valid regular expression ({reason})")]
+    Syntax { pattern: String, reason: String },
+}
 
 /// The remaining compilation budget for the patterns of one expression.
 pub(super) struct RegexBudget {
@@ -30,27 +48,22 @@ impl RegexBudget {
     }
 
     /// Compiles a pattern in Go's syntax.
-    pub(super) fn compile(&mut self, pattern: &str) -> Result<Regex, String> {
+    pub(super) fn compile(&mut self, pattern: &str) -> Result<Regex, PatternError> {
         let translated = from_go(pattern);
         if may_ignore_case(&translated) {
             let classes = ["[", r"\p", r"\P"].iter().map(|start| translated.matches(start).count()).sum();
-            self.folded_classes = self.folded_classes.checked_sub(classes).ok_or_else(|| {
-                format!("case-insensitive patterns may have at most {FOLDED_CLASSES_MAX} character classes in total")
-            })?;
+            self.folded_classes = self.folded_classes.checked_sub(classes).ok_or(PatternError::TooManyFoldedClasses)?;
         }
 
         self.compile_untranslated(&translated).map_err(|error| {
-            let pattern = Redacted::new(pattern);
+            let pattern = Redacted::new(pattern).to_string();
             match error {
-                regex::Error::CompiledTooBig(limit) => format!(
-                    "the regular expression `{pattern}` needs more than {limit} bytes to compile; use fewer \
-                     patterns or smaller repetition counts"
-                ),
+                regex::Error::CompiledTooBig(limit) => PatternError::TooLarge { pattern, limit },
                 error => {
                     // The last line of the regex error has the reason. The other lines repeat the pattern.
                     let text = error.to_string();
                     let reason = text.lines().last().unwrap_or_default().trim_start_matches("error: ");
-                    format!("`{pattern}` is not a valid regular expression ({reason})")
+                    PatternError::Syntax { pattern, reason: reason.to_owned() }
                 }
             }
         })

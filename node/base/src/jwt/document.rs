@@ -4,13 +4,16 @@
 //! ignored. Older agents also parse the stored text. They read the normalized form correctly, and trust nothing if its
 //! `keys` array is empty.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use carrack_authority::{
     key::{Der, PublicKey},
     trust::BUNDLE_BYTES_MAX,
-    x509::{CertificateFacts, pem},
+    x509::{
+        CertificateError, CertificateFacts,
+        pem::{self, PemError},
+    },
 };
 use serde_json::{Value, json};
 
@@ -20,13 +23,53 @@ use super::{
 };
 use crate::{
     input_file,
-    keys::public::{expect_public, expect_public_set},
+    keys::public::{NotPublicKeyError, expect_public, expect_public_set},
 };
 
 /// The maximum size of a bundle before its whitespace and ignored entries are removed.
 pub const SOURCE_BYTES_MAX: usize = 4 * BUNDLE_BYTES_MAX;
 /// The maximum number of entries in a bundle, including unusable ones.
 const KEYS_MAX: usize = 256;
+
+/// The reason why a bundle cannot be parsed or stored.
+#[derive(Debug, thiserror::Error)]
+pub enum BundleError {
+    #[error("the document is {bytes} bytes long, but the limit is {SOURCE_BYTES_MAX}")]
+    SourceTooLarge { bytes: usize },
+    #[error("the bundle's roots and keys total {bytes} bytes, but the limit is {BUNDLE_BYTES_MAX}")]
+    TooLargeToStore { bytes: usize },
+    #[error("the document is not valid JSON ({0})")]
+    Json(serde_json::Error),
+    #[error("the document is neither PEM nor valid JSON ({0})")]
+    UnknownFormat(serde_json::Error),
+    #[error("the document has no `keys` array, so it is not a SPIFFE bundle")]
+    NoKeys,
+    #[error("the document has {count} keys, but the limit is {KEYS_MAX}")]
+    TooManyKeys { count: usize },
+    #[error("the certificate in keys[{index}] is unusable: {reason}")]
+    JwkCertificate { index: usize, reason: RootError },
+    #[error("certificate {number} is unusable: {reason}")]
+    PemCertificate { number: usize, reason: RootError },
+    #[error("the PEM data contains a private key; supply only the trust domain's root certificates")]
+    PemPrivateKey,
+    #[error(transparent)]
+    NotPublic(#[from] NotPublicKeyError),
+    #[error(transparent)]
+    Encoding(io::Error),
+    #[error(transparent)]
+    Pem(#[from] PemError),
+}
+
+/// The reason why a certificate in a bundle cannot be used as a root.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RootError {
+    #[error("the `x5c` value is not valid base64")]
+    Base64,
+    #[error(transparent)]
+    Malformed(#[from] CertificateError),
+    #[error("it is a leaf certificate, but a trust bundle may contain only root CA certificates")]
+    Leaf,
+}
 
 /// The usable contents of a SPIFFE bundle. If it has no roots and no keys, every SVID of the trust domain is invalid.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -66,13 +109,10 @@ impl Bundle {
     }
 
     /// Serializes the bundle for storage. Fails if the result exceeds [`BUNDLE_BYTES_MAX`].
-    pub fn to_stored(&self) -> Result<String, String> {
+    pub fn to_stored(&self) -> Result<String, BundleError> {
         let text = self.to_json().to_string();
         if text.len() > BUNDLE_BYTES_MAX {
-            return Err(format!(
-                "the bundle's roots and keys total {} bytes, but the limit is {BUNDLE_BYTES_MAX}",
-                text.len()
-            ));
+            return Err(BundleError::TooLargeToStore { bytes: text.len() });
         }
         Ok(text)
     }
@@ -115,10 +155,7 @@ impl Bundle {
         match (usage, entry["x5c"].get(0)) {
             ("x509-svid", None) => return skip("the JWK has no certificate in `x5c`".into()),
             ("x509-svid", Some(first)) => {
-                let der = first
-                    .as_str()
-                    .and_then(decode_base64)
-                    .ok_or_else(|| "the `x5c` value is not valid base64".to_owned());
+                let der = first.as_str().and_then(decode_base64).ok_or(RootError::Base64);
                 self.add_root(der.and_then(|der| check_root(der.into())).map_err(IgnoreReason::BadCertificate)?);
             }
             ("jwt-svid", _) => self.keys.push(jwt_key(entry).map_err(IgnoreReason::Skipped)?),
@@ -138,7 +175,7 @@ enum BundleSource {
 /// The reason why a bundle entry is ignored.
 enum IgnoreReason {
     Skipped(String),
-    BadCertificate(String),
+    BadCertificate(RootError),
 }
 
 /// Encodes the SPIFFE bundle of the local trust domain.
@@ -159,22 +196,22 @@ pub fn write<'a>(
 }
 
 /// Parses a stored bundle. Older releases stored bundles unfiltered, so unusable entries are ignored here too.
-pub fn read(text: &str) -> Result<Bundle, String> {
+pub fn read(text: &str) -> Result<Bundle, BundleError> {
     parse(text, BundleSource::Stored)
 }
 
 /// Parses the response of a bundle endpoint.
-pub fn read_fetched(text: &str) -> Result<Bundle, String> {
+pub fn read_fetched(text: &str) -> Result<Bundle, BundleError> {
     parse(text, BundleSource::Endpoint)
 }
 
 /// Parses a bundle that an operator supplies, in the SPIFFE format or as PEM CA certificates. Fails if it contains a
 /// private key.
-pub fn read_supplied(text: &str) -> Result<Bundle, String> {
+pub fn read_supplied(text: &str) -> Result<Bundle, BundleError> {
     if is_pem(text) {
         return parse_pem(text);
     }
-    expect_public(text).map_err(|error| error.to_string())?;
+    expect_public(text)?;
     parse(text, BundleSource::Operator)
 }
 
@@ -183,17 +220,18 @@ pub fn is_pem(text: &str) -> bool {
     !text.trim_start_matches('\u{feff}').trim_start().starts_with('{') && text.contains("-----BEGIN ")
 }
 
-fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
+fn parse(text: &str, source: BundleSource) -> Result<Bundle, BundleError> {
     if text.len() > SOURCE_BYTES_MAX {
-        return Err(format!("the document is {} bytes long, but the limit is {SOURCE_BYTES_MAX}", text.len()));
+        return Err(BundleError::SourceTooLarge { bytes: text.len() });
     }
 
-    let expected = if source == BundleSource::Operator { "neither PEM nor valid JSON" } else { "not valid JSON" };
-    let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
-        .map_err(|error| format!("the document is {expected} ({error})"))?;
-    let entries = set["keys"].as_array().ok_or("the document has no `keys` array, so it is not a SPIFFE bundle")?;
+    let set: Value = serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| match source {
+        BundleSource::Operator => BundleError::UnknownFormat(error),
+        BundleSource::Stored | BundleSource::Endpoint => BundleError::Json(error),
+    })?;
+    let entries = set["keys"].as_array().ok_or(BundleError::NoKeys)?;
     if entries.len() > KEYS_MAX {
-        return Err(format!("the document has {} keys, but the limit is {KEYS_MAX}", entries.len()));
+        return Err(BundleError::TooManyKeys { count: entries.len() });
     }
 
     let mut bundle = Bundle::default();
@@ -206,9 +244,9 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
             Ok(()) => continue,
             Err(IgnoreReason::Skipped(reason)) => reason,
             Err(IgnoreReason::BadCertificate(reason)) => {
-                bad_certificate
-                    .get_or_insert_with(|| format!("the certificate in keys[{index}] is unusable: {reason}"));
-                format!("the JWK's certificate is unusable: {reason}")
+                let message = format!("the JWK's certificate is unusable: {reason}");
+                bad_certificate.get_or_insert(BundleError::JwkCertificate { index, reason });
+                message
             }
         };
         bundle.ignored.push(format!("keys[{index}] is ignored because {reason}"));
@@ -224,25 +262,21 @@ fn parse(text: &str, source: BundleSource) -> Result<Bundle, String> {
     }
 }
 
-fn parse_pem(text: &str) -> Result<Bundle, String> {
+fn parse_pem(text: &str) -> Result<Bundle, BundleError> {
     if text.contains("PRIVATE KEY-----") {
-        return Err("the PEM data contains a private key; supply only the trust domain's root certificates".into());
+        return Err(BundleError::PemPrivateKey);
     }
 
-    let text = input_file::decode(text.as_bytes()).map_err(|error| error.to_string())?;
+    let text = input_file::decode(text.as_bytes()).map_err(BundleError::Encoding)?;
     let mut bundle = Bundle::default();
-    for (index, der) in pem::decode_certificates(&text).map_err(|error| error.to_string())?.into_iter().enumerate() {
-        bundle.add_root(check_root(der).map_err(|reason| format!("certificate {} is unusable: {reason}", index + 1))?);
+    for (index, der) in pem::decode_certificates(&text)?.into_iter().enumerate() {
+        bundle.add_root(check_root(der).map_err(|reason| BundleError::PemCertificate { number: index + 1, reason })?);
     }
     Ok(bundle)
 }
 
-fn check_root(der: Der) -> Result<Der, String> {
-    if CertificateFacts::read(der.as_bytes()).map_err(|error| error.to_string())?.is_ca {
-        Ok(der)
-    } else {
-        Err("it is a leaf certificate, but a trust bundle may contain only root CA certificates".into())
-    }
+fn check_root(der: Der) -> Result<Der, RootError> {
+    if CertificateFacts::read(der.as_bytes())?.is_ca { Ok(der) } else { Err(RootError::Leaf) }
 }
 
 /// Validates and re-encodes a JWT-SVID key, because one malformed key makes clients such as go-spiffe reject the whole

@@ -5,7 +5,7 @@ use std::time::Duration;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use carrack_authority::{
     key::{KeyKind, Signer, SignerError},
-    spiffe::{SpiffeId, SpiffeUri, TrustDomain},
+    spiffe::{SpiffeError, SpiffeId, SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::signature::ecdsa_der_to_jws,
 };
@@ -15,9 +15,9 @@ use super::{
     TOKEN_BYTES_MAX,
     algorithm::Algorithm,
     jwk,
-    key_set::{KeySet, SignatureError},
+    key_set::{KeySet, KeySetError, SignatureError},
     printable,
-    token::{SignedToken, UnverifiedToken},
+    token::{SignedToken, TokenError, UnverifiedToken},
 };
 
 /// The signature algorithms that SPIFFE allows for JWT-SVIDs.
@@ -36,6 +36,47 @@ const ALGORITHMS: [Algorithm; 9] = [
 const HEADERS: [&str; 3] = ["alg", "kid", "typ"];
 /// Tolerated clock skew between the host that signs a token and the host that verifies it.
 const CLOCK_SKEW: Duration = Duration::from_secs(30);
+
+/// The reason why a JWT-SVID is rejected.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JwtSvidError {
+    #[error("the token is {bytes} bytes long, but the limit is {TOKEN_BYTES_MAX}")]
+    TooLarge { bytes: usize },
+    #[error("the token is not a JWT: {error}")]
+    NotJwt { error: TokenError },
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error("the token's header has `{name}`, but a JWT-SVID may have only `alg`, `kid` and `typ`")]
+    ForbiddenHeader { name: String },
+    #[error("the token's `typ` header is neither JWT nor JOSE")]
+    WrongType,
+    #[error("the token's payload is not a base64url-encoded JSON object")]
+    MalformedPayload,
+    #[error("the token has no `sub` claim")]
+    NoSubject,
+    #[error("the token's `sub` claim is not a valid SPIFFE ID: {error}")]
+    InvalidSubject { error: SpiffeError },
+    #[error("the token's `sub` claim is a trust domain, not the SPIFFE ID of a workload")]
+    SubjectIsTrustDomain,
+    #[error("the bundle of the token's trust domain has no JWT-SVID keys")]
+    NoKeys,
+    #[error(transparent)]
+    KeySet(#[from] KeySetError),
+    #[error("the token's signature matches no key of its trust domain")]
+    NoMatchingKey,
+    #[error(transparent)]
+    Signature(SignatureError),
+    #[error("the token has no `exp` claim")]
+    NoExpiry,
+    #[error("the token expired at {expires_at}; the current time is {now}")]
+    Expired { expires_at: Timestamp, now: Timestamp },
+    #[error("the token is not valid before {valid_from}; the current time is {now}")]
+    NotYetValid { valid_from: Timestamp, now: Timestamp },
+    #[error("the token has no `aud` claim")]
+    NoAudience,
+    #[error("the token was issued for another audience")]
+    WrongAudience,
+}
 
 /// The claims of a JWT-SVID to be signed.
 pub struct Claims<'a> {
@@ -85,11 +126,11 @@ pub fn sign_compact(signer: &dyn Signer, header: &Value, payload: &[u8]) -> Resu
 
 /// Checks the header of an unverified token, and returns the trust domain in its `sub` claim. The trust domain selects
 /// the keys for [`verify`].
-pub fn trust_domain(token: &str) -> Result<TrustDomain, String> {
+pub fn trust_domain(token: &str) -> Result<TrustDomain, JwtSvidError> {
     let token = parse(token)?;
     let body = URL_SAFE_NO_PAD.decode(check_header(&token)?.payload).ok();
     let claims = body.and_then(|body| serde_json::from_slice(&body).ok());
-    let claims = claims.ok_or("the token's payload is not a base64url-encoded JSON object")?;
+    let claims = claims.ok_or(JwtSvidError::MalformedPayload)?;
 
     Ok(subject(&claims)?.trust_domain().clone())
 }
@@ -99,40 +140,32 @@ pub fn has_key(token: &str, keys: &[Value]) -> bool {
     parse(token).is_ok_and(|token| keys.iter().any(|key| token.key_id().is_none_or(|id| key["kid"] == id)))
 }
 
-fn parse(token: &str) -> Result<UnverifiedToken<'_>, String> {
+fn parse(token: &str) -> Result<UnverifiedToken<'_>, JwtSvidError> {
     if token.len() > TOKEN_BYTES_MAX {
-        return Err(format!("the token is {} bytes long, but the limit is {TOKEN_BYTES_MAX}", token.len()));
+        return Err(JwtSvidError::TooLarge { bytes: token.len() });
     }
-    UnverifiedToken::parse(token).map_err(|error| format!("the token is not a JWT: {error}"))
+    UnverifiedToken::parse(token).map_err(|error| JwtSvidError::NotJwt { error })
 }
 
-fn check_header<'a>(token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
-    let signed = token.check(&ALGORITHMS).map_err(|error| error.to_string())?;
+fn check_header<'a>(token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, JwtSvidError> {
+    let signed = token.check(&ALGORITHMS)?;
     if let Some(name) = token.header_names().find(|name| !HEADERS.contains(name)) {
-        return Err(format!(
-            "the token's header has `{}`, but a JWT-SVID may have only `alg`, `kid` and `typ`",
-            printable(name)
-        ));
+        return Err(JwtSvidError::ForbiddenHeader { name: printable(name) });
     }
 
     let kind = token.header("typ");
     if !(kind.is_null() || kind == "JWT" || kind == "JOSE") {
-        return Err("the token's `typ` header is neither JWT nor JOSE".into());
+        return Err(JwtSvidError::WrongType);
     }
 
     Ok(signed)
 }
 
-fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, String> {
-    let text = claims.get("sub").and_then(Value::as_str).ok_or("the token has no `sub` claim")?;
-    let id: SpiffeUri =
-        text.parse().map_err(|error| format!("the token's `sub` claim is not a valid SPIFFE ID: {error}"))?;
+fn subject(claims: &Map<String, Value>) -> Result<SpiffeUri, JwtSvidError> {
+    let text = claims.get("sub").and_then(Value::as_str).ok_or(JwtSvidError::NoSubject)?;
+    let id: SpiffeUri = text.parse().map_err(|error| JwtSvidError::InvalidSubject { error })?;
 
-    if id.path().is_empty() {
-        Err("the token's `sub` claim is a trust domain, not the SPIFFE ID of a workload".into())
-    } else {
-        Ok(id)
-    }
+    if id.path().is_empty() { Err(JwtSvidError::SubjectIsTrustDomain) } else { Ok(id) }
 }
 
 /// Validates a JWT-SVID for `audience`, and returns its SPIFFE ID and claims. `keys` must be the keys of the token's
@@ -142,36 +175,34 @@ pub fn verify(
     keys: &[Value],
     audience: &str,
     now: Timestamp,
-) -> Result<(String, Map<String, Value>), String> {
+) -> Result<(String, Map<String, Value>), JwtSvidError> {
     let token = parse(token)?;
     let signed = check_header(&token)?;
     if keys.is_empty() {
-        return Err("the bundle of the token's trust domain has no JWT-SVID keys".into());
+        return Err(JwtSvidError::NoKeys);
     }
 
     let mut set = KeySet::default();
-    keys.iter().try_for_each(|key| set.add_jwk(key)).map_err(|error| error.to_string())?;
+    keys.iter().try_for_each(|key| set.add_jwk(key))?;
     let payload = set.verify(&signed).map_err(|error| match error {
-        SignatureError::Invalid | SignatureError::UnknownKey(_) => {
-            "the token's signature matches no key of its trust domain".into()
-        }
-        other => other.to_string(),
+        SignatureError::Invalid | SignatureError::UnknownKey(_) => JwtSvidError::NoMatchingKey,
+        other => JwtSvidError::Signature(other),
     })?;
 
-    let claims = payload.claims().map_err(|error| error.to_string())?;
-    let expires_at = claims.expires_at.ok_or("the token has no `exp` claim")?;
+    let claims = payload.claims()?;
+    let expires_at = claims.expires_at.ok_or(JwtSvidError::NoExpiry)?;
     if now > expires_at.plus(CLOCK_SKEW) {
-        return Err(format!("the token expired at {expires_at}; the current time is {now}"));
+        return Err(JwtSvidError::Expired { expires_at, now });
     }
     if let Some(valid_from) = claims.not_before.filter(|valid_from| now.plus(CLOCK_SKEW) < *valid_from) {
-        return Err(format!("the token is not valid before {valid_from}; the current time is {now}"));
+        return Err(JwtSvidError::NotYetValid { valid_from, now });
     }
 
     if claims.audiences.is_empty() {
-        return Err("the token has no `aud` claim".into());
+        return Err(JwtSvidError::NoAudience);
     }
     if !claims.audiences.iter().any(|claimed| claimed == audience) {
-        return Err("the token was issued for another audience".into());
+        return Err(JwtSvidError::WrongAudience);
     }
 
     Ok((subject(&claims.all)?.to_string(), claims.all))

@@ -11,7 +11,6 @@ use carrack_authority::{
         svid::{SvidError, verify_svid},
     },
 };
-use carrack_ports::error_chain::format_chain;
 use reqwest::redirect::Policy;
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, OtherError, SignatureScheme,
@@ -135,10 +134,10 @@ pub fn https_spiffe_client(
     clock: &TlsClock,
     redirects: Policy,
     timeout: Duration,
-) -> Result<reqwest::Client, String> {
+) -> reqwest::Result<reqwest::Client> {
     let config = bundle_endpoint_client(Arc::new(EndpointVerifier { id, roots }), clock);
     let builder = reqwest::Client::builder().https_only(true).redirect(redirects).referer(false).timeout(timeout);
-    with_environment_proxy(builder).tls_backend_preconfigured(config).build().map_err(|error| format_chain(&error))
+    with_environment_proxy(builder).tls_backend_preconfigured(config).build()
 }
 
 /// Explains why a request to a bundle endpoint failed, and what to do. This is needed because rustls errors print as

@@ -3,7 +3,7 @@
 
 mod trust;
 
-use std::{io, sync::Arc};
+use std::{fmt::Display, io, sync::Arc};
 
 use carrack_authority::{
     key::Der,
@@ -79,12 +79,14 @@ impl AdmissionRule for MeshVerifier {
         let usage = if side == PeerSide::Server { Usage::Server } else { Usage::Client };
         let trust = self.trust.borrow();
 
-        let verified = MeshPeer::read(chain(presented), usage, trust.generation()).and_then(|peer| {
-            trust.verify(&peer, now)?;
-            self.expected.as_ref().map_or(Ok(()), |expected| expected.check(&peer.id, &trust))
-        });
-        verified.map_err(|reason| PeerRefusal::Leaf { reason })
+        let peer = MeshPeer::read(chain(presented), usage, trust.generation()).map_err(leaf_refusal)?;
+        trust.verify(&peer, now).map_err(leaf_refusal)?;
+        self.expected.as_ref().map_or(Ok(()), |expected| expected.check(&peer.id, &trust)).map_err(leaf_refusal)
     }
+}
+
+fn leaf_refusal(reason: impl Display) -> PeerRefusal {
+    PeerRefusal::Leaf { reason: reason.to_string() }
 }
 
 fn chain(presented: &[CertificateDer<'_>]) -> Vec<Der> {
@@ -196,7 +198,7 @@ impl MeshTls {
 
         loop {
             if let Err(reason) = changes.borrow_and_update().verify_again(peer, &mut verified_at, self.clock.now()) {
-                return reason;
+                return reason.to_string();
             }
 
             // Cannot fail, because `self` holds the sender.

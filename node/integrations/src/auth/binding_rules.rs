@@ -10,11 +10,42 @@ use carrack_authority::{
     },
     login::{BindKind, BindingRule},
     redacted::Redacted,
-    spiffe::{DEFAULT_NAMESPACE, Name},
+    spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError},
 };
+use carrack_base::expression::ParseExpressionError;
 use serde_json::Value;
 
 use super::selector_cache::SelectorCache;
+
+/// The reason why a binding rule cannot grant anything. Role and policy names are already redacted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GrantError {
+    #[error("Selector is invalid: {error}")]
+    Selector { error: ParseExpressionError },
+    #[error("the binding rule's BindName cannot be expanded: {reason}")]
+    BindName { reason: BindNameError },
+    #[error(transparent)]
+    InvalidName(#[from] SpiffeError),
+    #[error("there is no namespace `{namespace}`; create it with `carrack namespace create {namespace}`")]
+    UnknownNamespace { namespace: String },
+    #[error("there is no role named `{name}`")]
+    UnknownRole { name: String },
+    #[error("there is no policy named `{name}`")]
+    UnknownPolicy { name: String },
+}
+
+/// The reason why a bind name cannot be expanded. The fields are already redacted.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum BindNameError {
+    #[error("a variable starts with ${{ but has no closing brace")]
+    UnclosedVariable,
+    #[error("the login attribute `{variable}` is missing or empty")]
+    MissingAttribute { variable: String },
+    #[error(
+        "the value `{value}` of the login attribute `{variable}` cannot be used, because a name must not contain `/`"
+    )]
+    SlashInValue { value: String, variable: String },
+}
 
 /// The identity, role or policy that one binding rule grants to a login.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,15 +100,14 @@ pub fn grant(
     state: &State,
     selectors: &SelectorCache,
     [datacenter, namespace]: [&Name; 2],
-) -> Result<Option<BindingGrant>, String> {
+) -> Result<Option<BindingGrant>, GrantError> {
     let is_match = selectors.matches(&rule.selector, fields, state);
-    if !is_match.map_err(|error| format!("Selector is invalid: {error}"))? {
+    if !is_match.map_err(|error| GrantError::Selector { error })? {
         return Ok(None);
     }
 
-    let name = expand_bind_name(&rule.name, fields)
-        .map_err(|reason| format!("the binding rule's BindName cannot be expanded: {reason}"))?;
-    let identity = |what| Name::parse(what, &name).map_err(|error| error.to_string());
+    let name = expand_bind_name(&rule.name, fields).map_err(|reason| GrantError::BindName { reason })?;
+    let identity = |what| Name::parse(what, &name);
     let qualified_name = match name.split_once('/') {
         Some((DEFAULT_NAMESPACE, local)) if !local.contains('/') => local.to_owned(),
         Some(_) => name.clone(),
@@ -88,19 +118,17 @@ pub fn grant(
         // The identity needs no datacenter list, because a token that is valid only in this datacenter can act as the
         // service only here.
         BindKind::Service => {
-            let service = Name::parse_service("service", &qualified_name).map_err(|error| error.to_string())?;
+            let service = Name::parse_service("service", &qualified_name)?;
             let namespace = service.namespace();
             if !state.access().has_namespace(namespace) {
-                return Err(format!(
-                    "there is no namespace `{namespace}`; create it with `carrack namespace create {namespace}`"
-                ));
+                return Err(GrantError::UnknownNamespace { namespace: namespace.to_owned() });
             }
             BindingGrant::Service(ServiceIdentity { service, datacenters: Vec::new() })
         }
         BindKind::Node => BindingGrant::Node(NodeIdentity { node: identity("node")?, datacenter: datacenter.clone() }),
         BindKind::Role => {
             let role = state.access().acl().role_by_name(&qualified_name).filter(|role| role.of_namespace.is_none());
-            let role = role.ok_or_else(|| format!("there is no role named `{}`", Redacted::new(&name)))?;
+            let role = role.ok_or_else(|| GrantError::UnknownRole { name: Redacted::new(&name).to_string() })?;
             BindingGrant::Role(role.id, qualified_name)
         }
         BindKind::Policy if qualified_name == GLOBAL_MANAGEMENT => {
@@ -114,19 +142,19 @@ pub fn grant(
                     .filter(|_| rule.name == GLOBAL_READ_ONLY)
             };
             let policy = state.access().acl().policy_by_name(&qualified_name).map(|policy| &**policy).or_else(built_in);
-            let policy = policy.ok_or_else(|| format!("there is no policy named `{}`", Redacted::new(&name)))?;
+            let policy = policy.ok_or_else(|| GrantError::UnknownPolicy { name: Redacted::new(&name).to_string() })?;
             BindingGrant::Policy(policy.id, policy.name.clone())
         }
     }))
 }
 
 /// Returns the names of the variables in a bind name, such as `value.service` for `${value.service}`.
-pub fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
+pub fn variables(name: &str) -> Result<Vec<&str>, BindNameError> {
     let mut variables = Vec::new();
     let mut rest = name;
 
     while let Some((_, after)) = rest.split_once("${") {
-        let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
+        let (variable, after) = after.split_once('}').ok_or(BindNameError::UnclosedVariable)?;
         variables.push(variable.trim());
         rest = after;
     }
@@ -135,24 +163,23 @@ pub fn variables(name: &str) -> Result<Vec<&str>, &'static str> {
 }
 
 /// Expands the variables in a bind name with the login's fields.
-pub fn expand_bind_name(name: &str, fields: &Value) -> Result<String, String> {
+pub fn expand_bind_name(name: &str, fields: &Value) -> Result<String, BindNameError> {
     let mut expanded = String::new();
     let mut rest = name;
 
     while let Some((before, after)) = rest.split_once("${") {
-        let (variable, after) = after.split_once('}').ok_or("a variable starts with ${ but has no closing brace")?;
+        let (variable, after) = after.split_once('}').ok_or(BindNameError::UnclosedVariable)?;
         let value = variable.trim().split('.').try_fold(fields, |value, name| value.get(name));
         let value = value.and_then(Value::as_str).filter(|value| !value.is_empty());
         let value =
-            value.ok_or_else(|| format!("the login attribute `{}` is missing or empty", Redacted::new(variable)))?;
+            value.ok_or_else(|| BindNameError::MissingAttribute { variable: Redacted::new(variable).to_string() })?;
 
         // Reject `/`, because otherwise a caller's name could select the namespace when the rule specifies none.
         if value.contains('/') {
-            return Err(format!(
-                "the value `{}` of the login attribute `{}` cannot be used, because a name must not contain `/`",
-                Redacted::new(value),
-                Redacted::new(variable)
-            ));
+            return Err(BindNameError::SlashInValue {
+                value: Redacted::new(value).to_string(),
+                variable: Redacted::new(variable).to_string(),
+            });
         }
 
         expanded.push_str(before);
@@ -178,7 +205,7 @@ mod tests {
         assert_eq!(expand_bind_name("web", &fields), Ok("web".into()));
 
         let slash = json!({ "value": { "sa": "team-b/web" } });
-        assert!(expand_bind_name("${value.sa}", &slash).unwrap_err().contains("must not contain `/`"));
+        assert!(expand_bind_name("${value.sa}", &slash).unwrap_err().to_string().contains("must not contain `/`"));
         assert_eq!(expand_bind_name("${value.ns}/${value.sa}", &fields), Ok("shop/web".into()));
 
         for bad in ["${value.none}", "${value.absent}", "${value", "x${}"] {

@@ -9,7 +9,7 @@ use futures::{
 };
 use reqwest::header::CONTENT_TYPE;
 
-use super::endpoint::{RemoteEndpoint, describe_request_error, read_body};
+use super::endpoint::{EndpointError, RemoteEndpoint, RequestError, read_body};
 
 /// Maximum size of an API server response that is not streamed.
 const RESPONSE_BYTES_MAX: usize = 1024 * 1024;
@@ -34,20 +34,20 @@ pub struct KubeApiResponse {
 }
 
 /// The chunks of a response body, in the order of their arrival.
-pub type BodyChunks = BoxStream<'static, Result<Vec<u8>, String>>;
+pub type BodyChunks = BoxStream<'static, Result<Vec<u8>, RequestError>>;
 
 /// A client for one Kubernetes API server.
 pub trait ApiClient: Send + Sync {
-    /// Sends a request to `path` with `token` as the bearer token. Fails with a reason if no response is received.
+    /// Sends a request to `path` with `token` as the bearer token. Fails if no response is received.
     fn send<'a>(
         &'a self,
         path: &'a str,
         request: KubeApiRequest,
         token: &'a str,
-    ) -> BoxFuture<'a, Result<KubeApiResponse, String>>;
+    ) -> BoxFuture<'a, Result<KubeApiResponse, RequestError>>;
 
     /// Sends a GET request, and returns the status without waiting for the body. The caller must bound the body's size.
-    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), String>> {
+    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), RequestError>> {
         async move {
             let KubeApiResponse { status, body } = self.send(path, KubeApiRequest::Read, token).await?;
             Ok((status, stream::iter([Ok(body)]).boxed()))
@@ -60,7 +60,7 @@ pub trait ApiClient: Send + Sync {
 pub trait ApiClientFactory: Send + Sync {
     /// Creates a client for the API server at `url`. The server's certificate is verified against `ca` (PEM), or
     /// against the system trust store if `ca` is `None`. Requests time out after `timeout`.
-    fn client(&self, url: &str, ca: Option<&str>, timeout: Duration) -> Result<Box<dyn ApiClient>, String>;
+    fn client(&self, url: &str, ca: Option<&str>, timeout: Duration) -> Result<Box<dyn ApiClient>, EndpointError>;
 }
 
 /// The production client factory, which connects over HTTPS.
@@ -68,7 +68,7 @@ pub trait ApiClientFactory: Send + Sync {
 pub struct HttpsClientFactory;
 
 impl ApiClientFactory for HttpsClientFactory {
-    fn client(&self, url: &str, ca: Option<&str>, timeout: Duration) -> Result<Box<dyn ApiClient>, String> {
+    fn client(&self, url: &str, ca: Option<&str>, timeout: Duration) -> Result<Box<dyn ApiClient>, EndpointError> {
         let remote = RemoteEndpoint { url: url.into(), ca: ca.map(Into::into) };
         remote.check()?;
         Ok(Box::new(HttpsClient { client: remote.client(timeout)?, url: remote.url }))
@@ -86,7 +86,7 @@ impl ApiClient for HttpsClient {
         path: &'a str,
         request: KubeApiRequest,
         token: &'a str,
-    ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
+    ) -> BoxFuture<'a, Result<KubeApiResponse, RequestError>> {
         async move {
             let url = format!("{}{path}", self.url);
             let builder = match request {
@@ -99,21 +99,21 @@ impl ApiClient for HttpsClient {
                 }
             };
 
-            let response = builder.bearer_auth(token).send().await.map_err(describe_request_error)?;
+            let response = builder.bearer_auth(token).send().await?;
             let status = response.status().as_u16();
             Ok(KubeApiResponse { status, body: read_body(response, RESPONSE_BYTES_MAX).await? })
         }
         .boxed()
     }
 
-    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), String>> {
+    fn stream<'a>(&'a self, path: &'a str, token: &'a str) -> BoxFuture<'a, Result<(u16, BodyChunks), RequestError>> {
         async move {
             let request = self.client.get(format!("{}{path}", self.url)).bearer_auth(token);
-            let response = request.send().await.map_err(describe_request_error)?;
+            let response = request.send().await?;
             let status = response.status().as_u16();
 
             let chunks = stream::try_unfold(response, |mut response| async move {
-                let chunk = response.chunk().await.map_err(describe_request_error)?;
+                let chunk = response.chunk().await?;
                 Ok(chunk.map(|chunk| (chunk.to_vec(), response)))
             });
             Ok((status, chunks.boxed()))

@@ -12,7 +12,7 @@ use carrack_base::{
     json_body::BodyError,
     jwt::{
         algorithm::Algorithm,
-        token::{SignedToken, UnverifiedToken, VerifiedClaims, VerifiedPayload},
+        token::{SignedToken, TokenError, UnverifiedToken, VerifiedClaims, VerifiedPayload},
     },
 };
 use serde_json::Value;
@@ -22,6 +22,7 @@ use self::{
     key_cache::{JwksCache, KeyEndpoint, VerifyError},
     mappings::ClaimMappings,
 };
+pub use self::{mappings::MappingError, settings::StaticKeyError};
 
 /// The `Config` of a `jwt` auth method is invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -31,6 +32,43 @@ pub enum ConfigError {
     /// A setting of the auth method is invalid. The error message has the same prefix as Consul's.
     #[error("Invalid Auth Method: {0}")]
     Invalid(String),
+}
+
+/// The reason why an auth method rejects a token's claims.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ClaimsError {
+    #[error(transparent)]
+    Token(#[from] TokenError),
+    #[error("the JWT has none of the claims exp, nbf and iat; at least one is required")]
+    NoTimes,
+    #[error(
+        "the JWT expired at {expires_at}{}, and the current time is {now}",
+        if *is_derived { " (the JWT has no `exp` claim, so ExpirationLeeway applies)" } else { "" }
+    )]
+    Expired { expires_at: Timestamp, is_derived: bool, now: Timestamp },
+    #[error(
+        "the JWT is not valid before {valid_from}{}, and the current time is {now}",
+        if *is_derived { " (the JWT has no `nbf` or `iat` claim, so NotBeforeLeeway applies)" } else { "" }
+    )]
+    NotYetValid { valid_from: Timestamp, is_derived: bool, now: Timestamp },
+    #[error(
+        "the JWT's issuer is not {issuer} (the claim `iss` {})",
+        if *is_missing { "is missing" } else { "must match exactly" }
+    )]
+    WrongIssuer { issuer: String, is_missing: bool },
+    #[error(
+        "the JWT has an audience (claim `aud`), but the auth method has no BoundAudiences; set BoundAudiences \
+         to the audience of the tokens that may log in"
+    )]
+    NoBoundAudiences,
+    #[error(
+        "the JWT matches none of the audiences {} (the claim `aud` {})",
+        .expected.join(", "),
+        if *is_missing { "is missing" } else { "lists only other audiences" }
+    )]
+    WrongAudience { expected: Vec<String>, is_missing: bool },
+    #[error(transparent)]
+    Mapping(#[from] MappingError),
 }
 
 /// The source of an auth method's public keys.
@@ -67,14 +105,14 @@ impl JwtMethod {
         cache: &JwksCache,
         now: impl FnOnce() -> Timestamp,
     ) -> Result<(Value, Option<String>), VerifyError> {
-        let token = self.check_header(token).map_err(VerifyError::Refused)?;
+        let token = self.check_header(token).map_err(VerifyError::refused)?;
         let verified = cache.verify(&self.keys, &token).await?;
 
         let fields = self.check_claims(&verified.payload, verified.discovered_issuer.as_deref(), now());
-        let claims = verified.payload.claims().map_err(|error| VerifyError::Refused(error.to_string()))?;
+        let claims = verified.payload.claims().map_err(VerifyError::refused)?;
 
         let subject = claims.all.get("sub").and_then(Value::as_str).map(str::to_owned);
-        Ok((fields.map_err(VerifyError::Refused)?, subject))
+        Ok((fields.map_err(VerifyError::refused)?, subject))
     }
 
     /// Returns a warning if `JWTValidationPubKeys` contains unusable keys.
@@ -84,8 +122,8 @@ impl JwtMethod {
     }
 
     /// Checks the token's header. This runs first, so that an unacceptable token never causes a key fetch.
-    fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, String> {
-        token.check(&self.algorithms).map_err(|error| error.to_string())
+    fn check_header<'a>(&self, token: &'a UnverifiedToken<'_>) -> Result<SignedToken<'a>, TokenError> {
+        token.check(&self.algorithms)
     }
 
     /// Validates the claims and returns the mapped fields. An error never contains a claim value other than a time.
@@ -94,19 +132,19 @@ impl JwtMethod {
         payload: &VerifiedPayload<'_>,
         discovered_issuer: Option<&str>,
         now: Timestamp,
-    ) -> Result<Value, String> {
-        let claims = payload.claims().map_err(|error| error.to_string())?;
+    ) -> Result<Value, ClaimsError> {
+        let claims = payload.claims()?;
         self.check_times(&claims, now)?;
 
         if let Some(issuer) = self.issuer.as_deref().or(discovered_issuer)
             && claims.all.get("iss").and_then(Value::as_str) != Some(issuer)
         {
-            let state = if claims.all.contains_key("iss") { "must match exactly" } else { "is missing" };
-            return Err(format!("the JWT's issuer is not {issuer} (the claim `iss` {state})"));
+            let is_missing = !claims.all.contains_key("iss");
+            return Err(ClaimsError::WrongIssuer { issuer: issuer.to_owned(), is_missing });
         }
         self.check_audiences(&claims.audiences)?;
 
-        self.mappings.apply(&Value::Object(claims.all))
+        Ok(self.mappings.apply(&Value::Object(claims.all))?)
     }
 
     /// Returns whether the audience check is skipped. As in Consul, this applies only to an OIDC discovery method
@@ -128,50 +166,38 @@ impl JwtMethod {
         self.mappings.claims()
     }
 
-    fn check_audiences(&self, audiences: &[String]) -> Result<(), String> {
+    fn check_audiences(&self, audiences: &[String]) -> Result<(), ClaimsError> {
         if self.audiences.is_empty() {
             if audiences.is_empty() || self.accepts_any_audience() {
                 return Ok(());
             }
-            return Err(
-                "the JWT has an audience (claim `aud`), but the auth method has no BoundAudiences; set BoundAudiences \
-             to the audience of the tokens that may log in"
-                    .into(),
-            );
+            return Err(ClaimsError::NoBoundAudiences);
         }
 
         if audiences.iter().any(|audience| self.audiences.contains(audience)) {
             return Ok(());
         }
 
-        let state = if audiences.is_empty() { "is missing" } else { "lists only other audiences" };
-        Err(format!("the JWT matches none of the audiences {} (the claim `aud` {state})", self.audiences.join(", ")))
+        Err(ClaimsError::WrongAudience { expected: self.audiences.clone(), is_missing: audiences.is_empty() })
     }
 
     /// Checks the token's validity period. At least one time claim is required. If the start or end is missing, it is
     /// derived from the configured leeway.
-    fn check_times(&self, claims: &VerifiedClaims, now: Timestamp) -> Result<(), String> {
+    fn check_times(&self, claims: &VerifiedClaims, now: Timestamp) -> Result<(), ClaimsError> {
         let Some(latest) = claims.issued_at.max(claims.not_before).max(claims.expires_at) else {
-            return Err("the JWT has none of the claims exp, nbf and iat; at least one is required".into());
+            return Err(ClaimsError::NoTimes);
         };
         let expires_at = claims.expires_at.unwrap_or_else(|| latest.plus(self.expiration_leeway));
         let valid_from =
             claims.not_before.or(claims.issued_at).unwrap_or_else(|| expires_at.minus(self.not_before_leeway));
 
         if now > expires_at.plus(self.clock_skew) {
-            let source = if claims.expires_at.is_none() {
-                " (the JWT has no `exp` claim, so ExpirationLeeway applies)"
-            } else {
-                ""
-            };
-            return Err(format!("the JWT expired at {expires_at}{source}, and the current time is {now}"));
+            return Err(ClaimsError::Expired { expires_at, is_derived: claims.expires_at.is_none(), now });
         }
 
         if now.plus(self.clock_skew) < valid_from {
             let is_derived = claims.not_before.or(claims.issued_at).is_none();
-            let source =
-                if is_derived { " (the JWT has no `nbf` or `iat` claim, so NotBeforeLeeway applies)" } else { "" };
-            return Err(format!("the JWT is not valid before {valid_from}{source}, and the current time is {now}"));
+            return Err(ClaimsError::NotYetValid { valid_from, is_derived, now });
         }
 
         Ok(())

@@ -23,7 +23,10 @@ use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 pub use carrack_authority::login::KUBERNETES;
 use carrack_authority::{redacted::Redacted, spiffe::Name};
 use carrack_base::{
-    keys::{sealed_text::SealedText, server_keys::ServerKeys},
+    keys::{
+        sealed_text::SealedText,
+        server_keys::{ServerKeys, ServerKeysError},
+    },
     log,
 };
 use carrack_ports::{Entropy, error_chain::format_chain};
@@ -183,8 +186,8 @@ impl Kubernetes {
     }
 
     /// Encrypts a reviewer token to the given recipients.
-    pub fn seal(&self, token: &str, recipients: Vec<String>) -> Result<SealedText, String> {
-        self.keys.seal_text(token, recipients).map_err(|error| format_chain(&error))
+    pub fn seal(&self, token: &str, recipients: Vec<String>) -> Result<SealedText, ServerKeysError> {
+        self.keys.seal_text(token, recipients)
     }
 
     async fn reviewer(&self, method: &Name, settings: &Settings) -> Result<Reviewer, KubernetesError> {
@@ -227,8 +230,7 @@ impl Kubernetes {
             return Ok(server.clone());
         }
 
-        let server = ApiServer::new(&*self.client_factory, &remote, self.entropy.clone());
-        let server = Arc::new(server.map_err(KubernetesError::Unavailable)?);
+        let server = Arc::new(ApiServer::new(&*self.client_factory, &remote, self.entropy.clone())?);
 
         if servers.len() >= CACHE_ENTRIES_MAX {
             // Requests in flight keep their own reference to the client.

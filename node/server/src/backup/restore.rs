@@ -10,6 +10,7 @@ use carrack_authority::{
     restore::{RestoreChange, RestoreChunk},
 };
 use carrack_integrations::auth::kubernetes::{Kubernetes, settings::Settings};
+use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{backup::BackupHead, encoded_length};
 use uuid::Uuid;
 
@@ -55,7 +56,10 @@ fn with_usable_reviewer_token(
     let token = match (unseal(&settings), existing) {
         // Encryption is randomized, so an unchanged token keeps its ciphertext and does not count as a difference.
         (Some(token), Some(existing)) if unseal(&existing).as_ref() == Some(&token) => existing.token,
-        (Some(token), _) => Some(kubernetes.seal(&token, current.cluster().reviewer_token_recipients())?),
+        (Some(token), _) => {
+            let sealed = kubernetes.seal(&token, current.cluster().reviewer_token_recipients());
+            Some(sealed.map_err(|error| format_chain(&error))?)
+        }
         // This server joined after the backup. The current token may be sent only to the API server that it is for.
         (None, Some(existing)) if (&existing.host, &existing.ca) == (&settings.host, &settings.ca) => existing.token,
         (None, _) => {

@@ -24,6 +24,7 @@ use carrack_base::{
     },
 };
 use carrack_integrations::auth::endpoint::{RemoteEndpoint, bundle_redirects, read_body};
+use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::{
     StreamExt,
@@ -158,14 +159,16 @@ impl FederatedBundlesTask {
     async fn fetch(&self, state: &State, endpoint: &BundleEndpoint) -> Result<Bundle, String> {
         let client = match &endpoint.profile {
             BundleProfile::Web => {
-                RemoteEndpoint { url: endpoint.url.clone(), ca: None }.bundle_client(FETCH_TIMEOUT)?
+                let remote = RemoteEndpoint { url: endpoint.url.clone(), ca: None };
+                remote.bundle_client(FETCH_TIMEOUT).map_err(|error| error.to_string())?
             }
             BundleProfile::Spiffe(id) => {
                 let id: SpiffeUri = id.parse().map_err(|error| {
                     format!("the endpoint's SPIFFE ID is invalid: {error}; correct it with `carrack bundle federate`")
                 })?;
                 let roots = endpoint_roots(state, id.trust_domain())?;
-                https_spiffe_client(roots, id, &self.clock, bundle_redirects(), FETCH_TIMEOUT)?
+                https_spiffe_client(roots, id, &self.clock, bundle_redirects(), FETCH_TIMEOUT)
+                    .map_err(|error| format_chain(&error))?
             }
         };
 
@@ -176,9 +179,9 @@ impl FederatedBundlesTask {
 
         let unusable =
             |reason: String| format!("the endpoint's response is not a usable bundle: {reason}; check the URL");
-        let body = read_body(response, SOURCE_BYTES_MAX).await.map_err(unusable)?;
+        let body = read_body(response, SOURCE_BYTES_MAX).await.map_err(|error| unusable(error.to_string()))?;
         let text = String::from_utf8(body).map_err(|_| unusable("the response body is not valid UTF-8".into()))?;
-        document::read_fetched(&text).map_err(unusable)
+        document::read_fetched(&text).map_err(|error| unusable(error.to_string()))
     }
 
     async fn store(

@@ -92,7 +92,11 @@ async fn serve(context: Arc<ServerContext>, method: Arc<AuthMethod>) {
     let settings = match Settings::from_stored(&method.config) {
         Ok(settings) => settings,
         Err(error) => {
-            log::warn!(method = method.name.as_str(), error, "cannot start the signer of an auth method");
+            log::warn!(
+                method = method.name.as_str(),
+                error = error.to_string(),
+                "cannot start the signer of an auth method"
+            );
             return;
         }
     };

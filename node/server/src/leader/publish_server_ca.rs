@@ -60,7 +60,7 @@ impl PublishServerCaTask {
         let name = &method.name;
         let settings = match Settings::from_stored(&method.config) {
             Ok(settings) => settings,
-            Err(error) => return vec![(format!("auth method `{name}`"), error)],
+            Err(error) => return vec![(format!("auth method `{name}`"), error.to_string())],
         };
 
         let targets = settings.server_ca_namespaces.iter().map(|namespace| (name.clone(), namespace.clone()));

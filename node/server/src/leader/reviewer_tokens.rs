@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use carrack_authority::{Command, WatchKey, login::AuthMethod, plan::renew::RECHECK_INTERVAL};
 use carrack_integrations::auth::kubernetes::{KUBERNETES, Kubernetes, settings::Settings};
+use carrack_ports::error_chain::format_chain;
 use carrack_raft::{AppliedState, Replica};
 use futures::future::{BoxFuture, FutureExt};
 
@@ -80,7 +81,8 @@ impl ReviewerTokensTask {
             .map_err(|error| unusable(error.to_string()))?;
         let token = token.ok_or("the Kubernetes auth method's settings contain no token reviewer JWT")?;
 
-        let sealed = self.kubernetes.seal(&token, recipients.to_vec()).map_err(unusable)?;
+        let sealed =
+            self.kubernetes.seal(&token, recipients.to_vec()).map_err(|error| unusable(format_chain(&error)))?;
         let config = serde_json::to_string(&Settings { token: Some(sealed), ..settings })?;
         Ok(Some(AuthMethod { config, ..method.clone() }))
     }

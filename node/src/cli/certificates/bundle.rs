@@ -139,7 +139,7 @@ fn show(bundle: &Value, as_pem: bool, output: &mut Output<'_>) -> Result<(), Cli
     }
 
     let unusable = |reason: String| CliError::Certificate { what: "the bundle".into(), reason };
-    let roots = document::read(&bundle.to_string()).map_err(unusable)?.roots;
+    let roots = document::read(&bundle.to_string()).map_err(|error| unusable(error.to_string()))?.roots;
     if roots.is_empty() {
         return Err(unusable("the trust domain has no root certificates to print in PEM".into()));
     }
@@ -155,7 +155,7 @@ fn read_file(path: &Path) -> Result<String, CliError> {
     }
 
     let converted = document::read_supplied(&text).and_then(|bundle| bundle.to_stored());
-    converted.map_err(|reason| CliError::Certificate { what: path.display().to_string(), reason })
+    converted.map_err(|error| CliError::Certificate { what: path.display().to_string(), reason: error.to_string() })
 }
 
 async fn put(

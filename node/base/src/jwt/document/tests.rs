@@ -79,9 +79,9 @@ fn only_keys_is_required() {
     assert_eq!((bundle.keys.len(), bundle.sequence, bundle.refresh_hint), (1, None, None));
 
     for text in ["{}", r#"{"keys":null}"#, r#"{"keys":{}}"#, "[]"] {
-        assert!(read_fetched(text).unwrap_err().contains("no `keys` array"), "{text}");
+        assert!(read_fetched(text).unwrap_err().to_string().contains("no `keys` array"), "{text}");
     }
-    assert!(read_fetched("<html>").unwrap_err().contains("not valid JSON"));
+    assert!(read_fetched("<html>").unwrap_err().to_string().contains("not valid JSON"));
 }
 
 #[test]
@@ -177,8 +177,8 @@ fn the_size_limit_applies_to_the_stored_form() {
     assert!(fetch(&padded).to_stored().is_ok());
 
     let large = json!({ "keys": [with(key_entry(), "kid", json!("a".repeat(BUNDLE_BYTES_MAX)))] });
-    assert!(fetch(&large).to_stored().unwrap_err().contains("limit"));
-    assert!(read_fetched(&" ".repeat(SOURCE_BYTES_MAX + 1)).unwrap_err().contains("limit"));
+    assert!(fetch(&large).to_stored().unwrap_err().to_string().contains("limit"));
+    assert!(read_fetched(&" ".repeat(SOURCE_BYTES_MAX + 1)).unwrap_err().to_string().contains("limit"));
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn supplied_bundle_may_have_comments_a_bom_and_any_line_ending() {
 fn a_supplied_private_key_or_leaf_is_an_error() {
     let root = root();
     let leaf = certificate(IsCa::ExplicitNoCa);
-    let error = |text: String| read_supplied(&text).unwrap_err();
+    let error = |text: String| read_supplied(&text).unwrap_err().to_string();
 
     let with_key = pem::encode_certificates([&root]) + &KeyPair::generate().unwrap().serialize_pem();
     assert!(error(with_key).contains("contains a private key"));

@@ -9,7 +9,7 @@ use carrack_authority::{
     spiffe::{SpiffeUri, TrustDomain},
     time::Timestamp,
     x509::{
-        CertificateFacts,
+        CertificateError, CertificateFacts,
         chain::{ChainError, INTERMEDIATES_MAX, Usage, certified_root_id, verify_path},
         svid::{SvidError, verify_svid},
     },
@@ -21,6 +21,28 @@ const REMEMBERED_SERIALS_MAX: usize = 2 * REVOCATIONS_MAX;
 const REMEMBERED_ISSUERS_MAX: usize = 2 * REVOKED_ISSUERS_MAX;
 /// Maximum number of revoked keys that a proxy remembers. An agent has the same limit.
 const REMEMBERED_KEYS_MAX: usize = 4096;
+
+/// The reason why a proxy does not trust a peer.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum MeshPeerError {
+    #[error("the certificate of {id} is rejected: {reason}")]
+    Untrusted { id: SpiffeUri, reason: Box<PathError> },
+    #[error("the certificate {serial} of {id} is revoked")]
+    Revoked { serial: Serial, id: SpiffeUri },
+}
+
+/// A peer's certificate chain is malformed, or has no valid path to a trusted root.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PathError {
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    #[error(transparent)]
+    Chain(#[from] ChainError),
+    #[error(transparent)]
+    Svid(#[from] SvidError),
+    #[error("the issuing CA with key ID {key} is revoked")]
+    RevokedCa { key: KeyId },
+}
 
 /// The peer of a proxy's mTLS connection.
 #[derive(Clone, Debug)]
@@ -38,14 +60,14 @@ pub struct MeshPeer {
 
 impl MeshPeer {
     /// Parses a chain without verifying it.
-    pub(super) fn read(chain: Vec<Der>, usage: Usage, generation: u64) -> Result<Self, String> {
-        let leaf = chain.first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
-        let facts = CertificateFacts::read(leaf.as_bytes()).map_err(|error| error.to_string())?;
+    pub(super) fn read(chain: Vec<Der>, usage: Usage, generation: u64) -> Result<Self, PathError> {
+        let leaf = chain.first().ok_or(SvidError::NoCertificate)?;
+        let facts = CertificateFacts::read(leaf.as_bytes())?;
 
         let [uri] = facts.uris.as_slice() else {
-            return Err(ChainError::UriCount { count: facts.uris.len() }.to_string());
+            return Err(ChainError::UriCount { count: facts.uris.len() }.into());
         };
-        let id = uri.parse().map_err(|error| ChainError::Name(error).to_string())?;
+        let id = uri.parse().map_err(ChainError::Name)?;
 
         Ok(Self { id, not_after: facts.not_after, chain, serial: facts.serial, usage, generation })
     }
@@ -111,21 +133,26 @@ impl MeshTrust {
     }
 
     /// Verifies a peer against the bundle of the peer's trust domain.
-    pub(super) fn verify(&self, peer: &MeshPeer, now: Timestamp) -> Result<(), String> {
+    pub(super) fn verify(&self, peer: &MeshPeer, now: Timestamp) -> Result<(), MeshPeerError> {
         self.check_serial(peer)?;
 
         let roots = self.current.bundles.get(peer.id.trust_domain()).map_or(&[][..], Vec::as_slice);
         let verified = if self.is_own(&peer.id) {
             self.verify_own(peer, roots, now)
         } else {
-            verify_svid(&peer.chain, |_| roots.to_vec(), now, peer.usage).map(drop).map_err(|error| error.to_string())
+            verify_svid(&peer.chain, |_| roots.to_vec(), now, peer.usage).map(drop).map_err(PathError::Svid)
         };
-        verified.map_err(|reason| format!("the certificate of {} is rejected: {reason}", peer.id))
+        verified.map_err(|reason| MeshPeerError::Untrusted { id: peer.id.clone(), reason: Box::new(reason) })
     }
 
     /// Re-verifies a peer whose certificate path was valid when the trust change counter was `verified_at`. If the
     /// counter is unchanged, only the leaf's revocation status is checked.
-    pub(super) fn verify_again(&self, peer: &MeshPeer, verified_at: &mut u64, now: Timestamp) -> Result<(), String> {
+    pub(super) fn verify_again(
+        &self,
+        peer: &MeshPeer,
+        verified_at: &mut u64,
+        now: Timestamp,
+    ) -> Result<(), MeshPeerError> {
         if std::mem::replace(verified_at, self.generation) == self.generation {
             self.check_serial(peer)
         } else {
@@ -140,17 +167,17 @@ impl MeshTrust {
         peer.usage == Usage::Server && self.is_own(&peer.id)
     }
 
-    fn check_serial(&self, peer: &MeshPeer) -> Result<(), String> {
+    fn check_serial(&self, peer: &MeshPeer) -> Result<(), MeshPeerError> {
         if self.checks_revocations_of(peer) && self.current.revoked_serials.contains(&peer.serial) {
-            return Err(format!("the certificate {} of {} is revoked", peer.serial, peer.id));
+            return Err(MeshPeerError::Revoked { serial: peer.serial, id: peer.id.clone() });
         }
         Ok(())
     }
 
     /// Verifies a peer in the local trust domain, and requires a path that avoids every revoked CA. The leaf's
     /// authority key identifier proves nothing, because the holder of a stolen issuer key can write any value there.
-    fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), String> {
-        let (leaf, intermediates) = peer.chain.split_first().ok_or_else(|| SvidError::NoCertificate.to_string())?;
+    fn verify_own(&self, peer: &MeshPeer, roots: &[Der], now: Timestamp) -> Result<(), PathError> {
+        let (leaf, intermediates) = peer.chain.split_first().ok_or(SvidError::NoCertificate)?;
         let mut intermediates: Vec<&[u8]> = intermediates.iter().map(Der::as_bytes).collect();
         let has_revoked_ca = !self.current.revoked_issuers.is_empty() || !self.current.revoked_keys.is_empty();
         let mut revoked = None;
@@ -166,9 +193,7 @@ impl MeshTrust {
 
         let roots: Vec<&[u8]> = roots.iter().map(Der::as_bytes).collect();
         let verified = verify_path(leaf.as_bytes(), &intermediates, &roots, now, peer.usage).map(drop);
-        verified.map_err(|error| {
-            revoked.map_or_else(|| error.to_string(), |key| format!("the issuing CA with key ID {key} is revoked"))
-        })
+        verified.map_err(|error| revoked.map_or(PathError::Chain(error), |key| PathError::RevokedCa { key }))
     }
 
     /// Returns the ID of the revoked issuer or root that a CA certificate certifies.

@@ -42,6 +42,12 @@ pub enum VerifyError {
     Unavailable(String),
 }
 
+impl VerifyError {
+    pub(super) fn refused(reason: impl std::error::Error) -> Self {
+        Self::Refused(reason.to_string())
+    }
+}
+
 /// A token with a valid signature.
 pub(crate) struct VerifiedToken<'a> {
     pub(crate) payload: VerifiedPayload<'a>,
@@ -106,8 +112,9 @@ impl JwksCache {
     ) -> Result<VerifiedToken<'a>, VerifyError> {
         let endpoint = match source {
             KeySource::Static(texts) => {
-                let payload = static_keys(texts).and_then(|keys| keys.verify(token).map_err(|error| error.to_string()));
-                return Ok(VerifiedToken { payload: payload.map_err(VerifyError::Refused)?, discovered_issuer: None });
+                let keys = static_keys(texts).map_err(VerifyError::refused)?;
+                let payload = keys.verify(token).map_err(VerifyError::refused)?;
+                return Ok(VerifiedToken { payload, discovered_issuer: None });
             }
             KeySource::Remote(endpoint) => endpoint,
         };
@@ -164,7 +171,10 @@ fn start_fetch(endpoint: &KeyEndpoint, state: &watch::Sender<FetchState>) {
     let state = state.clone();
     tokio::spawn(async move {
         // The inner task turns a panic into an error, which would otherwise leave `is_fetching` set forever.
-        let result = tokio::spawn(endpoint.clone().fetch()).await.unwrap_or_else(|error| Err(error.to_string()));
+        let result = match tokio::spawn(endpoint.clone().fetch()).await {
+            Ok(fetched) => fetched.map_err(|error| error.to_string()),
+            Err(error) => Err(error.to_string()),
+        };
         if let Err(error) = &result {
             log::warn!(url = %endpoint, error, "cannot fetch the keys of an auth method");
         }

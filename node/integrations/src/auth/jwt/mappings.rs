@@ -12,6 +12,18 @@ use super::{
 /// 2^53. From this magnitude on, different integers parse to the same `f64`.
 const EXACT_FLOAT_LIMIT: f64 = 9_007_199_254_740_992.0;
 
+/// A mapped claim cannot be converted to a string. `found` describes the value's type.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MappingError {
+    #[error(
+        "the claim `{claim}` is {found}, which ClaimMappings cannot convert to a string{}",
+        if *is_array { "; map it with ListClaimMappings" } else { "" }
+    )]
+    Value { claim: String, found: &'static str, is_array: bool },
+    #[error("the claim `{claim}` contains {found}, which ListClaimMappings cannot convert to a string")]
+    ListElement { claim: String, found: &'static str },
+}
+
 /// The claim mappings of a `jwt` auth method. Each map goes from a claim name or JSON pointer to a field name.
 #[derive(Clone, Debug)]
 pub(crate) struct ClaimMappings {
@@ -35,7 +47,7 @@ impl ClaimMappings {
 
     /// Maps claims to the `value` and `list` fields. An absent or null claim is omitted from `value`, so that a
     /// selector can test for its presence. In `list`, such a claim becomes an empty list.
-    pub(crate) fn apply(&self, claims: &Value) -> Result<Value, String> {
+    pub(crate) fn apply(&self, claims: &Value) -> Result<Value, MappingError> {
         let mut values = Map::new();
         for (claim, name) in &self.values {
             let Some(value) = find(claims, claim) else {
@@ -44,9 +56,10 @@ impl ClaimMappings {
                 continue;
             };
 
-            let text = scalar_to_string(value).map_err(|found| {
-                let advice = if value.is_array() { "; map it with ListClaimMappings" } else { "" };
-                format!("the claim `{claim}` is {found}, which ClaimMappings cannot convert to a string{advice}")
+            let text = scalar_to_string(value).map_err(|found| MappingError::Value {
+                claim: claim.clone(),
+                found,
+                is_array: value.is_array(),
             })?;
             values.insert(name.clone(), text.into());
         }
@@ -59,9 +72,11 @@ impl ClaimMappings {
                 Some(single) => std::slice::from_ref(single),
             };
 
-            let texts = elements.iter().map(scalar_to_string).collect::<Result<Vec<_>, _>>().map_err(|found| {
-                format!("the claim `{claim}` contains {found}, which ListClaimMappings cannot convert to a string")
-            })?;
+            let texts = elements
+                .iter()
+                .map(scalar_to_string)
+                .collect::<Result<Vec<_>, _>>()
+                .map_err(|found| MappingError::ListElement { claim: claim.clone(), found })?;
             lists.insert(name.clone(), texts.into());
         }
 

@@ -7,8 +7,12 @@ use carrack_authority::redacted::Redacted;
 use carrack_base::{
     config::duration,
     json_body::{self, BodyError},
-    jwt::{algorithm::Algorithm, key_set::KeySet, verifying_key::KeyError},
-    keys::public::{blocks, expect_public},
+    jwt::{
+        algorithm::Algorithm,
+        key_set::{KeySet, KeySetError},
+        verifying_key::KeyError,
+    },
+    keys::public::{NotPublicKeyError, blocks, expect_public},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
@@ -160,28 +164,41 @@ fn algorithm(name: &str) -> Result<Algorithm, ConfigError> {
     })
 }
 
+/// The setting `JWTValidationPubKeys` is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum StaticKeyError {
+    #[error("JWTValidationPubKeys[{index}]: {error}")]
+    NotPublic { index: usize, error: NotPublicKeyError },
+    #[error("JWTValidationPubKeys[{index}]: {error}")]
+    InvalidEntry { index: usize, error: KeySetError },
+    #[error("JWTValidationPubKeys[{index}] is not a valid public key in PEM: {error}")]
+    MalformedPem { index: usize, error: KeyError },
+    #[error("JWTValidationPubKeys: {error}")]
+    NoUsableKey { error: KeySetError },
+}
+
 /// Parses `JWTValidationPubKeys`. The result is not cached, because parsing only decodes base64.
-pub(crate) fn static_keys(texts: &[String]) -> Result<KeySet, String> {
+pub(crate) fn static_keys(texts: &[String]) -> Result<KeySet, StaticKeyError> {
     let mut keys = KeySet::default();
     for (index, text) in texts.iter().enumerate() {
-        keys.add_text(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+        keys.add_text(text).map_err(|error| StaticKeyError::InvalidEntry { index, error })?;
     }
     Ok(keys)
 }
 
 /// Rejects private keys and malformed PEM blocks, and returns the number of usable keys.
-pub(crate) fn check_static_keys(texts: &[String]) -> Result<usize, String> {
+pub(crate) fn check_static_keys(texts: &[String]) -> Result<usize, StaticKeyError> {
     for (index, text) in texts.iter().enumerate() {
-        expect_public(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+        expect_public(text).map_err(|error| StaticKeyError::NotPublic { index, error })?;
         let mut keys = KeySet::default();
-        keys.add_text(text).map_err(|error| format!("JWTValidationPubKeys[{index}]: {error}"))?;
+        keys.add_text(text).map_err(|error| StaticKeyError::InvalidEntry { index, error })?;
 
         // A JWKS may contain keys that a verifier cannot read (RFC 7517 section 5).
         let is_pem = blocks(text).next().is_some();
         if let Some(error) = keys.errors().find(|error| is_pem && matches!(error, KeyError::Pem | KeyError::Der(_))) {
-            return Err(format!("JWTValidationPubKeys[{index}] is not a valid public key in PEM: {error}"));
+            return Err(StaticKeyError::MalformedPem { index, error: error.clone() });
         }
     }
 
-    static_keys(texts)?.require_usable().map_err(|error| format!("JWTValidationPubKeys: {error}"))
+    static_keys(texts)?.require_usable().map_err(|error| StaticKeyError::NoUsableKey { error })
 }

@@ -20,6 +20,24 @@ use tokio::time::Instant;
 
 use self::failures::RecentFailures;
 
+/// The reason why a mesh has no usable auth method.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MeshMethodError {
+    #[error("there is no auth method of the type kubernetes; {}", create_advice("k8s"))]
+    NoDefault,
+    #[error(
+        "{setting} names the auth method `{name}`, which has the type {kind}; set it to a method of the type \
+         kubernetes"
+    )]
+    WrongType { setting: &'static str, name: Name, kind: String },
+    #[error("{setting} names the auth method `{name}`, which does not exist; {}", create_advice(.name.as_str()))]
+    NotFound { setting: &'static str, name: Name },
+}
+
+fn create_advice(name: &str) -> String {
+    format!("create it with `carrack acl auth-method create --type kubernetes --name {name}`")
+}
+
 /// The meshes for which this server has a listener.
 #[derive(Default)]
 pub struct Meshes {
@@ -67,27 +85,18 @@ impl Mesh {
 
     /// Returns the configured auth method. The default is the oldest `kubernetes` method, so that creating another
     /// method does not change the selection.
-    pub fn method<'a>(&self, state: &'a State) -> Result<&'a Arc<AuthMethod>, String> {
+    pub fn method<'a>(&self, state: &'a State) -> Result<&'a Arc<AuthMethod>, MeshMethodError> {
         let setting = self.setting;
-        let create =
-            |name: &str| format!("create it with `carrack acl auth-method create --type kubernetes --name {name}`");
 
         let Some(name) = &self.configured_method else {
             let oldest = kubernetes_methods(state).min_by_key(|method| method.created);
-            return oldest.ok_or_else(|| format!("there is no auth method of the type kubernetes; {}", create("k8s")));
+            return oldest.ok_or(MeshMethodError::NoDefault);
         };
 
         match state.access().logins().method(name) {
             Some(method) if method.kind == KUBERNETES => Ok(method),
-            Some(method) => Err(format!(
-                "{setting} names the auth method `{name}`, which has the type {}; set it to a method of the type \
-                 kubernetes",
-                method.kind
-            )),
-            None => Err(format!(
-                "{setting} names the auth method `{name}`, which does not exist; {}",
-                create(name.as_str())
-            )),
+            Some(method) => Err(MeshMethodError::WrongType { setting, name: name.clone(), kind: method.kind.clone() }),
+            None => Err(MeshMethodError::NotFound { setting, name: name.clone() }),
         }
     }
 
@@ -138,7 +147,7 @@ impl Mesh {
     pub fn problem(&self, state: &State) -> Option<String> {
         let cause = match self.method(state) {
             Ok(method) => self.failure_of(method).or_else(|| self.method_change(state, &method.name))?,
-            Err(cause) => cause,
+            Err(error) => error.to_string(),
         };
         Some(format!("{} proxies cannot get certificates: {cause}", self.kind))
     }

@@ -233,7 +233,7 @@ mod tests {
 
     use super::*;
     use crate::auth::{
-        endpoint::RemoteEndpoint,
+        endpoint::{EndpointError, RemoteEndpoint, RequestError},
         http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
         kubernetes::server::ApiServer,
     };
@@ -245,7 +245,7 @@ mod tests {
     }
 
     impl ApiClientFactory for ThrottlingServer {
-        fn client(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Box<dyn ApiClient>, String> {
+        fn client(&self, _: &str, _: Option<&str>, _: Duration) -> Result<Box<dyn ApiClient>, EndpointError> {
             Ok(Box::new(Self::default()))
         }
     }
@@ -256,7 +256,7 @@ mod tests {
             _: &'a str,
             _: KubeApiRequest,
             _: &'a str,
-        ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
+        ) -> BoxFuture<'a, Result<KubeApiResponse, RequestError>> {
             let status = if self.requests.fetch_add(1, Relaxed) < 2 { 429 } else { 200 };
             ready(Ok(KubeApiResponse { status, body: br#"{"items": []}"#.to_vec() })).boxed()
         }

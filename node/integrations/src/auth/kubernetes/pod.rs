@@ -41,7 +41,7 @@ impl Pod {
         let (host, port) = self.address.as_ref().ok_or_else(|| KubernetesError::Unavailable(reason.into()))?;
 
         let host = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-        base_url(&format!("{host}:{port}")).map_err(KubernetesError::Unavailable)
+        base_url(&format!("{host}:{port}")).map_err(|error| KubernetesError::Unavailable(error.to_string()))
     }
 
     /// Reads the cluster's CA. Returns `None` if the pod has no CA file.

@@ -18,8 +18,7 @@ impl Pod {
     /// Creates a Secret in this pod's namespace. Returns `false` if the Secret exists, in which case it is unchanged.
     pub async fn create_secret(&self, name: &str, data: &BTreeMap<&str, &str>) -> Result<bool, KubernetesError> {
         let remote = RemoteEndpoint { url: self.url()?, ca: self.ca().await? };
-        let server = ApiServer::new(&HttpsClientFactory, &remote, Arc::new(SystemEntropy));
-        let server = server.map_err(KubernetesError::Unavailable)?;
+        let server = ApiServer::new(&HttpsClientFactory, &remote, Arc::new(SystemEntropy))?;
 
         let namespace = self.namespace().await?;
         let path = format!("/api/v1/namespaces/{namespace}/secrets");

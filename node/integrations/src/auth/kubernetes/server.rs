@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{KubernetesError, settings::TIMEOUT_MAX};
 use crate::auth::{
-    endpoint::RemoteEndpoint,
+    endpoint::{RemoteEndpoint, RequestError},
     http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
 };
 
@@ -62,9 +62,11 @@ impl ApiServer {
         factory: &dyn ApiClientFactory,
         remote: &RemoteEndpoint,
         entropy: Arc<dyn Entropy>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, KubernetesError> {
+        let client = factory.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX);
+
         Ok(Self {
-            client: factory.client(&remote.url, remote.ca.as_deref(), TIMEOUT_MAX)?,
+            client: client.map_err(|error| KubernetesError::Unavailable(error.to_string()))?,
             entropy,
             in_flight: Semaphore::new(CONCURRENT_REQUESTS_MAX),
             waiting: Semaphore::new(WAITING_MAX),
@@ -133,7 +135,7 @@ impl ApiServer {
             let Ok(result) = timeout_at(deadline, send()).await else {
                 return Err(KubernetesError::Unavailable("the request timed out".into()));
             };
-            let result = result.and_then(|response| {
+            let result = result.map_err(|error| error.to_string()).and_then(|response| {
                 let status = StatusCode::from_u16(response.status).map_err(|error| error.to_string())?;
                 Ok(ApiServerResponse { status, body: response.body })
             });
@@ -156,7 +158,7 @@ impl ApiServer {
     }
 }
 
-type PendingResponse<'a> = BoxFuture<'a, Result<KubeApiResponse, String>>;
+type PendingResponse<'a> = BoxFuture<'a, Result<KubeApiResponse, RequestError>>;
 
 fn is_transient(status: StatusCode) -> bool {
     status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS

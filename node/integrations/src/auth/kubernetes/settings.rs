@@ -8,6 +8,8 @@ use carrack_base::keys::sealed_text::SealedText;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
+use crate::auth::endpoint::UrlError;
+
 /// Default time that a login may wait for Kubernetes.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum configurable timeout. By then the client has given up on the login.
@@ -59,10 +61,15 @@ pub struct Settings {
     pub timeout_seconds: Option<u64>,
 }
 
+/// The stored settings of an auth method cannot be deserialized.
+#[derive(Debug, thiserror::Error)]
+#[error("the stored settings cannot be read: {0}")]
+pub struct StoredSettingsError(serde_json::Error);
+
 impl Settings {
     /// Parses stored settings.
-    pub fn from_stored(config: &str) -> Result<Self, String> {
-        serde_json::from_str(config).map_err(|error| format!("the stored settings cannot be read: {error}"))
+    pub fn from_stored(config: &str) -> Result<Self, StoredSettingsError> {
+        serde_json::from_str(config).map_err(StoredSettingsError)
     }
 
     /// Returns the carrack namespace that a Kubernetes namespace maps to.
@@ -85,8 +92,20 @@ impl Settings {
     }
 }
 
+/// The address of an API server is invalid.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HostError {
+    #[error("the address is not a valid host, host:port or URL: {error}")]
+    Malformed { error: UrlError },
+    #[error(
+        "the API server address must be a host, host:port or URL such as https://10.0.0.1:6443, without \
+         credentials, query or fragment"
+    )]
+    NotBaseUrl,
+}
+
 /// Returns the base URL of an API server that is given as a host, host:port or URL.
-pub fn base_url(host: &str) -> Result<String, String> {
+pub fn base_url(host: &str) -> Result<String, HostError> {
     let text = host.trim();
     let text = match text {
         _ if text.contains("://") => text.to_owned(),
@@ -94,14 +113,11 @@ pub fn base_url(host: &str) -> Result<String, String> {
         _ => format!("https://{text}"),
     };
 
-    let url =
-        Url::parse(&text).map_err(|error| format!("the address is not a valid host, host:port or URL: {error}"))?;
+    let url = Url::parse(&text).map_err(|error| HostError::Malformed { error })?;
     let has_extra_parts =
         !url.username().is_empty() || url.password().is_some() || url.query().or(url.fragment()).is_some();
     if url.host_str().is_none() || has_extra_parts {
-        return Err("the API server address must be a host, host:port or URL such as https://10.0.0.1:6443, without \
-             credentials, query or fragment"
-            .into());
+        return Err(HostError::NotBaseUrl);
     }
 
     Ok(text.trim_end_matches('/').into())
@@ -154,7 +170,7 @@ mod tests {
 
         let stored = serde_json::to_string(&settings).unwrap();
         assert_eq!(stored, r#"{"Host":"k8s","AllowServiceNameAnnotation":true}"#);
-        assert_eq!(Settings::from_stored(&stored), Ok(settings));
-        assert_eq!(Settings::from_stored("{}"), Ok(Settings::default()));
+        assert_eq!(Settings::from_stored(&stored).unwrap(), settings);
+        assert_eq!(Settings::from_stored("{}").unwrap(), Settings::default());
     }
 }

@@ -151,7 +151,8 @@ impl Connection {
         }
 
         let status = response.status().as_u16();
-        let body = read_body(response, RESPONSE_BYTES_MAX).await.map_err(VaultError::Unavailable)?;
+        let body = read_body(response, RESPONSE_BYTES_MAX).await;
+        let body = body.map_err(|error| VaultError::Unavailable(error.to_string()))?;
         let json = serde_json::from_slice::<Value>(&body);
 
         let operation = || format!("{} {}", request.method, request.path);

@@ -85,7 +85,8 @@ pub(super) fn evaluate_rules_in(
         }
         Ok(Some(granted)) => RuleEvaluation { rule: rule.id, granted: Some(granted), why_not: None },
         Ok(None) => RuleEvaluation { rule: rule.id, granted: None, why_not: Some(NO_MATCH.into()) },
-        Err(reason) => {
+        Err(error) => {
+            let reason = error.to_string();
             log::warn!(rule = %rule.id, why = reason, "cannot evaluate a binding rule for a login, so the rule grants \
                     nothing");
             RuleEvaluation { rule: rule.id, granted: None, why_not: Some(reason) }

@@ -23,6 +23,7 @@ use carrack_integrations::auth::{
         signer::check_signer_name,
     },
 };
+use carrack_ports::error_chain::format_chain;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use zeroize::Zeroizing;
@@ -234,7 +235,10 @@ impl SettingsDraft {
                 // changed.
                 match former.filter(is_same).and_then(|former| former.token) {
                     Some(sealed) if sealed.is_for(&recipients) => Some(sealed),
-                    _ => Some(kubernetes.seal(&token, recipients).map_err(ServiceError::Internal)?),
+                    _ => {
+                        let sealed = kubernetes.seal(&token, recipients);
+                        Some(sealed.map_err(|error| ServiceError::Internal(format_chain(&error)))?)
+                    }
                 }
             }
         };

@@ -15,7 +15,8 @@ pub(super) fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     problems.extend(Code::MeshRequestsFailing.each(kubernetes.meshes().enabled().filter_map(|mesh| mesh.failures())));
 
     for method in state.access().logins().methods().filter(|method| method.kind == KUBERNETES) {
-        let expiry = Settings::from_stored(&method.config).and_then(|settings| {
+        let settings = Settings::from_stored(&method.config).map_err(|error| error.to_string());
+        let expiry = settings.and_then(|settings| {
             kubernetes.expiry_problem(&method.name, &settings, context.now()).map_err(|error| error.to_string())
         });
         let unreadable =

@@ -3,18 +3,64 @@
 use std::{fmt, time::Duration};
 
 use carrack_base::{
-    jwt::{key_set::KeySet, printable},
+    jwt::{
+        key_set::{KeySet, KeySetError},
+        printable,
+    },
     log,
 };
 use reqwest::Url;
 use serde_json::Value;
 
-use crate::auth::endpoint::{RemoteEndpoint, describe_request_error, read_body};
+use crate::auth::endpoint::{EndpointError, RemoteEndpoint, RequestError, read_body};
 
 /// The timeout of one request, including its redirects.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Size limit of a response. It fits the largest key set with a certificate in each key.
 const RESPONSE_BYTES_MAX: usize = 2 * 1024 * 1024;
+
+/// The reason why a key set cannot be fetched.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum FetchError {
+    #[error(transparent)]
+    Endpoint(#[from] EndpointError),
+    #[error("OpenID discovery failed: {error}")]
+    Discovery { error: DiscoveryError },
+    #[error(transparent)]
+    Download(DownloadError),
+    #[error("the `jwks_uri` of the discovery document: {0}")]
+    DiscoveredDownload(DownloadError),
+    #[error(transparent)]
+    KeySet(#[from] KeySetError),
+}
+
+/// The OpenID discovery document is unavailable or invalid.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DiscoveryError {
+    #[error(transparent)]
+    Download(#[from] DownloadError),
+    #[error("the OIDC discovery document is not valid JSON: {error}")]
+    Json { error: serde_json::Error },
+    #[error("the OIDC discovery document has no `issuer`")]
+    NoIssuer,
+    #[error("the issuer `{issuer}` in the OIDC discovery document does not match OIDCDiscoveryURL")]
+    WrongIssuer { issuer: String },
+    #[error("the OIDC discovery document has no `jwks_uri`")]
+    NoJwksUri,
+    #[error("`jwks_uri`: {error}")]
+    InvalidJwksUri { error: EndpointError },
+}
+
+/// The reason why a document cannot be downloaded from an identity provider.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DownloadError {
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("the identity provider responded with HTTP status {status}")]
+    Status { status: u16 },
+    #[error("the response is not UTF-8")]
+    NotUtf8,
+}
 
 /// The location of a JWT key set. A direct URL and a discovery URL never share a cache entry, even if they are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,23 +83,24 @@ impl KeyEndpoint {
         remote
     }
 
-    pub(super) async fn fetch(self) -> Result<ProviderKeys, String> {
+    pub(super) async fn fetch(self) -> Result<ProviderKeys, FetchError> {
         let client = self.remote().redirecting_client(REQUEST_TIMEOUT)?;
         let (url, issuer) = match &self {
             Self::Jwks(remote) => (remote.url.clone(), None),
             Self::Discovery(remote) => {
                 let discovered = discover(&client, &remote.url).await;
-                let (url, issuer) = discovered.map_err(|error| format!("OpenID discovery failed: {error}"))?;
+                let (url, issuer) = discovered.map_err(|error| FetchError::Discovery { error })?;
                 (url, Some(issuer))
             }
         };
 
-        let text = get(&client, &url).await;
-        let source = if issuer.is_some() { "the `jwks_uri` of the discovery document: " } else { "" };
-        let text = text.map_err(|error| format!("{source}{error}"))?;
+        let text = get(&client, &url).await.map_err(|error| match self {
+            Self::Jwks(_) => FetchError::Download(error),
+            Self::Discovery(_) => FetchError::DiscoveredDownload(error),
+        })?;
 
         let mut keys = KeySet::default();
-        keys.add_jwks(&text).and_then(|()| keys.require_usable()).map_err(|error| error.to_string())?;
+        keys.add_jwks(&text).and_then(|()| keys.require_usable())?;
         if let Some(warning) = keys.warning() {
             log::warn!(url = %self, warning, "the key set of an auth method has unusable keys");
         }
@@ -73,30 +120,29 @@ impl fmt::Display for KeyEndpoint {
 }
 
 /// Fetches the OpenID discovery document, and returns its `jwks_uri` and `issuer`.
-async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String), String> {
+async fn discover(client: &reqwest::Client, url: &str) -> Result<(String, String), DiscoveryError> {
     let url = url.trim_end_matches('/');
     let text = get(client, &format!("{url}/.well-known/openid-configuration")).await?;
     let document = serde_json::from_str::<Value>(text.trim_start_matches('\u{feff}'));
-    let document = document.map_err(|error| format!("the OIDC discovery document is not valid JSON: {error}"))?;
+    let document = document.map_err(|error| DiscoveryError::Json { error })?;
 
-    let issuer = document["issuer"].as_str().ok_or("the OIDC discovery document has no `issuer`")?;
+    let issuer = document["issuer"].as_str().ok_or(DiscoveryError::NoIssuer)?;
     if issuer.trim_end_matches('/') != url {
-        return Err(format!(
-            "the issuer `{}` in the OIDC discovery document does not match OIDCDiscoveryURL",
-            printable(issuer)
-        ));
+        return Err(DiscoveryError::WrongIssuer { issuer: printable(issuer) });
     }
 
-    let jwks_uri = document["jwks_uri"].as_str().ok_or("the OIDC discovery document has no `jwks_uri`")?;
-    RemoteEndpoint { url: jwks_uri.into(), ca: None }.check().map_err(|error| format!("`jwks_uri`: {error}"))?;
+    let jwks_uri = document["jwks_uri"].as_str().ok_or(DiscoveryError::NoJwksUri)?;
+    RemoteEndpoint { url: jwks_uri.into(), ca: None }
+        .check()
+        .map_err(|error| DiscoveryError::InvalidJwksUri { error })?;
     Ok((jwks_uri.into(), issuer.into()))
 }
 
-async fn get(client: &reqwest::Client, url: &str) -> Result<String, String> {
-    let response = client.get(url).send().await.map_err(describe_request_error)?;
+async fn get(client: &reqwest::Client, url: &str) -> Result<String, DownloadError> {
+    let response = client.get(url).send().await.map_err(RequestError::from)?;
     if !response.status().is_success() {
-        return Err(format!("the identity provider responded with HTTP status {}", response.status().as_u16()));
+        return Err(DownloadError::Status { status: response.status().as_u16() });
     }
 
-    String::from_utf8(read_body(response, RESPONSE_BYTES_MAX).await?).map_err(|_| "the response is not UTF-8".into())
+    String::from_utf8(read_body(response, RESPONSE_BYTES_MAX).await?).map_err(|_| DownloadError::NotUtf8)
 }

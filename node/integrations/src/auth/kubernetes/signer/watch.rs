@@ -73,7 +73,10 @@ async fn read_chunk(body: &mut BodyChunks, buffer: &mut Vec<u8>, bytes_max: usiz
 impl SignerClient {
     /// Reports all pending requests, and then each new one. Returns `Ok` when the API server has discarded the history
     /// that the watch needs (HTTP 410), so that the caller must start again. An error from `report` stops the watch.
-    pub async fn watch(&self, mut report: impl FnMut(WatchEvent) -> Result<(), String>) -> Result<(), KubernetesError> {
+    pub async fn watch<E: fmt::Display>(
+        &self,
+        mut report: impl FnMut(WatchEvent) -> Result<(), E>,
+    ) -> Result<(), KubernetesError> {
         let version = self.discover(REQUESTS).await?;
         self.check_permissions().await?;
 
