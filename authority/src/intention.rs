@@ -31,7 +31,7 @@ pub use draft::{
     ClaimDraft, EntryDraft, HeaderDraft, HttpDraft, JwtDraft, JwtProviderDraft, PermissionDraft, SourceDraft,
 };
 pub use entry::{Action, DestinationKey, Effect, Intention, IntentionKey, Party};
-pub use pattern::Pattern;
+pub use pattern::{Pattern, PatternError};
 pub use permission::Permission;
 pub use request::Request;
 pub use source::{OWN_FULL_ID, ServiceAccountId, Source};

@@ -6,5 +6,5 @@ mod policy;
 
 pub(crate) use issuer::end_entity_template;
 pub use issuer::{LeafIssuer, LeafProfile, ip_addresses};
-pub use names_in_use::{NamesInUse, check_name_under_roots};
+pub use names_in_use::{ExcludedNames, NameConstraintError, NamesInUse, check_name_under_roots};
 pub use policy::{ForeignIdentity, check_local};

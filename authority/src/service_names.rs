@@ -17,6 +17,7 @@ use uuid::Uuid;
 use crate::{
     id::{FeatureLevel, Revision},
     levels::{COMMON_NAMES, EXTENDED_NAMES},
+    outcome::Rejection,
     spiffe::{Identity, Name, SpiffeId, SpiffePath, service_name},
     time::Timestamp,
     x509::{
@@ -40,6 +41,33 @@ pub const NAMED_SERVICES_MAX: usize = 10_000;
 /// Never panics, because the name is a valid constant.
 pub fn delegation_holder(namespace: &Name) -> Name {
     Name::parse("service", "dns-delegation").expect("the name is valid").within(namespace)
+}
+
+/// A leaf requests a name that is not assigned to its identity.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NameOwnershipError {
+    #[error("{} is not assigned to {identity}; retry the request", .name.describe())]
+    CommonName { name: LeafName, identity: Identity },
+    #[error(
+        "{} is not assigned to service `{service}`; assign it with `carrack service names {service} --ip {}`",
+        .name.describe(), .name.value()
+    )]
+    Address { name: LeafName, service: Name },
+    #[error(
+        "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign it with \
+         `carrack service names {service} --dns {}`",
+        quote_for_shell(.name)
+    )]
+    DnsName { name: LeafName, service: Name },
+    #[error("{} is not allowed: only services can have DNS names, and {identity} is not a service", .name.describe())]
+    NotAService { name: LeafName, identity: Identity },
+    /// The feature level is too low for `localhost` in an agent's certificate.
+    #[error(transparent)]
+    FeatureLevel(Rejection),
+}
+
+fn quote_for_shell(name: &LeafName) -> String {
+    if name.is_wildcard() { format!("'{name}'") } else { name.to_string() }
 }
 
 /// A fixed-size key for a service's DNS names, used in change histories and replication cursors.

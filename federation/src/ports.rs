@@ -198,10 +198,13 @@ pub enum WanError {
     Unreadable { datacenter: Name, reason: String },
 }
 
+/// An error whose type is defined by a port's implementation. This crate only displays it, without its sources.
+pub type PortError = Box<dyn std::error::Error + Send + Sync>;
+
 /// The signer in the primary that has access to the root keys.
 pub trait IssuerSigner: Send + Sync {
     /// Signs an issuer for a server in another datacenter.
-    fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, String>>;
+    fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, PortError>>;
 }
 
 /// The parameters for signing an issuer for a server in another datacenter.

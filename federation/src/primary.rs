@@ -254,7 +254,7 @@ pub async fn sign_issuer(
     let key = csr.public_key().id;
     let to_sign =
         IssuerToSign { csr: csr.clone(), datacenter: datacenter.clone(), server: request.node_name.clone(), now, ttl };
-    let signed = signer.sign(&root, to_sign).await.map_err(PrimaryError::Unavailable)?;
+    let signed = signer.sign(&root, to_sign).await.map_err(|error| PrimaryError::Unavailable(error.to_string()))?;
 
     let issuer = RemoteIssuer {
         id: key,

@@ -6,7 +6,7 @@ mod status;
 mod task;
 
 pub use self::{
-    machine::{Action, Input, MachineOutput, SecondaryMachine},
+    machine::{Action, CommitError, Input, MachineOutput, SecondaryMachine},
     status::{SecondaryStatus, StreamError, StreamStatus},
     task::run,
 };

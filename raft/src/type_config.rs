@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fmt};
 use bytes::Bytes;
 use carrack_authority::outcome::Outcome;
 use carrack_proto::stored::v1;
-use openraft::{BasicNode, OptionalSend, alias, impls, raft::responder::Responder};
+use openraft::{BasicNode, OptionalSend, alias, errors::NodeNotFound, impls, raft::responder::Responder};
 use serde::{Deserialize, Serialize};
 
 use crate::runtime::Runtime;
@@ -121,7 +121,7 @@ pub(crate) fn entry_to_stored(entry: &Entry) -> v1::LogEntry {
 }
 
 /// Converts a stored entry to openraft's type. Fails if it contains an invalid membership.
-pub(crate) fn entry_from_stored(entry: v1::LogEntry) -> Result<Entry, String> {
+pub(crate) fn entry_from_stored(entry: v1::LogEntry) -> Result<Entry, NodeNotFound<u64>> {
     let payload = match entry.payload {
         v1::Payload::Blank => openraft::EntryPayload::Blank,
         v1::Payload::Commands(bytes) => openraft::EntryPayload::Normal(Commands(bytes)),
@@ -138,10 +138,10 @@ pub(crate) fn membership_to_stored(membership: &Membership) -> v1::Membership {
 }
 
 /// Converts a stored membership to openraft's type. Fails if it is invalid.
-pub(crate) fn membership_from_stored(membership: v1::Membership) -> Result<Membership, String> {
+pub(crate) fn membership_from_stored(membership: v1::Membership) -> Result<Membership, NodeNotFound<u64>> {
     let members: BTreeMap<u64, BasicNode> =
         membership.members.into_iter().map(|(id, address)| (id, BasicNode { addr: address })).collect();
-    Membership::new(membership.voters, members).map_err(|error| error.to_string())
+    Membership::new(membership.voters, members)
 }
 
 /// Returns the size of an entry's commands in bytes.

@@ -22,6 +22,16 @@ pub struct Pattern {
     compiled: OnceLock<Option<Regex>>,
 }
 
+/// The reason why a pattern does not compile.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    #[error("the compiled expression needs more than {COMPILED_BYTES_MAX} bytes")]
+    TooLarge,
+    /// The `regex` error is not kept, because it quotes the pattern, which may contain a secret.
+    #[error("{description}")]
+    Syntax { description: String },
+}
+
 impl Pattern {
     /// Creates a pattern without validating it.
     pub fn new(text: &str) -> Self {
@@ -33,14 +43,11 @@ impl Pattern {
         &self.text
     }
 
-    /// Checks that the pattern compiles, and returns the error message if it does not.
-    pub fn check(&self) -> Result<(), String> {
+    /// Checks that the pattern compiles.
+    pub fn check(&self) -> Result<(), PatternError> {
         compile(&self.text).map(|_| ()).map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => {
-                format!("the compiled expression needs more than {COMPILED_BYTES_MAX} bytes")
-            }
-            // The last line describes the error. The lines before it only mark the position.
-            error => error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned(),
+            regex::Error::CompiledTooBig(_) => PatternError::TooLarge,
+            error => PatternError::Syntax { description: describe_syntax_error(&error) },
         })
     }
 
@@ -57,6 +64,11 @@ impl Pattern {
     fn compiled(&self) -> Option<&Regex> {
         self.compiled.get_or_init(|| compile(&self.text).ok()).as_ref()
     }
+}
+
+fn describe_syntax_error(error: &regex::Error) -> String {
+    // The last line describes the error. The lines before it only mark the position.
+    error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned()
 }
 
 fn compile(text: &str) -> Result<Regex, regex::Error> {
@@ -119,7 +131,7 @@ mod tests {
     fn invalid_oversized_and_anchor_escaping_patterns_are_rejected() {
         for pattern in ["a)|(b", "(?x)a #", "(", "[", r"\p{Greek}", "(a{1000}){1000}", "(?:[a-z0-9]{200}){200}"] {
             let pattern = Pattern::new(pattern);
-            let error = pattern.check().unwrap_err();
+            let error = pattern.check().unwrap_err().to_string();
             assert!(!error.is_empty() && !error.contains('\n'), "{pattern:?}: {error:?}");
             assert_eq!(pattern.matches("/a"), None, "{pattern:?}");
         }

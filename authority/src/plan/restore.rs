@@ -5,7 +5,10 @@
 
 mod records;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    error::Error,
+};
 
 use self::records::{DnsNames, Restorable};
 use crate::{
@@ -47,7 +50,7 @@ pub struct RestorePlan {
 
 /// Adapts the sealed secrets in an auth method from a backup to the current servers. The error is the reason for
 /// skipping the method.
-pub type AdaptAuthMethod<'a> = &'a dyn Fn(&AuthMethod) -> Result<AuthMethod, String>;
+pub type AdaptAuthMethod<'a> = &'a dyn Fn(&AuthMethod) -> Result<AuthMethod, Box<dyn Error>>;
 
 /// Plans the restore of `backup` into `current`. In a secondary, only auth methods and binding rules are restored,
 /// because the other records belong to the primary.
@@ -270,7 +273,7 @@ impl Planner<'_> {
                     desired.push(method);
                 }
                 Err(reason) => {
-                    self.skip(AuthMethod::KIND, saved.label(), reason);
+                    self.skip(AuthMethod::KIND, saved.label(), reason.to_string());
                     desired.extend(existing.cloned());
                     special.skipped.insert(saved.name.clone());
                 }

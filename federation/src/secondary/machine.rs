@@ -7,7 +7,7 @@ use std::{
 };
 
 use carrack_authority::{
-    Command, State,
+    Command, Rejection, State,
     backoff::Backoff,
     federation::{Change, Cursor, Datacenter, DatacenterInfo, ReplicationUpdate, Table},
     id::{FeatureLevel, NodeId, Revision},
@@ -26,7 +26,7 @@ use carrack_authority::{
 use tokio::time::Instant;
 
 use super::status::{SecondaryStatus, StreamError};
-use crate::ports::{Announcement, IssuerSigningRequest, ReplicationMessage, WanError};
+use crate::ports::{Announcement, IssuerSigningRequest, LogError, ReplicationMessage, WanError};
 
 /// The initial retry delay, which doubles after each failure.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
@@ -47,6 +47,15 @@ const COUNTS_REPORT_INTERVAL: Duration = Duration::from_secs(5);
 /// Interval between checks while a local wait blocks a root, because no event signals its deadline.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A failure to commit and apply a proposed command.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CommitError {
+    #[error(transparent)]
+    Log(#[from] LogError),
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+}
+
 /// An event for the state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
@@ -57,11 +66,11 @@ pub enum Input {
     /// A stream was closed or could not be opened.
     StreamClosed(Table, StreamError),
     /// The result of committing a replicated update to the Raft log.
-    UpdateCommitted(Table, Result<(), String>),
+    UpdateCommitted(Table, Result<(), CommitError>),
     /// The primary's response to an issuer request, which is identified by its revision.
     Signed(NodeId, Revision, Result<Der, WanError>),
     /// The result of committing an issuer to the Raft log.
-    Recorded(NodeId, Result<(), String>),
+    Recorded(NodeId, Result<(), CommitError>),
     /// The result of reporting this datacenter's addresses and server list to the primary.
     Announced(Announcement, Result<(), WanError>),
     /// The result of reporting this datacenter's rotation status to the primary.
@@ -423,7 +432,7 @@ impl SecondaryMachine {
         Some(Action::CommitUpdate(table, Command::ReplicateFromPrimary(Box::new(update))))
     }
 
-    fn on_update_committed(&mut self, now: Instant, table: Table, result: Result<(), String>) -> Action {
+    fn on_update_committed(&mut self, now: Instant, table: Table, result: Result<(), CommitError>) -> Action {
         let stream = self.streams.entry(table).or_default();
         let status = self.status.streams.entry(table).or_default();
         let is_resyncing = std::mem::take(&mut stream.is_resyncing);
@@ -445,7 +454,7 @@ impl SecondaryMachine {
                 stream.since = None;
                 stream.retry.failed(now);
                 status.is_open = false;
-                status.last_error = Some(StreamError::Other(reason));
+                status.last_error = Some(StreamError::Other(reason.to_string()));
                 Action::Close(table)
             }
         }
@@ -529,13 +538,13 @@ impl SecondaryMachine {
         }
     }
 
-    fn on_issuer_recorded(&mut self, now: Instant, node: NodeId, result: Result<(), String>) {
+    fn on_issuer_recorded(&mut self, now: Instant, node: NodeId, result: Result<(), CommitError>) {
         match result {
             Ok(()) => {
                 self.signing.remove(&node);
                 self.status.unsigned.remove(&node);
             }
-            Err(reason) => self.on_issuer_failed(now, node, reason),
+            Err(error) => self.on_issuer_failed(now, node, error.to_string()),
         }
     }
 

@@ -22,7 +22,7 @@ use tokio::{
 };
 
 use super::{
-    machine::{Action, Input, MachineOutput, SecondaryMachine},
+    machine::{Action, CommitError, Input, MachineOutput, SecondaryMachine},
     status::{SecondaryStatus, StreamError},
 };
 use crate::ports::{IssuerSigningRequest, Log, PrimaryPort, ReplicationStream, TableDigests, WanError};
@@ -234,9 +234,10 @@ fn known_primary(state: &State) -> Option<Datacenter> {
     state.federation().datacenter(state.cluster().primary()?).map(|primary| Datacenter::clone(primary))
 }
 
-async fn propose(log: &dyn Log, command: Command) -> Result<(), String> {
-    let outcome = log.propose(command, PROPOSE_TIMEOUT).await.map_err(|error| error.to_string())?;
-    outcome.into_result().map(drop).map_err(|rejection| rejection.to_string())
+async fn propose(log: &dyn Log, command: Command) -> Result<(), CommitError> {
+    let outcome = log.propose(command, PROPOSE_TIMEOUT).await?;
+    outcome.into_result()?;
+    Ok(())
 }
 
 struct StreamReader {

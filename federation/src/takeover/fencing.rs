@@ -11,6 +11,8 @@ use carrack_authority::{
 use futures::future::{BoxFuture, join, join_all};
 use tokio::time::timeout;
 
+use crate::ports::PortError;
+
 /// Interval between two attempts to reach a lost server. It bounds how long a returning server keeps issuing.
 pub const DIAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The longer interval for lost servers that can no longer sign under a trusted root.
@@ -21,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// A client for the addresses of lost servers.
 pub trait FencePort: Send + Sync {
     /// Sends the notice of the takeover if one of the `lost` servers responds at `address`.
-    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>>;
+    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), PortError>>;
 
     /// Returns the addresses for a notice that follow from the setting `server_address`.
     fn configured_addresses<'a>(&'a self, lost: &'a LostServers) -> BoxFuture<'a, Vec<String>>;
@@ -75,9 +77,12 @@ pub async fn fence_all(port: &dyn FencePort, lost: &LostServers, addresses: BTre
     for address in addresses {
         attempts.push(async move {
             let sent = timeout(REQUEST_TIMEOUT, port.send_notice(lost, address)).await;
-            let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.to_string()));
-            // Not worth a warning: lost servers are expected to be unreachable.
-            sent.inspect_err(|error| tracing::debug!(address, error, "no lost server was fenced")).ok()?;
+            let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
+            if let Err(error) = sent {
+                // Not worth a warning: lost servers are expected to be unreachable.
+                tracing::debug!(address, error = error.to_string(), "no lost server was fenced");
+                return None;
+            }
             Some(address.clone())
         });
     }

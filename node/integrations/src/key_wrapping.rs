@@ -75,7 +75,9 @@ pub fn client(
 ) -> Result<Box<dyn KeyWrapper>, WrapError> {
     Ok(match key.backend {
         WrappingBackend::File => Box::new(FileWrapper(key.file().map(Into::into).unwrap_or_default())),
-        WrappingBackend::Vault => Box::new(TransitWrapper::new(key).map_err(WrapError::Refused)?),
+        WrappingBackend::Vault => {
+            Box::new(TransitWrapper::new(key).map_err(|error| WrapError::Refused(error.to_string()))?)
+        }
         WrappingBackend::Pkcs11 => Box::new(HsmWrapper::new(key, entropy.clone(), workers.clone())),
     })
 }

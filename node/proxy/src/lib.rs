@@ -45,7 +45,7 @@ use self::{
 pub use self::{
     agent::{RECHECK_EXTENSION, SERVICE_EXTENSION},
     endpoints::GATEWAY_HANDSHAKES_MAX,
-    options::{REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamTarget},
+    options::{ParseUpstreamError, REMOTES_MAX, RemoteGroup, SniRequired, Upstream, UpstreamError, UpstreamTarget},
 };
 
 /// Maximum number of connections per listener. Each takes two file descriptors and about 200 KiB.

@@ -2,7 +2,7 @@
 
 use std::{fmt, net::SocketAddr, str::FromStr};
 
-use carrack_authority::spiffe::{Name, SpiffeUri, TrustDomain};
+use carrack_authority::spiffe::{Name, SpiffeError, SpiffeUri, TrustDomain};
 use carrack_base::{
     address::Address,
     tls::server_name::{InvalidSniName, SniName},
@@ -15,6 +15,48 @@ const DATACENTERS_MAX: usize = 8;
 const SYNTAX_HINT: &str = "expected SERVICE=LISTEN@REMOTE[,REMOTE...], such as \
     db=127.0.0.1:5433@10.0.0.7:8443,10.0.0.8:8443, or with datacenters db=127.0.0.1:5433@dc1/10.0.0.7:8443@dc2/gateway:8443";
 
+/// An invalid `--upstream` argument. The message ends with the expected syntax.
+#[derive(Debug, thiserror::Error)]
+#[error("{reason}: {SYNTAX_HINT}")]
+pub struct ParseUpstreamError {
+    pub reason: UpstreamError,
+}
+
+/// The reason why a part of an upstream is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum UpstreamError {
+    #[error("the upstream is incomplete")]
+    Incomplete,
+    #[error(transparent)]
+    Name(SpiffeError),
+    #[error("`{id}` is the ID of a trust domain; a workload's SPIFFE ID must also have a path")]
+    IdWithoutPath { id: SpiffeUri },
+    #[error("`{listen}` is not an IP address with a port")]
+    InvalidListenAddress { listen: String },
+    #[error("an upstream can have at most {DATACENTERS_MAX} datacenters")]
+    TooManyDatacenters,
+    #[error("each list of addresses needs a datacenter")]
+    MissingDatacenter,
+    #[error("a datacenter can be combined only with a service name, not with a SPIFFE ID")]
+    DatacenterWithId,
+    #[error("the datacenter {name} is listed twice")]
+    DuplicateDatacenter { name: Name },
+    #[error(transparent)]
+    Sni(InvalidSniName),
+    #[error("each datacenter needs its own list of addresses, with one `sni=`")]
+    AmbiguousSni,
+    #[error("an address is missing")]
+    EmptyAddress,
+    #[error("write `@` instead of a comma before the next datacenter, `{item}`")]
+    CommaBeforeDatacenter { item: String },
+    #[error("`{item}` is not a host with a port")]
+    InvalidAddress { item: String },
+    #[error("a list can have at most {REMOTES_MAX} addresses")]
+    TooManyAddresses,
+    #[error("`{text}` has no address")]
+    NoAddresses { text: String },
+}
+
 /// The identity that an upstream must present.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UpstreamTarget {
@@ -25,15 +67,15 @@ pub enum UpstreamTarget {
 }
 
 impl FromStr for UpstreamTarget {
-    type Err = String;
+    type Err = UpstreamError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, UpstreamError> {
         if !text.contains("://") {
-            return Name::parse_service("service", text).map(Self::Service).map_err(|error| error.to_string());
+            return Name::parse_service("service", text).map(Self::Service).map_err(UpstreamError::Name);
         }
-        let id = text.parse::<SpiffeUri>().map_err(|error| error.to_string())?;
+        let id = text.parse::<SpiffeUri>().map_err(UpstreamError::Name)?;
         if id.path().is_empty() {
-            return Err(format!("`{id}` is the ID of a trust domain; a workload's SPIFFE ID must also have a path"));
+            return Err(UpstreamError::IdWithoutPath { id });
         }
         Ok(Self::Id(id))
     }
@@ -107,24 +149,24 @@ impl Upstream {
         })
     }
 
-    fn parse(text: &str) -> Result<Self, String> {
+    fn parse(text: &str) -> Result<Self, UpstreamError> {
         let parts = text.split_once('=').and_then(|(target, rest)| Some((target, rest.split_once('@')?)));
-        let (target, (listen, lists)) = parts.ok_or("the upstream is incomplete")?;
-        let listen = listen.parse().map_err(|_| format!("`{listen}` is not an IP address with a port"))?;
+        let (target, (listen, lists)) = parts.ok_or(UpstreamError::Incomplete)?;
+        let listen = listen.parse().map_err(|_| UpstreamError::InvalidListenAddress { listen: listen.into() })?;
         let groups = lists.split('@').map(RemoteGroup::parse).collect::<Result<Vec<_>, _>>()?.concat();
         let target = target.parse()?;
 
         if groups.len() > DATACENTERS_MAX {
-            return Err(format!("an upstream can have at most {DATACENTERS_MAX} datacenters"));
+            return Err(UpstreamError::TooManyDatacenters);
         }
         for (index, group) in groups.iter().enumerate() {
             match (&group.datacenter, &target) {
-                (None, _) if groups.len() > 1 => return Err("each list of addresses needs a datacenter".into()),
+                (None, _) if groups.len() > 1 => return Err(UpstreamError::MissingDatacenter),
                 (Some(_), UpstreamTarget::Id(_)) => {
-                    return Err("a datacenter can be combined only with a service name, not with a SPIFFE ID".into());
+                    return Err(UpstreamError::DatacenterWithId);
                 }
                 (Some(name), _) if groups[..index].iter().any(|earlier| earlier.datacenter == group.datacenter) => {
-                    return Err(format!("the datacenter {name} is listed twice"));
+                    return Err(UpstreamError::DuplicateDatacenter { name: name.clone() });
                 }
                 _ => {}
             }
@@ -136,7 +178,7 @@ impl Upstream {
 
 impl RemoteGroup {
     /// Parses `[DATACENTER[,DATACENTER...]/]HOST:PORT[,HOST:PORT...][,sni=NAME]` into one group per datacenter.
-    fn parse(text: &str) -> Result<Vec<Self>, String> {
+    fn parse(text: &str) -> Result<Vec<Self>, UpstreamError> {
         let (datacenters, list) = match text.split_once('/') {
             Some((datacenters, list)) if !datacenters.contains(':') => (Some(datacenters), list),
             _ => (None, text),
@@ -146,31 +188,31 @@ impl RemoteGroup {
         let mut group = Self { datacenter: None, addresses: Vec::new(), sni: None };
         for item in list.split(',').map(str::trim) {
             if let Some(name) = item.strip_prefix("sni=") {
-                let name = name.parse().map_err(|error: InvalidSniName| error.to_string())?;
+                let name = name.parse().map_err(UpstreamError::Sni)?;
                 if group.sni.replace(name).is_some() || datacenters.is_some_and(|names| names.contains(',')) {
-                    return Err("each datacenter needs its own list of addresses, with one `sni=`".into());
+                    return Err(UpstreamError::AmbiguousSni);
                 }
             } else if item.is_empty() {
-                return Err("an address is missing".into());
+                return Err(UpstreamError::EmptyAddress);
             } else if item.split_once('/').is_some_and(|(name, address)| !name.contains(':') && has_port(address)) {
-                return Err(format!("write `@` instead of a comma before the next datacenter, `{item}`"));
+                return Err(UpstreamError::CommaBeforeDatacenter { item: item.into() });
             } else if !has_port(item) {
-                return Err(format!("`{item}` is not a host with a port"));
+                return Err(UpstreamError::InvalidAddress { item: item.into() });
             } else if !group.addresses.iter().any(|known| known == item) {
                 group.addresses.push(item.into());
             }
             if group.addresses.len() > REMOTES_MAX {
-                return Err(format!("a list can have at most {REMOTES_MAX} addresses"));
+                return Err(UpstreamError::TooManyAddresses);
             }
         }
 
         if group.addresses.is_empty() {
-            return Err(format!("`{text}` has no address"));
+            return Err(UpstreamError::NoAddresses { text: text.into() });
         }
 
         let Some(datacenters) = datacenters else { return Ok(vec![group]) };
         let in_datacenter = |name: &str| {
-            let datacenter = Name::parse("datacenter", name.trim()).map_err(|error| error.to_string())?;
+            let datacenter = Name::parse("datacenter", name.trim()).map_err(UpstreamError::Name)?;
             Ok(Self { datacenter: Some(datacenter), ..group.clone() })
         };
         datacenters.split(',').map(in_datacenter).collect()
@@ -178,10 +220,10 @@ impl RemoteGroup {
 }
 
 impl FromStr for Upstream {
-    type Err = String;
+    type Err = ParseUpstreamError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        Self::parse(text).map_err(|reason| format!("{reason}: {SYNTAX_HINT}"))
+    fn from_str(text: &str) -> Result<Self, ParseUpstreamError> {
+        Self::parse(text).map_err(|reason| ParseUpstreamError { reason })
     }
 }
 
@@ -246,7 +288,7 @@ mod tests {
             "db=127.0.0.1:1@a,b,c,d,e,f,g,h,i/a:1",
             "spiffe://partner.test/db=127.0.0.1:1@dc1/a:1",
         ] {
-            assert!(bad.parse::<Upstream>().unwrap_err().contains("SERVICE=LISTEN@REMOTE"), "{bad}");
+            assert!(bad.parse::<Upstream>().unwrap_err().to_string().contains("SERVICE=LISTEN@REMOTE"), "{bad}");
         }
 
         let with_addresses = |count: usize| {
@@ -254,7 +296,7 @@ mod tests {
             format!("db=127.0.0.1:1@{}", remotes.join(",")).parse::<Upstream>()
         };
         assert_eq!(with_addresses(REMOTES_MAX).unwrap().groups[0].addresses.len(), REMOTES_MAX);
-        assert!(with_addresses(REMOTES_MAX + 1).unwrap_err().contains("at most"));
+        assert!(with_addresses(REMOTES_MAX + 1).unwrap_err().to_string().contains("at most"));
     }
 
     #[test]

@@ -67,7 +67,23 @@ const WORKER_TIMEOUT: Duration = Duration::from_secs(5);
 const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of queued reads, which delay the writes behind them.
 const READS_MAX: usize = 2;
-const UNRESPONSIVE: &str = "its disk does not respond";
+
+/// A failed read from or write to this server's audit log. In the messages, "it" is the log.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum AuditError {
+    #[error("its disk does not respond")]
+    Unresponsive,
+    #[error("too many clients are reading it")]
+    TooManyReaders,
+    #[error(transparent)]
+    Io(Arc<io::Error>),
+}
+
+impl From<io::Error> for AuditError {
+    fn from(error: io::Error) -> Self {
+        Self::Io(Arc::new(error))
+    }
+}
 
 /// The host interfaces of the audit log.
 pub struct AuditPorts {
@@ -83,7 +99,7 @@ pub struct AuditPorts {
 #[derive(Default)]
 struct Health {
     /// The error of the last write.
-    error: Mutex<Option<String>>,
+    error: Mutex<Option<AuditError>>,
     /// Whether the worker has records or a checkpoint to write.
     has_backlog: AtomicBool,
     /// Whether the queue has been full for [`WORKER_TIMEOUT`].
@@ -138,7 +154,7 @@ impl AuditLog {
 
     /// Returns the problem to report while the log or one of its copies cannot be written.
     pub fn problem(&self) -> Option<String> {
-        let stalled = self.health.is_stalled.load(Ordering::Relaxed).then(|| UNRESPONSIVE.to_owned());
+        let stalled = self.health.is_stalled.load(Ordering::Relaxed).then_some(AuditError::Unresponsive);
         let Some(error) = stalled.or_else(|| lock(&self.health.error).clone()) else { return self.copies.problem() };
 
         let effect =
@@ -160,13 +176,13 @@ impl AuditLog {
     }
 
     /// Returns one page of a log, including everything that has been recorded so far.
-    pub async fn read(&self, query: Query) -> Result<Page, String> {
+    pub async fn read(&self, query: Query) -> Result<Page, AuditError> {
         let read = async {
             let _permit = self.reads.acquire().await;
             let first = lock(&self.refusals).take_first_occurrences();
             self.request(first, |reply| Job::Read(Box::new(query), reply)).await
         };
-        timeout(2 * WORKER_TIMEOUT, read).await.unwrap_or_else(|_| Err("too many clients are reading it".into()))
+        timeout(2 * WORKER_TIMEOUT, read).await.unwrap_or(Err(AuditError::TooManyReaders))
     }
 
     /// Writes logins and denials periodically, and retries failed writes, until the server stops.
@@ -185,20 +201,20 @@ impl AuditLog {
     pub async fn close(&self, now: Timestamp) {
         let remaining = lock(&self.refusals).take_all();
         if let Err(error) = self.write(remaining, now).await {
-            log::error!(error, "cannot write the last audit records before exiting");
+            log::error!(error = error.to_string(), "cannot write the last audit records before exiting");
         }
     }
 
     /// Adds records, and waits until all records so far are durable. After an error, they stay queued for a retry.
-    async fn write(&self, records: Vec<Record>, now: Timestamp) -> Result<(), String> {
+    async fn write(&self, records: Vec<Record>, now: Timestamp) -> Result<(), AuditError> {
         self.request(records, |reply| Job::Flush(now, reply)).await
     }
 
     async fn request<T>(
         &self,
         records: Vec<Record>,
-        job: impl FnOnce(oneshot::Sender<Result<T, String>>) -> Job,
-    ) -> Result<T, String> {
+        job: impl FnOnce(oneshot::Sender<Result<T, AuditError>>) -> Job,
+    ) -> Result<T, AuditError> {
         if !records.is_empty() {
             self.submit(Job::Records(records)).await;
         }
@@ -208,7 +224,7 @@ impl AuditLog {
 
         let response = timeout(WORKER_TIMEOUT, response).await.ok().and_then(Result::ok);
         self.health.is_stalled.store(response.is_none(), Ordering::Relaxed);
-        response.unwrap_or_else(|| Err(UNRESPONSIVE.into()))
+        response.unwrap_or(Err(AuditError::Unresponsive))
     }
 
     /// Queues a job. While the worker is stalled, a job that does not fit is dropped without waiting, so that an

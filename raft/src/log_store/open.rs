@@ -159,7 +159,10 @@ fn read_window(engine: &mut dyn Engine) -> Result<Window, LogError> {
         if entry.id.index != index {
             return Err(LogError::Misplaced { index, found: entry.id.index });
         }
-        window.insert(entry_from_stored(entry).map_err(|reason| LogError::Membership { index, reason })?);
+
+        let entry =
+            entry_from_stored(entry).map_err(|error| LogError::Membership { index, reason: error.to_string() })?;
+        window.insert(entry);
     }
 
     window.committed = committed.map(log_id_from_stored).and_then(|committed| window.clamp_committed(committed));

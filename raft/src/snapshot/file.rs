@@ -343,7 +343,8 @@ fn meta_to_head(meta: &SnapshotMeta) -> SnapshotHead {
 }
 
 fn meta_from_head(head: SnapshotHead) -> Result<SnapshotMeta, SnapshotError> {
-    let membership = membership_from_stored(head.membership).map_err(SnapshotError::Membership)?;
+    let membership =
+        membership_from_stored(head.membership).map_err(|error| SnapshotError::Membership(error.to_string()))?;
     Ok(SnapshotMeta {
         last_log_id: head.last.map(log_id_from_stored),
         last_membership: StoredMembership::new(head.membership_at.map(log_id_from_stored), membership),

@@ -10,7 +10,9 @@ use crate::{
     issuance::{Grant, Issuance},
     levels::{AGENT_HTTPS, COMMON_NAMES, EXTENDED_NAMES},
     outcome::{Rejection, WatchKey},
-    service_names::{AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NamedServices, RELEASED_MAX, ServiceNamesKey},
+    service_names::{
+        AssignedNames, NAMED_SERVICES_MAX, NAMES_MAX, NameOwnershipError, NamedServices, RELEASED_MAX, ServiceNamesKey,
+    },
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     state::{ApplyContext, ClusterState, FederationState, RevocationState, check},
     time::Timestamp,
@@ -233,20 +235,20 @@ impl IssuanceState {
     ) -> Result<(), Rejection> {
         check::at_most("DNS names in a certificate", names.len(), NAMES_MAX)?;
         let checked = self.check_names_of(cluster, &issuance.identity, &issuance.grant, names);
-        checked.map_err(|reason| Rejection::GrantRefused { reason })
+        checked.map_err(|error| Rejection::GrantRefused { reason: error.to_string() })
     }
 
     /// Checks that all of these DNS names are assigned to the identity, or that an agent requests `localhost` for its
-    /// own certificate. The error is a message for the user.
+    /// own certificate.
     pub fn check_names_of(
         &self,
         cluster: &ClusterState,
         identity: &Identity,
         grant: &Grant,
         names: &BTreeSet<LeafName>,
-    ) -> Result<(), String> {
+    ) -> Result<(), NameOwnershipError> {
         if matches!(grant, Grant::Agent(_)) && names.iter().map(LeafName::as_str).eq([LOCALHOST]) {
-            return cluster.require(AGENT_HTTPS).map_err(|rejection| rejection.to_string());
+            return cluster.require(AGENT_HTTPS).map_err(NameOwnershipError::FeatureLevel);
         }
 
         let service = match identity {
@@ -255,28 +257,13 @@ impl IssuanceState {
         };
         let own = service.and_then(|service| self.named_services.for_service(service));
         let foreign = names.iter().find(|name| !own.is_some_and(|own| own.permits(name)));
-        let Some(name) = foreign else { return Ok(()) };
+        let Some(name) = foreign.cloned() else { return Ok(()) };
 
-        Err(match service {
-            _ if name.as_common().is_some() => {
-                format!("{} is not assigned to {identity}; retry the request", name.describe())
-            }
-            Some(service) if name.as_dns().is_none() => format!(
-                "{} is not assigned to service `{service}`; assign it with `carrack service names {service} --ip {}`",
-                name.describe(),
-                name.value()
-            ),
-            Some(service) => format!(
-                "the DNS name `{name}` is not assigned to service `{service}`; if no other service has it, assign \
-                 it with `carrack service names {service} --dns {}`",
-                if name.is_wildcard() { format!("'{name}'") } else { name.to_string() }
-            ),
-            None => {
-                format!(
-                    "{} is not allowed: only services can have DNS names, and {identity} is not a service",
-                    name.describe()
-                )
-            }
+        Err(match service.cloned() {
+            _ if name.as_common().is_some() => NameOwnershipError::CommonName { name, identity: identity.clone() },
+            Some(service) if name.as_dns().is_none() => NameOwnershipError::Address { name, service },
+            Some(service) => NameOwnershipError::DnsName { name, service },
+            None => NameOwnershipError::NotAService { name, identity: identity.clone() },
         })
     }
 

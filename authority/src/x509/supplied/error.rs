@@ -5,6 +5,7 @@ use std::{fmt, time::Duration};
 
 use crate::{
     id::KeyId,
+    leaf::ExcludedNames,
     root::ROOT_CHAIN_MAX,
     spiffe::TrustDomain,
     time::{Timestamp, format_go_duration},
@@ -33,7 +34,7 @@ pub enum SuppliedError {
     Format(#[from] ChainFileError),
     /// The name constraints exclude a DNS name that leaves contain.
     #[error("the new root cannot issue certificates for a DNS name that is in use: {0}")]
-    NamesInUse(String),
+    NamesInUse(Box<ExcludedNames>),
     /// The chain is too long.
     #[error(
         "there are {count} certificates in RootCert, but at most {count_max} are allowed: the root and up to \

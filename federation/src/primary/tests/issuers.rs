@@ -52,7 +52,11 @@ fn signing_request(csr: Der, root: KeyId) -> IssuerSigningRequest {
 struct CountingSigner(AtomicUsize);
 
 impl IssuerSigner for CountingSigner {
-    fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, String>> {
+    fn sign<'a>(
+        &'a self,
+        root: &'a Root,
+        issuer: IssuerToSign,
+    ) -> BoxFuture<'a, Result<SignedCertificate, crate::ports::PortError>> {
         let count = self.0.fetch_add(1, Ordering::Relaxed);
         let facts = CertificateFacts {
             serial: Serial::from_random([1; 20]),

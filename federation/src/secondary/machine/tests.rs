@@ -191,7 +191,7 @@ async fn stream_reopens_with_backoff_after_a_close_a_timeout_or_a_rejected_updat
     let late = late + RETRY_DELAY_MAX;
     assert!(opened(&machine.poll(&state, late)).contains(&Table::Tokens));
 
-    let refused = Input::UpdateCommitted(Table::Tokens, Err("too many".into()));
+    let refused = Input::UpdateCommitted(Table::Tokens, Err(CommitError::Log(LogError("too many".into()))));
     let actions = handle(&mut machine, &state, late, refused);
     assert!(actions.contains(&Action::Close(Table::Tokens)) && !actions.contains(&Action::Continue(Table::Tokens)));
     assert_eq!(machine.status().streams[&Table::Tokens].last_error, Some(StreamError::Other("too many".into())));
@@ -290,7 +290,12 @@ async fn failed_issuer_request_is_reported_and_retried() {
         assert_eq!(requested_signature(&actions), Some(revision), "the request must be retried");
     }
 
-    let actions = handle(&mut machine, &state, now, Input::Recorded(NodeId(1), Err("conflict".into())));
+    let actions = handle(
+        &mut machine,
+        &state,
+        now,
+        Input::Recorded(NodeId(1), Err(CommitError::Log(LogError("conflict".into())))),
+    );
     assert_eq!(requested_signature(&actions), None);
     assert_eq!(machine.status().unsigned[&NodeId(1)], "conflict");
 }

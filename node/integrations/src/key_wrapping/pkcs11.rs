@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use super::{KeyExposure, KeyWrapper, WrapError, Wrapped};
-use crate::provider::pkcs11::{HsmThreads, PIN_BYTES_MAX};
+use crate::provider::pkcs11::{HsmCallError, HsmThreads, PIN_BYTES_MAX};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -69,8 +69,10 @@ impl HsmWrapper {
         };
 
         let call = self.threads.run(move || work(&Hsm::open(&config)?, &label, iv));
-        let result = timeout(CALL_TIMEOUT, call).await.unwrap_or_else(|_| Err("the HSM does not respond".into()));
-        result.map_err(WrapError::Unavailable)?.map_err(|error| match error {
+        let result = timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(HsmCallError::Timeout));
+        let result = result.map_err(|error| WrapError::Unavailable(error.to_string()))?;
+
+        result.map_err(|error| match error {
             HsmError::NoModule { .. }
             | HsmError::NotPkcs11 { .. }
             | HsmError::NoUniqueSecretKey { .. }

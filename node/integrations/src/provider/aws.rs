@@ -25,6 +25,15 @@ pub struct AwsSettings {
     pub deletes_on_exit: bool,
 }
 
+/// The reason why the AWS Private CA settings are unusable.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum AwsSettingsError {
+    #[error("this build does not support AWS Private CA; build carrack with `--features aws-pca`")]
+    NotBuilt,
+    #[error("ExistingARN is not the ARN of a CA; expected arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID")]
+    InvalidArn,
+}
+
 impl AwsSettings {
     /// Returns the human-readable location of the roots: the configured CA's ARN, or else the AWS region.
     pub fn location(&self) -> String {
@@ -32,19 +41,14 @@ impl AwsSettings {
         self.existing_arn.clone().unwrap_or_else(region)
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), AwsSettingsError> {
         if !cfg!(feature = "aws-pca") {
-            return Err("this build does not support AWS Private CA; build carrack with `--features \
-                 aws-pca`"
-                .into());
+            return Err(AwsSettingsError::NotBuilt);
         }
 
         let is_ca_arn = |arn: &str| arn.starts_with("arn:") && arn.split(':').nth(2) == Some("acm-pca");
         if self.existing_arn.as_ref().is_some_and(|arn| !is_ca_arn(arn)) {
-            return Err(
-                "ExistingARN is not the ARN of a CA; expected arn:aws:acm-pca:REGION:ACCOUNT:certificate-authority/ID"
-                    .into(),
-            );
+            return Err(AwsSettingsError::InvalidArn);
         }
         Ok(())
     }

@@ -15,11 +15,11 @@ use zeroize::Zeroizing;
 
 use super::{
     BuiltinProvider, CaProvider, ProviderError, SealRecipients,
-    aws::AwsSettings,
-    pkcs11::{HsmProvider, HsmSettings, Pin},
+    aws::{AwsSettings, AwsSettingsError},
+    pkcs11::{HsmProvider, HsmSettings, HsmSettingsError, Pin},
     vault::{
         VaultProvider,
-        settings::{Login, VaultSettings},
+        settings::{Login, VaultSettings, VaultSettingsError},
     },
 };
 
@@ -32,6 +32,17 @@ pub enum Settings {
     Hsm(HsmSettings),
     /// AWS Private CA.
     Aws(AwsSettings),
+}
+
+/// The reason why the settings of an external CA provider are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SettingsError {
+    #[error(transparent)]
+    Vault(VaultSettingsError),
+    #[error(transparent)]
+    Hsm(HsmSettingsError),
+    #[error(transparent)]
+    Aws(AwsSettingsError),
 }
 
 impl Settings {
@@ -89,11 +100,11 @@ impl Settings {
     }
 
     /// Validates the settings without contacting the provider.
-    pub fn check(&self) -> Result<(), String> {
+    pub fn check(&self) -> Result<(), SettingsError> {
         match self {
-            Self::Vault(settings) => settings.check(),
-            Self::Hsm(settings) => settings.check(),
-            Self::Aws(settings) => settings.check(),
+            Self::Vault(settings) => settings.check().map_err(SettingsError::Vault),
+            Self::Hsm(settings) => settings.check().map_err(SettingsError::Hsm),
+            Self::Aws(settings) => settings.check().map_err(SettingsError::Aws),
         }
     }
 }

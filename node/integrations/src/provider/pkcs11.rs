@@ -1,7 +1,7 @@
 //! Roots in an HSM, accessed through PKCS#11. carrack builds the certificates from its own profiles, and the HSM signs
 //! them. Every server that can become leader must have access to the same HSM.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use carrack_authority::{
     external_ca::RequestedRoot,
@@ -61,6 +61,24 @@ pub enum Pin {
     Variable(String),
 }
 
+/// The reason why the HSM settings are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum HsmSettingsError {
+    #[error(
+        "Module must be the absolute path of the HSM's PKCS#11 library on each server, such as \
+         /usr/lib/softhsm/libsofthsm2.so"
+    )]
+    RelativeModulePath,
+    #[error("TokenLabel is missing; run `pkcs11-tool --list-slots` to list the token labels")]
+    MissingTokenLabel,
+    #[error("the PIN is missing; set PinFile, PinVariable or Pin")]
+    MissingPin,
+    #[error(
+        "PinVariable must begin with CARRACK_, because a server does not read a PIN from other environment variables"
+    )]
+    ForbiddenPinVariable,
+}
+
 impl HsmSettings {
     /// Returns the human-readable location of the root keys: the PKCS#11 module's path and the token label.
     pub fn location(&self) -> String {
@@ -72,26 +90,33 @@ impl HsmSettings {
         if is_same_but_for_pin && self.pin == Pin::Unset { stored.clone() } else { self }
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
+    pub(crate) fn check(&self) -> Result<(), HsmSettingsError> {
         if !self.module.starts_with('/') {
-            return Err("Module must be the absolute path of the HSM's PKCS#11 library on each server, such as \
-                 /usr/lib/softhsm/libsofthsm2.so"
-                .into());
+            return Err(HsmSettingsError::RelativeModulePath);
         }
         if self.token.is_empty() {
-            return Err("TokenLabel is missing; run `pkcs11-tool --list-slots` to list the token labels".into());
+            return Err(HsmSettingsError::MissingTokenLabel);
         }
 
         match &self.pin {
-            Pin::Unset => Err("the PIN is missing; set PinFile, PinVariable or Pin".into()),
-            Pin::Variable(name) if !name.starts_with("CARRACK_") => {
-                Err("PinVariable must begin with CARRACK_, because a server does not read a PIN from other \
-                     environment variables"
-                    .into())
-            }
+            Pin::Unset => Err(HsmSettingsError::MissingPin),
+            Pin::Variable(name) if !name.starts_with("CARRACK_") => Err(HsmSettingsError::ForbiddenPinVariable),
             _ => Ok(()),
         }
     }
+}
+
+/// The reason why a call to an HSM returned no result.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HsmCallError {
+    #[error("too many earlier calls to the HSM are still pending")]
+    TooManyPending,
+    #[error("cannot start a thread for the HSM call: {error}")]
+    Spawn { error: io::Error },
+    #[error("the thread that called the HSM's library exited unexpectedly")]
+    ThreadExited,
+    #[error("the HSM does not respond")]
+    Timeout,
 }
 
 /// Runs each call to an HSM on a dedicated thread, because PKCS#11 calls block and cannot be interrupted.
@@ -105,9 +130,12 @@ impl HsmThreads {
         Self { workers, calls: Arc::new(Semaphore::new(CALLS_MAX)) }
     }
 
-    pub(crate) async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, HsmCallError> {
         let permit = self.calls.clone().try_acquire_owned();
-        let permit = permit.map_err(|_| "too many earlier calls to the HSM are still pending")?;
+        let permit = permit.map_err(|_| HsmCallError::TooManyPending)?;
 
         let (sender, receiver) = oneshot::channel();
         let work = async move {
@@ -118,8 +146,8 @@ impl HsmThreads {
         };
 
         let started = self.workers.run("hsm", work.boxed());
-        started.map_err(|error| format!("cannot start a thread for the HSM call: {error}"))?;
-        receiver.await.map_err(|_| "the thread that called the HSM's library exited unexpectedly".into())
+        started.map_err(|error| HsmCallError::Spawn { error })?;
+        receiver.await.map_err(|_| HsmCallError::ThreadExited)
     }
 }
 
@@ -176,7 +204,7 @@ impl HsmProvider {
         let id = self.id.clone();
         let refused = |error: HsmError| ProviderError::Refused { provider: id, reason: format_chain(&error) };
         let call = self.threads.run(move || work(&Hsm::open(&config).map_err(refused)?));
-        call.await.map_err(|reason| self.refused(reason))?
+        call.await.map_err(|error| self.refused(error.to_string()))?
     }
 
     /// Returns the key for the next root. That is the key that `KeyLabel` selects, unless a root in the trust bundle

@@ -90,7 +90,8 @@ pub(super) async fn redeem(context: &ServerContext, state: &State, nonce: &str) 
         Some(creator) if creator.node == context.identity.node => context.acme.nonces.redeem(nonce),
         Some(creator) => match peer_calls::call(context, creator, peer_request(PEER_NONCE_PATH, nonce.into())).await {
             Ok(response) => response.status.is_success(),
-            Err(reason) => {
+            Err(error) => {
+                let reason = error.to_string();
                 log::debug!(server = %creator.name, reason, "cannot redeem an ACME nonce on the server that created it");
                 false
             }

@@ -8,7 +8,7 @@ use carrack_authority::{
     acme::{AcmeCommand, AcmeCredential, AcmeExtension, AcmeOrder, OrderExtension, REPLACES_BYTES_MAX},
     issuance::Grant,
     levels::ACME_EXTENSIONS,
-    service_names::NAMES_MAX,
+    service_names::{NAMES_MAX, NameOwnershipError},
     spiffe::{Identity, SpiffeId},
     time::{Timestamp, format_go_duration},
     x509::leaf_name::LeafName,
@@ -63,7 +63,11 @@ impl AccountRequest {
     }
 
     /// Checks that the names are assigned to the account's service. The error says how to assign one.
-    pub(super) fn check_names(&self, context: &ServerContext, names: &BTreeSet<LeafName>) -> Result<(), String> {
+    pub(super) fn check_names(
+        &self,
+        context: &ServerContext,
+        names: &BTreeSet<LeafName>,
+    ) -> Result<(), NameOwnershipError> {
         let identity = Identity::Spiffe(spiffe_id(context, &self.credential));
         self.applied.state.issuance().check_names_of(
             self.applied.state.cluster(),

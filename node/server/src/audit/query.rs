@@ -9,7 +9,10 @@ use carrack_proto::server::{ReadAuditLogRequest, ReadAuditLogResponse, cluster_c
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::record::{LogName, Record};
+use super::{
+    AuditError,
+    record::{LogName, Record},
+};
 use crate::{context::ServerContext, monitoring::reports::exchange::channel_to};
 
 /// Timeout for reading one page from another server.
@@ -32,13 +35,17 @@ impl fmt::Display for Cursor {
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected the Cursor of an earlier response")]
+pub struct InvalidCursor;
+
 impl FromStr for Cursor {
-    type Err = &'static str;
+    type Err = InvalidCursor;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse =
             |(file, offset): (&str, &str)| Some(Self { file: file.parse().ok()?, offset: offset.parse().ok()? });
-        text.split_once('.').and_then(parse).ok_or("expected the Cursor of an earlier response")
+        text.split_once('.').and_then(parse).ok_or(InvalidCursor)
     }
 }
 
@@ -100,8 +107,27 @@ pub struct Page {
     pub has_more: bool,
 }
 
-/// Reads a page of the audit log of `server`. The error is a reason for the operator.
-pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Result<Page, String> {
+/// The reason why a server's audit log cannot be read. In the messages, "it" is that server.
+#[derive(Debug, thiserror::Error)]
+pub enum QueryError {
+    #[error("its audit log is disabled (audit.disabled)")]
+    Disabled,
+    #[error(transparent)]
+    Local(#[from] AuditError),
+    #[error("{}", format_chain(.0))]
+    Connect(tonic::transport::Error),
+    #[error("it runs a release without an audit log")]
+    Unsupported,
+    #[error("{}", failure_reason(.0))]
+    Request(Status),
+    #[error("it did not respond in time")]
+    Timeout,
+    #[error(transparent)]
+    Cursor(#[from] InvalidCursor),
+}
+
+/// Reads a page of the audit log of `server`.
+pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Result<Page, QueryError> {
     if server.node == context.identity.node {
         return read_local(context, query).await;
     }
@@ -121,13 +147,13 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
     };
 
     let call = async {
-        let channel = channel_to(context, server).await.map_err(|error| format_chain(&error))?;
+        let channel = channel_to(context, server).await.map_err(QueryError::Connect)?;
         ClusterClient::new(channel).read_audit_log(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => "it runs a release without an audit log".into(),
-            _ => failure_reason(&status),
+            Code::Unimplemented => QueryError::Unsupported,
+            _ => QueryError::Request(status),
         })
     };
-    let response = timeout(PEER_TIMEOUT, call).await.map_err(|_| "it did not respond in time")??;
+    let response = timeout(PEER_TIMEOUT, call).await.map_err(|_| QueryError::Timeout)??;
 
     let ReadAuditLogResponse { lines, cursor, has_more } = response.into_inner();
     Ok(Page { lines, cursor: cursor.parse()?, has_more })
@@ -137,10 +163,14 @@ pub async fn read(context: &ServerContext, server: &Member, query: Query) -> Res
 pub async fn serve_peer(context: &ServerContext, request: ReadAuditLogRequest) -> Result<ReadAuditLogResponse, Status> {
     let ReadAuditLogRequest { log, cursor, since_ms, until_ms, actor, action, target, request_id, newest, .. } =
         request;
+
+    let log = log.parse::<LogName>().map_err(|error| Status::invalid_argument(error.to_string()))?;
+    let cursor = cursor.as_deref().map(Cursor::from_str).transpose();
+    let cursor = cursor.map_err(|error| Status::invalid_argument(error.to_string()))?;
     let query = Query {
         newest: newest.and_then(NonZeroU32::new),
-        log: log.parse().map_err(Status::invalid_argument)?,
-        cursor: cursor.map(|cursor| cursor.parse()).transpose().map_err(Status::invalid_argument)?.unwrap_or_default(),
+        log,
+        cursor: cursor.unwrap_or_default(),
         filter: Filter {
             since: since_ms.map(Timestamp),
             until: until_ms.map(Timestamp),
@@ -151,10 +181,12 @@ pub async fn serve_peer(context: &ServerContext, request: ReadAuditLogRequest) -
         },
     };
 
-    let Page { lines, cursor, has_more } = read_local(context, query).await.map_err(Status::failed_precondition)?;
+    let Page { lines, cursor, has_more } =
+        read_local(context, query).await.map_err(|error| Status::failed_precondition(error.to_string()))?;
     Ok(ReadAuditLogResponse { lines, cursor: cursor.to_string(), has_more })
 }
 
-async fn read_local(context: &ServerContext, query: Query) -> Result<Page, String> {
-    context.audit.as_ref().ok_or("its audit log is disabled (audit.disabled)")?.read(query).await
+async fn read_local(context: &ServerContext, query: Query) -> Result<Page, QueryError> {
+    let audit = context.audit.as_ref().ok_or(QueryError::Disabled)?;
+    Ok(audit.read(query).await?)
 }

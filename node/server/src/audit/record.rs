@@ -82,11 +82,15 @@ impl fmt::Display for LogName {
     }
 }
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected changes, logins, denials or archive")]
+pub struct InvalidLogName;
+
 impl FromStr for LogName {
-    type Err = &'static str;
+    type Err = InvalidLogName;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::ALL.into_iter().find(|log| log.as_str() == text).ok_or("expected changes, logins, denials or archive")
+        Self::ALL.into_iter().find(|log| log.as_str() == text).ok_or(InvalidLogName)
     }
 }
 

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{
-    AuditPorts, Health, committed,
+    AuditError, AuditPorts, Health, committed,
     copies::Copies,
     query::{Page, Query},
     record::{LogName, Record},
@@ -35,7 +35,7 @@ pub(super) const PENDING_MAX: usize = 1024;
 /// The number of waiting records at which they are written without waiting for the periodic flush.
 const BATCH_RECORDS: usize = PENDING_MAX / 2;
 
-type Reply<T> = oneshot::Sender<Result<T, String>>;
+type Reply<T> = oneshot::Sender<Result<T, AuditError>>;
 
 pub(super) enum Job {
     Opened {
@@ -148,7 +148,7 @@ impl Writer {
             Job::Read(query, reply) => {
                 // The existing records stay readable while writes fail.
                 drop(self.flush());
-                drop(reply.send(self.logs[query.log as usize].0.read(&query).map_err(|error| error.to_string())));
+                drop(reply.send(self.logs[query.log as usize].0.read(&query).map_err(AuditError::from)));
             }
         }
     }
@@ -233,10 +233,12 @@ impl Writer {
     }
 
     /// Writes all waiting records and the checkpoint, and publishes the result.
-    fn flush(&mut self) -> Result<(), String> {
-        let result = self.write_all().map_err(|error| error.to_string());
+    fn flush(&mut self) -> Result<(), AuditError> {
+        let result = self.write_all().map_err(AuditError::from);
         match (&result, self.is_failing) {
-            (Err(error), false) => log::error!(error, "cannot write the audit log; retrying every second"),
+            (Err(error), false) => {
+                log::error!(error = error.to_string(), "cannot write the audit log; retrying every second")
+            }
             (Ok(()), true) => log::info!("the audit log is writable again"),
             _ => {}
         }

@@ -68,8 +68,23 @@ enum Verification {
     None,
 }
 
+/// A failed discovery request to one address.
+#[derive(Debug, thiserror::Error)]
+pub enum DiscoveryError {
+    #[error("{}", format_chain(.0))]
+    Connect(tonic::transport::Error),
+    #[error("the server runs a release that is too old to support discovery")]
+    Unsupported,
+    #[error("{}", failure_reason(.0))]
+    Request(Status),
+    #[error("no response within {}", format_short_duration(REQUEST_TIMEOUT))]
+    Timeout,
+    #[error("received a response to a discovery request, but the responding server was not authenticated")]
+    Unauthenticated,
+}
+
 /// The result of the discovery request to each address.
-pub(crate) type DiscoveryResults = BTreeMap<String, Result<DiscoveryResponse, String>>;
+pub(crate) type DiscoveryResults = BTreeMap<String, Result<DiscoveryResponse, DiscoveryError>>;
 
 impl PeerDiscovery {
     /// Queries every address at which a server of this datacenter may be, and records the addresses that they report.
@@ -127,14 +142,13 @@ impl PeerDiscovery {
         let addresses: BTreeSet<String> = addresses.filter(|address| *address != self.addresses.grpc).collect();
         let queries = addresses.into_iter().map(|address| async move {
             let response = timeout(REQUEST_TIMEOUT, self.query(&address, verification)).await;
-            let response = response
-                .unwrap_or_else(|_| Err(format!("no response within {}", format_short_duration(REQUEST_TIMEOUT))));
+            let response = response.unwrap_or(Err(DiscoveryError::Timeout));
             (address, response)
         });
         join_all(queries).await.into_iter().collect()
     }
 
-    async fn query(&self, address: &str, verification: Verification) -> Result<DiscoveryResponse, String> {
+    async fn query(&self, address: &str, verification: Verification) -> Result<DiscoveryResponse, DiscoveryError> {
         let server = Arc::new(OnceLock::new());
         let dialer = self.dialer.clone();
         let address = address.to_owned();
@@ -152,7 +166,7 @@ impl PeerDiscovery {
                 Ok(stream)
             }
         };
-        let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
+        let channel = connect(|endpoint| endpoint, dial).await.map_err(DiscoveryError::Connect)?;
 
         let request = FindRequest {
             cluster_id: self.own.cluster.as_bytes().to_vec().into(),
@@ -162,15 +176,12 @@ impl PeerDiscovery {
             grpc_address: self.addresses.grpc.clone(),
         };
         let response = ClusterClient::new(channel).find(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => "the server runs a release that is too old to support discovery".into(),
-            _ => failure_reason(&status),
+            Code::Unimplemented => DiscoveryError::Unsupported,
+            _ => DiscoveryError::Request(status),
         })?;
 
         let FindResponse { removed_at_ms, servers, wan_addresses } = response.into_inner();
-        let server = server
-            .get()
-            .cloned()
-            .ok_or("received a response to a discovery request, but the responding server was not authenticated")?;
+        let server = server.get().cloned().ok_or(DiscoveryError::Unauthenticated)?;
         let parse_peer =
             |peer: Peer| (NodeId(peer.node_id), PeerAddresses { raft: peer.raft_address, grpc: peer.grpc_address });
         Ok(DiscoveryResponse {

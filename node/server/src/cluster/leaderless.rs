@@ -13,7 +13,7 @@ use futures::future::{BoxFuture, FutureExt};
 use tokio::time::Instant;
 
 use super::{
-    discovery::{DiscoveryResponse, DiscoveryResults, PeerDiscovery},
+    discovery::{DiscoveryError, DiscoveryResponse, DiscoveryResults, PeerDiscovery},
     quorum_check::name,
 };
 use crate::reconciler::{Step, StepError, Task, TaskScope};
@@ -148,7 +148,7 @@ fn describe_member(member: &Arc<Member>, results: &DiscoveryResults) -> String {
     }
 }
 
-fn describe_configured_address(address: &str, response: &Result<DiscoveryResponse, String>) -> String {
+fn describe_configured_address(address: &str, response: &Result<DiscoveryResponse, DiscoveryError>) -> String {
     match response {
         Ok(response) => format!("{address} is {}", response.server),
         Err(reason) => format!("{address} does not respond: {reason}"),

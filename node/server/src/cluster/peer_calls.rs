@@ -7,11 +7,14 @@ use carrack_base::grpc_client::failure_reason;
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::{
     agent::CallResponse,
-    convert::agent::{call_response_from_wire, call_to_wire},
+    convert::{
+        agent::{call_response_from_wire, call_to_wire},
+        wan::MalformedMessage,
+    },
     server::{PeerCallRequest, peer_calls_client::PeerCallsClient},
 };
 use tokio::time::timeout;
-use tonic::Code;
+use tonic::{Code, Status};
 
 use crate::{
     context::ServerContext,
@@ -21,22 +24,37 @@ use crate::{
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Sends `request` to `server`. The error is a reason for the operator.
+/// A failed call to another server. In the messages, "it" is that server.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerCallError {
+    #[error("{}", format_chain(.0))]
+    Connect(tonic::transport::Error),
+    #[error("it runs an older release")]
+    Unsupported,
+    #[error("{}", failure_reason(.0))]
+    Request(Status),
+    #[error("it did not respond in time")]
+    Timeout,
+    #[error(transparent)]
+    Malformed(MalformedMessage),
+}
+
+/// Sends `request` to `server`.
 pub async fn call(
     context: &ServerContext,
     server: &Member,
     request: ForwardedRequest,
-) -> Result<ForwardedResponse, String> {
+) -> Result<ForwardedResponse, PeerCallError> {
     let request =
         PeerCallRequest { node_id: context.identity.node.0, request: call_to_wire(&to_wire(request)).request };
     let call = async {
-        let channel = channel_to(context, server).await.map_err(|error| format_chain(&error))?;
+        let channel = channel_to(context, server).await.map_err(PeerCallError::Connect)?;
         PeerCallsClient::new(channel).call(request).await.map_err(|status| match status.code() {
-            Code::Unimplemented => "it runs an older release".into(),
-            _ => failure_reason(&status),
+            Code::Unimplemented => PeerCallError::Unsupported,
+            _ => PeerCallError::Request(status),
         })
     };
 
-    let response = timeout(TIMEOUT, call).await.map_err(|_| "it did not respond in time")??.into_inner().response;
-    call_response_from_wire(&CallResponse { response }).and_then(response_from_wire).map_err(|error| error.to_string())
+    let response = timeout(TIMEOUT, call).await.map_err(|_| PeerCallError::Timeout)??.into_inner().response;
+    call_response_from_wire(&CallResponse { response }).and_then(response_from_wire).map_err(PeerCallError::Malformed)
 }

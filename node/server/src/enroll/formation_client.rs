@@ -40,7 +40,32 @@ const ADDRESSES_PER_NAME_MAX: usize = 32;
 /// Maximum length of an error message from a peer, which is not authenticated.
 const ERROR_CHARACTERS_MAX: usize = 400;
 
-/// A client for the servers in `server_address`. Errors are messages for the operator, because every step is retried.
+/// A failed probe or join. It is only reported to the operator, because every step is retried.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerClientError {
+    #[error("{}", describe(.0))]
+    Dial(io::Error),
+    #[error("{}", describe(.0))]
+    Connect(tonic::transport::Error),
+    #[error("the server's release does not support join secrets")]
+    Unsupported,
+    #[error("{}", describe_failure(.0))]
+    Request(Status),
+    #[error("the server did not prove that it knows the join secret")]
+    Unauthenticated,
+    #[error("the server's report is invalid")]
+    InvalidReport,
+    #[error("the server's response is empty")]
+    EmptyResponse,
+}
+
+impl PeerClientError {
+    fn from_status(status: Status) -> Self {
+        if status.code() == Code::Unimplemented { Self::Unsupported } else { Self::Request(status) }
+    }
+}
+
+/// A client for the servers in `server_address`.
 pub struct PeerClient<'a> {
     pub secret: &'a JoinSecret,
     pub config: &'a Config,
@@ -65,47 +90,47 @@ impl PeerClient<'_> {
 
         let probed = join_all(addresses.iter().map(|address| self.probe(address))).await;
         for (address, result) in addresses.into_iter().zip(probed) {
-            reports.insert(address, result.unwrap_or_else(Report::Unknown));
+            reports.insert(address, result.unwrap_or_else(|error| Report::Unknown(error.to_string())));
         }
         reports
     }
 
-    async fn probe(&self, address: &str) -> Result<Report, String> {
+    async fn probe(&self, address: &str) -> Result<Report, PeerClientError> {
         let (mut client, binding) = self.connect(address).await?;
         let proof = self.secret.request_proof(binding, &self.config.datacenter);
         let response = call_with_timeout(PROBE_TIMEOUT, proof, |request| client.probe(request)).await;
-        let response = response.map_err(describe_failure)?;
+        let response = response.map_err(PeerClientError::from_status)?;
 
         self.authenticate(binding, &response.mac)?;
         let Some(empty) = response.empty else { return Ok(Report::Member) };
-        empty_server_from_wire(empty).map(Report::Empty).ok_or_else(|| "the server's report is invalid".into())
+        empty_server_from_wire(empty).map(Report::Empty).ok_or(PeerClientError::InvalidReport)
     }
 
     /// Requests admission from the member at `address`.
-    pub async fn join(&self, address: &str, server: JoinRequest) -> Result<JoinResponse, String> {
+    pub async fn join(&self, address: &str, server: JoinRequest) -> Result<JoinResponse, PeerClientError> {
         let (mut client, binding) = self.connect(address).await?;
         let proof = Some(self.secret.request_proof(binding, &self.config.datacenter));
         let request = wire::SecretJoinRequest { proof, server: Some(server) };
         let response = call_with_timeout(JOIN_TIMEOUT, request, |request| client.join(request)).await;
-        let response = response.map_err(describe_failure)?;
+        let response = response.map_err(PeerClientError::from_status)?;
 
         self.authenticate(binding, &response.mac)?;
-        response.admitted.ok_or_else(|| "the server's response is empty".into())
+        response.admitted.ok_or(PeerClientError::EmptyResponse)
     }
 
-    fn authenticate(&self, binding: ChannelBinding, mac: &[u8]) -> Result<(), String> {
+    fn authenticate(&self, binding: ChannelBinding, mac: &[u8]) -> Result<(), PeerClientError> {
         let is_valid = self.secret.is_valid_response(binding, mac);
-        is_valid.then_some(()).ok_or_else(|| "the server did not prove that it knows the join secret".into())
+        is_valid.then_some(()).ok_or(PeerClientError::Unauthenticated)
     }
 
     /// Opens a channel that never reconnects, because a proof is valid for only one connection.
-    async fn connect(&self, address: &str) -> Result<(FormationClient<Channel>, ChannelBinding), String> {
+    async fn connect(&self, address: &str) -> Result<(FormationClient<Channel>, ChannelBinding), PeerClientError> {
         let dialed = dial_unauthenticated(self.network, self.clock, address).await;
-        let (stream, binding) = dialed.map_err(|error| describe(&error))?;
+        let (stream, binding) = dialed.map_err(PeerClientError::Dial)?;
 
         let stream = Mutex::new(Some(stream));
         let dial = move || ready(lock(&stream).take().ok_or_else(|| io::ErrorKind::ConnectionReset.into()));
-        let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| describe(&error))?;
+        let channel = connect(|endpoint| endpoint, dial).await.map_err(PeerClientError::Connect)?;
         Ok((FormationClient::new(channel), binding))
     }
 }
@@ -126,11 +151,8 @@ pub(super) async fn resolve(network: &dyn Network, listen: SocketAddr, name: &st
     }
 }
 
-fn describe_failure(status: Status) -> String {
-    if status.code() == Code::Unimplemented {
-        return "the server's release does not support join secrets".into();
-    }
-    failure_reason(&status).chars().filter(|character| !character.is_control()).take(ERROR_CHARACTERS_MAX).collect()
+fn describe_failure(status: &Status) -> String {
+    failure_reason(status).chars().filter(|character| !character.is_control()).take(ERROR_CHARACTERS_MAX).collect()
 }
 
 pub fn empty_server_to_wire(server: EmptyServer) -> wire::EmptyServer {

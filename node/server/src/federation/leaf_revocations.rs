@@ -17,6 +17,7 @@ use carrack_authority::{
 };
 use carrack_base::grpc_client::call_with_timeout;
 use carrack_client::ca::RevokedLeaf;
+use carrack_federation::WanError;
 use carrack_proto::{
     convert::wan::{
         MalformedMessage, key_id_from_wire, revocation_to_wire, serial_from_wire, uuid_from_wire, uuid_to_wire,
@@ -115,6 +116,17 @@ impl From<FoundLeaf> for RevokedLeaf {
     }
 }
 
+/// The reason why another datacenter's issuance log was not searched.
+#[derive(Debug, thiserror::Error)]
+pub enum LeafSearchError {
+    #[error(transparent)]
+    Wan(WanError),
+    #[error("its servers run an older release")]
+    Unsupported,
+    #[error(transparent)]
+    Malformed(MalformedMessage),
+}
+
 impl LeafSelector {
     /// Searches this datacenter's issuance log, and returns the oldest leaf first. A truncated result omits revoked
     /// leaves first, so that a repeated request makes progress.
@@ -170,8 +182,12 @@ impl LeafSelector {
         })
     }
 
-    /// Searches a secondary's issuance log. The error is the reason why that datacenter was not searched.
-    pub async fn search_in(&self, channels: &WanChannels, other: &Datacenter) -> Result<Vec<FoundLeaf>, String> {
+    /// Searches a secondary's issuance log.
+    pub async fn search_in(
+        &self,
+        channels: &WanChannels,
+        other: &Datacenter,
+    ) -> Result<Vec<FoundLeaf>, LeafSearchError> {
         let subject = match &self.owner {
             LeafOwner::Identity(id) => Subject::SpiffeId(id.to_string()),
             LeafOwner::Token(accessor) => Subject::Accessor(uuid_to_wire(accessor.0)),
@@ -179,18 +195,18 @@ impl LeafSelector {
         };
         let namespace = self.namespace.as_ref().map(Name::to_string).unwrap_or_default();
 
-        let server = channels.connect_any(other).await.map_err(|error| error.to_string())?;
+        let server = channels.connect_any(other).await.map_err(LeafSearchError::Wan)?;
         let mut client = server.wan();
         let request = FindLeavesRequest { subject: Some(subject), namespace };
         let response =
             call_with_timeout(SEARCH_TIMEOUT, request, |request| async move { client.find_leaves(request).await });
         let response = response.await.map_err(|status| match status.code() {
-            Code::Unimplemented => "its servers run an older release".to_owned(),
-            _ => channels.handle_failure(&server, &status).to_string(),
+            Code::Unimplemented => LeafSearchError::Unsupported,
+            _ => LeafSearchError::Wan(channels.handle_failure(&server, &status)),
         })?;
 
         let from_wire = |leaf: wan::FoundLeaf| {
-            let serial = serial_from_wire(&leaf.serial).map_err(|error| error.to_string())?;
+            let serial = serial_from_wire(&leaf.serial).map_err(LeafSearchError::Malformed)?;
             Ok(FoundLeaf { serial, identity: leaf.identity, not_after: Timestamp(leaf.not_after_ms) })
         };
         response.leaves.into_iter().take(REVOKED_AT_ONCE_MAX).map(from_wire).collect()

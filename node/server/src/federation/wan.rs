@@ -32,7 +32,7 @@ use carrack_base::{
 use carrack_federation::{
     Announcement, IssuerSigner, Log, LogError, PrimaryPort, ReplicationMessage, ReplicationStream, TableDigests,
     WanError,
-    ports::{IssuerSigningRequest, IssuerToSign},
+    ports::{IssuerSigningRequest, IssuerToSign, PortError},
 };
 use carrack_integrations::provider;
 use carrack_ports::{Entropy, Workers, error_chain::format_chain};
@@ -165,16 +165,20 @@ pub struct ProviderSigner {
     pub entropy: Arc<dyn Entropy>,
 }
 
+/// A CA provider's error, displayed with all of its sources.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", format_chain(.0))]
+struct IssuerSigningError(provider::ProviderError);
+
 impl IssuerSigner for ProviderSigner {
-    fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, String>> {
+    fn sign<'a>(&'a self, root: &'a Root, issuer: IssuerToSign) -> BoxFuture<'a, Result<SignedCertificate, PortError>> {
         async move {
             let IssuerToSign { csr, datacenter, server, now, ttl } = issuer;
             let serial = random_serial(&*self.entropy);
             let to_sign = provider::IssuerToSign { csr, datacenter, server, now, ttl, serial };
 
-            let provider =
-                self.providers.for_root(&self.replica.state().state, root).map_err(|error| format_chain(&error))?;
-            provider.sign_issuer(root, to_sign).await.map_err(|error| format_chain(&error))
+            let provider = self.providers.for_root(&self.replica.state().state, root).map_err(IssuerSigningError)?;
+            Ok(provider.sign_issuer(root, to_sign).await.map_err(IssuerSigningError)?)
         }
         .boxed()
     }

@@ -30,6 +30,23 @@ const PUBLISH_TIMEOUT: Duration = Duration::from_secs(8);
 /// replaced immediately.
 const SIGNING_PERIOD_MAX: Duration = JWT_KEY_SIGNING_PERIOD.saturating_add(Duration::from_secs(3600));
 
+/// The reason why this server cannot sign JWT-SVIDs yet.
+#[derive(Debug, thiserror::Error)]
+pub enum JwtSignerError {
+    #[error("this server's JWT signing key is still being published: try again")]
+    StillPublishing,
+    #[error("cannot publish this server's JWT signing key: {error}")]
+    Publish { error: StepError },
+    #[error(
+        "this server's JWT signing key waits up to 30 s until every datacenter has published it; still waiting for \
+         {}: see `carrack federation show`",
+        .datacenters.iter().map(Name::as_str).collect::<Vec<_>>().join(", ")
+    )]
+    Unconfirmed { datacenters: Vec<Name> },
+    #[error("this server's JWT signing key is not ready yet: try again")]
+    NotReady,
+}
+
 /// This server's signing keys for JWT-SVIDs.
 pub struct JwtKeys {
     datacenter: Name,
@@ -62,7 +79,7 @@ impl JwtKeys {
     }
 
     /// Returns the signer to use now. If there is none yet, waits a few seconds for one.
-    pub async fn signer(&self) -> Result<Arc<dyn Signer>, String> {
+    pub async fn signer(&self) -> Result<Arc<dyn Signer>, JwtSignerError> {
         let deadline = Instant::now() + PUBLISH_TIMEOUT;
         if let Some(signer) = self.current() {
             return Ok(signer);
@@ -70,11 +87,10 @@ impl JwtKeys {
 
         // Concurrent requests wait for the same key instead of each publishing one.
         let guard = timeout_at(deadline, self.publishing.lock()).await;
-        let _guard =
-            guard.map_err(|_| "this server's JWT signing key is still being published: try again".to_owned())?;
+        let _guard = guard.map_err(|_| JwtSignerError::StillPublishing)?;
         if self.published_key(&self.replica.state().state).is_none() {
             let published = self.publish(deadline).await;
-            published.map_err(|error| format!("cannot publish this server's JWT signing key: {error}"))?;
+            published.map_err(|error| JwtSignerError::Publish { error })?;
         }
 
         loop {
@@ -204,17 +220,11 @@ impl JwtKeys {
         result.is_ok() && Instant::now() < deadline
     }
 
-    /// Returns a message that explains why the key cannot be used for signing yet.
-    fn not_ready_reason(&self, state: &State) -> String {
-        let unconfirmed =
-            self.published_key(state).map(|key| key.unconfirmed.iter().map(Name::to_string).collect::<Vec<_>>());
-        match unconfirmed.filter(|unconfirmed| !unconfirmed.is_empty()) {
-            Some(unconfirmed) => format!(
-                "this server's JWT signing key waits up to 30 s until every datacenter has published it; still \
-                 waiting for {}: see `carrack federation show`",
-                unconfirmed.join(", ")
-            ),
-            None => "this server's JWT signing key is not ready yet: try again".into(),
+    /// Returns the reason why the key cannot be used for signing yet.
+    fn not_ready_reason(&self, state: &State) -> JwtSignerError {
+        match self.published_key(state).filter(|key| !key.unconfirmed.is_empty()) {
+            Some(key) => JwtSignerError::Unconfirmed { datacenters: key.unconfirmed.iter().cloned().collect() },
+            None => JwtSignerError::NotReady,
         }
     }
 }

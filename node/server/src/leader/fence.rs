@@ -19,9 +19,12 @@ use carrack_base::{
     grpc_client::{connect, failure_reason},
     log,
 };
-use carrack_federation::takeover::{
-    fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
-    promotion::promoted_secondaries,
+use carrack_federation::{
+    ports::PortError,
+    takeover::{
+        fencing::{DIAL_INTERVAL, FencePort, fence_all, fence_lost_servers, is_superseded},
+        promotion::promoted_secondaries,
+    },
 };
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::server::{
@@ -114,8 +117,8 @@ impl Task for SecondPrimaryTask {
 }
 
 impl FencePort for ServerContext {
-    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), String>> {
-        send_notice(self, lost, address).boxed()
+    fn send_notice<'a>(&'a self, lost: &'a LostServers, address: &'a str) -> BoxFuture<'a, Result<(), PortError>> {
+        async move { Ok(send_notice(self, lost, address).await?) }.boxed()
     }
 
     fn configured_addresses<'a>(&'a self, lost: &'a LostServers) -> BoxFuture<'a, Vec<String>> {
@@ -126,9 +129,20 @@ impl FencePort for ServerContext {
     }
 }
 
-async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str) -> Result<(), String> {
+/// The reason why a lost server did not receive or accept the notice of a takeover.
+#[derive(Debug, thiserror::Error)]
+enum NoticeError {
+    #[error("the backup had no succession key")]
+    NoSuccessionKey,
+    #[error("{}", format_chain(.0))]
+    Connect(tonic::transport::Error),
+    #[error("{}", failure_reason(.0))]
+    Request(Status),
+}
+
+async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str) -> Result<(), NoticeError> {
     let (cluster, first_node) = match lost {
-        LostServers::Own(None) => return Err("the backup had no succession key".into()),
+        LostServers::Own(None) => return Err(NoticeError::NoSuccessionKey),
         LostServers::Own(Some(certificate)) => (context.identity.cluster, certificate.first_node),
         LostServers::Primary(_, cluster) => (*cluster, NodeId(u64::MAX)),
     };
@@ -145,7 +159,7 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
             }
         }
     };
-    let channel = connect(|endpoint| endpoint, dial).await.map_err(|error| format_chain(&error))?;
+    let channel = connect(|endpoint| endpoint, dial).await.map_err(NoticeError::Connect)?;
 
     let result = match lost {
         LostServers::Own(certificate) => {
@@ -154,7 +168,7 @@ async fn send_notice(context: &ServerContext, lost: &LostServers, address: &str)
         }
         LostServers::Primary(..) => claim_promotion(context, lost, channel).await,
     };
-    result.map_err(|status| failure_reason(&status))
+    result.map_err(NoticeError::Request)
 }
 
 /// Reports this datacenter's promotion to the old primary, and records a refusal for `carrack status`.

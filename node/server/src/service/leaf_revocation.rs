@@ -108,7 +108,7 @@ pub async fn revoke_all(
         match search {
             Ok(leaves) => commit_revocations(session, leaves, reason, &mut report).await?,
             Err(error) => {
-                let unreached = UnreachedDatacenter { name: secondary.name.to_string(), reason: error };
+                let unreached = UnreachedDatacenter { name: secondary.name.to_string(), reason: error.to_string() };
                 report.unreached_datacenters.push(unreached);
             }
         }

@@ -21,18 +21,22 @@ use crate::cli::{
 /// The pseudo-key for an `@FILE` argument, which supplies a whole file of settings.
 const FILE: &str = "@";
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected KEY=VALUE, for example LeafCertTTL=24h")]
+pub(crate) struct InvalidKeyValue;
+
 /// Parses a `KEY=VALUE` or `@FILE` argument.
-pub(crate) fn parse_change(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse_change(text: &str) -> Result<(String, String), InvalidKeyValue> {
     match text.strip_prefix('@').filter(|path| !path.is_empty()) {
         Some(path) => Ok((FILE.into(), path.into())),
         None => key_value(text),
     }
 }
 
-pub(crate) fn key_value(text: &str) -> Result<(String, String), String> {
+pub(crate) fn key_value(text: &str) -> Result<(String, String), InvalidKeyValue> {
     match text.split_once('=').map(|(key, value)| (key.trim(), value.trim())) {
         Some((key, value)) if !key.is_empty() => Ok((key.into(), value.into())),
-        _ => Err("expected KEY=VALUE, for example LeafCertTTL=24h".into()),
+        _ => Err(InvalidKeyValue),
     }
 }
 

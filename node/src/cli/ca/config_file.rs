@@ -33,7 +33,7 @@ fn parse(text: &str) -> Result<Vec<(String, Value)>, String> {
                 item.keys.first().is_some_and(|key| TOP_LEVEL_KEYS.iter().any(|name| is_name(&key.text, name)))
             };
             items.retain(is_ca_item);
-            object(items)?
+            object(items).map_err(|error| error.to_string())?
         }
     };
 

@@ -352,7 +352,7 @@ impl SignArgs {
         let csr = files::pem(&self.csr, CERTIFICATE_REQUEST)?;
         let source = || self.csr.display().to_string();
         let csr =
-            extract_csr(&csr).map_err(|reason| CliError::Certificate { what: source(), reason: reason.into() })?;
+            extract_csr(&csr).map_err(|error| CliError::Certificate { what: source(), reason: error.to_string() })?;
 
         let response = self.request.sign(&csr, client).await;
         if matches!(response, Err(CliError::Refused { status: 400, .. }))

@@ -73,7 +73,7 @@ fn read(path: &Path) -> Result<Vec<Value>, CliError> {
         Some('[' | '{') => serde_json::from_str(&text).map_err(|error| unreadable(error.to_string()))?,
         Some(_) => {
             let items = hcl::parse(&text).map_err(|error| unreadable(error.to_string()))?;
-            object(items).map_err(unreadable)?
+            object(items).map_err(|error| unreadable(error.to_string()))?
         }
         None => return Err(unreadable("the file is empty".into())),
     };
@@ -97,14 +97,25 @@ fn field<'a>(entry: &'a Value, name: &str) -> Option<&'a Value> {
     entry.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
 }
 
+/// The reason why HCL cannot be converted to JSON. Keys and values are already redacted.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HclConversionError {
+    #[error("line {line}: HCL block labels are not allowed in a config entry")]
+    BlockLabel { line: usize },
+    #[error("line {line}: duplicate key `{key}`")]
+    DuplicateKey { line: usize, key: String },
+    #[error("line {line}: the value `{value}` must be quoted")]
+    UnquotedValue { line: usize, value: String },
+}
+
 /// Converts HCL items to a JSON object. Repeated blocks of a list field are collected into a list; any other duplicate
 /// key is an error.
-pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
+pub(crate) fn object(items: Vec<Item>) -> Result<Value, HclConversionError> {
     let mut fields = Map::new();
     for Item { keys, value } in items {
         let [SpannedText { text: name, line }] = keys.as_slice() else {
             let line = keys.first().map_or(1, |key| key.line);
-            return Err(format!("line {line}: HCL block labels are not allowed in a config entry"));
+            return Err(HclConversionError::BlockLabel { line });
         };
 
         let value = hcl_to_json(value)?;
@@ -113,17 +124,19 @@ pub(crate) fn object(items: Vec<Item>) -> Result<Value, String> {
             None if is_list && !value.is_array() => drop(fields.insert(name.clone(), json!([value]))),
             None => drop(fields.insert(name.clone(), value)),
             Some(Value::Array(values)) if is_list => values.push(value),
-            Some(_) => return Err(format!("line {line}: duplicate key `{}`", Redacted::new(name))),
+            Some(_) => {
+                return Err(HclConversionError::DuplicateKey { line: *line, key: Redacted::new(name).to_string() });
+            }
         }
     }
     Ok(Value::Object(fields))
 }
 
-fn hcl_to_json(value: hcl::Value) -> Result<Value, String> {
+fn hcl_to_json(value: hcl::Value) -> Result<Value, HclConversionError> {
     match value {
         hcl::Value::Text(SpannedText { text, .. }) => Ok(Value::String(text)),
         hcl::Value::Word(SpannedText { text, line }) => serde_json::from_str(&text)
-            .map_err(|_| format!("line {line}: the value `{}` must be quoted", Redacted::new(&text))),
+            .map_err(|_| HclConversionError::UnquotedValue { line, value: Redacted::new(&text).to_string() }),
         hcl::Value::List(values) => values.into_iter().map(hcl_to_json).collect(),
         hcl::Value::Object(items) => object(items),
     }
@@ -134,7 +147,7 @@ mod tests {
     use super::*;
 
     fn entry(text: &str) -> Result<Value, String> {
-        object(hcl::parse(text).map_err(|error| error.to_string())?)
+        object(hcl::parse(text).map_err(|error| error.to_string())?).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -8,9 +8,9 @@ use std::{
     str::FromStr,
 };
 
-use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name};
+use carrack_authority::spiffe::{DEFAULT_NAMESPACE, Name, SpiffeError};
 use carrack_base::{address::Address, config::agent::socket_path};
-use carrack_proxy::{SniRequired, Upstream, UpstreamTarget};
+use carrack_proxy::{ParseUpstreamError, SniRequired, Upstream, UpstreamTarget};
 use clap::Args;
 
 use crate::cli::{
@@ -51,14 +51,23 @@ pub struct UpstreamArg {
     upstream: Upstream,
 }
 
-impl FromStr for UpstreamArg {
-    type Err = String;
+/// An invalid `--upstream` argument.
+#[derive(Debug, thiserror::Error)]
+pub enum UpstreamArgError {
+    #[error(transparent)]
+    Upstream(#[from] ParseUpstreamError),
+    #[error(transparent)]
+    Service(#[from] SpiffeError),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for UpstreamArg {
+    type Err = UpstreamArgError;
+
+    fn from_str(text: &str) -> Result<Self, UpstreamArgError> {
         let upstream: Upstream = text.parse()?;
         let typed = text.split_once('=').map_or(text, |(service, _)| service);
         let service = match upstream.target {
-            UpstreamTarget::Service(_) => Some(typed.parse::<ServiceArg>().map_err(|error| error.to_string())?),
+            UpstreamTarget::Service(_) => Some(typed.parse::<ServiceArg>()?),
             UpstreamTarget::Id(_) => None,
         };
         Ok(Self { service, upstream })

@@ -32,10 +32,10 @@ pub(crate) async fn read(request: RequestContext) -> Reply<AuditPage> {
         request_id: text("request-id"),
     };
 
-    let log = request.parameters.parsed("log", str::parse)?.unwrap_or_default();
+    let log = request.parameters.parsed("log", str::parse::<LogName>)?.unwrap_or_default();
     let newest = request.parameters.parsed("newest", |text| text.parse().map_err(|_| "expected a positive number"))?;
     let start = if newest.is_some() { Cursor::END } else { Cursor::default() };
-    let cursor = request.parameters.parsed("cursor", str::parse)?.unwrap_or(start);
+    let cursor = request.parameters.parsed("cursor", str::parse::<Cursor>)?.unwrap_or(start);
 
     let server = request
         .local_view()?

@@ -300,10 +300,10 @@ impl Parameters {
     }
 
     /// Parses a query parameter. The error of `parse` says what is expected.
-    pub fn parsed<T>(
+    pub fn parsed<T, E: std::fmt::Display>(
         &self,
         name: &str,
-        parse: impl Fn(&str) -> Result<T, &'static str>,
+        parse: impl Fn(&str) -> Result<T, E>,
     ) -> Result<Option<T>, HttpError> {
         let parsed = self.text(name).map(parse).transpose();
         parsed.map_err(|expected| HttpError::BadRequest(format!("the parameter `{name}` is invalid: {expected}")))

@@ -235,7 +235,7 @@ impl Session {
     }
 
     async fn log_in_with_method(&self, kind: &str) -> Result<SessionToken, VaultError> {
-        let login = self.settings.login.method().map_err(VaultError::Unavailable)?;
+        let login = self.settings.login.method().map_err(|error| VaultError::Unavailable(error.to_string()))?;
         let login = login.ok_or_else(|| VaultError::Unavailable("no AuthMethod is configured".into()))?;
 
         let literals = login.literals.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value)));

@@ -1,6 +1,6 @@
 //! The settings of the Vault or OpenBao provider: those of Consul, plus `TokenFile`.
 
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{collections::BTreeMap, net::IpAddr, str::FromStr};
 
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
@@ -73,6 +73,40 @@ pub(super) struct MethodLogin<'a> {
     pub(super) in_files: BTreeMap<&'a str, &'a str>,
 }
 
+/// The reason why the Vault settings are invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum VaultSettingsError {
+    #[error(
+        "Address is not a valid URL ({error}); expected the URL of the Vault server, such as \
+         https://vault.internal:8200"
+    )]
+    InvalidAddress { error: <Url as FromStr>::Err },
+    #[error(
+        "Address must begin with https://, because plain HTTP would expose the token on the network; http:// is only \
+         allowed for a Vault agent on the same machine"
+    )]
+    InsecureAddress,
+    #[error(
+        "Address must not contain a path, query or credentials; expected a URL such as https://vault.internal:8200"
+    )]
+    AddressHasExtraParts,
+    #[error("{setting} is not a valid Vault path; write it as `vault secrets list` shows it, such as connect-root")]
+    InvalidPath { setting: &'static str },
+    #[error("CertFile and KeyFile must be set together, but one of them is missing")]
+    IncompleteClientCertificate,
+    #[error(
+        "Token, TokenFile and AuthMethod are all missing; set one of them (stored credentials are not reused when the \
+         Address, a path or the CA changes)"
+    )]
+    MissingCredentials,
+    #[error("AuthMethod `cert` needs CertFile and KeyFile")]
+    MissingClientCertificate,
+    #[error("the Type of AuthMethod is not supported; use one of {}", supported_methods().join(", "))]
+    UnsupportedMethod,
+    #[error("AuthMethod `{kind}` needs `{missing}` in its Params")]
+    MissingParameter { kind: String, missing: &'static str },
+}
+
 impl VaultSettings {
     /// Returns the Vault address and the mount path.
     pub fn location(&self) -> String {
@@ -109,53 +143,36 @@ impl VaultSettings {
         self
     }
 
-    pub(crate) fn check(&self) -> Result<(), String> {
-        let url = Url::parse(&self.address).map_err(|error| {
-            format!(
-                "Address is not a valid URL ({error}); expected the URL of the Vault server, such as \
-                 https://vault.internal:8200"
-            )
-        })?;
+    pub(crate) fn check(&self) -> Result<(), VaultSettingsError> {
+        let url = Url::parse(&self.address).map_err(|error| VaultSettingsError::InvalidAddress { error })?;
 
         let host = url.host_str().map(|host| host.trim_matches(['[', ']']));
         let is_loopback = host.is_some_and(|host| {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
         });
         if url.scheme() != "https" && !(url.scheme() == "http" && is_loopback) {
-            return Err("Address must begin with https://, because plain HTTP would expose the token on the network; \
-                 http:// is only allowed for a Vault agent on the same machine"
-                .into());
+            return Err(VaultSettingsError::InsecureAddress);
         }
         if url.path() != "/" || url.query().is_some() || !url.username().is_empty() || url.password().is_some() {
-            return Err("Address must not contain a path, query or credentials; expected a URL such as \
-                 https://vault.internal:8200"
-                .into());
+            return Err(VaultSettingsError::AddressHasExtraParts);
         }
 
         check_path("RootPKIPath", &self.root_path)?;
         if self.cert_file.is_some() != self.key_file.is_some() {
-            return Err("CertFile and KeyFile must be set together, but one of them is missing".into());
+            return Err(VaultSettingsError::IncompleteClientCertificate);
         }
 
         match &self.login {
-            Login::Unset => {
-                Err("Token, TokenFile and AuthMethod are all missing; set one of them (stored credentials are not \
-                 reused when the Address, a path or the CA changes)"
-                    .into())
-            }
+            Login::Unset => Err(VaultSettingsError::MissingCredentials),
             Login::Token(_) | Login::TokenFile(_) => Ok(()),
             Login::Method { kind, mount, .. } => {
                 check_path("MountPath of AuthMethod", mount)?;
                 if kind == "cert" && self.cert_file.is_none() {
-                    return Err("AuthMethod `cert` needs CertFile and KeyFile".into());
+                    return Err(VaultSettingsError::MissingClientCertificate);
                 }
 
-                let supported: Vec<&str> = METHODS.iter().chain(&USERNAME_METHODS).copied().collect();
-                if !supported.contains(&kind.as_str()) {
-                    return Err(format!(
-                        "the Type of AuthMethod is not supported; use one of {}",
-                        supported.join(", ")
-                    ));
+                if !supported_methods().contains(&kind.as_str()) {
+                    return Err(VaultSettingsError::UnsupportedMethod);
                 }
                 self.login.method().map(drop)
             }
@@ -165,7 +182,7 @@ impl VaultSettings {
 
 impl Login {
     /// Builds the login request for the auth method. Returns `None` if no auth method is configured.
-    pub(super) fn method(&self) -> Result<Option<MethodLogin<'_>>, String> {
+    pub(super) fn method(&self) -> Result<Option<MethodLogin<'_>>, VaultSettingsError> {
         let Self::Method { kind, mount, parameters } = self else { return Ok(None) };
 
         let mut login =
@@ -187,10 +204,10 @@ impl Login {
             kind if USERNAME_METHODS.contains(&kind) => &["username", "password"],
             _ => &[],
         };
-        if let Some(missing) =
+        if let Some(&missing) =
             required.iter().find(|name| !login.literals.contains_key(**name) && !login.in_files.contains_key(**name))
         {
-            return Err(format!("AuthMethod `{kind}` needs `{missing}` in its Params"));
+            return Err(VaultSettingsError::MissingParameter { kind: kind.clone(), missing });
         }
 
         if USERNAME_METHODS.contains(&kind.as_str()) {
@@ -202,8 +219,12 @@ impl Login {
     }
 }
 
+fn supported_methods() -> Vec<&'static str> {
+    METHODS.into_iter().chain(USERNAME_METHODS).collect()
+}
+
 /// Validates a Vault path, which is inserted into URLs without escaping.
-pub(super) fn check_path(setting: &str, path: &str) -> Result<(), String> {
+pub(super) fn check_path(setting: &'static str, path: &str) -> Result<(), VaultSettingsError> {
     let is_valid_segment = |segment: &str| {
         !matches!(segment, "" | "." | "..")
             && segment.chars().all(|character| character.is_ascii_alphanumeric() || "-_.@".contains(character))
@@ -211,7 +232,7 @@ pub(super) fn check_path(setting: &str, path: &str) -> Result<(), String> {
     if path.len() <= 256 && path.split('/').all(is_valid_segment) {
         return Ok(());
     }
-    Err(format!("{setting} is not a valid Vault path; write it as `vault secrets list` shows it, such as connect-root"))
+    Err(VaultSettingsError::InvalidPath { setting })
 }
 
 #[cfg(test)]
@@ -237,7 +258,7 @@ mod tests {
         let error_after = |change: fn(&mut VaultSettings)| {
             let mut settings = settings(token());
             change(&mut settings);
-            settings.check().unwrap_err()
+            settings.check().unwrap_err().to_string()
         };
         for (error, expected) in [
             (error_after(|settings| settings.address = "http://vault:8200".into()), "https://"),

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use carrack_authority::x509::pem;
+use carrack_authority::x509::pem::{self, PemError};
 use carrack_base::tls::bundle_endpoint::find_tls_error;
+use carrack_ports::error_chain::format_chain;
 use reqwest::{ClientBuilder, Identity};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
     client::{
-        WebPkiServerVerifier,
+        VerifierBuilderError, WebPkiServerVerifier,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
         verify_server_name,
     },
@@ -17,8 +18,6 @@ use rustls::{
 };
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem::PemObject};
 use zeroize::Zeroizing;
-
-use crate::auth::endpoint::describe_request_error;
 
 /// The contents of the configured TLS files.
 #[derive(PartialEq, Eq)]
@@ -29,40 +28,61 @@ pub(super) struct TlsFiles {
     pub(super) identity: Option<(Zeroizing<String>, Zeroizing<String>)>,
 }
 
+/// The reason why the TLS settings cannot be applied to a client.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TlsSetupError {
+    #[error("TLSServerName is neither a DNS name nor an IP address")]
+    InvalidServerName,
+    #[error("CAFile or CAPath: {0}")]
+    CaPem(PemError),
+    #[error("CAFile or CAPath: certificate {number} is not valid X.509")]
+    InvalidCa { number: usize },
+    #[error("CAFile or CAPath: {0}")]
+    Verifier(VerifierBuilderError),
+    #[error("CertFile and KeyFile: {0}")]
+    ClientPem(PemError),
+    #[error("CertFile and KeyFile: {}", format_chain(.0))]
+    ClientIdentity(reqwest::Error),
+    #[error("KeyFile contains no unencrypted private key in PEM format")]
+    MissingKey,
+    #[error("CertFile and KeyFile: the key is of an unsupported type or does not match the certificate")]
+    UnusableKey,
+    #[error(transparent)]
+    ProtocolVersions(Error),
+}
+
 /// Applies the TLS files to a client.
 pub(super) fn configure(
     builder: ClientBuilder,
     files: &TlsFiles,
     server_name: Option<&str>,
-) -> Result<ClientBuilder, String> {
-    let invalid_identity = |error: &dyn std::fmt::Display| format!("CertFile and KeyFile: {error}");
+) -> Result<ClientBuilder, TlsSetupError> {
     let Some(authorities) = &files.authorities else {
         // An error means that a crypto provider is already installed.
         let _ = default_provider().install_default();
         let Some((chain, key)) = &files.identity else { return Ok(builder) };
         let identity_pem = Zeroizing::new(format!("{}\n{}", chain.as_str(), key.as_str()));
         let identity = Identity::from_pem(identity_pem.as_bytes())
-            .map_err(|error| invalid_identity(&describe_request_error(error)))?;
+            .map_err(|error| TlsSetupError::ClientIdentity(error.without_url()))?;
         return Ok(builder.identity(identity));
     };
 
     let server_name = server_name.map(|name| ServerName::try_from(name.to_owned())).transpose();
-    let server_name = server_name.map_err(|_| "TLSServerName is neither a DNS name nor an IP address")?;
-    let verifier = Verifier::new(authorities, server_name).map_err(|error| format!("CAFile or CAPath: {error}"))?;
+    let server_name = server_name.map_err(|_| TlsSetupError::InvalidServerName)?;
+    let verifier = Verifier::new(authorities, server_name)?;
 
     let config =
         ClientConfig::builder_with_provider(Arc::new(default_provider())).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| error.to_string())?;
+    let config = config.map_err(TlsSetupError::ProtocolVersions)?;
     let config = config.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
     let config = match &files.identity {
         None => config.with_no_client_auth(),
         Some((chain, key)) => {
-            let chain = decode(chain).map_err(|error| invalid_identity(&error))?;
+            let chain = decode(chain).map_err(TlsSetupError::ClientPem)?;
             let key = PrivateKeyDer::from_pem_slice(key.as_bytes());
-            let key = key.map_err(|_| "KeyFile contains no unencrypted private key in PEM format")?;
+            let key = key.map_err(|_| TlsSetupError::MissingKey)?;
             let config = config.with_client_auth_cert(chain, key);
-            config
-                .map_err(|_| invalid_identity(&"the key is of an unsupported type or does not match the certificate"))?
+            config.map_err(|_| TlsSetupError::UnusableKey)?
         }
     };
     Ok(builder.tls_backend_preconfigured(config))
@@ -86,8 +106,8 @@ pub(super) fn explain(error: &reqwest::Error) -> Option<String> {
     Some(format!("Vault's TLS certificate {reason}"))
 }
 
-fn decode(text: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let certificates = pem::decode_certificates(text).map_err(|error| error.to_string())?;
+fn decode(text: &str) -> Result<Vec<CertificateDer<'static>>, PemError> {
+    let certificates = pem::decode_certificates(text)?;
     Ok(certificates.iter().map(|der| CertificateDer::from(der.as_bytes().to_vec())).collect())
 }
 
@@ -101,15 +121,15 @@ struct Verifier {
 }
 
 impl Verifier {
-    fn new(authorities: &str, server_name: Option<ServerName<'static>>) -> Result<Self, String> {
-        let trusted = decode(authorities)?;
+    fn new(authorities: &str, server_name: Option<ServerName<'static>>) -> Result<Self, TlsSetupError> {
+        let trusted = decode(authorities).map_err(TlsSetupError::CaPem)?;
         let mut roots = RootCertStore::empty();
         for (number, certificate) in (1..).zip(&trusted) {
-            roots.add(certificate.clone()).map_err(|_| format!("certificate {number} is not valid X.509"))?;
+            roots.add(certificate.clone()).map_err(|_| TlsSetupError::InvalidCa { number })?;
         }
 
         let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::new(default_provider()));
-        Ok(Self { trusted, server_name, webpki: webpki.build().map_err(|error| error.to_string())? })
+        Ok(Self { trusted, server_name, webpki: webpki.build().map_err(TlsSetupError::Verifier)? })
     }
 }
 

@@ -12,12 +12,23 @@ use super::{
     connection::{Connection, VaultError, read},
     lockout::LockoutGuard,
     session::Session,
-    settings::{Login, VaultSettings, check_path},
+    settings::{Login, VaultSettings, VaultSettingsError, check_path},
 };
 use crate::key_wrapping::{KeyExposure, KeyWrapper, WrapError, Wrapped};
 
 /// Phrases in Vault's errors which mean that the key cannot decrypt the ciphertext. Any other error may be transient.
 const WRONG_KEY: [&str; 3] = ["message authentication failed", "invalid ciphertext", "key not found"];
+
+/// The reason why the attributes of a transit key are invalid.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum TransitSettingsError {
+    #[error("set either TokenFile or AuthMethod")]
+    NotExactlyOneLogin,
+    #[error("AuthMethod={kind} requires {missing}")]
+    MissingAttribute { kind: String, missing: &'static str },
+    #[error(transparent)]
+    Vault(#[from] VaultSettingsError),
+}
 
 pub(crate) struct TransitWrapper {
     /// The settings without the password. `root_path` is the path of the transit mount.
@@ -29,7 +40,7 @@ pub(crate) struct TransitWrapper {
 }
 
 impl TransitWrapper {
-    pub(crate) fn new(key: &WrappingKey) -> Result<Self, String> {
+    pub(crate) fn new(key: &WrappingKey) -> Result<Self, TransitSettingsError> {
         let get = |name| key.attribute(name).map(str::to_owned);
         let settings = VaultSettings {
             address: get("Address").unwrap_or_default(),
@@ -124,11 +135,11 @@ impl TransitWrapper {
 }
 
 /// Converts the attributes for a login to the settings of the CA provider.
-fn login(key: &WrappingKey) -> Result<Login, String> {
+fn login(key: &WrappingKey) -> Result<Login, TransitSettingsError> {
     let kind = match (key.attribute("TokenFile"), key.attribute("AuthMethod")) {
         (Some(path), None) => return Ok(Login::TokenFile(path.into())),
         (None, Some(kind)) => kind,
-        _ => return Err("set either TokenFile or AuthMethod".into()),
+        _ => return Err(TransitSettingsError::NotExactlyOneLogin),
     };
 
     let required: &[&str] = match kind {
@@ -138,8 +149,8 @@ fn login(key: &WrappingKey) -> Result<Login, String> {
         "userpass" | "ldap" | "okta" => &["Username", "PasswordFile"],
         _ => &[],
     };
-    if let Some(missing) = required.iter().find(|name| key.attribute(name).is_none()) {
-        return Err(format!("AuthMethod={kind} requires {missing}"));
+    if let Some(&missing) = required.iter().find(|name| key.attribute(name).is_none()) {
+        return Err(TransitSettingsError::MissingAttribute { kind: kind.into(), missing });
     }
 
     let names = [
@@ -200,7 +211,7 @@ mod tests {
             ("Address=https://vault,AuthMethod=jwt,Role=r", "requires JWTFile"),
             ("Address=https://vault,AuthMethod=aws", "not supported"),
         ] {
-            let error = parse(rest).err().unwrap();
+            let error = parse(rest).err().unwrap().to_string();
             assert!(error.contains(reason), "{rest}: {error}");
         }
 

@@ -50,7 +50,7 @@ pub(super) fn select(
     state
         .issuance()
         .check_names_of(state.cluster(), csr.identity(), grant, &names)
-        .map_err(IssueError::ForeignDnsName)?;
+        .map_err(|error| IssueError::ForeignDnsName(error.to_string()))?;
 
     let Some(record) = record else { return Ok(names) };
     let wants_all = *selection == DnsNameSelection::All;

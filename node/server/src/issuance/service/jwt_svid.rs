@@ -50,7 +50,7 @@ impl IssuanceService {
     pub async fn sign_svid(&self, svid_issuer: &JwtSvidIssuer, request: SvidRequest) -> Result<Svid, IssueError> {
         self.authorize_svid(&request)?;
         let _permit = self.admit(&self.replica.state().state)?;
-        let signer = svid_issuer.keys.signer().await.map_err(IssueError::Unavailable)?;
+        let signer = svid_issuer.keys.signer().await.map_err(|error| IssueError::Unavailable(error.to_string()))?;
 
         // Authorize again: publishing the first key takes seconds, and the token may have been deleted or issuing
         // halted in that time.

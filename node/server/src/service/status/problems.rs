@@ -119,7 +119,9 @@ pub fn list(context: &ServerContext, state: &State) -> Vec<Problem> {
     let roots = state.roots().mesh().bundle();
     problems
         .extend(Code::RevokedIssuerTrusted.each(roots.iter().filter_map(|root| revoked_issuer_advice(state, root))));
-    problems.extend(Code::DnsNameNotPermitted.each(NamesInUse::from_services(state).check_roots(state).err()));
+    if let Err(error) = NamesInUse::from_services(state).check_roots(state) {
+        problems.push(Code::DnsNameNotPermitted.with(error.to_string()));
+    }
     problems.extend(Code::CertificateExpiring.each(overdue_certificates(state, context.now())));
     let stored = supplied_certificates::problems(&supplied_certificates::stored(context, state), context.now());
     problems.extend(Code::SuppliedCertificateExpiring.each(stored));

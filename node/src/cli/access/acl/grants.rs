@@ -33,9 +33,18 @@ pub(super) fn service_identity(text: &str) -> Result<ServiceIdentityEntry, Spiff
     })
 }
 
-pub(super) fn node_identity(text: &str) -> Result<NodeIdentityEntry, String> {
-    let (node, datacenter) = text.split_once(':').ok_or("expected NAME:DC, a node name and its datacenter")?;
-    let name = |kind, text| Name::parse(kind, text).map(|name| name.to_string()).map_err(|error| error.to_string());
+/// An invalid `NAME:DC` argument.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NodeIdentityError {
+    #[error("expected NAME:DC, a node name and its datacenter")]
+    MissingDatacenter,
+    #[error(transparent)]
+    Name(#[from] SpiffeError),
+}
+
+pub(super) fn node_identity(text: &str) -> Result<NodeIdentityEntry, NodeIdentityError> {
+    let (node, datacenter) = text.split_once(':').ok_or(NodeIdentityError::MissingDatacenter)?;
+    let name = |kind, text| Name::parse(kind, text).map(|name| name.to_string());
     Ok(NodeIdentityEntry { node_name: name("node", node)?, datacenter: name("datacenter", datacenter)? })
 }
 

@@ -8,9 +8,18 @@ use x509_parser::{
     prelude::{FromDer, X509Certificate},
 };
 
+/// A file does not contain exactly one CSR.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum CsrFileError {
+    #[error("the file contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")]
+    Missing,
+    #[error("the file contains several CSRs, but only one can be signed at a time: put each CSR in its own file")]
+    Several,
+}
+
 /// Extracts the CSR's PEM block from a file. Nothing else is sent to the server, because many tools write the private
 /// key to the same file.
-pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
+pub(crate) fn extract_csr(text: &str) -> Result<String, CsrFileError> {
     let is_boundary = |line: &str, keyword: &str| {
         let label = line.trim_matches(|character: char| character.is_whitespace() || character == '\u{feff}');
         let label = label.strip_prefix("-----").and_then(|label| label.strip_suffix("-----"));
@@ -29,15 +38,12 @@ pub(crate) fn extract_csr(text: &str) -> Result<String, &'static str> {
         if is_boundary(line, "END ") {
             let block = std::mem::take(&mut block);
             if csr.get_or_insert_with(|| block.clone()) != &block {
-                return Err(
-                    "the file contains several CSRs, but only one can be signed at a time: put each CSR in its own \
-                 file",
-                );
+                return Err(CsrFileError::Several);
             }
         }
     }
 
-    csr.ok_or("the file contains no CERTIFICATE REQUEST block in PEM format, with BEGIN and END on separate lines")
+    csr.ok_or(CsrFileError::Missing)
 }
 
 /// Returns whether the CSR is well-formed and has no URI SAN.
@@ -105,7 +111,10 @@ mod tests {
 
         assert_eq!(extract_csr(&text), Ok(block("a")));
         assert_eq!(extract_csr(&block("a").repeat(2)), Ok(block("a")), "identical CSRs should count as one");
-        assert!(extract_csr(&format!("{text}{}", block("b"))).is_err_and(|reason| reason.contains("several CSRs")));
-        assert!(extract_csr("").is_err_and(|reason| reason.contains("no CERTIFICATE REQUEST block")));
+        assert!(
+            extract_csr(&format!("{text}{}", block("b")))
+                .is_err_and(|error| error.to_string().contains("several CSRs"))
+        );
+        assert!(extract_csr("").is_err_and(|error| error.to_string().contains("no CERTIFICATE REQUEST block")));
     }
 }

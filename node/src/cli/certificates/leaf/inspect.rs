@@ -4,7 +4,9 @@ use rustls_pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
 use x509_parser::{
+    error::X509Error,
     extensions::{GeneralName, ParsedExtension},
+    nom,
     prelude::{ASN1Time, FromDer, X509Certificate},
     public_key::PublicKey,
 };
@@ -49,6 +51,15 @@ pub struct Certificate {
     pub sha256: String,
 }
 
+/// The reason why the input is not exactly one DER certificate.
+#[derive(Debug, thiserror::Error)]
+enum DerError {
+    #[error("the input is not a valid certificate: {error}")]
+    Malformed { error: nom::Err<X509Error> },
+    #[error("the certificate is followed by {bytes} bytes of trailing data")]
+    TrailingData { bytes: usize },
+}
+
 impl Certificate {
     /// Parses every certificate in a PEM text. `source` names the input in error messages.
     pub fn read_all(source: &str, pem: &[u8]) -> Result<Vec<Self>, CliError> {
@@ -57,7 +68,7 @@ impl Certificate {
         let mut certificates = Vec::new();
         for der in CertificateDer::pem_slice_iter(pem) {
             let der = der.map_err(|_| unusable(NOT_PEM.into()))?;
-            certificates.push(Self::read(&der).map_err(&unusable)?);
+            certificates.push(Self::read(&der).map_err(|error| unusable(error.to_string()))?);
         }
         if certificates.is_empty() {
             return Err(unusable("it contains no certificate in PEM format".into()));
@@ -66,11 +77,10 @@ impl Certificate {
     }
 
     /// Parses one DER certificate.
-    pub fn read(der: &[u8]) -> Result<Self, String> {
-        let (rest, parsed) =
-            X509Certificate::from_der(der).map_err(|error| format!("the input is not a valid certificate: {error}"))?;
+    fn read(der: &[u8]) -> Result<Self, DerError> {
+        let (rest, parsed) = X509Certificate::from_der(der).map_err(|error| DerError::Malformed { error })?;
         if !rest.is_empty() {
-            return Err(format!("the certificate is followed by {} bytes of trailing data", rest.len()));
+            return Err(DerError::TrailingData { bytes: rest.len() });
         }
 
         let mut certificate = Self {
