@@ -9,7 +9,10 @@ use std::{
 };
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
-use carrack_integrations::auth::http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse};
+use carrack_integrations::auth::{
+    endpoint::{EndpointError, RequestError},
+    http_client::{ApiClient, ApiClientFactory, KubeApiRequest, KubeApiResponse},
+};
 use futures::future::{BoxFuture, FutureExt};
 use rand::RngExt;
 use serde_json::{Value, json};
@@ -267,9 +270,9 @@ fn user(account: &str) -> String {
 pub(super) struct SimulatedApiServers(pub(super) Arc<RunContext>);
 
 impl ApiClientFactory for SimulatedApiServers {
-    fn client(&self, url: &str, _ca: Option<&str>, _within: Duration) -> Result<Box<dyn ApiClient>, String> {
+    fn client(&self, url: &str, _ca: Option<&str>, _within: Duration) -> Result<Box<dyn ApiClient>, EndpointError> {
         let datacenter = url.strip_prefix(ADDRESS).and_then(|number| number.parse().ok());
-        let datacenter = datacenter.ok_or_else(|| format!("there is no API server at {url}"))?;
+        let datacenter = datacenter.unwrap_or_else(|| panic!("there is no API server at {url}"));
         Ok(Box::new(SimulatedApi { shared: self.0.clone(), datacenter }))
     }
 }
@@ -285,12 +288,12 @@ impl ApiClient for SimulatedApi {
         path: &'a str,
         requested: KubeApiRequest,
         _token: &'a str,
-    ) -> BoxFuture<'a, Result<KubeApiResponse, String>> {
+    ) -> BoxFuture<'a, Result<KubeApiResponse, RequestError>> {
         async move {
             let body = match requested {
                 KubeApiRequest::Read => Value::Null,
                 KubeApiRequest::Post(body) | KubeApiRequest::Put(body) | KubeApiRequest::Apply(body) => {
-                    serde_json::from_slice(&body).map_err(|error| error.to_string())?
+                    serde_json::from_slice(&body).expect("the request body is not valid JSON")
                 }
             };
 

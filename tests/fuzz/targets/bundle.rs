@@ -12,7 +12,7 @@ fuzz_target!(|text: &str| {
     for read in [document::read_fetched, document::read_supplied] {
         let Some(bundle) = accepted(read(text)) else { continue };
         let stored = document::read_fetched(&bundle.to_json().to_string());
-        assert_eq!(stored, Ok(document::Bundle { ignored: Vec::new(), ..bundle.clone() }));
+        assert_eq!(stored.ok(), Some(document::Bundle { ignored: Vec::new(), ..bundle.clone() }));
 
         for (algorithm, signature_bytes) in [("ES256", 64), ("ES384", 96), ("RS256", 256), ("PS256", 256)] {
             let header = format!(r#"{{"alg":"{algorithm}"}}"#);

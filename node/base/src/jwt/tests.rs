@@ -63,8 +63,9 @@ fn expired_foreign_or_tampered_token_is_rejected() {
     let other = signer(KeyKind::EcP256);
     let token = token(&*own, &["a"]);
     let key = [jwk::for_spiffe_bundle(own.public_key())];
-    let refused =
-        |token: &str, key: &[Value], audience: &str, now: Timestamp| verify(token, key, audience, now).unwrap_err();
+    let refused = |token: &str, key: &[Value], audience: &str, now: Timestamp| {
+        verify(token, key, audience, now).unwrap_err().to_string()
+    };
 
     assert!(refused(&token, &key, "b", NOW).contains("another audience"));
     assert!(refused(&token, &key, "a", NOW.plus(Duration::from_secs(331))).contains("expired"));

@@ -9,6 +9,7 @@ use carrack_authority::{
     plan::restore::{self, RestorePlan},
     restore::{RestoreChange, RestoreChunk},
 };
+use carrack_base::keys::server_keys::ServerKeysError;
 use carrack_integrations::auth::kubernetes::{Kubernetes, settings::Settings};
 use carrack_ports::error_chain::format_chain;
 use carrack_proto::stored::{backup::BackupHead, encoded_length};
@@ -40,7 +41,21 @@ pub fn load(archive: &[u8], current: &State) -> Result<(BackupHead, State), Back
 
 /// Plans the restore of `backup` into `current`.
 pub fn plan(current: &State, backup: &State, kubernetes: &Kubernetes) -> RestorePlan {
-    restore::plan(current, backup, &|saved| with_usable_reviewer_token(saved, current, kubernetes))
+    restore::plan(current, backup, &|saved| Ok(with_usable_reviewer_token(saved, current, kubernetes)?))
+}
+
+/// The reason why an auth method's reviewer token cannot be restored.
+#[derive(Debug, thiserror::Error)]
+enum ReviewerTokenError {
+    #[error(
+        "this server joined after the backup and cannot decrypt the reviewer token; restore through an older server, \
+         or write the auth method with its ServiceAccountJWT and restore again"
+    )]
+    Undecryptable,
+    #[error("{}", format_chain(.0))]
+    Seal(ServerKeysError),
+    #[error(transparent)]
+    Encode(serde_json::Error),
 }
 
 /// Returns an auth method from a backup, with a reviewer token that the current servers can decrypt.
@@ -48,7 +63,7 @@ fn with_usable_reviewer_token(
     saved: &AuthMethod,
     current: &State,
     kubernetes: &Kubernetes,
-) -> Result<AuthMethod, String> {
+) -> Result<AuthMethod, ReviewerTokenError> {
     let Some(settings) = settings_with_token(saved) else { return Ok(saved.clone()) };
     let unseal = |settings: &Settings| kubernetes.unseal_reviewer_token(&saved.name, settings).ok().flatten();
     let existing = current.access().logins().method(&saved.name).and_then(|existing| settings_with_token(existing));
@@ -58,18 +73,16 @@ fn with_usable_reviewer_token(
         (Some(token), Some(existing)) if unseal(&existing).as_ref() == Some(&token) => existing.token,
         (Some(token), _) => {
             let sealed = kubernetes.seal(&token, current.cluster().reviewer_token_recipients());
-            Some(sealed.map_err(|error| format_chain(&error))?)
+            Some(sealed.map_err(ReviewerTokenError::Seal)?)
         }
         // This server joined after the backup. The current token may be sent only to the API server that it is for.
         (None, Some(existing)) if (&existing.host, &existing.ca) == (&settings.host, &settings.ca) => existing.token,
         (None, _) => {
-            return Err("this server joined after the backup and cannot decrypt the reviewer token; restore through \
-                        an older server, or write the auth method with its ServiceAccountJWT and restore again"
-                .into());
+            return Err(ReviewerTokenError::Undecryptable);
         }
     };
 
-    let config = serde_json::to_string(&Settings { token, ..settings }).map_err(|error| error.to_string())?;
+    let config = serde_json::to_string(&Settings { token, ..settings }).map_err(ReviewerTokenError::Encode)?;
     Ok(AuthMethod { config, ..saved.clone() })
 }
 

@@ -101,7 +101,8 @@ fn consul_response(path: &str) -> (StatusCode, String) {
         "/v1/connect/ca/roots" | "/v1/connect/ca/configuration" => json!({}),
         "/v1/connect/intentions" => json!([]),
         _ => {
-            return detail.map_or((StatusCode::NOT_FOUND, String::new()), |object| (StatusCode::OK, object.to_string()));
+            return detail
+                .map_or((StatusCode::NOT_FOUND, String::new()), |object| (StatusCode::OK, object.to_string()));
         }
     };
     (StatusCode::OK, body.to_string())

@@ -36,9 +36,11 @@ fn token(header: &Value, claims: &Value, sign: impl FnOnce(&[u8]) -> Vec<u8>) ->
 
 /// Validates as an agent does, with the keys of a stored bundle.
 fn validate(token: &str, entries: &[Value]) -> Result<String, String> {
-    let stored = document::read_fetched(&json!({ "keys": entries }).to_string())?.to_stored()?;
-    assert_eq!(trust_domain(token)?.as_str(), "partner.test");
-    verify(token, &document::read(&stored)?.keys, "db", NOW).map(|(id, _)| id)
+    let stored = document::read_fetched(&json!({ "keys": entries }).to_string()).unwrap().to_stored().unwrap();
+    assert_eq!(trust_domain(token).map_err(|error| error.to_string())?.as_str(), "partner.test");
+    verify(token, &document::read(&stored).unwrap().keys, "db", NOW)
+        .map(|(id, _)| id)
+        .map_err(|error| error.to_string())
 }
 
 struct Issuer {

@@ -30,7 +30,7 @@ impl Issuer {
 
     fn verify(&self, config: Value, token: &str, now: u64) -> Result<Value, String> {
         let config = merge(json!({ "JWTValidationPubKeys": self.0.public_key_pem() }), config);
-        verify_token(config, token, Timestamp::from_seconds(now))
+        verify_token(config, token, Timestamp::from_seconds(now)).map_err(|error| error.to_string())
     }
 }
 
@@ -48,8 +48,8 @@ fn log_in(config: Value, header: Value, claims: Value) -> Result<Value, String> 
 }
 
 #[track_caller]
-fn assert_refused<T: std::fmt::Debug>(result: Result<T, String>, reason: &str) {
-    let error = result.unwrap_err();
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, impl ToString>, reason: &str) {
+    let error = result.unwrap_err().to_string();
     assert!(error.contains(reason), "expected `{reason}` in: {error}");
 }
 

@@ -268,7 +268,8 @@ impl Connection {
             builder = builder.dns_resolver(Arc::new(FixedHostResolver(host.trim_matches(['[', ']']).to_owned())));
         }
 
-        tls::configure(builder, files, self.settings.tls_server_name.as_deref())?
+        tls::configure(builder, files, self.settings.tls_server_name.as_deref())
+            .map_err(|error| error.to_string())?
             .build()
             .map_err(describe_request_error)
     }
