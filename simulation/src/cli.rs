@@ -42,7 +42,7 @@ enum Command {
     One(ChildRunArgs),
 }
 
-/// Arguments of the hidden `spec` command, which the other commands run as a child process.
+/// Arguments of the hidden `one` command, which the other commands run as a child process.
 #[derive(Debug, Args)]
 struct ChildRunArgs {
     #[command(flatten)]

@@ -213,7 +213,7 @@ impl Client {
         let what = format!("the response from {host} to {} {}", call.method, call.path);
         let scanned =
             if matches!(self.transport, ClientTransport::Loopback) { without_key(&body) } else { body.clone() };
-        self.shared.saw(Observation::Client(ClientEvent::ResponseReceived { what, body: scanned }));
+        self.shared.observe(Observation::Client(ClientEvent::ResponseReceived { what, body: scanned }));
 
         Ok(ApiResponse { status, code, reason, index, is_cached, headers, body })
     }

@@ -125,7 +125,7 @@ impl SimulationRun {
         let agents = agents(&scenario, &clock);
         let shared = Arc::new(RunContext::new(scenario, clock, servers, agents, retention));
         let keys = KeyRegistry::default();
-        shared.book().stolen = workloads::StolenMaterial::new(keys.clone());
+        shared.workload_record().stolen = workloads::StolenMaterial::new(keys.clone());
         let external_provider = Arc::new(SimulatedExternalProvider::new(seed, keys.clone(), shared.clone()));
 
         for server in shared.servers.values() {
@@ -206,7 +206,7 @@ impl SimulationRun {
             self.heal_and_converge();
         }
 
-        self.shared.book().check_history(&self.shared);
+        self.shared.workload_record().check_history(&self.shared);
         self.invariants.finish();
         self.revoke_a_datacenter();
 
@@ -220,7 +220,7 @@ impl SimulationRun {
     /// deadline.
     fn run_script(&mut self) {
         self.injector.begin(self.sim.elapsed());
-        while self.shared.holds() && !self.shared.book().takeover.is_finished {
+        while self.shared.holds() && !self.shared.workload_record().takeover.is_finished {
             self.step();
             self.injector.step(&mut self.sim);
         }
@@ -297,8 +297,8 @@ impl SimulationRun {
     fn revoke_a_datacenter(&mut self) {
         let last = self.shared.scenario.datacenters() - 1;
         if last != PRIMARY && self.shared.holds() && self.random.random_ratio(1, 3) {
-            self.shared.book().takeover.detached.insert(last);
-            self.shared.book().crls.lose(&self.shared, last, None);
+            self.shared.workload_record().takeover.detached.insert(last);
+            self.shared.workload_record().crls.lose(&self.shared, last, None);
             self.shared.ask_operator(OperatorJob::RevokeDatacenter(last));
             let is_done =
                 |shared: &RunContext| (shared.open_jobs() == 0).then_some(()).ok_or("the job has not finished".into());

@@ -244,11 +244,11 @@ fn due_cause(state: &State, active: &Root, now: Timestamp) -> Option<RotationCau
     // Count from the activation. A root generated while cluster time was ahead is dated hours earlier, and its TTL may
     // be no longer than that gap.
     let from = active.material.not_before.max(active.phase_since);
-    (life_percent(from, active.material.not_after, now) >= EXPIRY_PERCENT).then_some(RotationCause::Expiry)
+    (lifetime_percent(from, active.material.not_after, now) >= EXPIRY_PERCENT).then_some(RotationCause::Expiry)
 }
 
 /// Returns the percentage of a certificate's lifetime that has elapsed.
-pub fn life_percent(not_before: Timestamp, not_after: Timestamp, now: Timestamp) -> u32 {
+pub fn lifetime_percent(not_before: Timestamp, not_after: Timestamp, now: Timestamp) -> u32 {
     let lifetime = not_after.since(not_before).as_millis();
     let elapsed = now.since(not_before).as_millis();
     let percent = elapsed.saturating_mul(100).checked_div(lifetime).unwrap_or(100);

@@ -22,7 +22,7 @@ pub(super) struct ApplyContext {
     pub(super) index: u64,
     pub(super) now: Timestamp,
     /// The expiry cutoff. Records that have expired by this time are deleted.
-    pub(super) ended_by: Timestamp,
+    pub(super) expiry_cutoff: Timestamp,
     pub(super) touched: BTreeSet<WatchKey>,
     /// The keys of records that this entry has both written and deleted.
     written_and_deleted: BTreeSet<Uuid>,
@@ -42,11 +42,11 @@ pub(super) struct ChangedDestination {
 }
 
 impl ApplyContext {
-    pub(super) const fn new(index: u64, now: Timestamp, ended_by: Timestamp) -> Self {
+    pub(super) const fn new(index: u64, now: Timestamp, expiry_cutoff: Timestamp) -> Self {
         Self {
             index,
             now,
-            ended_by,
+            expiry_cutoff,
             touched: BTreeSet::new(),
             written_and_deleted: BTreeSet::new(),
             tombstones: Vec::new(),

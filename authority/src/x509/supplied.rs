@@ -149,7 +149,7 @@ pub fn can_cross_sign(root: &NewRoot) -> bool {
 struct SuppliedCertificate<'a> {
     der: &'a Der,
     facts: CertificateFacts,
-    place: CertificateLabel,
+    label: CertificateLabel,
 }
 
 const fn expect_count(count: usize, count_max: usize) -> Result<(), SuppliedError> {
@@ -162,7 +162,7 @@ fn check_root(
     requirements: &SuppliedRootRequirements<'_>,
 ) -> Result<(), SuppliedError> {
     let facts = &root.facts;
-    let label = || root.place.clone();
+    let label = || root.label.clone();
 
     if facts.public_key != *requirements.key {
         let certified = facts.public_key.id;
@@ -188,7 +188,7 @@ fn check_root(
 
 fn check_ca(certificate: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
     let facts = &certificate.facts;
-    let label = || certificate.place.clone();
+    let label = || certificate.label.clone();
 
     if !facts.is_ca {
         return Err(SuppliedError::NotACa(label()));
@@ -211,14 +211,14 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
     for (index, (certificate, next)) in supplied.iter().zip(&supplied[1..]).enumerate() {
         if certificate.facts.is_self_issued() {
             let count = supplied.len() - index - 1;
-            return Err(SuppliedError::CertificatesAfterSelfSigned { certificate: certificate.place.clone(), count });
+            return Err(SuppliedError::CertificatesAfterSelfSigned { certificate: certificate.label.clone(), count });
         }
         check_link(certificate, next)?;
     }
 
     let Some(top) = supplied.last() else { return Ok(()) };
     if top.facts.is_self_issued() {
-        let refuse = |reason| SuppliedError::NotSelfSigned { certificate: top.place.clone(), reason };
+        let refuse = |reason| SuppliedError::NotSelfSigned { certificate: top.label.clone(), reason };
         return match check_signature(top, &top.facts.public_key, refuse) {
             // Verifiers ignore the signature of a trust anchor, and many enterprise roots are self-signed with SHA-1.
             Err(SuppliedError::WeakSignature { .. }) if supplied.len() > 1 => Ok(()),
@@ -228,14 +228,14 @@ fn check_links(supplied: &[SuppliedCertificate<'_>]) -> Result<(), SuppliedError
 
     // The top certificate's issuer was not supplied, so its signature cannot be verified. Only check the algorithm.
     let weak = weak_algorithm(top.der.as_bytes());
-    let weak = weak.map_err(|source| SuppliedError::Certificate { number: top.place.number, source })?;
-    weak.map_or(Ok(()), |found| Err(SuppliedError::WeakSignature { certificate: top.place.clone(), found }))
+    let weak = weak.map_err(|source| SuppliedError::Certificate { number: top.label.number, source })?;
+    weak.map_or(Ok(()), |found| Err(SuppliedError::WeakSignature { certificate: top.label.clone(), found }))
 }
 
 fn check_link(certificate: &SuppliedCertificate<'_>, next: &SuppliedCertificate<'_>) -> Result<(), SuppliedError> {
     let refuse = |reason: String| SuppliedError::NotSignedByNext {
-        certificate: certificate.place.clone(),
-        next: next.place.clone(),
+        certificate: certificate.label.clone(),
+        next: next.label.clone(),
         reason,
     };
 
@@ -262,7 +262,7 @@ fn check_signature(
     match CertificateFacts::read_signed_by(certificate.der.as_bytes(), key) {
         Ok(_) => Ok(()),
         Err(CertificateError::Signature(SignatureError::UnsupportedAlgorithm { found, .. })) => {
-            Err(SuppliedError::WeakSignature { certificate: certificate.place.clone(), found })
+            Err(SuppliedError::WeakSignature { certificate: certificate.label.clone(), found })
         }
         Err(error) => Err(refuse(error.to_string())),
     }
@@ -275,7 +275,7 @@ fn check_path_lengths(supplied: &[SuppliedCertificate<'_>], without_cross_signin
     for certificate in supplied {
         let with_cross_cert = needed + 1;
         if let Some(path_length) = certificate.facts.path_length {
-            let label = certificate.place.clone();
+            let label = certificate.label.clone();
             if usize::from(path_length) < needed {
                 return Err(SuppliedError::PathLength { certificate: label, path_length, needed, with_cross_cert });
             }
@@ -295,7 +295,7 @@ fn check_dates(
 ) -> Result<(), SuppliedError> {
     let SuppliedRootRequirements { leaf_ttl, intermediate_ttl, now, .. } = *requirements;
     let CertificateFacts { not_before, not_after, .. } = certificate.facts;
-    let label = certificate.place.clone();
+    let label = certificate.label.clone();
     let needed_until = now.plus(intermediate_ttl.saturating_add(leaf_ttl));
 
     if not_before > now {
@@ -312,7 +312,7 @@ fn check_dates(
 /// Rejects constraints on URIs and subjects. [`crate::leaf::NamesInUse`] checks the constraints on DNS names.
 fn check_constraints(certificate: &SuppliedCertificate<'_>, trust_domain: &TrustDomain) -> Result<(), SuppliedError> {
     let Some(NameConstraints { permitted, excluded }) = &certificate.facts.name_constraints else { return Ok(()) };
-    let label = || certificate.place.clone();
+    let label = || certificate.label.clone();
     let excludes = |base: &ConstrainedName, how| {
         let trust_domain = trust_domain.clone();
         let base = base.clone();

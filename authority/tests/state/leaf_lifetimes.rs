@@ -12,7 +12,7 @@ use crate::{
     federation::admit_dc2,
     namespaces::{self, deleted, role_free_at, with_teams},
     rotations::{done, refused},
-    service_names::{self, give},
+    service_names::{self, assign_names},
     world::*,
 };
 
@@ -35,8 +35,8 @@ fn accepts_leaf(state: &mut State, service: &str, ttl: Duration) -> bool {
 fn a_service_lifetime_replaces_the_default_but_never_exceeds_the_maximum() {
     let (mut state, _) = with_teams();
     configure(&mut state, DAY * 30, Some(DAY));
-    give(&mut state, "database", &["TTL=864000"]);
-    give(&mut state, "job", &["TTL=3600"]);
+    assign_names(&mut state, "database", &["TTL=864000"]);
+    assign_names(&mut state, "job", &["TTL=3600"]);
 
     for (service, limit) in [("web", DAY), ("database", DAY * 10), ("job", HOUR)] {
         assert!(accepts_leaf(&mut state, service, limit), "{service}");

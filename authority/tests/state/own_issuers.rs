@@ -10,7 +10,7 @@ use carrack_authority::{
 
 use crate::{
     federation::secondary,
-    rotations::{done, hear},
+    rotations::{done, replicate_ca},
     world::*,
 };
 
@@ -18,11 +18,11 @@ use crate::{
 fn server_requests_one_issuer_at_a_time_and_none_under_a_retired_root() {
     let mut primary = issuing();
     let mut secondary = secondary();
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     done(&mut primary, start_rotation("root 1"));
     let command = publish_rotation_root(&primary, "root 2");
     done(&mut primary, command);
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
 
     let statuses = |state: &State| own_issuers(state, NodeId(1), state.now(), |_| true);
     assert_eq!(
@@ -46,7 +46,7 @@ fn server_requests_one_issuer_at_a_time_and_none_under_a_retired_root() {
         let command = step(&primary, "root 2");
         done(&mut primary, command);
     }
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
 
     let late = START.plus(DAY * 300);
     let statuses = own_issuers(&secondary, NodeId(1), late, |_| true);

@@ -17,7 +17,7 @@ use carrack_authority::{
 
 use crate::{
     federation::{SECONDARY, admit_dc2},
-    rotations::{acknowledge, done, prepare, refused, standing},
+    rotations::{acknowledge, done, prepare, progress_report, refused},
     world::*,
 };
 
@@ -109,7 +109,7 @@ fn a_polled_secondary_counts_from_its_first_report_of_the_root_until_it_is_remov
     start_ready_rotation(&mut state);
 
     for reported_after in [HOUR, HOUR + HINT] {
-        let report = standing(1, |_| {}, &state);
+        let report = progress_report(1, |_| {}, &state);
         assert_eq!(propose(&mut state, START.plus(reported_after), report), Outcome::Done);
         assert_eq!(wait_until(&state), Some(START.plus(HOUR + WAIT)));
     }

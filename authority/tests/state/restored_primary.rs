@@ -10,7 +10,7 @@ use carrack_authority::{
 
 use crate::{
     federation::{SECONDARY, admit_dc2, followed, secondary},
-    rotations::{acknowledge, done, hear, phases, refused},
+    rotations::{acknowledge, done, phases, refused, replicate_ca},
     world::*,
 };
 
@@ -31,11 +31,11 @@ fn halt_reaches_a_secondary_that_rejects_stale_roots_without_changing_its_roots(
     for is_waiting in [false, true] {
         let mut primary = issuing();
         let mut secondary = secondary();
-        hear(&mut secondary, &primary);
+        replicate_ca(&mut secondary, &primary);
         let mut copy = primary.clone();
 
         rotate_to(&mut primary, "root 2", "issuer 2");
-        hear(&mut secondary, &primary);
+        replicate_ca(&mut secondary, &primary);
         if !is_waiting {
             acknowledge(&mut secondary);
             issuer_under(&mut secondary, "root 2", "own issuer");
@@ -75,7 +75,7 @@ fn restored_primary_detects_lost_activations_and_one_rotation_resynchronizes_the
     for number in 2..5 {
         rotate_to(&mut primary, &format!("root {number}"), &format!("issuer {number}"));
     }
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
 
     let announce = |activation| {
         let mut progress = secondary.own_progress(|_| false);

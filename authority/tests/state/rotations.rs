@@ -229,7 +229,7 @@ fn rotation_skips_absent_servers_and_force_skips_only_agents() {
     );
 }
 
-pub(crate) fn standing(activation: u64, edit: impl FnOnce(&mut RotationProgress), state: &State) -> Command {
+pub(crate) fn progress_report(activation: u64, edit: impl FnOnce(&mut RotationProgress), state: &State) -> Command {
     let mut progress = state.own_progress(|_| false);
     progress.activation = activation;
     edit(&mut progress);
@@ -251,23 +251,24 @@ fn rotation_waits_for_other_datacenters_until_an_operator_decides() {
     };
     assert_eq!(missing_prerequisite(&state), Some(RemotePrerequisite::Root), "dc2 has not reported yet");
 
-    let report = standing(1, |progress| progress.roots.retain(|root| root.root == key_id("root 1")), &state);
+    let report = progress_report(1, |progress| progress.roots.retain(|root| root.root == key_id("root 1")), &state);
     done(&mut state, report);
     assert_eq!(missing_prerequisite(&state), Some(RemotePrerequisite::Root));
 
     let report =
-        standing(1, |progress| progress.roots.iter_mut().for_each(|root| root.is_acknowledged = false), &state);
+        progress_report(1, |progress| progress.roots.iter_mut().for_each(|root| root.is_acknowledged = false), &state);
     done(&mut state, report);
     assert_eq!(missing_prerequisite(&state), Some(RemotePrerequisite::Agents));
 
-    let report = standing(1, |progress| progress.roots.iter_mut().for_each(|root| root.has_issuers = false), &state);
+    let report =
+        progress_report(1, |progress| progress.roots.iter_mut().for_each(|root| root.has_issuers = false), &state);
     done(&mut state, report);
     assert_eq!(missing_prerequisite(&state), Some(RemotePrerequisite::Issuers));
 
     let late = state.now().plus(DAY);
     assert!(rotate(&state, late, &Presence::default()).needs_decision());
 
-    let report = standing(1, |_| {}, &state);
+    let report = progress_report(1, |_| {}, &state);
     done(&mut state, report);
     assert_eq!(missing_prerequisite(&state), None);
 
@@ -281,14 +282,14 @@ fn rotation_waits_for_other_datacenters_until_an_operator_decides() {
         "an unreachable datacenter must not block the last step"
     );
 
-    let report = standing(9, |_| {}, &state);
+    let report = progress_report(9, |_| {}, &state);
     assert!(refused(&mut state, report).contains("latest root activation is number 2"));
 
-    let report = standing(2, |_| {}, &state);
+    let report = progress_report(2, |_| {}, &state);
     done(&mut state, report);
     assert_eq!(missing_prerequisite(&state), None);
 
-    let report = standing(1, |_| {}, &state);
+    let report = progress_report(1, |_| {}, &state);
     assert!(
         refused(&mut state, report).contains("revision 1 was expected, but the current revision is 2"),
         "a stale report must be rejected"
@@ -309,7 +310,7 @@ fn a_retired_root_stays_until_nothing_anywhere_depends_on_it() {
     assert_eq!(dependencies, [RootDependency::Leaves { datacenter: None, unexpired: 1, until }]);
     assert_eq!(prune(&state, state.now()), (Vec::new(), Some(until)));
 
-    let report = standing(
+    let report = progress_report(
         2,
         |progress| progress.roots.iter_mut().for_each(|root| root.last_not_after = START.plus(DAY * 2)),
         &state,
@@ -358,7 +359,7 @@ fn datacenter_without_a_current_report_blocks_pruning_until_its_issuers_expire()
 
     rotate_to(&mut state, "root 2", "issuer 2");
     let root = state.roots().mesh().find(&key_id("root 1")).unwrap().clone();
-    let report = standing(1, |_| {}, &state);
+    let report = progress_report(1, |_| {}, &state);
     done(&mut state, report);
 
     let datacenter = name("dc2");
@@ -503,20 +504,20 @@ fn root_created_with_clocks_ahead_is_rotated_automatically() {
 fn secondary_with_a_pending_activation_keeps_its_root_through_a_rollback() {
     let mut primary = issuing();
     let mut secondary = secondary();
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     rotate_to(&mut primary, "root 2", "issuer 2");
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
 
     let id = primary.roots().last_rotation().unwrap().rotation.id;
     done(&mut primary, Command::RollBack { rotation: id });
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)], "its active root is prepared in the primary");
 
     acknowledge(&mut primary);
     while let Some(command) = planned(&primary) {
         done(&mut primary, command);
     }
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 3), ("retired", 2)]);
     assert_eq!(secondary.roots().pending_activation(), None);
 }
@@ -531,12 +532,12 @@ fn rotation_finishes_after_a_timeout_if_a_secondary_is_slow_to_activate() {
         done(&mut state, command);
     }
 
-    let report = standing(1, |_| {}, &state);
+    let report = progress_report(1, |_| {}, &state);
     done(&mut state, report);
     assert_eq!(rotate(&state, state.now(), &Presence::default()).step, None);
 
     let late = state.now().plus(DAY);
-    let report = standing(1, |progress| progress.lagging = 1, &state);
+    let report = progress_report(1, |progress| progress.lagging = 1, &state);
     assert_eq!(propose(&mut state, late, report), Outcome::Done);
     assert!(matches!(rotate(&state, late, &Presence::default()).step, Some(RotationStep::Finish { .. })));
 }
@@ -573,7 +574,7 @@ fn supplied_root_is_published_when_the_rotation_starts() {
 }
 
 /// Replicates the primary's CA table to a secondary.
-pub(crate) fn hear(secondary: &mut State, primary: &State) {
+pub(crate) fn replicate_ca(secondary: &mut State, primary: &State) {
     let from = secondary.federation().replication_progress(Table::Ca).cursor;
     let Some(next) = next_update(primary, Table::Ca, &from) else { return };
 

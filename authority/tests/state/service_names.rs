@@ -32,7 +32,7 @@ pub(crate) fn put(state: &State, service: &str, names: &[&str], takes_over: bool
     NameAssignment { expected, service, names: dns(names), takes_over }.into()
 }
 
-pub(crate) fn give(state: &mut State, service: &str, names: &[&str]) {
+pub(crate) fn assign_names(state: &mut State, service: &str, names: &[&str]) {
     let command = put(state, service, names, false);
     done(state, command);
 }
@@ -52,7 +52,7 @@ fn state_at_latest_level() -> State {
 #[test]
 fn name_belongs_to_one_service_until_another_takes_it_over() {
     let mut state = state_at_latest_level();
-    give(&mut state, "web", &["web.internal", "shop.internal"]);
+    assign_names(&mut state, "web", &["web.internal", "shop.internal"]);
 
     let claim = put(&state, "db", &["web.internal"], false);
     assert!(refused(&mut state, claim).contains("the name belongs to service `web`"));
@@ -75,7 +75,7 @@ fn name_belongs_to_one_service_until_another_takes_it_over() {
 #[test]
 fn a_leaf_has_the_names_of_its_service_and_no_others() {
     let mut state = state_at_latest_level();
-    give(&mut state, "web", &["web.internal"]);
+    assign_names(&mut state, "web", &["web.internal"]);
     assert_eq!(record(&mut state, 1, "web", &["web.internal"]), Outcome::Recorded { sequence: 1 });
 
     for (number, service, names) in [(2, "web", "db.internal"), (3, "db", "web.internal")] {
@@ -95,11 +95,11 @@ fn a_leaf_has_the_names_of_its_service_and_no_others() {
 #[test]
 fn released_name_is_available_once_its_last_leaf_expires_or_is_revoked() {
     let mut state = state_at_latest_level();
-    give(&mut state, "web", &["web.internal", "unused.internal"]);
+    assign_names(&mut state, "web", &["web.internal", "unused.internal"]);
     record(&mut state, 1, "web", &["web.internal"]);
 
-    give(&mut state, "web", &[]);
-    give(&mut state, "db", &["unused.internal"]);
+    assign_names(&mut state, "web", &[]);
+    assign_names(&mut state, "db", &["unused.internal"]);
     let early = put(&state, "cache", &["web.internal"], false);
     assert!(refused(&mut state, early).contains("certificates of service `web` may contain the name until"));
 
@@ -119,18 +119,18 @@ fn released_name_is_available_once_its_last_leaf_expires_or_is_revoked() {
     assert!(later.issuance().named_services().for_service(&name("web")).is_none(), "the empty record must be removed");
 
     // The same service can reclaim the name immediately. It releases the name again after its leaf is revoked.
-    give(&mut state, "web", &["web.internal"]);
+    assign_names(&mut state, "web", &["web.internal"]);
     let until = START.plus(DAY * 30);
     let reason = "x".repeat(REASON_BYTES_MAX);
     done(&mut state, Command::RevokeLeaf { serial: serial(1), until, reason });
-    give(&mut state, "web", &[]);
-    give(&mut state, "cache", &["web.internal"]);
+    assign_names(&mut state, "web", &[]);
+    assign_names(&mut state, "cache", &["web.internal"]);
 }
 
 #[test]
 fn name_used_by_two_services_is_reserved_for_the_leaves_of_both() {
     let mut state = state_at_latest_level();
-    give(&mut state, "web", &["web.internal"]);
+    assign_names(&mut state, "web", &["web.internal"]);
     record(&mut state, 1, "web", &["web.internal"]);
 
     let claim = put(&state, "db", &["web.internal"], true);
@@ -139,7 +139,7 @@ fn name_used_by_two_services_is_reserved_for_the_leaves_of_both() {
     let named = Command::for_leaf(issuance(2, "db", later), dns(&["web.internal"]));
     assert_eq!(propose(&mut state, later, named), Outcome::Recorded { sequence: 2 });
 
-    give(&mut state, "db", &[]);
+    assign_names(&mut state, "db", &[]);
     let reclaim = put(&state, "db", &["web.internal"], false);
     assert!(
         refused(&mut state, reclaim).contains("certificates of service `web`"),
@@ -156,7 +156,7 @@ fn number_of_released_names_is_bounded() {
     done(&mut state, Command::AnnounceReader { reader, reads: FeatureLevel::SUPPORTED });
 
     for number in 0..RELEASED_MAX + 10 {
-        give(&mut state, "web", &[&format!("n{number}.internal")]);
+        assign_names(&mut state, "web", &[&format!("n{number}.internal")]);
     }
 
     assert_eq!(state.issuance().named_services().for_service(&name("web")).unwrap().released.len(), RELEASED_MAX);
@@ -171,7 +171,7 @@ fn names_replicate_to_secondaries_and_are_read_only_there() {
 
     let reader = Reader::Datacenter(name("dc2"), SECONDARY);
     done(&mut primary, Command::AnnounceReader { reader, reads: FeatureLevel::SUPPORTED });
-    give(&mut primary, "web", &["web.internal"]);
+    assign_names(&mut primary, "web", &["web.internal"]);
 
     let mut dc2 = secondary();
     raise(&mut dc2);
@@ -196,8 +196,8 @@ fn names_replicate_to_secondaries_and_are_read_only_there() {
 #[test]
 fn a_common_name_is_owned_and_released_like_the_dns_name_with_its_text() {
     let mut state = state_at_latest_level();
-    give(&mut state, "web", &["CN=app", "web.internal"]);
-    give(&mut state, "web", &["CN=app", "app", "web.internal"]);
+    assign_names(&mut state, "web", &["CN=app", "web.internal"]);
+    assign_names(&mut state, "web", &["CN=app", "app", "web.internal"]);
 
     for name in ["app", "CN=app", "CN=web.internal"] {
         let claim = put(&state, "db", &[name], false);
@@ -211,7 +211,7 @@ fn a_common_name_is_owned_and_released_like_the_dns_name_with_its_text() {
     assert!(matches!(record(&mut state, 2, "web", &["CN=web.internal"]), Outcome::Rejected(_)));
     assert!(matches!(record(&mut state, 3, "db", &["CN=app"]), Outcome::Rejected(_)));
 
-    give(&mut state, "web", &["web.internal"]);
+    assign_names(&mut state, "web", &["web.internal"]);
     let early = put(&state, "db", &["app"], false);
     assert!(refused(&mut state, early).contains("may contain the name until"));
 

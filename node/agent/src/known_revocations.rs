@@ -100,7 +100,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::state_cache::tests::told;
+    use crate::state_cache::tests::bundle_update;
 
     const NOW: Timestamp = Timestamp(100);
 
@@ -133,8 +133,11 @@ mod tests {
         let is_kept = |roots: Vec<Root>, expiry_cutoff| {
             let mut known = KnownRevocations::default();
             let revoked_issuers = [revoked.clone()].into_iter().collect();
-            known.apply_to_bundle(&mut BundleUpdate { roots: vec![trusted.clone()], revoked_issuers, ..told() }, NOW);
-            let mut older = BundleUpdate { roots, expiry_cutoff, ..told() };
+            known.apply_to_bundle(
+                &mut BundleUpdate { roots: vec![trusted.clone()], revoked_issuers, ..bundle_update() },
+                NOW,
+            );
+            let mut older = BundleUpdate { roots, expiry_cutoff, ..bundle_update() };
             let is_disputed = known.apply_to_bundle(&mut older, NOW).contains(&trusted.material.id);
             assert_eq!(older.revoked_issuers.find(&issuer).is_some(), is_disputed);
             is_disputed
@@ -150,9 +153,9 @@ mod tests {
     fn a_lost_root_revocation_is_added_to_the_bundle() {
         let revoked_keys = BTreeMap::from([(KeyId([2; 20]), Timestamp(200))]);
         let mut known = KnownRevocations::default();
-        known.apply_to_bundle(&mut BundleUpdate { revoked_keys: revoked_keys.clone(), ..told() }, NOW);
+        known.apply_to_bundle(&mut BundleUpdate { revoked_keys: revoked_keys.clone(), ..bundle_update() }, NOW);
 
-        let mut older = told();
+        let mut older = bundle_update();
         known.apply_to_bundle(&mut older, NOW);
 
         assert_eq!(older.revoked_keys, revoked_keys);

@@ -73,7 +73,7 @@ struct RenewalSchedule {
     failures: u32,
     used_at: Timestamp,
     /// The window within which a server has requested an early renewal.
-    told: Option<Duration>,
+    requested_window: Option<Duration>,
 }
 
 #[derive(Default)]
@@ -183,7 +183,7 @@ impl LeafCache {
                 renew_at: plan.renew_at,
                 leaf,
                 failures: plan.failures,
-                is_renewal_requested: plan.told.is_some(),
+                is_renewal_requested: plan.requested_window.is_some(),
             });
         }
         leaves
@@ -247,10 +247,10 @@ impl LeafCache {
 
         // A rotation's window shrinks as it progresses. A new time at each change would exceed the renewal rate.
         let plan = slot.plan(now);
-        if plan.told.is_none_or(|requested| within < requested && plan.renew_at > now.plus(within)) {
+        if plan.requested_window.is_none_or(|requested| within < requested && plan.renew_at > now.plus(within)) {
             let at = now.plus(within / u32::from(u8::MAX) * u32::from(self.source.spread()));
             slot.change_plan(|plan| {
-                plan.told = Some(within);
+                plan.requested_window = Some(within);
                 plan.renew_at = plan.renew_at.min(at);
             });
         }
@@ -263,7 +263,7 @@ impl LeafCache {
         let must_renew_now = plan.failures == 0
             && match self.source.trust_status(&leaf) {
                 LeafTrust::Active => false,
-                LeafTrust::Retiring => plan.told.is_none(),
+                LeafTrust::Retiring => plan.requested_window.is_none(),
                 LeafTrust::Untrusted => true,
             };
         Some(if must_renew_now { now } else { plan.renew_at })
@@ -303,7 +303,9 @@ impl LeafCache {
         let now = self.source.now();
         let spread = self.source.spread();
         let renew_at = renewal_time(leaf.not_before, leaf.not_after, now, spread);
-        slot.change_plan(|plan| *plan = RenewalSchedule { renew_at, spread, failures: 0, told: None, ..*plan });
+        slot.change_plan(|plan| {
+            *plan = RenewalSchedule { renew_at, spread, failures: 0, requested_window: None, ..*plan }
+        });
         self.metrics.count_leaf_cached();
 
         let leaf = Arc::new(leaf);
@@ -394,7 +396,7 @@ impl RenewalSchedule {
 
         // A window of zero must not cancel the backoff, or every leaf would be retried at each check.
         let delay_min = if self.failures > 0 { BACKOFF_MIN } else { Duration::ZERO };
-        let as_requested = self.told.map(|within| now.plus(within.max(delay_min)));
+        let as_requested = self.requested_window.map(|within| now.plus(within.max(delay_min)));
 
         // A leaf with a lifetime of a few minutes would be due again immediately. See [`renewal_time`].
         let is_long_lived = regular >= leaf.not_before.plus(BACKDATING + RENEWAL_INTERVAL_MIN);
@@ -404,7 +406,7 @@ impl RenewalSchedule {
 
 impl Slot {
     fn new(now: Timestamp) -> Self {
-        let plan = RenewalSchedule { renew_at: now, spread: 0, failures: 0, used_at: now, told: None };
+        let plan = RenewalSchedule { renew_at: now, spread: 0, failures: 0, used_at: now, requested_window: None };
         Self { leaf: watch::Sender::new(None), fetching: tokio::sync::Mutex::default(), plan: Mutex::new(plan) }
     }
 

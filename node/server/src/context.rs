@@ -148,7 +148,7 @@ pub struct ServerContext {
     /// The results of this server's health probes of its peers.
     pub peer_health: PeerHealth,
     /// Tracks when this server first observed that certificate issuance is halted.
-    pub halt_seen: HaltTimer,
+    pub halt_timer: HaltTimer,
     /// The agents that have stopped renewing their certificates.
     pub overdue_agents: OverdueAgents,
     /// The worker and the schedule status for backups.

@@ -48,13 +48,13 @@ const FAILURES_MAX: usize = 8;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProbeResults {
     /// The number of successful handshakes.
-    pub shaken: u64,
+    pub succeeded: u64,
     /// The number of failed handshakes.
     pub failed: u64,
     /// The most recent failure messages, oldest first. Each names the client and the server.
     pub failures: VecDeque<String>,
     /// One error message for each workload that cannot get a usable certificate or bundle from its agent.
-    pub troubles: Vec<String>,
+    pub errors: Vec<String>,
 }
 
 /// Runs mTLS handshakes between workloads until it is dropped. Private keys are kept only in memory.
@@ -66,7 +66,7 @@ pub struct Prober {
 struct Shared {
     workloads: Vec<Arc<WatchedWorkload>>,
     wall_clock: Arc<dyn WallClock>,
-    shaken: AtomicU64,
+    succeeded: AtomicU64,
     failed: AtomicU64,
     failures: Mutex<VecDeque<String>>,
     is_quiet: AtomicBool,
@@ -82,7 +82,7 @@ impl Prober {
         let shared = Arc::new(Shared {
             workloads: watched.collect(),
             wall_clock,
-            shaken: AtomicU64::new(0),
+            succeeded: AtomicU64::new(0),
             failed: AtomicU64::new(0),
             failures: Mutex::default(),
             is_quiet: AtomicBool::new(false),
@@ -98,10 +98,10 @@ impl Prober {
     pub fn results(&self) -> ProbeResults {
         let errors = self.shared.workloads.iter().filter_map(|workload| workload.error());
         ProbeResults {
-            shaken: self.shared.shaken.load(Ordering::Relaxed),
+            succeeded: self.shared.succeeded.load(Ordering::Relaxed),
             failed: self.shared.failed.load(Ordering::Relaxed),
             failures: self.shared.failures.lock().unwrap_or_else(PoisonError::into_inner).clone(),
-            troubles: errors.collect(),
+            errors: errors.collect(),
         }
     }
 
@@ -161,7 +161,7 @@ impl Shared {
         };
 
         match failure {
-            None => drop(self.shaken.fetch_add(1, Ordering::Relaxed)),
+            None => drop(self.succeeded.fetch_add(1, Ordering::Relaxed)),
             Some(reason) => self.fail(format!(
                 "the connection from {} to {} failed: {reason}",
                 source.target(),

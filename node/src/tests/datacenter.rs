@@ -34,7 +34,7 @@ pub(super) struct Datacenter {
 
 /// A fully read response.
 #[derive(Debug)]
-pub(super) struct Answered {
+pub(super) struct TestResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) text: String,
@@ -42,7 +42,7 @@ pub(super) struct Answered {
 
 /// A request builder.
 #[derive(Clone)]
-pub(super) struct Asking<'a> {
+pub(super) struct TestRequest<'a> {
     datacenter: &'a Datacenter,
     method: &'static str,
     path: String,
@@ -130,20 +130,20 @@ impl Datacenter {
         }
     }
 
-    pub(super) fn get(&self, path: &str) -> Asking<'_> {
+    pub(super) fn get(&self, path: &str) -> TestRequest<'_> {
         self.ask("GET", path)
     }
 
-    pub(super) fn put(&self, path: &str) -> Asking<'_> {
+    pub(super) fn put(&self, path: &str) -> TestRequest<'_> {
         self.ask("PUT", path)
     }
 
-    pub(super) fn delete(&self, path: &str) -> Asking<'_> {
+    pub(super) fn delete(&self, path: &str) -> TestRequest<'_> {
         self.ask("DELETE", path)
     }
 
-    pub(super) fn ask(&self, method: &'static str, path: &str) -> Asking<'_> {
-        Asking {
+    pub(super) fn ask(&self, method: &'static str, path: &str) -> TestRequest<'_> {
+        TestRequest {
             datacenter: self,
             method,
             path: path.to_owned(),
@@ -171,7 +171,7 @@ impl Datacenter {
     }
 }
 
-impl Asking<'_> {
+impl TestRequest<'_> {
     pub(super) fn managed(self) -> Self {
         let secret = self.datacenter.management.clone();
         self.token(&secret)
@@ -204,7 +204,7 @@ impl Asking<'_> {
     }
 
     /// Sends the request and reads the whole response.
-    pub(super) async fn send(self) -> Answered {
+    pub(super) async fn send(self) -> TestResponse {
         let mut request = Request::builder().method(self.method).uri(&self.path);
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
@@ -223,7 +223,7 @@ impl Asking<'_> {
         let (parts, body) = response.into_parts();
         let bytes = to_bytes(body, RESPONSE_BYTES_MAX).await.unwrap();
         let text = String::from_utf8_lossy(&bytes).into_owned();
-        Answered { status: parts.status, headers: parts.headers, text }
+        TestResponse { status: parts.status, headers: parts.headers, text }
     }
 
     /// Sends the request and expects status 200, with a JSON or empty body.
@@ -232,7 +232,7 @@ impl Asking<'_> {
     }
 
     /// Sends the request and expects `status`.
-    pub(super) async fn expect(self, status: u16) -> Answered {
+    pub(super) async fn expect(self, status: u16) -> TestResponse {
         let request_line = format!("{} {}", self.method, self.path);
         let response = self.send().await;
         assert_eq!(response.status.as_u16(), status, "{request_line}: {}", response.text);
@@ -240,7 +240,7 @@ impl Asking<'_> {
     }
 }
 
-impl Answered {
+impl TestResponse {
     /// The error message. The Vault API wraps it in JSON.
     pub(super) fn sentence(&self) -> String {
         let errors = serde_json::from_str::<Value>(&self.text).ok().map(|body| body["errors"][0].clone());

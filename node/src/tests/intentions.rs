@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::{Value, json};
 
-use super::datacenter::{Answered, Datacenter};
+use super::datacenter::{Datacenter, TestResponse};
 
 const EXACT: &str = "/v1/connect/intentions/exact";
 const CONFIG: &str = "/v1/config/service-intentions";
@@ -26,7 +26,7 @@ impl Datacenter {
         self.get(&path).managed().ok().await["Allowed"].clone()
     }
 
-    async fn put_entry(&self, entry: &Value) -> Answered {
+    async fn put_entry(&self, entry: &Value) -> TestResponse {
         self.put("/v1/config").managed().json(entry).send().await
     }
 }
@@ -362,7 +362,7 @@ async fn intention_reads_and_writes_require_separate_permissions() {
     assert_eq!(entries.json().as_array().unwrap().len(), 2, "{}", entries.text);
 
     let allow = json!({ "Action": "deny" });
-    let assert_denied = |response: Answered, permission: &str, resource: &str| {
+    let assert_denied = |response: TestResponse, permission: &str, resource: &str| {
         assert!(
             response.text.ends_with(&format!("lacks permission '{permission}' on \"{resource}\"")),
             "{}",

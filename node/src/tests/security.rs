@@ -12,7 +12,7 @@ use serde_json::json;
 use uuid::Uuid;
 
 use super::{
-    datacenter::{Answered, Datacenter},
+    datacenter::{Datacenter, TestResponse},
     permissions::LOGOUT_ROUTES,
 };
 
@@ -183,7 +183,7 @@ async fn secrets_and_keys_appear_only_in_the_response_that_creates_them() {
     let key = leaf["PrivateKeyPEM"].as_str().unwrap().lines().nth(1).unwrap().to_owned();
     let digest = secret_digest(&Uuid::try_parse(&secret).unwrap()).to_string();
 
-    let assert_clean = |context: &str, response: &Answered| {
+    let assert_clean = |context: &str, response: &TestResponse| {
         for canary in [&secret, &datacenter.management, &key, &digest] {
             assert!(!response.text.contains(canary.as_str()), "{context}: {}", response.text);
             let headers = format!("{:?}", response.headers);

@@ -454,7 +454,7 @@ impl ServerBuilder {
             key_encryption: self.key_encryption.clone(),
             presence: Arc::default(),
             peer_health: PeerHealth::default(),
-            halt_seen: HaltTimer::default(),
+            halt_timer: HaltTimer::default(),
             overdue_agents: OverdueAgents::default(),
             parties: Default::default(),
             backups: Backups::new(self.ports.workers.clone()),

@@ -127,14 +127,14 @@ impl DispatchLoop {
         }
 
         let now = Instant::now();
-        if completion.again.is_empty() {
+        if completion.retries.is_empty() {
             self.linger =
                 Linger::after_batch(completion.size + self.waiting.len(), now - completion.dispatched_at, now);
             self.leader_probe.reset();
             return;
         }
 
-        self.waiting.requeue(completion.again);
+        self.waiting.requeue(completion.retries);
         self.paused_until = Some(now + RETRY_DELAY);
         if completion.route == BatchRoute::Forward {
             self.leader_probe.mark_stuck(self.dispatcher.leadership.borrow().leader, now);

@@ -20,7 +20,7 @@ pub(super) struct BatchCompletion {
     pub(super) route: BatchRoute,
     pub(super) size: usize,
     pub(super) dispatched_at: Instant,
-    pub(super) again: Vec<PendingProposal>,
+    pub(super) retries: Vec<PendingProposal>,
 }
 
 /// A batch of proposals in flight. When it is dropped, the outcome of its remaining proposals counts as unknown.
@@ -29,7 +29,7 @@ pub(super) struct InFlightBatch {
     size: usize,
     dispatched_at: Instant,
     pending: Vec<PendingProposal>,
-    again: Vec<PendingProposal>,
+    retries: Vec<PendingProposal>,
     /// The completion channel. It has capacity for every batch that can be in flight.
     completions: mpsc::Sender<BatchCompletion>,
 }
@@ -40,7 +40,7 @@ impl InFlightBatch {
         pending: Vec<PendingProposal>,
         completions: mpsc::Sender<BatchCompletion>,
     ) -> Self {
-        Self { route, size: pending.len(), dispatched_at: Instant::now(), pending, again: Vec::new(), completions }
+        Self { route, size: pending.len(), dispatched_at: Instant::now(), pending, retries: Vec::new(), completions }
     }
 
     pub(super) fn pending(&self) -> &[PendingProposal] {
@@ -61,8 +61,8 @@ impl InFlightBatch {
         for (result, pending) in results.into_iter().zip(&mut pending) {
             match result {
                 ForwardResult::Applied(index, outcome) => pending.finish(Ok(ProposalResult { index, outcome })),
-                ForwardResult::NotProposed => self.again.push(pending),
-                ForwardResult::Unknown => self.again.extend(retry_if_safe(pending)),
+                ForwardResult::NotProposed => self.retries.push(pending),
+                ForwardResult::Unknown => self.retries.extend(retry_if_safe(pending)),
             }
         }
         self.pending.extend(pending);
@@ -70,13 +70,13 @@ impl InFlightBatch {
 
     /// Marks the whole batch for retry, because none of its commands was proposed.
     pub(super) fn retry_all(mut self) {
-        self.again = std::mem::take(&mut self.pending);
+        self.retries = std::mem::take(&mut self.pending);
     }
 }
 
 impl Drop for InFlightBatch {
     fn drop(&mut self) {
-        self.again.extend(std::mem::take(&mut self.pending).into_iter().filter_map(retry_if_safe));
+        self.retries.extend(std::mem::take(&mut self.pending).into_iter().filter_map(retry_if_safe));
 
         let Self { route, size, dispatched_at, .. } = *self;
         // The channel is never full. It is closed only if the dispatcher has exited, and callers then see their reply
@@ -85,7 +85,7 @@ impl Drop for InFlightBatch {
             route,
             size,
             dispatched_at,
-            again: std::mem::take(&mut self.again),
+            retries: std::mem::take(&mut self.retries),
         }));
     }
 }

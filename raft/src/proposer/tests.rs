@@ -57,7 +57,7 @@ fn in_flight_batch(commands: Vec<Command>) -> (InFlightBatch, Outcomes, mpsc::Re
 
 fn retried(completions: &mut mpsc::Receiver<BatchCompletion>) -> Vec<(Command, bool)> {
     let completion = completions.try_recv().unwrap();
-    completion.again.into_iter().map(|pending| (pending.command, pending.is_maybe_proposed)).collect()
+    completion.retries.into_iter().map(|pending| (pending.command, pending.is_maybe_proposed)).collect()
 }
 
 #[tokio::test]

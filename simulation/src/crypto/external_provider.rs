@@ -110,7 +110,7 @@ impl CaProvider for SimulatedExternalProvider {
             self.simulate_request().await?;
 
             // Offer a revoked root again, like a Vault mount that still holds it.
-            let revoked = std::mem::take(&mut self.shared.book().revoked_roots);
+            let revoked = std::mem::take(&mut self.shared.workload_record().revoked_roots);
             if let Some(root) = revoked.iter().find_map(|id| self.state().roots.get(id).cloned()) {
                 return Ok(root);
             }

@@ -54,7 +54,7 @@ impl Invariant for CoverageObserver {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         let roots_key = WatchKey::Roots(Ca::Mesh);
         if applied.before.modified(&roots_key) != applied.after.modified(&roots_key) {
-            context.shared.book().generations.note(context.datacenter, &applied.before, &applied.after);
+            context.shared.workload_record().generations.note(context.datacenter, &applied.before, &applied.after);
         }
 
         if context.datacenter != PRIMARY {
@@ -63,7 +63,11 @@ impl Invariant for CoverageObserver {
                 .issuance()
                 .issuers()
                 .filter(|issuer| applied.before.issuance().issuer(&issuer.id).is_none());
-            context.shared.book().issuers_came_at.extend(new.map(|issuer| (issuer.id, context.shared.clock.now())));
+            context
+                .shared
+                .workload_record()
+                .issuers_received_at
+                .extend(new.map(|issuer| (issuer.id, context.shared.clock.now())));
         }
 
         for (proposal, outcome) in applied.commands.proposals.iter().zip(&*applied.outcomes) {
@@ -133,7 +137,7 @@ impl CoverageObserver {
         let before = &applied.before;
         match (command, outcome) {
             (Command::RevokeRoot { .. }, Outcome::Done) => {
-                context.shared.book().generations.note_revocation(before, &applied.after);
+                context.shared.workload_record().generations.note_revocation(before, &applied.after);
             }
             (Command::RecordServerCertificate { node, .. }, Outcome::Done) => {
                 let Some(former) = before.cluster().member(*node).and_then(|member| member.certificate.as_ref()) else {

@@ -106,11 +106,11 @@ pub(super) fn observe(shared: &RunContext, datacenter: usize, applied: &AppliedE
         return;
     }
 
-    let book = &mut *shared.book();
-    let model = &mut book.crls;
-    let is_detached = book.takeover.detached.contains(&datacenter);
+    let workload_record = &mut *shared.workload_record();
+    let model = &mut workload_record.crls;
+    let is_detached = workload_record.takeover.detached.contains(&datacenter);
 
-    model.withdrawn.extend(&book.takeover.forgotten_roots);
+    model.withdrawn.extend(&workload_record.takeover.forgotten_roots);
     model.track_signers(datacenter, applied);
     shared.agents_of(datacenter).for_each(|agent| model.track_subscription(agent, applied, is_detached));
 

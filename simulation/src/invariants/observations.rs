@@ -356,7 +356,7 @@ impl ApplyObserver for Observer {
         let text = format!("{index}: {} outcomes, {short}", outcomes.len());
         self.shared.note_detail(&self.host, Event::Applied, EventDetail::Index(index), text);
 
-        self.shared.saw(Observation::Applied(Box::new(AppliedEntry {
+        self.shared.observe(Observation::Applied(Box::new(AppliedEntry {
             host: self.host.clone(),
             index,
             commands: Arc::new(commands.clone()),
@@ -375,6 +375,6 @@ impl ApplyObserver for Observer {
         self.replace_state(state);
         let host = self.host.clone();
         let state = state.clone();
-        self.shared.saw(Observation::Installed(Box::new(InstalledSnapshot { host, index, state, is_start })));
+        self.shared.observe(Observation::Installed(Box::new(InstalledSnapshot { host, index, state, is_start })));
     }
 }

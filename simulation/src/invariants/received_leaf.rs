@@ -130,7 +130,7 @@ pub fn check_chain_nesting(shared: &RunContext, facts: &CertificateFacts, leaf: 
 /// cannot start earlier. The new root and its issuers can start earlier if a clock was behind. That is harmless,
 /// because no path to the old root is valid at that time anyway.
 fn is_earliest_cross_cert(shared: &RunContext, facts: &CertificateFacts) -> bool {
-    let not_before_of = |root: Option<KeyId>| shared.book().generations.not_before_of(&root?);
+    let not_before_of = |root: Option<KeyId>| shared.workload_record().generations.not_before_of(&root?);
     not_before_of(facts.key_id).is_some() && not_before_of(facts.authority_key_id) == Some(facts.not_before)
 }
 

@@ -132,13 +132,17 @@ impl TakeoverInvariants {
         for observation in shared.take_observations() {
             let Observation::Applied(applied) = observation else { continue };
             let server = &shared.servers[&*applied.host];
-            let is_new =
-                shared.book().takeover.states.get(&server.datacenter).is_none_or(|state| state.index() < applied.index);
+            let is_new = shared
+                .workload_record()
+                .takeover
+                .states
+                .get(&server.datacenter)
+                .is_none_or(|state| state.index() < applied.index);
             if server.belongs() && is_new {
                 self.check_entry(shared, server.datacenter, &applied);
                 super::crl_model::observe(shared, server.datacenter, &applied);
             } else if !server.belongs() {
-                let record = &mut shared.book().takeover;
+                let record = &mut shared.workload_record().takeover;
                 let roots = applied.after.roots().mesh().bundle();
                 let new = roots.iter().map(|root| root.material.id).filter(|id| record.seen_roots.insert(*id));
                 record.forgotten_roots.extend(Vec::from_iter(new));
@@ -154,9 +158,11 @@ impl TakeoverInvariants {
         let name = datacenter_name(datacenter);
         shared.counts().applied += 1;
 
-        let mut book = shared.book();
-        book.stolen.observe(if after.cluster().primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
-        let record = &mut book.takeover;
+        let mut workload_record = shared.workload_record();
+        workload_record
+            .stolen
+            .observe(if after.cluster().primary().is_none() { PRIMARY } else { PRIMARY + 1 }, applied);
+        let record = &mut workload_record.takeover;
         record.states.insert(datacenter, after.clone());
         if shared.scenario.has_switchover() {
             switchover_is_safe::check_states(shared, &record.states);

@@ -108,7 +108,7 @@ async fn post(
         let datacenter = worker.datacenter;
         let nonce = nonce.clone();
         let is_accepted = response.is_success();
-        worker.shared.saw(Observation::Client(ClientEvent::AcmeResponse { datacenter, nonce, is_accepted }));
+        worker.shared.observe(Observation::Client(ClientEvent::AcmeResponse { datacenter, nonce, is_accepted }));
         first.get_or_insert(response);
     }
 
@@ -120,7 +120,7 @@ fn dns_name(service: &str) -> String {
 }
 
 async fn register(worker: &mut Worker, key: Arc<dyn Signer>) -> Option<Account> {
-    let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
+    let services: Vec<String> = worker.shared.workload_record().service_tokens.keys().cloned().collect();
     let service = services.choose(&mut worker.random)?.clone();
     worker.client.set_token(worker.shared.operator_token());
     operate(worker, "PUT", "/v1/carrack/service-names", json!({ "Service": service, "Add": [dns_name(&service)] }))
@@ -158,7 +158,7 @@ async fn obtain(
     let path = path_of(&order["finalize"])?;
     let payload = |_: &str| json!({ "csr": csr }).to_string();
     let requested_at = worker.shared.clock.micros();
-    worker.shared.saw(Observation::Client(ClientEvent::LeafRequested { identity: identity.clone() }));
+    worker.shared.observe(Observation::Client(ClientEvent::LeafRequested { identity: identity.clone() }));
 
     let concurrent = async {
         if deletes_credential {
@@ -175,7 +175,7 @@ async fn obtain(
     let certificate = chain.expect("an ACME certificate is not PEM").remove(0);
 
     let datacenter = worker.datacenter;
-    worker.shared.saw(Observation::Client(ClientEvent::LeafReceived {
+    worker.shared.observe(Observation::Client(ClientEvent::LeafReceived {
         datacenter,
         identity,
         certificate,

@@ -173,7 +173,7 @@ impl AgentWorker {
         let datacenter = self.agent.datacenter;
         let agent = self.agent.host.clone();
         let what = what.to_owned();
-        self.shared.saw(Observation::Client(ClientEvent::AgentResponded {
+        self.shared.observe(Observation::Client(ClientEvent::AgentResponded {
             datacenter,
             agent,
             what,

@@ -102,13 +102,13 @@ impl Attacker {
 
     /// Presents the secret of a token whose deletion was acknowledged.
     async fn use_deleted_token(&mut self) -> (&'static str, String) {
-        let count = self.worker.shared.book().deleted_tokens.len();
+        let count = self.worker.shared.workload_record().deleted_tokens.len();
         if count == 0 {
             return ("a deleted token", "skipped: no token is available".into());
         }
 
         let number = self.worker.random.random_range(0..count);
-        let (service, secret) = self.worker.shared.book().deleted_tokens[number].clone();
+        let (service, secret) = self.worker.shared.workload_record().deleted_tokens[number].clone();
         let response = match self.worker.random.random_range(0..2) {
             0 => self.send_with_token(&secret, "GET", "/v1/acl/token/self?consistent").await,
             _ => self.sign(&secret, &service).await,

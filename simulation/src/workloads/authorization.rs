@@ -82,13 +82,13 @@ pub(super) struct AuthorizationProbe {
 
 impl AuthorizationProbe {
     fn draw(shared: &RunContext, datacenter: usize, random: &mut Stream) -> Self {
-        let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
+        let services: Vec<(String, String)> = shared.workload_record().service_tokens.clone().into_iter().collect();
         let mut source = services.choose(random);
         let (mut destination, mut secret) =
             services.choose(random).expect("the operator has created no service tokens").clone();
 
         // Prefer the service pairs whose intentions were written recently.
-        let written: Vec<(String, String)> = shared.book().written_pairs.iter().cloned().collect();
+        let written: Vec<(String, String)> = shared.workload_record().written_pairs.iter().cloned().collect();
         if let Some((from, to)) = written.choose(random).filter(|_| random.random_ratio(1, 2)) {
             let find = |name: &String| services.iter().find(|(service, _)| service == name);
             source = find(from).or(source);
@@ -133,7 +133,7 @@ impl AuthorizationProbe {
         secret: String,
     ) -> Self {
         let good = identity_of(shared, datacenter, source).to_string();
-        let trust_domain = shared.book().trust_domain.clone();
+        let trust_domain = shared.workload_record().trust_domain.clone();
         let home = datacenter_name(datacenter);
         let trust_domain = trust_domain.expect("the trust domain is not recorded yet");
         let mut body = json!({"Target": destination, "ClientCertURI": good});
@@ -208,7 +208,7 @@ impl AuthorizationProbe {
             Some(question) => {
                 let host = host.to_owned();
                 let question = question.clone();
-                shared.saw(Observation::Client(ClientEvent::Authorized {
+                shared.observe(Observation::Client(ClientEvent::Authorized {
                     datacenter,
                     host,
                     question,
@@ -227,8 +227,9 @@ impl AuthorizationProbe {
 
 /// Returns the serial number of a random host's newest leaf for an identity.
 fn random_leaf_serial(shared: &RunContext, random: &mut Stream, uri: &str) -> Option<Serial> {
-    let book = shared.book();
-    let serials: Vec<Serial> = book.newest.iter().filter(|((of, _), _)| of == uri).map(|(_, serial)| *serial).collect();
+    let workload_record = shared.workload_record();
+    let serials: Vec<Serial> =
+        workload_record.newest.iter().filter(|((of, _), _)| of == uri).map(|(_, serial)| *serial).collect();
     serials.choose(random).copied()
 }
 
@@ -245,7 +246,7 @@ fn expired_leaf(shared: &RunContext, datacenter: usize, random: &mut Stream) -> 
     let now = shared.clock.now().minus(behind).min(cluster_times.min()?);
 
     let has_expired = |end: Timestamp| end.plus(EXPIRED_FOR) < now;
-    let book = shared.book();
-    let expired: Vec<_> = book.leaves.values().filter(|leaf| has_expired(leaf.not_after)).collect();
+    let workload_record = shared.workload_record();
+    let expired: Vec<_> = workload_record.leaves.values().filter(|leaf| has_expired(leaf.not_after)).collect();
     expired.choose(random).map(|leaf| (leaf.identity.clone(), leaf.certificate.clone()))
 }

@@ -40,9 +40,9 @@ pub(super) async fn run(mut worker: Worker) {
     let path = format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
     let mut written = ConfigWrites::default();
     while worker.should_continue().await {
-        let before = worker.shared.book().configured.clone();
+        let before = worker.shared.workload_record().configured.clone();
         let Some(mut configuration) = read(&mut worker, &path).await else { continue };
-        let after = worker.shared.book().configured.clone();
+        let after = worker.shared.workload_record().configured.clone();
 
         if before.changes == after.changes {
             for (key, value) in after.known() {

@@ -48,7 +48,8 @@ fn own_pairs(worker: &Worker) -> Vec<Pair> {
     let own = (0..clients).find(|number| super::client_host(*number) == worker.host).unwrap_or(0);
     // In runs with proxies, write intentions only for the proxied services, so that changes hit open connections.
     let services_max = if worker.shared.scenario.has_programs() { PROGRAMS_MAX } else { usize::MAX };
-    let services: Vec<String> = worker.shared.book().service_tokens.keys().take(services_max).cloned().collect();
+    let services: Vec<String> =
+        worker.shared.workload_record().service_tokens.keys().take(services_max).cloned().collect();
 
     let named = services.iter().flat_map(|from| services.iter().map(move |to| (from.clone(), to.clone())));
     let mut pairs: Vec<Pair> = named.collect();
@@ -99,12 +100,12 @@ impl Writer {
         match &response {
             Ok(response) if response.is_success() => {
                 possible.set(written);
-                let mut book = worker.shared.book();
+                let mut workload_record = worker.shared.workload_record();
                 if pair.0 != ANY && pair.1 != ANY {
-                    book.written_pairs.push_back(pair);
+                    workload_record.written_pairs.push_back(pair);
                 }
-                if book.written_pairs.len() > WRITTEN_PAIRS_MAX {
-                    book.written_pairs.pop_front();
+                if workload_record.written_pairs.len() > WRITTEN_PAIRS_MAX {
+                    workload_record.written_pairs.pop_front();
                 }
             }
             Ok(response) if response.status < 500 && response.status != 409 => {}
@@ -165,9 +166,9 @@ async fn revoke(worker: &mut Worker, writer: &mut Writer) {
         return;
     }
 
-    let serials: Vec<_> = worker.shared.book().newest.values().copied().collect();
+    let serials: Vec<_> = worker.shared.workload_record().newest.values().copied().collect();
     let Some(serial) = serials.choose(&mut worker.random).copied() else { return };
-    let not_after = worker.shared.book().leaves.get(&serial).map(|leaf| leaf.not_after);
+    let not_after = worker.shared.workload_record().leaves.get(&serial).map(|leaf| leaf.not_after);
     let Some(not_after) = not_after else { return };
 
     // The operator gives a time that is too early for half of the leaves.
@@ -199,7 +200,7 @@ fn note(worker: &Worker, what: &str, response: &Result<ApiResponse, RequestFailu
 /// and only a change to that destination may wake the query.
 pub(super) async fn watch(mut worker: Worker) {
     worker.client.set_token(worker.shared.operator_token());
-    let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
+    let services: Vec<String> = worker.shared.workload_record().service_tokens.keys().cloned().collect();
     let mut newest: BTreeMap<(String, u32, String), u64> = BTreeMap::new();
 
     while worker.should_continue().await {
@@ -231,7 +232,7 @@ pub(super) async fn watch(mut worker: Worker) {
             let datacenter = worker.datacenter;
             let host = host.clone();
             let destination = destination.clone();
-            worker.shared.saw(Observation::Client(ClientEvent::BlockingQueryReturned {
+            worker.shared.observe(Observation::Client(ClientEvent::BlockingQueryReturned {
                 datacenter,
                 host,
                 destination,

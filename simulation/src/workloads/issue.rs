@@ -42,7 +42,7 @@ pub(super) async fn run(mut worker: Worker) {
     let mut holder = ClientKeys { keys, signers: BTreeMap::new() };
 
     while worker.should_continue().await {
-        let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
+        let services: Vec<String> = worker.shared.workload_record().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
         if worker.random.random_ratio(INVALID_PERCENT, 100) {
             holder.send_invalid_csr(&mut worker, &service).await;
@@ -86,7 +86,7 @@ impl ClientKeys {
             Ok(response) if response.is_success() => {
                 let Some((serial, leaf)) = pending.receive(&worker.shared, &worker.host, &response) else { return };
                 worker.shared.note(&worker.host, Kind::Issued, format!("{what}: {serial}, expires {}", leaf.not_after));
-                worker.shared.book().receive(serial, leaf);
+                worker.shared.workload_record().receive(serial, leaf);
                 worker.shared.count_operation("issue", true);
             }
             Ok(response) => {
@@ -142,7 +142,7 @@ impl PendingLeafRequest {
     /// Starts a request for a service's leaf with the given key, and reports the request to the invariants.
     pub(super) fn new(shared: &RunContext, datacenter: usize, service: &str, signer: Arc<dyn Signer>) -> Self {
         let identity = identity_of(shared, datacenter, service);
-        shared.saw(Observation::Client(ClientEvent::LeafRequested { identity: identity.to_string() }));
+        shared.observe(Observation::Client(ClientEvent::LeafRequested { identity: identity.to_string() }));
         let requested_at_micros = shared.clock.micros();
         let requested_at = shared.clock.now();
         Self { datacenter, signer, identity, requested_at_micros, requested_at, skipped: shared.clock.skipped() }
@@ -184,7 +184,7 @@ impl PendingLeafRequest {
             self.requested_at,
         );
 
-        shared.saw(Observation::Client(ClientEvent::LeafReceived {
+        shared.observe(Observation::Client(ClientEvent::LeafReceived {
             datacenter: self.datacenter,
             identity: self.identity.to_string(),
             certificate: leaf.certificate.clone(),
@@ -203,7 +203,7 @@ pub(super) fn identity(worker: &Worker, service: &str) -> Identity {
 }
 
 pub(super) fn identity_of(shared: &RunContext, datacenter: usize, service: &str) -> Identity {
-    let trust_domain = shared.book().trust_domain.clone().expect("the trust domain is not recorded yet");
+    let trust_domain = shared.workload_record().trust_domain.clone().expect("the trust domain is not recorded yet");
     let datacenter =
         Name::parse("datacenter", &datacenter_name(datacenter)).expect("a simulated datacenter name is invalid");
     let service = Name::parse_service("service", service).expect("a simulated service name is invalid");
@@ -211,7 +211,7 @@ pub(super) fn identity_of(shared: &RunContext, datacenter: usize, service: &str)
 }
 
 pub(super) async fn sign(worker: &mut Worker, service: &str, csr: &Der) -> Result<ApiResponse, RequestFailure> {
-    let token = worker.shared.book().service_tokens.get(service).cloned();
+    let token = worker.shared.workload_record().service_tokens.get(service).cloned();
     worker.client.set_token(token);
 
     let host = worker.any_server();

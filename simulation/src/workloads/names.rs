@@ -30,7 +30,7 @@ pub(super) async fn run(mut worker: Worker) {
     let names = if worker.shared.scenario.has_wildcards() { OVERLAPPING_NAMES } else { NAMES };
 
     while worker.should_continue().await {
-        let services: Vec<String> = worker.shared.book().service_tokens.keys().cloned().collect();
+        let services: Vec<String> = worker.shared.workload_record().service_tokens.keys().cloned().collect();
         let Some(service) = services.choose(&mut worker.random).cloned() else { continue };
         let name = *names.choose(&mut worker.random).expect("the list of DNS names is empty");
         if worker.random.random_ratio(1, 3) {
@@ -92,6 +92,6 @@ async fn request_leaf(worker: &mut Worker, service: &str, name: &str, signer: Ar
         && !pending.spans_time_skip(&worker.shared)
         && let Some((serial, leaf)) = pending.receive(&worker.shared, &worker.host, &response)
     {
-        worker.shared.book().receive(serial, leaf);
+        worker.shared.workload_record().receive(serial, leaf);
     }
 }

@@ -84,10 +84,11 @@ impl Operator {
 
         let secret =
             response.json()["SecretID"].as_str().ok_or_else(|| format!("bootstrap: {}", response.text()))?.to_owned();
-        self.shared.saw(Observation::Client(ClientEvent::secret("the operator's token", &secret)));
+        self.shared.observe(Observation::Client(ClientEvent::secret("the operator's token", &secret)));
         self.clients[PRIMARY].set_token(Some(secret.clone()));
         self.shared.set_operator_token(secret);
-        self.shared.book().trust_domain = first.context().map(|context| context.identity.trust_domain.clone());
+        self.shared.workload_record().trust_domain =
+            first.context().map(|context| context.identity.trust_domain.clone());
 
         self.join_others(PRIMARY).await?;
         for number in 0..self.shared.scenario.identities {
@@ -107,7 +108,7 @@ impl Operator {
         }
         self.join_agents().await?;
 
-        self.shared.book().is_formed = true;
+        self.shared.workload_record().is_formed = true;
         self.shared.mark(CoveragePoint::Formed);
         Ok(())
     }
@@ -141,7 +142,7 @@ impl Operator {
         let what = "a federation token".to_owned();
         let bytes = token.secret.to_vec();
         let text = token.expose_text().to_string();
-        self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
+        self.shared.observe(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
 
         let first = self.shared.servers_of(secondary).next().ok_or("a datacenter has no server")?.clone();
         first.will_join_primary(token);
@@ -183,11 +184,11 @@ impl Operator {
             let what = "an agent token".to_owned();
             let bytes = token.secret.to_vec();
             let text = token.expose_text().to_string();
-            self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
+            self.shared.observe(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
 
             agent.will_join(token);
             self.shared.order(DriverRequest::Start(agent.host.clone()));
-            while agent.knows().is_none() {
+            while agent.caches().is_none() {
                 sleep(POLL_INTERVAL).await;
             }
         }
@@ -212,8 +213,8 @@ impl Operator {
         let response = self.retry_until_success(PRIMARY, deadline, "PUT", "/v1/acl/token", Some(body)).await?;
 
         let secret = response.json()["SecretID"].as_str().ok_or("the response has no SecretID")?.to_owned();
-        self.shared.saw(Observation::Client(ClientEvent::secret("a service's token", &secret)));
-        self.shared.book().service_tokens.insert(service.to_owned(), secret);
+        self.shared.observe(Observation::Client(ClientEvent::secret("a service's token", &secret)));
+        self.shared.workload_record().service_tokens.insert(service.to_owned(), secret);
         Ok(())
     }
 
@@ -375,7 +376,7 @@ impl Operator {
         let what = "a join token".to_owned();
         let bytes = token.secret.to_vec();
         let text = token.expose_text().to_string();
-        self.shared.saw(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
+        self.shared.observe(Observation::Client(ClientEvent::SecretReceived { what, bytes, text }));
 
         self.shared.order(DriverRequest::Wipe(server.host.clone()));
         let expires_at = self.shared.cluster_time(server.datacenter).map(|now| now.plus(TOKEN_TTL_DEFAULT));
@@ -392,7 +393,7 @@ impl Operator {
         }
 
         if server.datacenter == PRIMARY {
-            self.shared.book().used_join_tokens.push(token);
+            self.shared.workload_record().used_join_tokens.push(token);
         }
         Ok(())
     }
@@ -422,12 +423,12 @@ impl Operator {
 
     async fn halt(&mut self, datacenter: usize, is_halted: bool, deadline: Instant) -> Result<(), String> {
         if !is_halted {
-            self.shared.saw(Observation::Client(ClientEvent::ResumeRequested { datacenter }));
+            self.shared.observe(Observation::Client(ClientEvent::ResumeRequested { datacenter }));
         }
         self.retry_until_success(datacenter, deadline, "PUT", "/v1/carrack/halt", Some(json!({"Halted": is_halted})))
             .await?;
 
-        self.shared.saw(Observation::Client(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
+        self.shared.observe(Observation::Client(ClientEvent::HaltAcknowledged { datacenter, is_halted }));
         if is_halted {
             self.shared.mark(CoveragePoint::Halted);
         }
@@ -475,7 +476,7 @@ impl Operator {
     /// Sends `size` signing requests concurrently, each on its own connection. Some may hit the rate limit.
     async fn send_burst(&mut self, datacenter: usize, size: u32) -> Result<(), String> {
         let shared = self.shared.clone();
-        let tokens: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().collect();
+        let tokens: Vec<(String, String)> = shared.workload_record().service_tokens.clone().into_iter().collect();
         let server_ca = shared.server_ca(datacenter).ok_or("the datacenter has no server CA yet")?;
         let host = any_server(&shared, datacenter, &mut self.random);
 
@@ -513,7 +514,7 @@ impl Operator {
     ) -> Result<(), String> {
         // Read from the primary, because the compare-and-set uses the primary's index and a secondary's index differs.
         let path = &format!("/v1/connect/ca/configuration?dc={}", datacenter_name(PRIMARY));
-        self.shared.book().configured.set(name, None);
+        self.shared.workload_record().configured.set(name, None);
 
         while Instant::now() < deadline {
             let mut configuration = self.retry_until_success(datacenter, deadline, "GET", path, None).await?.json();
@@ -523,7 +524,7 @@ impl Operator {
             let body = Some(configuration);
             let response = self.retry_until(datacenter, deadline, "PUT", path, body, is_decided).await?;
             if response.is_success() {
-                self.shared.book().configured.set(name, Some(value));
+                self.shared.workload_record().configured.set(name, Some(value));
                 return Ok(());
             }
         }

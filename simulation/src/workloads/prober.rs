@@ -75,7 +75,7 @@ async fn wait_for_next_round(worker: &mut Worker) -> bool {
 
 fn has_bundle(worker: &Worker) -> bool {
     let now = worker.shared.clock.now();
-    worker.shared.book().bundles.get(&worker.host).is_some_and(|bundle| is_fresh(bundle, now))
+    worker.shared.workload_record().bundles.get(&worker.host).is_some_and(|bundle| is_fresh(bundle, now))
 }
 
 fn is_fresh(bundle: &Bundle, now: Timestamp) -> bool {
@@ -98,7 +98,7 @@ async fn fetch(worker: &mut Worker) {
             let revision = Revision(response.index.unwrap_or(u64::MAX));
             let bundle =
                 Bundle { roots: roots.into(), fetched_at: requested_at, datacenter: worker.datacenter, revision };
-            worker.shared.book().bundles.insert(worker.host.clone(), bundle);
+            worker.shared.workload_record().bundles.insert(worker.host.clone(), bundle);
         }
         _ => {
             let text = format!("cannot parse the trust bundle from {host}: {}", response.text());
@@ -117,13 +117,13 @@ fn probe(worker: &mut Worker) {
     }
     let (chosen, _) = pairs.partial_shuffle(&mut worker.random, HANDSHAKES_MAX);
 
-    let Some(trust_domain) = worker.shared.book().trust_domain.clone() else { return };
+    let Some(trust_domain) = worker.shared.workload_record().trust_domain.clone() else { return };
     for (client, server) in chosen {
-        let book = worker.shared.book();
-        if client.is_too_old_for(server, &book) || server.is_too_old_for(client, &book) {
+        let workload_record = worker.shared.workload_record();
+        if client.is_too_old_for(server, &workload_record) || server.is_too_old_for(client, &workload_record) {
             continue;
         }
-        drop(book);
+        drop(workload_record);
 
         let result = perform_handshake(&client.peer(), &server.peer(), &trust_domain, now);
         let what =
@@ -158,8 +158,8 @@ impl ProbeCredentials {
     }
 
     /// Returns whether this side's trust bundle is too old to verify the peer's leaf, for example after two rotations.
-    fn is_too_old_for(&self, other: &Self, book: &WorkloadRecord) -> bool {
-        book.generations.is_too_old_for(self.bundle.datacenter, self.bundle.revision, &other.leaf.chain)
+    fn is_too_old_for(&self, other: &Self, workload_record: &WorkloadRecord) -> bool {
+        workload_record.generations.is_too_old_for(self.bundle.datacenter, self.bundle.revision, &other.leaf.chain)
     }
 
     /// Returns the service name, which is the last segment of the SPIFFE ID.
@@ -178,10 +178,10 @@ fn has_become_valid(leaf: &Leaf, now: Timestamp) -> bool {
 
 /// Returns the newest leaf of each identity and host, if it is currently valid and its host has a fresh trust bundle.
 fn live_leaves(worker: &Worker, now: Timestamp) -> Vec<ProbeCredentials> {
-    let book = worker.shared.book();
-    let live = book.newest.values().filter_map(|serial| {
-        let leaf = book.leaves.get(serial)?;
-        let bundle = book.bundles.get(&leaf.holder).filter(|bundle| is_fresh(bundle, now))?;
+    let workload_record = worker.shared.workload_record();
+    let live = workload_record.newest.values().filter_map(|serial| {
+        let leaf = workload_record.leaves.get(serial)?;
+        let bundle = workload_record.bundles.get(&leaf.holder).filter(|bundle| is_fresh(bundle, now))?;
         (leaf.not_after > now && has_become_valid(leaf, now))
             .then(|| ProbeCredentials { leaf: leaf.clone(), bundle: bundle.clone() })
     });

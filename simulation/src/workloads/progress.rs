@@ -26,7 +26,7 @@ fn datacenters(shared: &RunContext) -> std::ops::Range<usize> {
 
 /// Returns whether the initial servers of every datacenter are voters and can issue certificates.
 pub fn is_formed(shared: &RunContext) -> bool {
-    shared.book().is_formed
+    shared.workload_record().is_formed
 }
 
 /// Fails with `unmet` unless the condition holds.
@@ -36,8 +36,9 @@ fn require(holds: bool, unmet: impl FnOnce() -> String) -> Result<(), String> {
 
 /// Checks that every secondary has issued a leaf while the primary is down, or has refused for a valid reason.
 pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
-    let unchecked =
-        datacenters(shared).skip(1).find(|secondary| !shared.book().checked_without_primary.contains(secondary));
+    let unchecked = datacenters(shared)
+        .skip(1)
+        .find(|secondary| !shared.workload_record().checked_without_primary.contains(secondary));
     unchecked.map_or(Ok(()), |secondary| {
         Err(format!("{} has neither issued a leaf nor refused for a valid reason", datacenter_name(secondary)))
     })
@@ -48,9 +49,10 @@ pub fn check_stands_alone(shared: &RunContext) -> Result<(), String> {
 pub fn check_live(shared: &RunContext) -> Result<(), String> {
     datacenters(shared).try_for_each(|datacenter| {
         check_one_leader(shared, datacenter)?;
-        let book = shared.book();
-        require(book.live_datacenters.contains(&datacenter), || {
-            let error = book.liveness_errors.get(&datacenter).map_or("no request has completed", String::as_str);
+        let workload_record = shared.workload_record();
+        require(workload_record.live_datacenters.contains(&datacenter), || {
+            let error =
+                workload_record.liveness_errors.get(&datacenter).map_or("no request has completed", String::as_str);
             format!("the operator has not written and read a policy in {}: {error}", datacenter_name(datacenter))
         })
     })
@@ -60,7 +62,7 @@ pub fn check_live(shared: &RunContext) -> Result<(), String> {
 /// are renewed, no rotation is in progress, and every secondary has the primary's tables.
 pub fn check_at_rest(shared: &RunContext) -> Result<(), String> {
     require(shared.open_jobs() == 0, || "the operator has unfinished jobs".into())?;
-    require(shared.book().has_read_registers, || "the clients have not read the registers".into())?;
+    require(shared.workload_record().has_read_registers, || "the clients have not read the registers".into())?;
     datacenters(shared).try_for_each(|datacenter| check_datacenter_is_idle(shared, datacenter))?;
     not_converged(shared).into_iter().next().map_or(Ok(()), Err)?;
 
@@ -75,11 +77,13 @@ fn agents(shared: &RunContext) -> impl Iterator<Item = &Arc<AgentHost>> {
 
 /// Returns whether an agent has reconnected and passed its convergence check.
 fn has_agent_converged(shared: &RunContext, agent: &AgentHost) -> bool {
-    agent.phase() == Phase::Running && has_reconnected(shared, agent) && has_agent_passed_check(&shared.book(), agent)
+    agent.phase() == Phase::Running
+        && has_reconnected(shared, agent)
+        && has_agent_passed_check(&shared.workload_record(), agent)
 }
 
-fn has_agent_passed_check(book: &WorkloadRecord, agent: &AgentHost) -> bool {
-    book.converged_agents.contains(&(agent.host.clone(), agent.starts()))
+fn has_agent_passed_check(workload_record: &WorkloadRecord, agent: &AgentHost) -> bool {
+    workload_record.converged_agents.contains(&(agent.host.clone(), agent.starts()))
 }
 
 fn check_datacenter_is_idle(shared: &RunContext, datacenter: usize) -> Result<(), String> {
@@ -151,8 +155,9 @@ fn has_renewed(shared: &RunContext, context: &ServerContext) -> bool {
     let signed_at = |issuer: &Issuer| issuer.not_after.minus(applied.state.roots().ca_config().config.intermediate_ttl);
     // If the primary's clocks are behind, an issuer has used part of its lifetime when it arrives. The secondary renews
     // it after half of the remainder.
-    let received_at =
-        |issuer: &Issuer| shared.book().issuers_came_at.get(&issuer.id).copied().unwrap_or(issuer.not_before);
+    let received_at = |issuer: &Issuer| {
+        shared.workload_record().issuers_received_at.get(&issuer.id).copied().unwrap_or(issuer.not_before)
+    };
     let valid_from = |issuer: &Issuer| issuer.not_before.max(signed_at(issuer)).max(received_at(issuer));
 
     issuer.is_some_and(|issuer| has_third_left(valid_from(&issuer), issuer.not_after))
@@ -193,13 +198,13 @@ pub fn describe_hosts(shared: &RunContext) -> String {
     // Collect the lines before locking the workload record, because `has_renewed` locks it too.
     let lines: Vec<String> = lines.collect();
 
-    let book = shared.book();
-    let agents = agents(shared).filter(|agent| !has_agent_passed_check(&book, agent)).map(|agent| {
-        let reason = book.agent_convergence_errors.get(&(agent.host.clone(), agent.starts()));
+    let workload_record = shared.workload_record();
+    let agents = agents(shared).filter(|agent| !has_agent_passed_check(&workload_record, agent)).map(|agent| {
+        let reason = workload_record.agent_convergence_errors.get(&(agent.host.clone(), agent.starts()));
         format!("the agent {} is {:?} with connection {:?}: {reason:?}", agent.host, agent.phase(), agent.connection())
     });
     let agents: Vec<String> = agents.chain(not_converged(shared)).collect();
 
-    let open = format!("{} open jobs, registers read: {}", shared.open_jobs(), book.has_read_registers);
+    let open = format!("{} open jobs, registers read: {}", shared.open_jobs(), workload_record.has_read_registers);
     lines.into_iter().chain(agents).chain(std::iter::once(open)).collect::<Vec<_>>().join("; ")
 }

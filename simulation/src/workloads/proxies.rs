@@ -73,7 +73,7 @@ impl Pod {
             MeshKind::Istio => ("istio-ca", Vec::new()),
         };
         let state = ProxyState { mesh: self.mesh, anchors, chain: Vec::new(), is_renewing: true };
-        shared.book().proxies.pods.insert(self.name.clone(), state);
+        shared.workload_record().proxies.pods.insert(self.name.clone(), state);
 
         let token = shared.kubernetes.sign_for_pod(self.datacenter, ACCOUNT, audience, Some(&uid));
         let proxy = Proxy {
@@ -130,7 +130,12 @@ impl Proxy {
 
     fn update(&self, change: impl FnOnce(&mut ProxyState)) {
         change(
-            self.shared.book().proxies.pods.get_mut(&self.name).expect("the pod is missing from the workload record"),
+            self.shared
+                .workload_record()
+                .proxies
+                .pods
+                .get_mut(&self.name)
+                .expect("the pod is missing from the workload record"),
         );
     }
 
@@ -140,14 +145,14 @@ impl Proxy {
     }
 
     fn trust_domain(&self) -> String {
-        self.shared.book().trust_domain.as_ref().expect("the trust domain is not recorded yet").to_string()
+        self.shared.workload_record().trust_domain.as_ref().expect("the trust domain is not recorded yet").to_string()
     }
 
     /// Renews the certificate as Linkerd's proxy does, verifying the identity service with fixed trust anchors.
     async fn certify(&self, server: String, key: &dyn Signer) -> Result<(), Failure> {
         let suffix = format!("serviceaccount.identity.linkerd.{}", self.trust_domain());
         let mut anchors = RootCertStore::empty();
-        for anchor in &self.shared.book().proxies.pods[&self.name].anchors {
+        for anchor in &self.shared.workload_record().proxies.pods[&self.name].anchors {
             anchors.add(CertificateDer::from(anchor.as_bytes().to_vec()))?;
         }
 

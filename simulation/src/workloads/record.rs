@@ -85,7 +85,7 @@ pub(crate) struct WorkloadRecord {
     /// The true time at which each leaf was recorded. Cluster time is unsuitable, because it follows skewed clocks.
     pub(crate) recorded_at: BTreeMap<Serial, Timestamp>,
     /// The true time at which a secondary recorded each of its issuers.
-    pub(crate) issuers_came_at: BTreeMap<KeyId, Timestamp>,
+    pub(crate) issuers_received_at: BTreeMap<KeyId, Timestamp>,
     /// The serial number of the newest leaf for each pair of identity and host.
     pub(crate) newest: BTreeMap<(String, String), Serial>,
     /// The join tokens with which servers of the primary have become voters.

@@ -40,7 +40,7 @@ pub(super) async fn run(mut worker: Worker) {
         let action = random_action(&mut worker, seen[register]);
         let key: Arc<str> = format!("register-{register}").into();
 
-        let invocation = worker.shared.book().begin(&worker.shared, &client, &key, action);
+        let invocation = worker.shared.workload_record().begin(&worker.shared, &client, &key, action);
         let (location, outcome) = perform(&mut worker, register, action).await;
         if let Outcome::Ok(RegisterResponse::Done { revision: Some(revision) })
         | Outcome::Ok(RegisterResponse::Read(Some(ObservedValue { revision: Some(revision), .. }))) = outcome
@@ -57,12 +57,12 @@ pub(super) async fn run(mut worker: Worker) {
         let text = format!("{action} of {key} {location}: {outcome}");
         worker.shared.note_detail(&worker.host, Kind::Client, detail, text);
         worker.shared.count_operation(name(action), matches!(outcome, Outcome::Ok(_)));
-        worker.shared.book().finish(&worker.shared, &invocation, outcome);
+        worker.shared.workload_record().finish(&worker.shared, &invocation, outcome);
     }
 
     if worker.host == super::client_host(0) {
         read_all(&mut worker, &client, seen.len()).await;
-        worker.shared.book().has_read_registers = true;
+        worker.shared.workload_record().has_read_registers = true;
     }
 }
 
@@ -71,10 +71,10 @@ async fn read_all(worker: &mut Worker, client: &Arc<str>, registers: usize) {
     for register in 0..registers {
         let key: Arc<str> = format!("register-{register}").into();
         loop {
-            let invocation = worker.shared.book().begin(&worker.shared, client, &key, Action::Read);
+            let invocation = worker.shared.workload_record().begin(&worker.shared, client, &key, Action::Read);
             let (location, outcome) = perform(worker, register, Action::Read).await;
             worker.shared.note(&worker.host, Kind::Client, format!("last read of {key} {location}: {outcome}"));
-            worker.shared.book().finish(&worker.shared, &invocation, outcome);
+            worker.shared.workload_record().finish(&worker.shared, &invocation, outcome);
 
             if matches!(outcome, Outcome::Ok(_)) {
                 break;
@@ -95,7 +95,7 @@ fn name(action: Action) -> &'static str {
 }
 
 fn random_action(worker: &mut Worker, seen: Option<Revision>) -> Action {
-    let value = worker.shared.book().new_value();
+    let value = worker.shared.workload_record().new_value();
     match worker.random.random_range(0..20) {
         0..4 => Action::Write(value),
         4..10 => Action::Read,

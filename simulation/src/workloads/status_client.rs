@@ -34,7 +34,7 @@ impl StatusClient {
     }
 
     pub(crate) fn primary(&self) -> usize {
-        self.shared.book().takeover.primary
+        self.shared.workload_record().takeover.primary
     }
 
     /// Returns the datacenters that the operator has not stopped.
@@ -85,12 +85,12 @@ impl StatusClient {
             if shared.scenario.has_absences() {
                 healthy_programs_connect::check(&shared);
                 let harms = find_harmed_programs(&shared);
-                shared.book().harms.replace(harms);
+                shared.workload_record().harms.replace(harms);
             }
 
-            let has_harm = !shared.book().harms.is_empty();
+            let has_harm = !shared.workload_record().harms.is_empty();
             if has_harm && let Ok(problems) = self.problems(self.primary()).await {
-                shared.book().harms.check(&shared, &problems);
+                shared.workload_record().harms.check(&shared, &problems);
             }
         }
     }

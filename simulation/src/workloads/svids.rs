@@ -29,7 +29,7 @@ pub(super) async fn run(mut worker: Worker) {
         worker.shared.note(&worker.host, Kind::Client, format!("a JWT-SVID from {host}: {text}"));
 
         if let Some(key) = response.ok().filter(|_| is_done).and_then(|response| key_of(&response.json())) {
-            worker.shared.saw(Observation::Client(ClientEvent::JwtSigned { key }));
+            worker.shared.observe(Observation::Client(ClientEvent::JwtSigned { key }));
         }
     }
 }

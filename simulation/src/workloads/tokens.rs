@@ -77,7 +77,7 @@ async fn create_token(worker: &mut Worker, service: &str) -> Option<(String, Str
     let json = response.ok().filter(|response| response.is_success())?.json();
     let accessor = json["AccessorID"].as_str()?;
     let secret = json["SecretID"].as_str()?;
-    worker.shared.saw(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
+    worker.shared.observe(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
     Some((accessor.to_owned(), secret.to_owned()))
 }
 
@@ -124,7 +124,7 @@ async fn use_and_delete(worker: &mut Worker, holder: &mut Client, service: &str,
     if !is_deleted {
         return;
     }
-    worker.shared.book().deleted_tokens.push((service.to_owned(), secret.to_owned()));
+    worker.shared.workload_record().deleted_tokens.push((service.to_owned(), secret.to_owned()));
     worker.shared.note(&worker.host, Kind::Client, format!("token {accessor} is deleted"));
 
     worker.client.set_token(Some(secret.to_owned()));

@@ -178,7 +178,7 @@ impl AgentHost {
     }
 
     /// Returns the agent's caches, or `None` if it is not running.
-    pub fn knows(&self) -> Option<AgentCaches> {
+    pub fn caches(&self) -> Option<AgentCaches> {
         self.process().caches.clone()
     }
 

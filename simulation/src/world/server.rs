@@ -547,7 +547,7 @@ fn taps(host: &str, shared: &Arc<RunContext>, keys: KeyRegistry) -> TapFactory {
         let mut prefilter = SecretPrefilter::new(keys.clone());
         Box::new(move |written| {
             if let Some(bytes) = prefilter.take(written) {
-                shared.saw(Observation::Peer(PeerTraffic { host: host.clone(), port, bytes }));
+                shared.observe(Observation::Peer(PeerTraffic { host: host.clone(), port, bytes }));
             }
         })
     })

@@ -144,7 +144,7 @@ pub struct RunContext {
     voters: Mutex<BTreeMap<usize, BTreeSet<NodeId>>>,
     kill_trigger: Mutex<LeaderKillTrigger>,
     stage: AtomicU8,
-    pub(crate) book: Mutex<WorkloadRecord>,
+    pub(crate) workload_record: Mutex<WorkloadRecord>,
     operator: Mutex<Option<String>>,
     /// The roots of each datacenter's server CA, as PEM.
     server_cas: Mutex<BTreeMap<usize, String>>,
@@ -191,7 +191,7 @@ impl RunContext {
             voters: Mutex::default(),
             kill_trigger: Mutex::default(),
             stage: AtomicU8::default(),
-            book: Mutex::default(),
+            workload_record: Mutex::default(),
             operator: Mutex::default(),
             server_cas: Mutex::default(),
             observations: Mutex::default(),
@@ -228,7 +228,7 @@ impl RunContext {
     }
 
     /// Queues an observation, which the invariants check after the current simulation step.
-    pub fn saw(&self, observation: Observation) {
+    pub fn observe(&self, observation: Observation) {
         lock(&self.observations).push(observation);
     }
 
@@ -492,8 +492,8 @@ impl RunContext {
     }
 
     /// Locks and returns the record of the clients' operations and results.
-    pub(crate) fn book(&self) -> MutexGuard<'_, WorkloadRecord> {
-        lock(&self.book)
+    pub(crate) fn workload_record(&self) -> MutexGuard<'_, WorkloadRecord> {
+        lock(&self.workload_record)
     }
 
     /// Locks and returns the run's counters.

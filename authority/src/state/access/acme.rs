@@ -120,7 +120,7 @@ impl AccessState {
         self.check_acme_account(account)?;
 
         if let Err(limit) = self.acme().check_capacity(&owner, Resource::Accounts, 1) {
-            let evicted = self.acme().evictable_account(&limit, change.ended_by).ok_or(limit.rejection)?;
+            let evicted = self.acme().evictable_account(&limit, change.expiry_cutoff).ok_or(limit.rejection)?;
             self.acl.acme.delete_account(evicted);
         }
 
@@ -281,7 +281,7 @@ impl AccessState {
     }
 
     pub(in crate::state) fn expire_acme(&mut self, change: &ApplyContext) {
-        self.acl.acme.expire(change.ended_by);
+        self.acl.acme.expire(change.expiry_cutoff);
     }
 }
 

@@ -139,7 +139,7 @@ impl AccessState {
     fn replicate_token(&mut self, change: &mut ApplyContext, received: &Token) {
         // Drop the token only if it has certainly expired. The primary would not resend it if a suspect cluster time
         // were set back.
-        if received.expires_at.is_some_and(|expiry| expiry <= change.ended_by) {
+        if received.expires_at.is_some_and(|expiry| expiry <= change.expiry_cutoff) {
             return self.remove_global_token(change, received.accessor);
         }
 

@@ -197,7 +197,7 @@ impl AccessState {
     }
 
     pub(in crate::state) fn expire_tokens(&mut self, change: &mut ApplyContext) {
-        for accessor in self.acl.expire(change.ended_by) {
+        for accessor in self.acl.expire(change.expiry_cutoff) {
             change.touch(WatchKey::Tokens);
             change.touch(WatchKey::Token(accessor));
         }

@@ -40,7 +40,7 @@ impl AccessState {
     }
 
     pub(in crate::state) fn expire_flows(&mut self, change: &mut ApplyContext) {
-        if self.flows.expire(change.ended_by.minus(FLOW_RETENTION)) {
+        if self.flows.expire(change.expiry_cutoff.minus(FLOW_RETENTION)) {
             change.touch(WatchKey::Flows);
         }
     }

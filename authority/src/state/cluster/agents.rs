@@ -189,7 +189,7 @@ impl ClusterState {
     }
 
     pub(in crate::state) fn expire_agent_tokens(&mut self, change: &mut ApplyContext) {
-        let cutoff = change.ended_by;
+        let cutoff = change.expiry_cutoff;
         let scanned = self.scanned_agent_tokens.as_ref();
         // This runs for every log entry, and a large fleet leaves thousands of used tokens.
         if scanned.is_some_and(|(tokens, earliest)| tokens.ptr_eq(&self.agent_tokens) && cutoff <= *earliest) {

@@ -132,7 +132,7 @@ impl ClusterState {
     }
 
     pub(in crate::state) fn expire_join_tokens(&mut self, change: &mut ApplyContext) {
-        let expired = self.join_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+        let expired = self.join_tokens.iter().filter(|(_, token)| token.expires_at < change.expiry_cutoff);
 
         for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
             self.drop_join_token(&secret);

@@ -35,7 +35,7 @@ impl State {
 
         let former =
             self.roots.former_issuers().filter(|issuer| issuer.datacenter == *datacenter && issuer.node == node);
-        let unexpired = former.filter(|issuer| issuer.not_after >= change.ended_by);
+        let unexpired = former.filter(|issuer| issuer.not_after >= change.expiry_cutoff);
         for root in Vec::from_iter(unexpired.map(|issuer| issuer.root)) {
             self.roots.mark_root_revoked(change, &root);
         }

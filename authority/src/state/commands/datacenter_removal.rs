@@ -61,7 +61,7 @@ impl State {
         let is_member =
             self.federation.datacenter(&removed.name).is_some_and(|member| Some(member.cluster) == removed.cluster);
         let is_own = self.cluster.identity().is_some_and(|own| Some(own.id) == removed.cluster);
-        if is_own || removed.cluster == Some(*sender) || removed.until < change.ended_by {
+        if is_own || removed.cluster == Some(*sender) || removed.until < change.expiry_cutoff {
             return Ok(());
         }
 

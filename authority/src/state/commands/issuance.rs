@@ -116,7 +116,7 @@ impl State {
         if let Some(record) = record.filter(|record| !record.names.is_empty() && record.names != assignment.names) {
             check::unchanged("the service's DNS name list", assignment.expected, record.modified)?;
         }
-        self.issuance.check_delegated(assignment, change.ended_by)?;
+        self.issuance.check_delegated(assignment, change.expiry_cutoff)?;
 
         self.put_service_names(
             change,

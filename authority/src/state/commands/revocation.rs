@@ -67,7 +67,7 @@ impl State {
     /// expired there and will expire here too.
     pub(super) fn replicate_revoked_issuers(&mut self, change: &mut ApplyContext, issuers: &[RevokedIssuer]) {
         for received in issuers {
-            let has_expired = received.until < change.ended_by;
+            let has_expired = received.until < change.expiry_cutoff;
             if !has_expired
                 && self.revocation.revoked_issuers().find(&received.issuer).map(|known| &**known) != Some(received)
             {

@@ -156,7 +156,7 @@ impl FederationState {
     }
 
     pub(in crate::state) fn expire_federation_tokens(&mut self, change: &mut ApplyContext) {
-        let expired = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.ended_by);
+        let expired = self.federation_tokens.iter().filter(|(_, token)| token.expires_at < change.expiry_cutoff);
 
         for secret in Vec::from_iter(expired.map(|(secret, _)| *secret)) {
             self.delete_federation_token(change, &secret);

@@ -223,7 +223,7 @@ impl IssuanceState {
     }
 
     pub(in crate::state) fn expire_issuers(&mut self, change: &mut ApplyContext) {
-        let cutoff = change.ended_by;
+        let cutoff = change.expiry_cutoff;
         let expired: Vec<KeyId> =
             self.issuers.values().filter(|issuer| issuer.not_after < cutoff).map(|issuer| issuer.id).collect();
         for id in expired {

@@ -223,7 +223,7 @@ impl IssuanceState {
     /// Deletes expired JWT-SVID signing keys. Only the primary does this, and secondaries replicate each deletion.
     pub(in crate::state) fn expire_jwt_keys(&mut self, change: &mut ApplyContext, cluster: &ClusterState) {
         if cluster.primary().is_none() && !self.jwt_keys.is_empty() {
-            let cutoff = change.ended_by;
+            let cutoff = change.expiry_cutoff;
             self.remove_jwt_keys(change, |key| key.not_after < cutoff);
         }
     }

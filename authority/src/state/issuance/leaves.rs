@@ -220,7 +220,7 @@ impl IssuanceState {
 
     /// Returns whether any leaf has expired.
     pub(in crate::state) fn expire_leaves(&mut self, change: &mut ApplyContext) -> bool {
-        let has_expired = self.issuances.expire(change.ended_by);
+        let has_expired = self.issuances.expire(change.expiry_cutoff);
         if has_expired {
             change.touch(WatchKey::Issuances);
         }

@@ -116,7 +116,7 @@ impl IssuanceState {
     }
 
     pub(in crate::state) fn expire_remote_issuers(&mut self, change: &mut ApplyContext) {
-        let expired = self.remote_issuers.values().filter(|issuer| issuer.not_after < change.ended_by);
+        let expired = self.remote_issuers.values().filter(|issuer| issuer.not_after < change.expiry_cutoff);
 
         for id in Vec::from_iter(expired.map(|issuer| issuer.id)) {
             self.remote_issuers.remove(&id);

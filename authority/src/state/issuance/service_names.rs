@@ -116,7 +116,7 @@ impl IssuanceState {
             return Ok(());
         }
 
-        let former = self.named_services.former_owner(name, |other| other != service, change.ended_by);
+        let former = self.named_services.former_owner(name, |other| other != service, change.expiry_cutoff);
         match former.filter(|_| !takes_over) {
             Some((former, until)) => refused(format!(
                 "certificates of service `{}` may contain the name until {until}; use `--take-over` to assign the \
@@ -150,7 +150,7 @@ impl IssuanceState {
             );
         }
 
-        released.retain(|name, until| *until > change.ended_by && !names.contains(name));
+        released.retain(|name, until| *until > change.expiry_cutoff && !names.contains(name));
         while released.len() > RELEASED_MAX
             && let Some(first) = released.iter().min_by_key(|(_, until)| **until).map(|(name, _)| name.clone())
         {
@@ -159,7 +159,7 @@ impl IssuanceState {
 
         let record = AssignedNames { service: service.clone(), names, released, created, modified: change.revision() };
         let key = record.key();
-        if record.is_obsolete(change.ended_by) {
+        if record.is_obsolete(change.expiry_cutoff) {
             self.remove_service_names(change, key);
             return;
         }
@@ -202,7 +202,7 @@ impl IssuanceState {
 
     /// Deletes the records of services that have no DNS names and no unexpired certificates with released names.
     pub(in crate::state) fn prune_released_names(&mut self, change: &mut ApplyContext) {
-        let obsolete = self.named_services.all().filter(|record| record.is_obsolete(change.ended_by));
+        let obsolete = self.named_services.all().filter(|record| record.is_obsolete(change.expiry_cutoff));
         let obsolete: Vec<ServiceNamesKey> = obsolete.map(|record| record.key()).collect();
         for key in obsolete {
             self.remove_service_names(change, key);

@@ -37,7 +37,7 @@ impl RevocationState {
     }
 
     pub(in crate::state) fn update_crl_delivery(&mut self, change: &mut ApplyContext) {
-        if self.crls.subscribers.expire(change.ended_by) {
+        if self.crls.subscribers.expire(change.expiry_cutoff) {
             change.touch(WatchKey::CrlSubscribers);
         }
 

@@ -25,7 +25,7 @@ impl RevocationState {
     /// Drops expired issuer revocations. This is not replicated, because each datacenter expires them according to its
     /// own cluster time.
     pub(in crate::state) fn expire_revoked_issuers(&mut self, change: &mut ApplyContext) {
-        let cutoff = change.ended_by;
+        let cutoff = change.expiry_cutoff;
         if self.revoked_issuers.remove_where(|revoked| revoked.until < cutoff) {
             change.touch(WatchKey::RevokedIssuers);
         }

@@ -88,7 +88,7 @@ impl RevocationState {
         let mut written = Vec::new();
         for Revocation { serial, until, reason, .. } in revocations {
             let until = change.now.plus(LEAF_TTL_MAX + BACKDATING).min(*until);
-            if until < change.ended_by
+            if until < change.expiry_cutoff
                 || self.revocations.find_by_serial(serial).is_some_and(|stored| stored.until >= until)
             {
                 continue;
@@ -112,7 +112,7 @@ impl RevocationState {
         not_after: Timestamp,
     ) -> Option<Arc<Revocation>> {
         let stored = self.revocations.find_by_serial(&received.serial);
-        let is_too_short = not_after >= change.ended_by && stored.is_none_or(|stored| stored.until < not_after);
+        let is_too_short = not_after >= change.expiry_cutoff && stored.is_none_or(|stored| stored.until < not_after);
         if !cluster.supports(EXTENDED_REVOCATIONS) || !is_too_short {
             return None;
         }
@@ -158,7 +158,7 @@ impl RevocationState {
     /// Drops expired revocations, and returns their serial numbers. This is not replicated, because each datacenter
     /// expires them according to its own cluster time.
     pub(in crate::state) fn expire_revocations(&mut self, change: &mut ApplyContext) -> Vec<Serial> {
-        let expired = self.revocations.expire(change.ended_by);
+        let expired = self.revocations.expire(change.expiry_cutoff);
 
         for serial in &expired {
             self.stop_forwarding(serial);
@@ -185,7 +185,7 @@ impl RevocationState {
     ) -> Vec<Arc<Revocation>> {
         let mut written = Vec::new();
         for received in put {
-            if received.until < change.ended_by {
+            if received.until < change.expiry_cutoff {
                 continue;
             }
 

@@ -79,7 +79,7 @@ impl RevocationState {
     ) -> bool {
         let tombstone = Arc::new(tombstone);
         if !cluster.supports(TOMBSTONES)
-            || tombstone.until < change.ended_by
+            || tombstone.until < change.expiry_cutoff
             || !self.tombstones.insert(tombstone.clone())
         {
             return false;
@@ -101,6 +101,6 @@ impl RevocationState {
     }
 
     pub(in crate::state) fn expire_tombstones(&mut self, change: &ApplyContext) {
-        self.tombstones.expire(change.ended_by);
+        self.tombstones.expire(change.expiry_cutoff);
     }
 }

@@ -188,7 +188,7 @@ impl RootsState {
 
         if cluster.primary().is_none() && self.cross_signatures().any(|signature| signature.root == id) {
             let issuers = Vec::from_iter(issuance.current_issuers(cluster).filter(|issuer| issuer.root == id));
-            let cutoff = change.ended_by;
+            let cutoff = change.expiry_cutoff;
             for signature in Arc::make_mut(&mut self.cross_signatures).values_mut() {
                 signature.issuers.extend(issuers.iter().filter(|issuer| issuer.root == signature.root).cloned());
                 signature.issuers.retain(|issuer| issuer.not_after >= cutoff);

@@ -171,7 +171,7 @@ impl RootsState {
     }
 
     pub(in crate::state) fn expire_parties(&mut self, change: &ApplyContext) {
-        self.parties.expire(change.ended_by);
+        self.parties.expire(change.expiry_cutoff);
     }
 
     pub(in crate::state) fn record_key_removal(&mut self, change: &ApplyContext, cluster: &ClusterState, key: KeyId) {

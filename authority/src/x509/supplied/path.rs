@@ -26,7 +26,7 @@ pub(super) fn build<'a>(
         match CertificateFacts::read(der.as_bytes()) {
             Ok(facts) => unused.push(SuppliedCertificate {
                 der,
-                place: CertificateLabel { number, subject: name_text(&facts.subject) },
+                label: CertificateLabel { number, subject: name_text(&facts.subject) },
                 facts,
             }),
             Err(source) => unreadable = unreadable.or(Some(SuppliedError::Certificate { number, source })),

@@ -6,11 +6,11 @@ use super::*;
 fn secondary_activates_a_root_only_when_its_agents_and_servers_are_ready() {
     let mut primary = issuing();
     let mut secondary = secondary();
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1)], "the first root needs no acknowledgements");
 
     rotate_to(&mut primary, "root 2", "issuer 2");
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
     assert_eq!(ready_activation(&secondary, START, &Presence::default()), None);
 
@@ -41,7 +41,7 @@ fn secondary_activates_a_root_only_when_its_agents_and_servers_are_ready() {
         done(&mut primary, command);
     }
     rotate_to(&mut primary, "root 3", "issuer 3");
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert_eq!(phases(&secondary), [("active", 2), ("retired", 1), ("prepared", 0)]);
 
     acknowledge(&mut secondary);
@@ -56,16 +56,16 @@ fn secondary_whose_root_was_pruned_activates_the_new_root_immediately() {
     for has_new_root in [false, true] {
         let mut primary = issuing();
         let mut secondary = secondary();
-        hear(&mut secondary, &primary);
+        replicate_ca(&mut secondary, &primary);
         rotate_to(&mut primary, "root 2", "issuer 2");
         if has_new_root {
-            hear(&mut secondary, &primary);
+            replicate_ca(&mut secondary, &primary);
             assert_eq!(phases(&secondary), [("active", 1), ("prepared", 0)]);
         }
 
         let pruned = primary.roots().mesh().find(&key_id("root 1")).unwrap().modified;
         done(&mut primary, Command::PruneRoot { root: key_id("root 1"), expected: pruned });
-        hear(&mut secondary, &primary);
+        replicate_ca(&mut secondary, &primary);
         assert_eq!((phases(&secondary), secondary.roots().pending_activation()), (vec![("active", 2)], None));
     }
 }
@@ -74,15 +74,15 @@ fn secondary_whose_root_was_pruned_activates_the_new_root_immediately() {
 fn secondary_is_halted_by_either_the_primary_or_a_local_halt() {
     let mut primary = issuing();
     let mut secondary = secondary();
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
 
     done(&mut primary, Command::SetHalt { halted: true });
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert!(secondary.cluster().is_halted() && secondary.cluster().is_primary_halted());
 
     done(&mut secondary, Command::SetHalt { halted: true });
     done(&mut primary, Command::SetHalt { halted: false });
-    hear(&mut secondary, &primary);
+    replicate_ca(&mut secondary, &primary);
     assert!(secondary.cluster().is_halted(), "the local halt is still set");
 
     done(&mut secondary, Command::SetHalt { halted: false });

@@ -187,7 +187,13 @@ async fn a_clock_that_was_ahead_for_a_while_delays_no_renewal() {
 fn short_lived_leaf_is_not_renewed_immediately() {
     let backdated = || leaf(START.minus(BACKDATING), &name("web"), 1);
     let leaf = |remaining: u64| CachedLeaf { not_after: START.plus(Duration::from_secs(remaining)), ..backdated() };
-    let plan = RenewalSchedule { renew_at: START.plus(HOUR), spread: 128, failures: 0, used_at: START, told: None };
+    let plan = RenewalSchedule {
+        renew_at: START.plus(HOUR),
+        spread: 128,
+        failures: 0,
+        used_at: START,
+        requested_window: None,
+    };
     assert_eq!(plan.latest(&leaf(90), START), None);
     assert!(plan.latest(&leaf(3600), START).is_some_and(|latest| latest > START.plus(RENEWAL_INTERVAL_MIN)));
 }

@@ -132,12 +132,12 @@ async fn unavailable_topic_is_reported_and_not_cached() {
 fn rollback_lowers_the_revision_and_marks_the_cache_stale() {
     let state_cache = state_cache();
     state_cache.record_contact("a:8503", Revision(9));
-    assert!(state_cache.update_bundle(Revision(9), told()));
+    assert!(state_cache.update_bundle(Revision(9), bundle_update()));
 
     state_cache.roll_back_to(Revision(4));
     assert_eq!(state_cache.newest(), Revision(4));
     assert!(state_cache.stale_reason().is_some());
-    assert!(state_cache.update_bundle(Revision(3), told()));
+    assert!(state_cache.update_bundle(Revision(3), bundle_update()));
 }
 
 #[test]
@@ -209,7 +209,7 @@ async fn least_recently_used_and_idle_tokens_are_evicted() {
     assert!(state_cache.lock().slots.is_empty());
 }
 
-pub(crate) fn told() -> BundleUpdate {
+pub(crate) fn bundle_update() -> BundleUpdate {
     BundleUpdate {
         cluster: Uuid::nil(),
         trust_domain: "example.org".parse().unwrap(),
@@ -236,13 +236,13 @@ async fn cache_is_stale_before_the_first_bundle_and_after_a_suspend() {
     let clock = Arc::new(AtomicU64::new(NOW.0));
     let state_cache = connected_cache(&clock);
     assert!(state_cache.stale_reason().is_some());
-    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert!(state_cache.update_bundle(Revision(5), bundle_update()));
     assert_eq!(state_cache.stale_reason(), None);
 
     state_cache.mark_stale();
-    assert!(!state_cache.update_bundle(Revision(4), told()), "a server that is behind");
+    assert!(!state_cache.update_bundle(Revision(4), bundle_update()), "a server that is behind");
     assert!(state_cache.stale_reason().is_some(), "an outdated bundle does not refresh the cache");
-    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert!(state_cache.update_bundle(Revision(5), bundle_update()));
     assert_eq!(state_cache.stale_reason(), None);
 
     assert!(!state_cache.detect_suspend());
@@ -258,7 +258,7 @@ async fn cache_is_stale_before_the_first_bundle_and_after_a_suspend() {
     assert!(state_cache.detect_suspend());
     assert!(state_cache.stale_reason().is_some() && !state_cache.detect_suspend(), "stale until the next bundle");
 
-    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert!(state_cache.update_bundle(Revision(5), bundle_update()));
     assert_eq!(state_cache.stale_reason(), None);
 }
 
@@ -274,7 +274,7 @@ async fn cache_is_fresh_when_watchers_see_the_first_bundle() {
         });
 
         tokio::task::yield_now().await;
-        assert!(state_cache.update_bundle(Revision(5), told()));
+        assert!(state_cache.update_bundle(Revision(5), bundle_update()));
         assert_eq!(waiting.await.unwrap(), None);
     }
 }
@@ -312,10 +312,10 @@ async fn stale_intentions_are_not_used_until_they_are_resent() {
         tokio::task::yield_now().await;
         state_cache.update_intentions(&topic, Vec::new());
     });
-    assert!(fresh.is_ok() && state_cache.update_bundle(Revision(5), told()));
+    assert!(fresh.is_ok() && state_cache.update_bundle(Revision(5), bundle_update()));
 
     state_cache.mark_stale();
-    assert!(state_cache.update_bundle(Revision(5), told()));
+    assert!(state_cache.update_bundle(Revision(5), bundle_update()));
     let stale = state_cache.intentions(&name, None, soon()).await;
     assert!(matches!(stale, Err(CacheLookupError::NoResponse(_))), "{stale:?}");
 

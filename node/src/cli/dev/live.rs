@@ -201,7 +201,7 @@ mod tests {
     }
 
     fn results(succeeded: u64) -> ProbeResults {
-        ProbeResults { shaken: succeeded, ..ProbeResults::default() }
+        ProbeResults { succeeded, ..ProbeResults::default() }
     }
 
     fn new_reporter(is_reported: bool) -> (RotationReporter, Instant) {

@@ -160,8 +160,8 @@ async fn handshakes_fail_only_while_a_bundle_is_missing_the_root() {
     let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(SystemClock));
 
     prober.wait_for_round(WAIT_TIMEOUT).await;
-    let results = wait_until(&prober, |results| results.shaken >= 4).await;
-    assert_eq!((results.failed, results.failures.len(), results.troubles.len()), (0, 0, 0), "{results:?}");
+    let results = wait_until(&prober, |results| results.succeeded >= 4).await;
+    assert_eq!((results.failed, results.failures.len(), results.errors.len()), (0, 0, 0), "{results:?}");
 
     two.trust(&[&other]);
     let results = wait_until(&prober, |results| results.failed >= FAILURES_MAX as u64 + 2).await;
@@ -182,14 +182,14 @@ async fn handshakes_fail_only_while_a_bundle_is_missing_the_root() {
 
     // A leaf under the other root, and bundles with both: as after the activation of a root.
     [&one, &two].iter().for_each(|agent| agent.trust(&[&ca, &other]));
-    let shaken = prober.results().shaken;
+    let succeeded = prober.results().succeeded;
     let before = ca.leaf("web");
-    wait_until(&prober, |results| results.shaken > shaken + 4).await;
+    wait_until(&prober, |results| results.succeeded > succeeded + 4).await;
 
     one.responses.send_modify(|responses| responses.leaf = other.leaf("web"));
     assert_ne!(one.responses.borrow().leaf, before);
-    let shaken = prober.results().shaken;
-    wait_until(&prober, |results| results.shaken > shaken + 4).await;
+    let succeeded = prober.results().succeeded;
+    wait_until(&prober, |results| results.succeeded > succeeded + 4).await;
 
     // Removing the other root causes failures only if the prober has picked up the new leaf.
     let failed = prober.results().failed;
@@ -207,7 +207,7 @@ async fn a_workload_of_another_trust_domain_or_with_the_leaf_of_another_service_
     let prober = Prober::start(vec![one.workload("web"), two.workload("api")], Arc::new(SystemClock));
 
     let results = wait_until(&prober, |results| results.failed >= 2).await;
-    assert_eq!(results.shaken, 0);
+    assert_eq!(results.succeeded, 0);
     let reason =
         "expected the service api, but the peer's certificate is for spiffe://example.org/ns/default/dc/dc1/svc/db";
     assert!(results.failures.iter().all(|failure| failure.ends_with(reason)), "{results:?}");
@@ -220,7 +220,7 @@ async fn a_workload_of_another_trust_domain_or_with_the_leaf_of_another_service_
         results.failures.iter().all(|reason| reason.contains("the certificate belongs to another trust domain")),
         "{results:?}"
     );
-    assert_eq!(results.shaken, 0);
+    assert_eq!(results.succeeded, 0);
 }
 
 #[tokio::test]
@@ -229,11 +229,11 @@ async fn leaf_fetch_error_is_reported_and_no_handshake_is_counted() {
     let agent = Agent::start(ca.leaf("web"), &[&ca]).await;
     let prober = Prober::start(vec![agent.workload("web"), agent.workload("forbidden")], Arc::new(SystemClock));
 
-    let results = wait_until(&prober, |results| !results.troubles.is_empty()).await;
-    assert!(results.troubles[0].starts_with(&format!("forbidden@http://{}: ", agent.address)), "{results:?}");
-    assert!(results.troubles[0].contains("with status 403: Permission denied"), "{results:?}");
+    let results = wait_until(&prober, |results| !results.errors.is_empty()).await;
+    assert!(results.errors[0].starts_with(&format!("forbidden@http://{}: ", agent.address)), "{results:?}");
+    assert!(results.errors[0].contains("with status 403: Permission denied"), "{results:?}");
 
     // The round does not wait for a pair that cannot be probed.
     prober.wait_for_round(WAIT_TIMEOUT).await;
-    assert_eq!((prober.results().shaken, prober.results().failed), (0, 0));
+    assert_eq!((prober.results().succeeded, prober.results().failed), (0, 0));
 }

@@ -43,18 +43,18 @@ pub struct ProbeReport {
 impl ProbeReporter {
     /// Creates a reporter that counts only the handshakes after this snapshot.
     pub fn since(results: &ProbeResults) -> Self {
-        let baseline = (results.shaken, results.failed);
+        let baseline = (results.succeeded, results.failed);
         Self {
             baseline,
             reported_failure_count: results.failed,
-            reported_errors: results.troubles.clone(),
+            reported_errors: results.errors.clone(),
             ..Self::default()
         }
     }
 
     /// Records a sample of the results and returns the next report.
     pub fn sample(&mut self, results: &ProbeResults, now: Instant) -> ProbeReport {
-        self.samples.push_back((now, results.shaken));
+        self.samples.push_back((now, results.succeeded));
         let is_old = |samples: &VecDeque<(Instant, u64)>| {
             samples.len() > SAMPLES_MAX
                 || samples.get(1).is_some_and(|(sampled_at, _)| now.duration_since(*sampled_at) >= RATE_WINDOW)
@@ -65,12 +65,12 @@ impl ProbeReporter {
 
         let rate = |&(sampled_at, succeeded): &(Instant, u64)| {
             let millis = now.duration_since(sampled_at).as_millis();
-            let increase = results.shaken.saturating_sub(succeeded);
+            let increase = results.succeeded.saturating_sub(succeeded);
             (u128::from(increase) * 1000).checked_div(millis)
         };
         let per_second = self.samples.front().and_then(rate).map(|rate| u64::try_from(rate).unwrap_or(u64::MAX));
 
-        let succeeded = results.shaken.saturating_sub(self.baseline.0);
+        let succeeded = results.succeeded.saturating_sub(self.baseline.0);
         let failed = results.failed.saturating_sub(self.baseline.1);
         ProbeReport { per_second, succeeded, failed, new_errors: self.unreported_errors(results) }
     }
@@ -86,16 +86,16 @@ impl ProbeReporter {
             }
         }
 
-        if results.troubles != self.reported_errors {
-            new_errors.extend(results.troubles.iter().map(|error| format!("cannot probe {}", visible(error))));
-            self.reported_errors.clone_from(&results.troubles);
+        if results.errors != self.reported_errors {
+            new_errors.extend(results.errors.iter().map(|error| format!("cannot probe {}", visible(error))));
+            self.reported_errors.clone_from(&results.errors);
         }
         new_errors
     }
 
     /// Returns the final summary: the totals, the failure reasons, and the workloads that could not be probed.
     pub fn summary(&self, results: &ProbeResults) -> Vec<String> {
-        let succeeded = results.shaken.saturating_sub(self.baseline.0);
+        let succeeded = results.succeeded.saturating_sub(self.baseline.0);
         let failed = results.failed.saturating_sub(self.baseline.1);
         let mut lines = vec![format!(
             "handshakes: {} succeeded, {} failed",
@@ -108,7 +108,7 @@ impl ProbeReporter {
             let failures: BTreeSet<&String> = results.failures.iter().rev().take(count).collect();
             lines.extend(failures.into_iter().map(|reason| format!("  failed: {}", visible(reason))));
         }
-        lines.extend(results.troubles.iter().map(|error| format!("  cannot probe {}", visible(error))));
+        lines.extend(results.errors.iter().map(|error| format!("  cannot probe {}", visible(error))));
         lines
     }
 }
@@ -128,7 +128,7 @@ impl ProbeReport {
     pub fn json(&self, results: &ProbeResults) -> Value {
         json!({
             "PerSecond": self.per_second, "Succeeded": self.succeeded, "Failed": self.failed,
-            "Failures": results.failures, "Troubles": results.troubles,
+            "Failures": results.failures, "Troubles": results.errors,
         })
     }
 }
@@ -153,10 +153,10 @@ mod tests {
 
     fn results(succeeded: u64, failures: &[&str], errors: &[&str]) -> ProbeResults {
         ProbeResults {
-            shaken: succeeded,
+            succeeded,
             failed: failures.len() as u64,
             failures: failures.iter().map(|&text| text.into()).collect(),
-            troubles: errors.iter().map(|&text| text.into()).collect(),
+            errors: errors.iter().map(|&text| text.into()).collect(),
         }
     }
 

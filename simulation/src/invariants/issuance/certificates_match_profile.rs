@@ -333,7 +333,7 @@ mod tests {
 
         let fixture = InvariantFixture::new();
         let state = roots::state(both, Vec::new());
-        fixture.shared.book().generations.note(PRIMARY, &state, &state);
+        fixture.shared.workload_record().generations.note(PRIMARY, &state, &state);
 
         let factory = SeededKeyFactory::new(Seed(1), &ProcessIncarnation::new("test", 1), KeyRegistry::default());
         let key = LeafKey(factory.signer(&factory.generate(KeyKind::EcP256).unwrap()).unwrap());

@@ -126,7 +126,7 @@ impl NoReissueStorm {
         recorded.retain(|at| at.plus(lifetime) > now);
         recorded.push(now);
 
-        let bundle = agent.knows().and_then(|knows| knows.followed.bundle());
+        let bundle = agent.caches().and_then(|caches| caches.followed.bundle());
         // Do not count an issuer under a retired root as phased out: the allowance for root rotations already covers
         // it.
         let is_under_active = |id: &KeyId| {

@@ -33,7 +33,12 @@ impl Invariant for RenewalsJittered {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
         for proposal in &applied.commands.proposals {
             if let Some(issuance) = proposal.command.issuance() {
-                context.shared.book().recorded_at.entry(issuance.serial).or_insert_with(|| context.shared.clock.now());
+                context
+                    .shared
+                    .workload_record()
+                    .recorded_at
+                    .entry(issuance.serial)
+                    .or_insert_with(|| context.shared.clock.now());
             }
         }
     }
@@ -47,7 +52,7 @@ impl Invariant for RenewalsJittered {
         }
 
         let cached =
-            context.shared.agents.values().filter_map(|agent| agent.knows()).flat_map(|caches| caches.leaves.list());
+            context.shared.agents.values().filter_map(|agent| agent.caches()).flat_map(|caches| caches.leaves.list());
         // A leaf that reached the agent in this simulation step is already cached, but the agent schedules its renewal
         // from its remaining lifetime.
         let arrived_before_suspend = |listed: &CachedLeafInfo| {
@@ -61,7 +66,7 @@ impl Invariant for RenewalsJittered {
         let cached: BTreeSet<Serial> = cached.filter(arrived_before_suspend).map(|listed| listed.leaf.serial).collect();
 
         let suspended_at = clock.now().minus(suspended_for);
-        for (serial, at) in &mut context.shared.book().recorded_at {
+        for (serial, at) in &mut context.shared.workload_record().recorded_at {
             if (suspended_at.minus(DELIVERY_MAX)..=suspended_at).contains(at) && !cached.contains(serial) {
                 *at = at.plus(suspended_for);
             }
@@ -79,7 +84,7 @@ impl Invariant for RenewalsJittered {
 /// Returns the lifetime fraction at which the agent will renew each leaf. Skips leaves whose renewal has failed, and
 /// leaves for which a server requests an early renewal or did so earlier (a retired root may be active again).
 fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
-    let Some(caches) = agent.knows() else { return Vec::new() };
+    let Some(caches) = agent.caches() else { return Vec::new() };
     let bundle = caches.followed.bundle();
     let is_leaving = |leaf: &CachedLeafInfo| {
         bundle.as_ref().is_some_and(|bundle| bundle.update.leaving.contains_key(&leaf.leaf.issuer))
@@ -89,7 +94,7 @@ fn planned(context: &InvariantContext<'_>, agent: &AgentHost) -> Vec<u128> {
 
     let fraction = |listed: &CachedLeafInfo| {
         let lifetime = listed.leaf.not_before..listed.leaf.not_after;
-        let recorded_at = context.shared.book().recorded_at.get(&listed.leaf.serial).copied();
+        let recorded_at = context.shared.workload_record().recorded_at.get(&listed.leaf.serial).copied();
         fraction(lifetime, listed.renew_at, recorded_at, agent.clock.max_error())
     };
     planned.map(fraction).collect()

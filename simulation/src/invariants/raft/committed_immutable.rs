@@ -39,7 +39,7 @@ impl Invariant for CommittedImmutable {
                 }
             }
             DiskEvent::Crashed { .. } | DiskEvent::Wiped { .. } | DiskEvent::Restored => {
-                drop(self.highest_committed.remove(host))
+                self.highest_committed.remove(host);
             }
             _ => {}
         }

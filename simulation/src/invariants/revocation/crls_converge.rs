@@ -33,13 +33,17 @@ pub(in crate::invariants) fn check_reload(
 
 /// Returns an error that describes the first verifier that has not converged yet.
 pub(crate) fn check(shared: &RunContext) -> Result<(), String> {
-    let book = shared.book();
-    for (host, verifier) in &book.crls.verifiers {
+    let workload_record = shared.workload_record();
+    for (host, verifier) in &workload_record.crls.verifiers {
         let datacenter = shared.agents[host].datacenter;
-        let state = book.crls.states.get(&datacenter).filter(|_| !book.takeover.detached.contains(&datacenter));
+        let state = workload_record
+            .crls
+            .states
+            .get(&datacenter)
+            .filter(|_| !workload_record.takeover.detached.contains(&datacenter));
         // A datacenter refuses its first subscriber while an unreachable server's issuer has no CRL.
         if let Some(state) = state.filter(|state| state.revocation().crls().is_started() || !verifier.crls.is_empty()) {
-            check_verifier(shared, &book.crls, verifier, state).map_err(|text| format!("{host} {text}"))?;
+            check_verifier(shared, &workload_record.crls, verifier, state).map_err(|text| format!("{host} {text}"))?;
         }
     }
     Ok(())

@@ -10,7 +10,7 @@ pub(crate) const NAME: &str = "programs_drop_revoked_roots";
 /// Presents a forged leaf to every program, and describes the first program that accepts it.
 pub(crate) fn check(shared: &RunContext, root: KeyId) -> Result<(), String> {
     let now = shared.clock.now();
-    let mut record = shared.book();
+    let mut record = shared.workload_record();
     let forgery = record.presentation(Credential::Root(root), now).ok_or("the attacker cannot forge a leaf")?;
 
     for (host, files) in record.programs.loaded(|_| true) {

@@ -25,7 +25,8 @@ impl Invariant for RevocationOutlastsLeaf {
 
         for revocation in state.revocation().revoked_leaves().all() {
             let serial = revocation.serial;
-            let Some(not_after) = context.shared.book().leaves.get(&serial).map(|leaf| leaf.not_after) else {
+            let Some(not_after) = context.shared.workload_record().leaves.get(&serial).map(|leaf| leaf.not_after)
+            else {
                 continue;
             };
 

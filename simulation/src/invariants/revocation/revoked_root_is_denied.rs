@@ -20,7 +20,7 @@ pub(crate) fn check_acceptance(
         return;
     }
 
-    let revoked_at = shared.book().stolen.root_revoked_at(&root);
+    let revoked_at = shared.workload_record().stolen.root_revoked_at(&root);
     if let Some(index) = revoked_at.filter(|index| *index <= revision.0) {
         shared.violate(NAME, format!("{verifier} accepts a chain under root {root}, which entry {index} has revoked"));
     }

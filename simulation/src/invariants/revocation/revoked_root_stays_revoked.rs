@@ -32,7 +32,7 @@ impl Invariant for RevokedRootStaysRevoked {
 
             let has = |state: &State, root| state.roots().mesh().find(root).is_some();
             let removed = self.0.iter().filter(|root| has(&applied.before, root) && !has(&applied.after, root));
-            context.shared.book().revoked_roots.extend(removed);
+            context.shared.workload_record().revoked_roots.extend(removed);
         }
 
         let bundle = applied.after.roots().mesh().bundle();

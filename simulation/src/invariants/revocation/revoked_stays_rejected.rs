@@ -25,7 +25,7 @@ pub(crate) struct RevokedStaysRejected {
 
 impl Invariant for RevokedStaysRejected {
     fn on_first_apply(&mut self, context: &InvariantContext<'_>, applied: &AppliedEntry) {
-        context.shared.book().stolen.observe(context.datacenter, applied);
+        context.shared.workload_record().stolen.observe(context.datacenter, applied);
     }
 
     fn on_client_event(&mut self, context: &InvariantContext<'_>, event: &ClientEvent) {
@@ -42,16 +42,19 @@ impl Invariant for RevokedStaysRejected {
         }
         self.next_check_at = shared.clock.micros() + INTERVAL_MICROS;
 
-        let keys = shared.book().stolen.keys_revoked_at(u64::MAX);
+        let keys = shared.workload_record().stolen.keys_revoked_at(u64::MAX);
         for credential in keys {
-            let Some(presentation) = shared.book().presentation(credential, now) else { continue };
+            let Some(presentation) = shared.workload_record().presentation(credential, now) else { continue };
             for agent in shared.agents.values() {
-                let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
+                let Some(bundle) = agent.caches().and_then(|caches| caches.followed.bundle()) else { continue };
                 let verifier = format!("webpki with the bundle of {} (incarnation {})", agent.host, agent.starts());
                 if presentation.verifies(&bundle.anchors(), now) {
                     self.record(context, &verifier, credential, Verdict::Accepted);
-                } else if shared.book().generations.was_published(agent.datacenter, bundle.revision, &presentation.root)
-                {
+                } else if shared.workload_record().generations.was_published(
+                    agent.datacenter,
+                    bundle.revision,
+                    &presentation.root,
+                ) {
                     self.record(context, &verifier, credential, Verdict::Revoked);
                 }
             }

@@ -65,7 +65,7 @@ impl Invariant for StatusReportsRevokedTrust {
             let now = shared.clock.now().max(shared.cluster_time(agent.datacenter).unwrap_or_default());
             let is_leased = now < connected_at.plus(LEASE_MIN);
             // The operator has dismissed the agents of a revoked datacenter.
-            let is_dismissed = shared.book().takeover.detached.contains(&agent.datacenter);
+            let is_dismissed = shared.workload_record().takeover.detached.contains(&agent.datacenter);
 
             let unreported_for = self.unreported_for.entry(host.clone()).or_default();
             if is_leased && !is_dismissed && !is_reported(&status.problem_details, agent, Harm::AcceptsRevokedKey) {
@@ -86,7 +86,7 @@ impl Invariant for StatusReportsRevokedTrust {
 
     fn on_step_end(&mut self, context: &InvariantContext<'_>) {
         for agent in context.shared.agents.values().filter(|agent| agent.connection().is_some()) {
-            if let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) {
+            if let Some(bundle) = agent.caches().and_then(|caches| caches.followed.bundle()) {
                 self.bundles.insert(agent.host.clone(), (bundle, context.shared.clock.now()));
             }
         }
@@ -103,10 +103,10 @@ fn roots_if_healthy(status: &StatusResponse) -> Option<BTreeSet<String>> {
 /// Returns a key that was revoked at `index`, and with which an attacker can forge a leaf that leads to `anchors`.
 fn find_accepted_key(shared: &RunContext, index: u64, anchors: &[&Der]) -> Option<Credential> {
     let now = shared.clock.now();
-    let keys = shared.book().stolen.keys_revoked_at(index);
+    let keys = shared.workload_record().stolen.keys_revoked_at(index);
 
     keys.into_iter().find(|credential| {
-        let Some(presentation) = shared.book().presentation(*credential, now) else { return false };
+        let Some(presentation) = shared.workload_record().presentation(*credential, now) else { return false };
         shared.mark(CoveragePoint::HealthyAfterRevocation);
         presentation.verifies(anchors, now)
     })

@@ -48,7 +48,7 @@ impl Invariant for AcknowledgementCoversAgents {
                     && silence < Parameters::current().disconnected_agent_grace
                     && applied.after.cluster().agents().any(|known| known.node.as_str() == agent.name);
 
-                let cached = agent.knows().and_then(|caches| caches.followed.bundle());
+                let cached = agent.caches().and_then(|caches| caches.followed.bundle());
                 let revision = cached.map_or(Revision(0), |cached| cached.revision);
                 if is_live && revision < bundle {
                     let bundle = bundle.0;

@@ -41,9 +41,9 @@ impl Invariant for EveryLiveLeafVerifies {
         self.next_at = now + INTERVAL_MICROS;
 
         let leaf = {
-            let book = context.shared.book();
-            let after = self.last.map(|last| book.leaves.range(last..).nth(1));
-            let next = after.flatten().or_else(|| book.leaves.iter().next());
+            let workload_record = context.shared.workload_record();
+            let after = self.last.map(|last| workload_record.leaves.range(last..).nth(1));
+            let next = after.flatten().or_else(|| workload_record.leaves.iter().next());
             next.map(|(serial, leaf)| (*serial, leaf.clone()))
         };
         let Some((serial, leaf)) = leaf else { return };
@@ -56,7 +56,7 @@ impl Invariant for EveryLiveLeafVerifies {
         let now = context.shared.clock.now();
         let live = |leaf: &&Leaf| leaf.not_after >= now;
         let leaves: Vec<Leaf> =
-            context.shared.book().leaves.values().filter(live).take(FINAL_SAMPLE_MAX).cloned().collect();
+            context.shared.workload_record().leaves.values().filter(live).take(FINAL_SAMPLE_MAX).cloned().collect();
         leaves.iter().for_each(|leaf| check(context, leaf));
     }
 }
@@ -84,7 +84,7 @@ fn check(context: &InvariantContext<'_>, leaf: &Leaf) {
     let is_current = |host: &str, view: &ServerView| {
         let datacenter = context.shared.servers[host].datacenter;
         let revision = Revision(view.applied);
-        !context.shared.book().generations.is_too_old_for(datacenter, revision, &leaf.chain)
+        !context.shared.workload_record().generations.is_too_old_for(datacenter, revision, &leaf.chain)
     };
     let views = context.views.iter().filter(|(host, view)| is_current(host, view));
     let bundles: Vec<_> = views.map(|(host, view)| (host, view.state.roots().mesh().bundle())).collect();

@@ -59,7 +59,7 @@ pub(crate) async fn check_continuously(shared: Arc<RunContext>) {
         sleep(INTERVAL).await;
 
         let rejection = {
-            let proxies = &shared.book().proxies;
+            let proxies = &shared.workload_record().proxies;
             if proxies.is_emergency { None } else { proxies.find_rejection(shared.clock.now()) }
         };
         if let Some(text) = rejection {

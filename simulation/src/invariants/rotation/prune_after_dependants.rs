@@ -51,7 +51,8 @@ impl Invariant for PruneAfterDependants {
         let mut removed = applied.before.roots().mesh().bundle();
         removed.retain(|root| applied.after.roots().mesh().find(&root.material.id).is_none());
         // A secondary also removes a root when it replicates the primary's revocation of it.
-        removed.retain(|root| !context.shared.book().generations.is_removed_as_compromised(&root.material.id));
+        removed
+            .retain(|root| !context.shared.workload_record().generations.is_removed_as_compromised(&root.material.id));
 
         let is_revoked_leaf = |serial: &Serial| {
             self.newest.values().any(|state| state.revocation().revoked_leaves().find_by_serial(serial).is_some())
@@ -97,11 +98,11 @@ fn find_unexpired_leaf(
     is_revoked: &dyn Fn(&Serial) -> bool,
 ) -> Option<String> {
     let now = context.shared.clock.now();
-    let book = context.shared.book();
+    let workload_record = context.shared.workload_record();
     let is_under =
         |issuer: &[u8]| CertificateFacts::read(issuer).is_ok_and(|facts| facts.authority_key_id.as_ref() == Some(root));
 
-    let live = book.leaves.iter().filter(|(serial, leaf)| leaf.not_after >= now && !is_revoked(serial));
+    let live = workload_record.leaves.iter().filter(|(serial, leaf)| leaf.not_after >= now && !is_revoked(serial));
     let dependant =
         live.map(|(_, leaf)| leaf).find(|leaf| leaf.chain.first().is_some_and(|issuer| is_under(issuer.as_bytes())));
     if let Some(leaf) = dependant {

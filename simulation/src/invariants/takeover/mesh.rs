@@ -54,7 +54,7 @@ impl Verifiers {
         self.next_check_at = shared.clock.micros() + INTERVAL_MICROS;
 
         for (host, agent) in &shared.agents {
-            let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
+            let Some(bundle) = agent.caches().and_then(|caches| caches.followed.bundle()) else { continue };
             let verifier = self.agents.entry(host.clone()).or_default();
             let roots = Vec::from_iter(bundle.roots().iter().map(|root| root.material.id));
 
@@ -70,14 +70,14 @@ impl Verifiers {
 
         if shared.scenario.has_takeover {
             let harms = self.check_certificates(shared);
-            shared.book().harms.replace(harms);
+            shared.workload_record().harms.replace(harms);
         }
     }
 
     /// Verifies every workload's certificate against the last trust bundle of every agent, including stopped agents and
     /// those of lost datacenters. Returns the rejections that carrack cannot prevent, and must therefore report.
     fn check_certificates(&self, shared: &RunContext) -> Harms {
-        let record = &shared.book().takeover;
+        let record = &shared.workload_record().takeover;
         let is_attached = |host: &String| !record.detached.contains(&shared.agents[host].datacenter);
         let mut harms = Harms::new();
 
@@ -100,7 +100,7 @@ impl Verifiers {
                 // An agent must trust a root that it trusted before, or that replaces a root whose key is lost. It may
                 // lack any other new root, because normal rotations do not wait for disconnected agents.
                 let must_trust = verifier.former_roots.contains(&root) || self.replacement_roots.contains(&root);
-                let is_running = shared.agents[host].knows().is_some_and(|caches| caches.followed.bundle().is_some());
+                let is_running = shared.agents[host].caches().is_some_and(|caches| caches.followed.bundle().is_some());
                 if must_trust && is_running && is_attached(host) && is_attached(holder) {
                     shared.violate(NAME, text);
                 } else {
@@ -134,14 +134,14 @@ pub(crate) fn check_mesh(shared: &RunContext, datacenters: &BTreeSet<usize>, pri
     let roots = BTreeSet::from_iter(primary.roots().mesh().bundle().iter().map(|root| root.material.id));
 
     for verifier in &agents {
-        let bundle = verifier.knows().and_then(|caches| caches.followed.bundle()).filter(|bundle| {
+        let bundle = verifier.caches().and_then(|caches| caches.followed.bundle()).filter(|bundle| {
             bundle.disputed_roots.is_empty()
                 && BTreeSet::from_iter(bundle.roots().iter().map(|root| root.material.id)) == roots
         });
         let bundle = bundle.ok_or_else(|| format!("{} does not have the primary's trust bundle", verifier.host))?;
 
         for holder in &agents {
-            let chain = shared.book().takeover.certificates.get(&holder.host).cloned();
+            let chain = shared.workload_record().takeover.certificates.get(&holder.host).cloned();
             let chain = chain
                 .filter(|chain| primary.roots().mesh().active().is_some_and(|root| root.material.id == root_of(chain)));
             let chain = chain.ok_or_else(|| format!("{} has no certificate under the active root", holder.host))?;
@@ -160,5 +160,8 @@ pub(crate) fn has_forged_path(shared: &RunContext, subject: &Subject, anchors: &
         _ => return false,
     };
     let now = shared.clock.now();
-    shared.book().presentation(credential, now).is_some_and(|presentation| presentation.verifies(anchors, now))
+    shared
+        .workload_record()
+        .presentation(credential, now)
+        .is_some_and(|presentation| presentation.verifies(anchors, now))
 }

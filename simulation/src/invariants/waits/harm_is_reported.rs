@@ -104,7 +104,7 @@ fn covers(problem: &ProblemEntry, agent: &str, datacenter: &str, harm: Harm) -> 
 /// Presents every valid and every revoked certificate to the file-based programs that the status must cover.
 pub(crate) fn find_harmed_programs(shared: &RunContext) -> Harms {
     let now = shared.clock.now();
-    let mut record = shared.book();
+    let mut record = shared.workload_record();
 
     let mut peers = record.programs.loaded(|program| program.healthy_from.is_some());
     peers.retain(|(_, files)| is_valid(&record, &files.chain, now));

@@ -9,7 +9,7 @@ pub(crate) const NAME: &str = "healthy_programs_connect";
 /// Checks every pair of healthy programs. Call it after each reload, so that even a brief outage is detected.
 pub(crate) fn check(shared: &RunContext) {
     let now = shared.clock.now();
-    let record = shared.book();
+    let record = shared.workload_record();
     let healthy = record.programs.loaded(|program| program.healthy_from.is_some_and(|from| from <= now));
 
     for (holder, presented) in healthy.iter().filter(|(_, files)| is_valid(&record, &files.chain, now)) {

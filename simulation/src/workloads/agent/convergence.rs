@@ -34,13 +34,13 @@ pub(super) async fn run(mut worker: AgentWorker) {
                 let host = worker.agent.host.clone();
                 let incarnation = worker.agent.starts();
                 worker.shared.note(&host, Kind::State, "has converged");
-                worker.shared.book().converged_agents.insert((host, incarnation));
+                worker.shared.workload_record().converged_agents.insert((host, incarnation));
                 return;
             }
             Err(reason) => {
                 let host = worker.agent.host.clone();
                 let incarnation = worker.agent.starts();
-                worker.shared.book().agent_convergence_errors.insert((host, incarnation), reason);
+                worker.shared.workload_record().agent_convergence_errors.insert((host, incarnation), reason);
             }
         }
         sleep(POLL_INTERVAL * RETRY_POLLS).await;
@@ -50,7 +50,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
 /// Returns whether an agent is connected to a server and has the primary's trust bundle.
 pub(crate) fn has_reconnected(shared: &RunContext, agent: &AgentHost) -> bool {
     let primary = state_of(shared, PRIMARY);
-    let Some((caches, primary)) = agent.knows().zip(primary) else { return false };
+    let Some((caches, primary)) = agent.caches().zip(primary) else { return false };
 
     let bundle = caches.followed.bundle();
     let in_agent =
@@ -70,7 +70,7 @@ async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
     let shared = worker.shared.clone();
     let agent = worker.agent.clone();
     if !has_reconnected(&shared, &agent) {
-        let error = agent.knows().and_then(|caches| caches.followed.last_contact().last_error);
+        let error = agent.caches().and_then(|caches| caches.followed.last_contact().last_error);
         return Err(format!("the agent is disconnected or lacks the primary's trust bundle: {error:?}"));
     }
 
@@ -84,7 +84,8 @@ async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
         return Err(format!("the agent reports {reported} active roots; expected {active}"));
     }
 
-    let services: Vec<(String, String)> = shared.book().service_tokens.clone().into_iter().take(SERVICES_MAX).collect();
+    let services: Vec<(String, String)> =
+        shared.workload_record().service_tokens.clone().into_iter().take(SERVICES_MAX).collect();
     for (service, secret) in &services {
         worker.client.set_token(Some(secret.clone()));
         let pending = leaves::AgentLeafRequest::begin(&shared, &agent);
@@ -94,7 +95,7 @@ async fn check_converged(worker: &mut AgentWorker) -> Result<(), String> {
         let now: Timestamp = shared.clock.now();
         // A leaf that was signed while the servers' clocks were behind is backdated by the skew. Measure its lifetime
         // from the true time of signing instead.
-        let valid_from = shared.book().recorded_at.get(&facts.serial).copied().unwrap_or(facts.not_before);
+        let valid_from = shared.workload_record().recorded_at.get(&facts.serial).copied().unwrap_or(facts.not_before);
         if facts.not_after.since(now) <= facts.not_after.since(valid_from) / 3 {
             return Err(format!("the leaf of {service} is not renewed at {now}; it expires {}", facts.not_after));
         }

@@ -23,14 +23,14 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn run(mut worker: AgentWorker) {
     let shared = worker.shared.clone();
     let agent = worker.agent.clone();
-    let is_enforcing = shared.book().crls.is_enforcing(&agent.host);
+    let is_enforcing = shared.workload_record().crls.is_enforcing(&agent.host);
 
     // Some first subscriptions race with faults and rotations.
     if !is_enforcing && worker.random.random_ratio(1, 3) {
         sleep(Duration::from_millis(worker.random.random_range(0..20_000))).await;
     }
 
-    let Some(caches) = agent.knows() else { return };
+    let Some(caches) = agent.caches() else { return };
     let subscription = caches.followed.crls().subscribe(SUBSCRIBER, is_enforcing);
     let mut loaded = None;
     let mut renew_at = Timestamp::EPOCH;
@@ -53,7 +53,7 @@ pub(super) async fn run(mut worker: AgentWorker) {
         shared.note(&agent.host, Kind::Client, format!("loads the CRLs of revision {}: {sizes:?}", set.revision));
         shared.count_operation("load CRLs", true);
 
-        shared.book().crls.load(&shared, &agent, set.revision, crls);
+        shared.workload_record().crls.load(&shared, &agent, set.revision, crls);
         subscription.acknowledge(&set);
         loaded = Some(set);
     }

@@ -48,12 +48,12 @@ struct FileWriter {
 pub(super) async fn run(mut worker: AgentWorker) {
     let shared = worker.shared.clone();
     let host = worker.agent.host.clone();
-    while !shared.book().programs.by_host.contains_key(&host) {
+    while !shared.workload_record().programs.by_host.contains_key(&host) {
         sleep(POLL_INTERVAL).await;
     }
 
     // A short-lived job requests a certificate once. The agent renews it until it restarts or the token is deleted.
-    let job_token = shared.book().service_tokens.get("job").cloned();
+    let job_token = shared.workload_record().service_tokens.get("job").cloned();
     if job_token.is_some() && worker.agent.starts() == 1 {
         worker.client.set_token(job_token);
         while !worker.fetch("/v1/agent/connect/ca/leaf/job").await.is_ok_and(|response| response.is_success()) {
@@ -61,8 +61,8 @@ pub(super) async fn run(mut worker: AgentWorker) {
         }
     }
 
-    let Some(caches) = worker.agent.knows() else { return };
-    let program = shared.book().programs.program(&host).clone();
+    let Some(caches) = worker.agent.caches() else { return };
+    let program = shared.workload_record().programs.program(&host).clone();
     let has_crl_file = program.written.as_ref().is_some_and(|files| files.crls.is_some());
     let writer = FileWriter {
         shared,
@@ -93,7 +93,7 @@ fn read_trust(files: &ProgramFiles) -> ProgramTrust {
 
 impl FileWriter {
     fn program(&self) -> Program {
-        self.shared.book().programs.program(&self.host).clone()
+        self.shared.workload_record().programs.program(&self.host).clone()
     }
 
     async fn renew_leaf(&self, mut feed: FileFeed) {
@@ -150,7 +150,7 @@ impl FileWriter {
         }
 
         self.registration.record_written(read_trust(&files));
-        self.shared.book().programs.program(&self.host).written = Some(Arc::new(files));
+        self.shared.workload_record().programs.program(&self.host).written = Some(Arc::new(files));
         self.updates.send_replace(());
 
         current
@@ -195,7 +195,7 @@ impl FileWriter {
         self.shared.note(&self.host, Kind::Client, text);
         self.shared.count_operation("reload a program", true);
 
-        self.shared.book().programs.program(&self.host).loaded = Some(files.clone());
+        self.shared.workload_record().programs.program(&self.host).loaded = Some(files.clone());
         healthy_programs_connect::check(&self.shared);
     }
 }

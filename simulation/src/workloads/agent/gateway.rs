@@ -63,7 +63,7 @@ pub(super) async fn run(mut worker: AgentWorker, remote: String, datacenter: usi
         let Ok(mut connection) = SimulatedNetwork.connect(&format!("127.0.0.1:{port}")).await else { continue };
         if matches!(timeout(RESPONSE_TIMEOUT, exchange(&mut connection, 1)).await, Ok(Ok(()))) {
             let host = worker.agent.host.clone();
-            shared.saw(Observation::Client(ClientEvent::DatacenterReached { datacenter, host, named }));
+            shared.observe(Observation::Client(ClientEvent::DatacenterReached { datacenter, host, named }));
         }
     }
 }

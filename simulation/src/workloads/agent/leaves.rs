@@ -49,7 +49,8 @@ pub(super) async fn run(mut worker: AgentWorker) {
             continue;
         }
 
-        let services: Vec<(String, String)> = worker.shared.book().service_tokens.clone().into_iter().collect();
+        let services: Vec<(String, String)> =
+            worker.shared.workload_record().service_tokens.clone().into_iter().collect();
         let (service, secret) =
             services.choose(&mut worker.random).expect("the operator has created no service tokens").clone();
         worker.client.set_token(Some(secret));
@@ -91,7 +92,7 @@ pub(super) fn path(service: &str) -> String {
 
 /// Sends a burst of concurrent leaf requests after the agent has started or resumed. Each has its own connection.
 async fn send_burst(worker: &AgentWorker) {
-    let services: Vec<(String, String)> = worker.shared.book().service_tokens.clone().into_iter().collect();
+    let services: Vec<(String, String)> = worker.shared.workload_record().service_tokens.clone().into_iter().collect();
     let all = services.iter().cycle().take(services.len() * BURST_REQUESTS_PER_SERVICE);
     let requests = all.map(|(service, secret)| {
         let shared = worker.shared.clone();
@@ -201,7 +202,7 @@ impl AgentLeafRequest {
         let others = self.shared.agents.values().filter(|other| other.host != self.agent.host);
         for agent in std::iter::once(&self.agent).chain(others) {
             let is_own = agent.host == self.agent.host;
-            let Some(bundle) = agent.knows().and_then(|caches| caches.followed.bundle()) else { continue };
+            let Some(bundle) = agent.caches().and_then(|caches| caches.followed.bundle()) else { continue };
             let within = PUBLISHED_WITHIN_MICROS * u64::from(self.shared.scenario.slowness());
             let is_connected = agent.connection().is_some_and(|connection| connection.since + within < now);
             let anchors: Vec<Der> = bundle.anchors().into_iter().cloned().collect();
@@ -239,7 +240,7 @@ impl AgentLeafRequest {
         let applied = server.and_then(|server| server.context()).map(|context| context.replica.status().applied);
         let revision = Revision(applied.unwrap_or(0));
 
-        let lineage = &self.shared.book().generations;
+        let lineage = &self.shared.workload_record().generations;
         root.is_some_and(|root| {
             if agent.host == self.agent.host {
                 let in_flight = self.shared.scenario.tick * RESPONSE_TICKS;
@@ -267,16 +268,17 @@ impl AgentLeafRequest {
         let leaf = self.leaf(&served);
 
         {
-            let mut book = shared.book();
-            if book.leaves.contains_key(&serial) {
+            let mut workload_record = shared.workload_record();
+            if workload_record.leaves.contains_key(&serial) {
                 return;
             }
-            let former = book.newest.get(&(leaf.identity.clone(), leaf.holder.clone()));
-            let former_expiry = former.and_then(|former| book.leaves.get(former)).map(|former| former.not_after);
+            let former = workload_record.newest.get(&(leaf.identity.clone(), leaf.holder.clone()));
+            let former_expiry =
+                former.and_then(|former| workload_record.leaves.get(former)).map(|former| former.not_after);
             if former_expiry.is_some_and(|expiry| expiry < shared.clock.now()) {
                 shared.mark(CoveragePoint::AgentOutlivedLeaf);
             }
-            book.receive(serial, leaf);
+            workload_record.receive(serial, leaf);
         }
 
         let text = format!("leaf of {}: {serial}, expires {}", served.identity, served.facts.not_after);
@@ -284,7 +286,7 @@ impl AgentLeafRequest {
         let datacenter = self.agent.datacenter;
         let identity = served.identity;
         let certificate = served.certificate;
-        shared.saw(Observation::Client(ClientEvent::AgentLeafReceived { datacenter, identity, certificate }));
+        shared.observe(Observation::Client(ClientEvent::AgentLeafReceived { datacenter, identity, certificate }));
     }
 }
 

@@ -39,6 +39,6 @@ pub(super) async fn run(mut worker: AgentWorker) {
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Vec::new(),
             _ => continue,
         };
-        shared.saw(Observation::Client(ClientEvent::PodDecided { datacenter, agent_node, pod, identities }));
+        shared.observe(Observation::Client(ClientEvent::PodDecided { datacenter, agent_node, pod, identities }));
     }
 }

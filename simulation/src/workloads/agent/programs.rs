@@ -39,7 +39,7 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Returns the name and Unix UID of each service that has a simulated Workload API client.
 pub(super) fn programs(shared: &RunContext) -> Vec<(String, u32)> {
-    let services: Vec<String> = shared.book().service_tokens.keys().take(PROGRAMS_MAX).cloned().collect();
+    let services: Vec<String> = shared.workload_record().service_tokens.keys().take(PROGRAMS_MAX).cloned().collect();
     services.into_iter().zip(FIRST_USER..).collect()
 }
 

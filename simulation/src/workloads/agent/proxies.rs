@@ -166,7 +166,7 @@ async fn send_messages(worker: &mut AgentWorker, route: &ProxyRoute, connection:
                 ConnectionQuery { source: route.source.clone(), destination: route.destination.clone(), serial: None };
             let text = format!("{} to {} through proxies: echo received", route.source, route.destination);
             shared.note(&worker.agent.host, Kind::Client, text);
-            shared.saw(Observation::Client(ClientEvent::Authorized {
+            shared.observe(Observation::Client(ClientEvent::Authorized {
                 datacenter: route.other.datacenter,
                 host: route.other.host.clone(),
                 question,

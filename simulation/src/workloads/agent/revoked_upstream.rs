@@ -116,7 +116,7 @@ async fn send(
     if has_arrived && !agent.is_asleep() && agent.woke_at() == woke_at {
         let host = agent.host.clone();
         let sent_at = sent_at.saturating_sub(REAUTHORIZE_MICROS);
-        shared.saw(Observation::Client(ClientEvent::UpstreamReached {
+        shared.observe(Observation::Client(ClientEvent::UpstreamReached {
             datacenter: agent.datacenter,
             host,
             serial: leaf.serial,

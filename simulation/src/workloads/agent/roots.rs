@@ -46,7 +46,7 @@ async fn fetch_bundle(worker: &mut AgentWorker) {
             let datacenter = worker.agent.datacenter;
             let revision = Revision(response.index.unwrap_or(u64::MAX));
             let bundle = Bundle { roots: roots.into(), fetched_at, datacenter, revision };
-            worker.shared.book().bundles.insert(worker.agent.host.clone(), bundle);
+            worker.shared.workload_record().bundles.insert(worker.agent.host.clone(), bundle);
         }
         _ => {
             let text = format!("cannot parse the trust bundle from {}: {}", worker.agent.host, response.text());

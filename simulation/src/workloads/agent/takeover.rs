@@ -11,14 +11,14 @@ use super::AgentWorker;
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 
 pub(super) async fn keep_certificate(mut worker: AgentWorker) {
-    let token = worker.shared.book().service_tokens.get("service-0").cloned();
+    let token = worker.shared.workload_record().service_tokens.get("service-0").cloned();
     worker.client.set_token(token);
     loop {
         let response = worker.fetch("/v1/agent/connect/ca/leaf/service-0").await;
         if let Some(leaf) = response.ok().filter(|response| response.is_success()).map(|response| response.json()) {
             let chain = pem::decode_certificates(leaf["CertPEM"].as_str().unwrap_or_default());
             let chain = chain.expect("the agent returned a chain that is not valid PEM");
-            worker.shared.book().takeover.certificates.insert(worker.agent.host.clone(), chain);
+            worker.shared.workload_record().takeover.certificates.insert(worker.agent.host.clone(), chain);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -45,7 +45,7 @@ async fn create_token(worker: &mut AgentWorker, servers: &mut Client, service: &
 
     let accessor = json["AccessorID"].as_str()?;
     let secret = json["SecretID"].as_str()?;
-    worker.shared.saw(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
+    worker.shared.observe(Observation::Client(ClientEvent::secret("a short-lived token", secret)));
     Some((AccessorId(accessor.parse().ok()?), secret.to_owned()))
 }
 

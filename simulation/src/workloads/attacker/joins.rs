@@ -44,7 +44,8 @@ impl Attacker {
         let name = format!("intruder-{}", self.worker.random.random_range(0..u32::MAX));
         match self.worker.random.random_range(0..4) {
             0 => {
-                let used = self.worker.shared.book().used_join_tokens.choose(&mut self.worker.random).cloned();
+                let used =
+                    self.worker.shared.workload_record().used_join_tokens.choose(&mut self.worker.random).cloned();
                 let outcome = match used {
                     Some(used) => self.try_join(&*used.secret, used.node_name.as_str()).await,
                     None => "skipped: no token is available".into(),

@@ -48,7 +48,7 @@ pub(crate) async fn present_to_agent(mut worker: AgentWorker) {
 
     loop {
         sleep(INTERVAL).await;
-        let bundle = agent.knows().and_then(|caches| caches.followed.bundle()).filter(|_| !agent.is_asleep());
+        let bundle = agent.caches().and_then(|caches| caches.followed.bundle()).filter(|_| !agent.is_asleep());
         let Some(revision) = bundle.map(|bundle| bundle.revision) else { continue };
         let verifier = Verifier { host: &agent.host, name: name.clone(), datacenter: agent.datacenter, revision };
         verifier.present(&shared, &mut worker.client, &mut worker.random).await;
@@ -60,7 +60,7 @@ pub(super) async fn watch_status(shared: Arc<RunContext>) {
     let mut worker = Worker::new(&shared, PRIMARY, ATTACKER, "status");
     loop {
         sleep(READ_INTERVAL).await;
-        let has_keys = !shared.book().stolen.keys_revoked_at(u64::MAX).is_empty();
+        let has_keys = !shared.workload_record().stolen.keys_revoked_at(u64::MAX).is_empty();
         let Some(host) = shared.oldest_leader(PRIMARY).filter(|_| has_keys) else { continue };
         let Some(index) = shared.servers[&host].context().map(|context| context.replica.state().state.index()) else {
             continue;
@@ -73,7 +73,7 @@ pub(super) async fn watch_status(shared: Arc<RunContext>) {
 
         let status =
             serde_json::from_slice(&response.body).expect("failed to parse the response of /v1/carrack/status");
-        shared.saw(Observation::Client(ClientEvent::StatusRead { index, status: Box::new(status) }));
+        shared.observe(Observation::Client(ClientEvent::StatusRead { index, status: Box::new(status) }));
     }
 }
 
@@ -89,18 +89,18 @@ struct Verifier<'a> {
 impl Verifier<'_> {
     /// Presents one stolen credential, and reports the verdict to the invariants.
     async fn present(self, shared: &RunContext, client: &mut Client, random: &mut Stream) {
-        let all = shared.book().stolen.credentials();
+        let all = shared.workload_record().stolen.credentials();
         let (leaves, keys): (Vec<_>, Vec<_>) =
             all.into_iter().partition(|credential| matches!(credential, Credential::Leaf(_)));
         let candidates = Vec::from_iter(leaves.choose(random).into_iter().chain(&keys).copied());
         let Some(credential) = candidates.choose(random).copied() else { return };
-        let Some(presentation) = shared.book().presentation(credential, shared.clock.now()) else { return };
+        let Some(presentation) = shared.workload_record().presentation(credential, shared.clock.now()) else { return };
         let chain = presentation.chains.choose(random).expect("the stolen credential has no certificate chain");
         let leaf = CertificateFacts::read(presentation.leaf.as_bytes()).expect("failed to parse the attacker's leaf");
 
         let certificates = pem::encode_certificates(std::iter::once(&presentation.leaf).chain(chain));
         let body = json!({"Target": "service-0", "ClientCertURI": leaf.uris[0], "ClientCert": certificates});
-        client.set_token(shared.book().service_tokens.get("service-0").cloned());
+        client.set_token(shared.workload_record().service_tokens.get("service-0").cloned());
         let path = "/v1/agent/connect/authorize";
         let body = Some(body);
         let response =
@@ -108,7 +108,8 @@ impl Verifier<'_> {
         let Some(response) = response.ok().filter(ApiResponse::is_success) else { return };
 
         let reason = response.json()["Reason"].as_str().unwrap_or_default().to_owned();
-        let has_had_root = shared.book().generations.was_published(self.datacenter, self.revision, &presentation.root);
+        let has_had_root =
+            shared.workload_record().generations.was_published(self.datacenter, self.revision, &presentation.root);
         // If the credential has several chains, a chain other than the rejected one might still reach a trusted root.
         let is_untrusted =
             reason.ends_with("signed by an unknown CA") && has_had_root && presentation.chains.len() == 1;
@@ -132,6 +133,6 @@ impl Verifier<'_> {
                 presentation.root,
             );
         }
-        shared.saw(Observation::Client(ClientEvent::StolenCredentialChecked { verifier, credential, verdict }));
+        shared.observe(Observation::Client(ClientEvent::StolenCredentialChecked { verifier, credential, verdict }));
     }
 }

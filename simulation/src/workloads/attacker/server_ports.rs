@@ -161,7 +161,7 @@ impl Attacker {
     }
 
     fn stolen_leaf(&mut self) -> Option<SingleCertAndKey> {
-        let leaf = self.worker.shared.book().leaves.values().choose(&mut self.worker.random).cloned()?;
+        let leaf = self.worker.shared.workload_record().leaves.values().choose(&mut self.worker.random).cloned()?;
         Some(certified_key(std::iter::once(&leaf.certificate).chain(&leaf.chain), &leaf.key))
     }
 

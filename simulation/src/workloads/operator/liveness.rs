@@ -52,7 +52,7 @@ impl LivenessChecker {
     async fn issue_without_primary(&mut self) {
         let (service, secret) = self
             .shared
-            .book()
+            .workload_record()
             .service_tokens
             .first_key_value()
             .map(|(name, secret)| (name.clone(), secret.clone()))
@@ -84,7 +84,7 @@ impl LivenessChecker {
 
             let name = datacenter_name(self.datacenter);
             self.shared.note(OPERATOR, Kind::State, format!("{name} has lost the primary, and {host} returned {text}"));
-            self.shared.book().checked_without_primary.insert(self.datacenter);
+            self.shared.workload_record().checked_without_primary.insert(self.datacenter);
             return;
         }
     }
@@ -156,7 +156,7 @@ impl LivenessChecker {
             let outcome =
                 written.as_ref().map_or_else(ToString::to_string, |response| format!("status {}", response.status));
             self.shared
-                .book()
+                .workload_record()
                 .liveness_errors
                 .insert(self.datacenter, format!("the last write to {host} returned {outcome}"));
 
@@ -167,7 +167,7 @@ impl LivenessChecker {
                 if read.is_ok_and(|response| response.json()["Name"] == name.as_str()) {
                     let text = format!("{} serves reads and writes", datacenter_name(self.datacenter));
                     self.shared.note(OPERATOR, Kind::State, text);
-                    self.shared.book().live_datacenters.insert(self.datacenter);
+                    self.shared.workload_record().live_datacenters.insert(self.datacenter);
                     return;
                 }
             }

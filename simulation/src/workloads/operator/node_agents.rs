@@ -18,7 +18,7 @@ impl Operator {
     pub(super) async fn create_node_auth_method(&mut self, datacenter: usize) -> Result<(), String> {
         let shared = self.shared.clone();
         let deadline = self.job_deadline();
-        let services = Vec::from_iter(shared.book().service_tokens.keys().cloned());
+        let services = Vec::from_iter(shared.workload_record().service_tokens.keys().cloned());
         for account in services.iter().map(String::as_str).chain([AGENT_ACCOUNT]) {
             shared.kubernetes.create_account(datacenter, account, shared.clock.micros());
         }

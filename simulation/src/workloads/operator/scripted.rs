@@ -94,7 +94,7 @@ pub(super) async fn run(operator: Operator) -> turmoil::Result {
         shared.violate(&violation.invariant, format!("{}; {}", violation.text, describe_hosts(&shared)));
     }
 
-    shared.book().takeover.is_finished = true;
+    shared.workload_record().takeover.is_finished = true;
     Ok(())
 }
 
@@ -138,7 +138,7 @@ impl ScriptedOperator {
 
     fn set_primary(&mut self, datacenter: usize) {
         self.primary = datacenter;
-        self.shared.book().takeover.primary = datacenter;
+        self.shared.workload_record().takeover.primary = datacenter;
     }
 
     fn chance(&mut self, one_in: u32) -> bool {
@@ -216,6 +216,6 @@ impl ScriptedOperator {
 
 /// Returns the newest state that a member of the datacenter has applied.
 fn state_of(shared: &RunContext, datacenter: usize) -> Result<State, String> {
-    let state = shared.book().takeover.states.get(&datacenter).cloned();
+    let state = shared.workload_record().takeover.states.get(&datacenter).cloned();
     state.ok_or_else(|| format!("datacenter {datacenter} has applied no entry"))
 }

@@ -45,7 +45,7 @@ pub(super) async fn run_case(
     let service = format!("local-{}-{number}", worker.host);
     let accessor = uuid(worker);
     let secret = uuid(worker);
-    worker.shared.saw(Observation::Client(ClientEvent::secret("a local token", &secret)));
+    worker.shared.observe(Observation::Client(ClientEvent::secret("a local token", &secret)));
     let collision = match worker.random.random_range(0..3) {
         _ if worker.datacenter == PRIMARY => TokenCollision::Nothing,
         0 => TokenCollision::Nothing,
@@ -114,7 +114,9 @@ async fn create_colliding_token(
         TokenCollision::Id => (accessor.to_owned(), uuid(worker)),
         TokenCollision::Secret | TokenCollision::Nothing => (uuid(worker), secret.to_owned()),
     };
-    worker.shared.saw(Observation::Client(ClientEvent::secret("a token that collides with a local one", &own_secret)));
+    worker
+        .shared
+        .observe(Observation::Client(ClientEvent::secret("a token that collides with a local one", &own_secret)));
 
     worker.client.set_token(worker.shared.operator_token());
     let body = json!({"AccessorID": own_accessor, "SecretID": own_secret, "Description": "like a local one"});

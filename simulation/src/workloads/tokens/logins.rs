@@ -47,7 +47,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     if let Some(token) = write(worker, "POST", "/v1/acl/login", Some(login)).await
         && let Some(secret) = token["SecretID"].as_str()
     {
-        worker.shared.saw(Observation::Client(ClientEvent::secret("the token of a login", secret)));
+        worker.shared.observe(Observation::Client(ClientEvent::secret("the token of a login", secret)));
         holder.set_token(Some(secret.to_owned()));
         request_leaf(worker, holder, &service).await;
 

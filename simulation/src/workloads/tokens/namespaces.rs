@@ -74,7 +74,7 @@ async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
     let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await else { return };
 
     let secret = token["SecretID"].as_str().unwrap_or_default();
-    worker.shared.saw(Observation::Client(ClientEvent::secret("the token of a namespace's administrator", secret)));
+    worker.shared.observe(Observation::Client(ClientEvent::secret("the token of a namespace's administrator", secret)));
     worker.client.set_token(Some(secret.to_owned()));
 
     let description = format!("{WRITTEN_BY}{own}");
@@ -90,6 +90,6 @@ async fn write_as_administrator(worker: &mut Worker, own: &str, other: &str) {
 
 fn use_token(worker: &Worker, holder: &mut Client, token: &Value) {
     let secret = token["SecretID"].as_str().unwrap_or_default();
-    worker.shared.saw(Observation::Client(ClientEvent::secret("a token of a namespace", secret)));
+    worker.shared.observe(Observation::Client(ClientEvent::secret("a token of a namespace", secret)));
     holder.set_token(Some(secret.to_owned()));
 }

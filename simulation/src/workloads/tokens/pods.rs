@@ -89,13 +89,14 @@ async fn log_in(worker: &mut Worker, service: &str, bearer_token: &str) -> Optio
 
     let token = token?;
     let secret = token["SecretID"].as_str()?.to_owned();
-    shared.saw(Observation::Client(ClientEvent::secret("the token of a pod", &secret)));
+    shared.observe(Observation::Client(ClientEvent::secret("the token of a pod", &secret)));
 
     let granted = token["ServiceIdentities"].as_array().into_iter().flatten();
     let granted = granted.filter_map(|identity| identity["ServiceName"].as_str()).map(Into::into).collect();
     let truth = shared.kubernetes.truth(worker.datacenter, bearer_token);
     let login = Login { service: service.into(), granted, truth, requested_at };
-    shared.saw(Observation::Client(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
+    shared
+        .observe(Observation::Client(ClientEvent::LoggedIn { datacenter: worker.datacenter, login: Box::new(login) }));
     Some(secret)
 }
 

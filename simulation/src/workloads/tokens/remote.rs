@@ -31,7 +31,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client) {
     let accessor = uuid(worker);
     let secret = uuid(worker);
     let chosen = ClientEvent::PrimarySecretChosen(secret.parse().expect("the token secret is not a UUID"));
-    worker.shared.saw(Observation::Client(chosen));
+    worker.shared.observe(Observation::Client(chosen));
 
     let body = json!({ "AccessorID": accessor, "SecretID": secret, "Policies": [{ "Name": "global-management" }] });
     let [create, status, own] =

@@ -24,7 +24,7 @@ pub(super) async fn run_case(worker: &mut Worker, holder: &mut Client, number: u
     if let Some(token) = write(worker, "PUT", "/v1/acl/token", Some(token)).await
         && let Some(secret) = token["SecretID"].as_str()
     {
-        worker.shared.saw(Observation::Client(ClientEvent::secret("a token with a role", secret)));
+        worker.shared.observe(Observation::Client(ClientEvent::secret("a token with a role", secret)));
         holder.set_token(Some(secret.to_owned()));
         request_leaf(worker, holder, &service).await;
 

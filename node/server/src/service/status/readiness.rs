@@ -60,7 +60,7 @@ pub fn not_ready_reasons(context: &ServerContext, state: &State) -> Vec<Problem>
 
     let now = context.replica.cluster_time();
     let staleness_max = context.halt_staleness_max;
-    if let Some(since) = context.halt_seen.observe(state.cluster().is_halted(), now) {
+    if let Some(since) = context.halt_timer.observe(state.cluster().is_halted(), now) {
         let primary = state.cluster().primary().filter(|_| state.cluster().is_primary_halted());
         let location = primary.map_or_else(String::new, |primary| {
             format!(" in the primary datacenter, {primary}, where issuance was halted")

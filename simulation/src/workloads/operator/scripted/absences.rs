@@ -96,14 +96,14 @@ impl ScriptedOperator {
                 healthy_from: Some(self.shared.clock.now()),
                 ..Program::default()
             };
-            self.shared.book().programs.by_host.insert(host.clone(), program);
+            self.shared.workload_record().programs.by_host.insert(host.clone(), program);
         }
 
         let is_ready = |program: &Program| {
             program.loaded.as_ref().is_some_and(|files| files.crls.is_some() == program.enforces_crls)
         };
         let are_ready = |shared: &RunContext| {
-            let are_ready = shared.book().programs.by_host.values().all(is_ready);
+            let are_ready = shared.workload_record().programs.by_host.values().all(is_ready);
             are_ready.then_some(()).ok_or("a program has not received its first files".into())
         };
         self.wait(healthy_programs_connect::NAME, are_ready).await
@@ -141,20 +141,22 @@ impl ScriptedOperator {
                     }
                 }
             }
-            AbsenceCause::HookFailing => self.shared.book().programs.program(host).is_hook_failing = is_absent,
+            AbsenceCause::HookFailing => {
+                self.shared.workload_record().programs.program(host).is_hook_failing = is_absent
+            }
         }
     }
 
     fn set_healthy(&self, host: &str, is_healthy: bool) {
         let healthy_from = is_healthy.then(|| self.shared.clock.now().plus(CATCH_UP));
-        self.shared.book().programs.program(host).healthy_from = healthy_from;
+        self.shared.workload_record().programs.program(host).healthy_from = healthy_from;
     }
 
     /// Waits long enough for `harm_is_reported` to detect a party that the status omits or forgets.
     async fn observe_status(&mut self) -> Outcome {
         sleep(UNREPORTED_MAX + Duration::from_secs(15)).await;
 
-        let is_harmless = self.shared.book().harms.is_empty();
+        let is_harmless = self.shared.workload_record().harms.is_empty();
         if is_harmless {
             status_clears::check(&mut self.status, PARTY_PROBLEMS, "no program is harmed").await?;
         }
@@ -169,7 +171,7 @@ impl ScriptedOperator {
         match self.operator.random.random_range(0..5) {
             0 if is_disconnected => self.dismiss_agent(agent).await,
             1 if is_disconnected => {
-                self.shared.book().programs.program(&agent.host).is_dismissed = true;
+                self.shared.workload_record().programs.program(&agent.host).is_dismissed = true;
                 self.attempt(agent.datacenter, "DELETE", &format!("/v1/carrack/agents/{}", agent.name), None).await?;
                 status_clears::check(&mut self.status, WAIT_PROBLEMS, "the agent was removed").await
             }
@@ -190,7 +192,7 @@ impl ScriptedOperator {
             json!({"DisconnectedFor": "10s"})
         };
 
-        self.shared.book().programs.program(&agent.host).is_dismissed = true;
+        self.shared.workload_record().programs.program(&agent.host).is_dismissed = true;
         let response = self.attempt(agent.datacenter, "PUT", "/v1/carrack/ca/parties/dismiss", Some(body)).await?;
         self.note(format!("dismisses {}: {} {}", agent.host, response.status, response.text()));
         self.shared.mark(CoveragePoint::PartyDismissed);
@@ -204,7 +206,7 @@ impl ScriptedOperator {
         }
 
         for agent in self.shared.agents_of(PRIMARY) {
-            self.shared.book().programs.program(&agent.host).is_dismissed = true;
+            self.shared.workload_record().programs.program(&agent.host).is_dismissed = true;
         }
         self.request(self.primary, "DELETE", "/v1/carrack/lost-servers", None).await?;
 

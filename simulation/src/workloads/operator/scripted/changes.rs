@@ -32,7 +32,8 @@ impl ScriptedOperator {
                 self.withdraw(primary, token).await?;
             }
             3 => {
-                let chain = self.shared.book().takeover.certificates.values().next().cloned().unwrap_or_default();
+                let chain =
+                    self.shared.workload_record().takeover.certificates.values().next().cloned().unwrap_or_default();
                 let Some(leaf) = chain.first().and_then(|der| CertificateFacts::read(der.as_bytes()).ok()) else {
                     return Ok(());
                 };
@@ -98,7 +99,7 @@ impl ScriptedOperator {
         };
 
         self.tokens.retain(|token| *token != subject);
-        self.shared.book().takeover.withdrawals.entry(subject.clone()).or_default();
+        self.shared.workload_record().takeover.withdrawals.entry(subject.clone()).or_default();
         let response = self.attempt(datacenter, method, &path, body).await?;
         self.note(format!("withdraws {subject:?}: {} {}", response.status, response.text()));
         Ok(())

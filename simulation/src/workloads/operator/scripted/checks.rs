@@ -147,7 +147,7 @@ impl ScriptedOperator {
         let is_merged = |problems: &[Value]| !has_problem(problems, &["handback_pending", "recovery_hold"]);
         let problems = self.wait_for_status(self.primary, COMPLETES, is_merged).await?;
 
-        let withdrawn = self.shared.book().takeover.owed();
+        let withdrawn = self.shared.workload_record().takeover.owed();
         let state = state_of(&self.shared, self.primary)?;
         // A revoked root that is active in the primary stays in the trust bundle until the operator replaces it.
         let is_reported =
@@ -185,8 +185,11 @@ impl ScriptedOperator {
         }
 
         self.check_withdrawals(true).await?;
-        self.shared.book().takeover.detached.retain(|datacenter| !self.members.contains(datacenter));
-        self.wait(harm_is_reported::NAME, |shared| shared.book().harms.find_unreported().map_or(Ok(()), Err)).await?;
+        self.shared.workload_record().takeover.detached.retain(|datacenter| !self.members.contains(datacenter));
+        self.wait(harm_is_reported::NAME, |shared| {
+            shared.workload_record().harms.find_unreported().map_or(Ok(()), Err)
+        })
+        .await?;
         self.wait(crls_converge::NAME, crls_converge::check).await
     }
 
@@ -206,7 +209,7 @@ impl ScriptedOperator {
 
         let roots = state_of(&self.shared, self.primary)?.roots().mesh().bundle();
         let anchors = Vec::from_iter(roots.iter().map(|root| &root.material.certificate));
-        let withdrawn = self.shared.book().takeover.owed();
+        let withdrawn = self.shared.workload_record().takeover.owed();
         if let Some(subject) = withdrawn.iter().find(|subject| has_forged_path(&self.shared, subject, &anchors)) {
             let text = format!("the status reports no problem, but a leaf that is forged with {subject:?} verifies");
             return Err(violation("status_reports_revoked_trust", text));
@@ -219,7 +222,7 @@ impl ScriptedOperator {
     /// Roots and issuers are checked only after `repair_mesh`, because the operator must first replace a root that is
     /// in use.
     async fn check_withdrawals(&mut self, includes_keys: bool) -> Outcome {
-        let withdrawn = self.shared.book().takeover.owed();
+        let withdrawn = self.shared.workload_record().takeover.owed();
         for (subject, datacenter) in withdrawn
             .iter()
             .flat_map(|subject| self.members.clone().into_iter().map(move |datacenter| (subject, datacenter)))

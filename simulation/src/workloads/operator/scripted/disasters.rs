@@ -39,8 +39,8 @@ impl ScriptedOperator {
         let lost = self.shared.members(datacenter);
         self.note(format!("loses {}", datacenter_name(datacenter)));
         self.stop(&lost).await;
-        self.shared.book().takeover.lose(datacenter, backup.map(|backup| &backup.state));
-        self.shared.book().crls.lose(&self.shared, datacenter, backup.map(|backup| &backup.state));
+        self.shared.workload_record().takeover.lose(datacenter, backup.map(|backup| &backup.state));
+        self.shared.workload_record().crls.lose(&self.shared, datacenter, backup.map(|backup| &backup.state));
         lost
     }
 
@@ -207,7 +207,7 @@ impl ScriptedOperator {
         }
 
         self.note(format!("promotes {name} too"));
-        self.shared.book().takeover.detached.insert(other);
+        self.shared.workload_record().takeover.detached.insert(other);
         self.backups.remove(&other);
         if let Some(token) = self.tokens.choose(&mut self.operator.random).cloned() {
             self.withdraw(other, token).await?;

@@ -52,7 +52,7 @@ impl ScriptedOperator {
 
             // A new pod gets a certificate under the new root immediately, and keeps the anchors of its deployment.
             if let Some(pod) = pods.iter_mut().choose(&mut self.operator.random).filter(|_| self.chance(2)) {
-                let anchors = self.shared.book().proxies.pods[&pod.name].anchors.clone();
+                let anchors = self.shared.workload_record().proxies.pods[&pod.name].anchors.clone();
                 self.restart_pod(pod, &anchors).await?;
             }
             self.pause(20).await;
@@ -95,7 +95,7 @@ impl ScriptedOperator {
     async fn restart_pod(&self, pod: &mut Pod, anchors: &[Der]) -> Outcome {
         pod.restart(&self.shared, anchors);
         let is_ready = |shared: &RunContext| {
-            let has_certificate = !shared.book().proxies.pods[&pod.name].chain.is_empty();
+            let has_certificate = !shared.workload_record().proxies.pods[&pod.name].chain.is_empty();
             has_certificate.then_some(()).ok_or(format!("the new pod {} gets no certificate", pod.name))
         };
         self.wait(NAME, is_ready).await
@@ -176,7 +176,7 @@ impl ScriptedOperator {
 
     /// Forces a root rotation, and checks that the status reports `mesh_cut_off` if proxies lack the new root.
     async fn force_rotation_under(&mut self, pods: &mut [Pod]) -> Outcome {
-        self.shared.book().proxies.is_emergency = true;
+        self.shared.workload_record().proxies.is_emergency = true;
         self.start_rotation().await?;
         let id = self.request(PRIMARY, "GET", "/v1/carrack/ca", None).await?["Rotation"]["ID"].as_u64();
         if let Some(id) = id {
@@ -186,7 +186,7 @@ impl ScriptedOperator {
 
         for _ in 0..5 {
             let problems = self.current_problems().await?;
-            let rejection = self.shared.book().proxies.find_rejection(self.shared.clock.now());
+            let rejection = self.shared.workload_record().proxies.find_rejection(self.shared.clock.now());
             if let Some(text) = rejection.filter(|_| !has_problem(&problems, &["mesh_cut_off"])) {
                 let text = format!("expected the problem mesh_cut_off, because {text}");
                 return Err(Violation { invariant: "cut_off_mesh_is_reported".into(), text });
@@ -207,7 +207,7 @@ impl ScriptedOperator {
 
         self.withdraw(PRIMARY, stolen[0].clone()).await?;
         self.rotate_under(pods).await?;
-        self.shared.book().proxies.is_emergency = true;
+        self.shared.workload_record().proxies.is_emergency = true;
         self.withdraw(PRIMARY, stolen[1].clone()).await?;
 
         for is_restarted in [false, true] {
@@ -221,7 +221,11 @@ impl ScriptedOperator {
             }
 
             let verifiers = Vec::from_iter(
-                self.shared.book().proxies.verifiers().map(|(name, proxy)| (name.clone(), proxy.anchors.clone())),
+                self.shared
+                    .workload_record()
+                    .proxies
+                    .verifiers()
+                    .map(|(name, proxy)| (name.clone(), proxy.anchors.clone())),
             );
             for (name, anchors) in verifiers {
                 if let Some(key) =
@@ -255,7 +259,7 @@ impl ScriptedOperator {
 
         let codes = ["mesh_cut_off", "mesh_trusts_revoked_root"];
         self.wait_for_status(PRIMARY, COMPLETES, |problems| !has_problem(problems, &codes)).await?;
-        self.shared.book().proxies.is_emergency = false;
+        self.shared.workload_record().proxies.is_emergency = false;
         Ok(())
     }
 }

@@ -108,7 +108,7 @@ impl ScriptedOperator {
     }
 
     async fn force_root_revocation(&mut self, root: KeyId) -> Outcome {
-        self.shared.book().programs.revoked_roots.insert(root);
+        self.shared.workload_record().programs.revoked_roots.insert(root);
         self.withdraw(self.primary, Subject::Root(root)).await
     }
 
@@ -123,7 +123,7 @@ impl ScriptedOperator {
         let chain = CertificateChain::new(decode("CertPEM").remove(0), decode("ChainPEM"));
 
         self.withdraw(PRIMARY, Subject::Leaf(chain.serial, chain.not_after)).await?;
-        self.shared.book().programs.revoked_leaves.push(chain);
+        self.shared.workload_record().programs.revoked_leaves.push(chain);
         Ok(())
     }
 
@@ -245,7 +245,7 @@ impl ScriptedOperator {
 
         // A certificate that its agent cannot renew keeps the root in the trust bundle.
         let is_renewed = |program: &Program| program.healthy_from.is_some() || program.is_hook_failing;
-        let is_drained = self.shared.book().programs.by_host.values().all(is_renewed);
+        let is_drained = self.shared.workload_record().programs.by_host.values().all(is_renewed);
         if !is_drained {
             return self.force_root_revocation(root).await;
         }
