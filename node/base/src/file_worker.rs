@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_blocked_call_times_out_and_affects_only_its_path_until_it_returns() {
+    async fn blocked_file_io_times_out_without_affecting_other_files() {
         let path = Path::new("blocked");
         let (unblock, unblocked) = sync_channel(1);
 

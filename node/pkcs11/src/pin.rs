@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn the_length_is_checked_only_against_a_plausible_range() {
+    fn pin_length_is_checked_only_if_the_token_reports_plausible_limits() {
         let accepted = ["123", "1234", "123456", "1234567"].map(|pin| check_length(pin, 4, 6).is_ok());
         assert_eq!(accepted, [false, true, true, false]);
         assert_eq!(check_length("user:123456", 4, 6), Ok(()));

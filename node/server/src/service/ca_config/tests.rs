@@ -132,7 +132,7 @@ fn absent_rotation_period_is_unchanged_and_zero_disables_it() {
 }
 
 #[test]
-fn force_without_cross_signing_is_accepted_at_either_level() {
+fn force_without_cross_signing_is_accepted_inside_or_beside_config() {
     for (body, without) in [
         (r#"{"Provider":"consul","Config":{}}"#, false),
         (r#"{"Provider":"consul","Config":{},"ForceWithoutCrossSigning":true}"#, true),
