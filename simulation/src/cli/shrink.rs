@@ -75,6 +75,11 @@ async fn shrink(spec: &RunSpec, save: Option<&Path>) -> anyhow::Result<bool> {
 /// Splits the fault numbers into `parts` chunks and returns the complement of each chunk. For one part, returns the
 /// empty set and both halves.
 fn candidates(numbers: &[usize], parts: usize) -> Vec<Vec<usize>> {
+    // One half of a single fault would be the same set again.
+    if numbers.len() == 1 {
+        return vec![Vec::new()];
+    }
+
     if parts == 1 {
         let half = numbers.len() / 2;
         return vec![Vec::new(), numbers[..half].to_vec(), numbers[half..].to_vec()];
@@ -126,5 +131,6 @@ mod tests {
         assert_eq!(candidates(&[1, 2, 3, 4], 2), [vec![3, 4], vec![1, 2]]);
         assert_eq!(candidates(&[1, 2, 3], 3), [vec![2, 3], vec![1, 3], vec![1, 2]]);
         assert_eq!(candidates(&[5, 6, 7], 1), [vec![], vec![5], vec![6, 7]]);
+        assert_eq!(candidates(&[5], 1), [Vec::<usize>::new()]);
     }
 }
