@@ -87,10 +87,7 @@ fn a_watch_names_a_stopped_and_a_removed_agent_and_waits_for_neither() {
     }
 
     let page = cluster.any().client().with_token(&cluster.token).read("/v1/carrack/agents?after=first");
-    assert_eq!(
-        page.expect("failed to read a page of the leaf list")[0]["NodeName"],
-        "failed to read a page of the agent list"
-    );
+    assert_eq!(page.expect("failed to read a page of the agent list")[0]["NodeName"], "second");
 
     cluster.carrack(&["agent", "remove", "first"]).expect_output();
     let rotation = rotate(&cluster, &[]);
