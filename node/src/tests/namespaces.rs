@@ -257,3 +257,12 @@ async fn invalid_or_unknown_namespaces_are_rejected_and_default_is_immutable() {
     let refused = datacenter.put("/v1/acl/token").managed().json(&unknown).expect(400).await.text;
     assert!(refused.contains("carrack namespace create"), "{refused}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delegation_for_an_invalid_namespace_name_is_a_bad_request() {
+    let datacenter = Datacenter::begin().await;
+    let path = "/v1/carrack/dns-delegation/team_a";
+
+    datacenter.get(path).managed().expect(400).await;
+    datacenter.put(path).managed().json(&json!({})).expect(400).await;
+}

@@ -16,9 +16,11 @@ const INTRODUCTION: &str = "The HTTP API of carrack's servers and agents. In a r
      ignoring case and underscores, and an unknown field is an error. Later releases may add fields to any response.";
 
 /// The media types that responses can have in addition to that of their Rust type.
-static OTHER_MEDIA_TYPES: [(&Operation, &str); 5] = [
+static OTHER_MEDIA_TYPES: [(&Operation, &str); 7] = [
     (&endpoints::LIST_ROOTS.operation, "application/pem-certificate-chain"),
     (&endpoints::LIST_AGENT_ROOTS.operation, "application/pem-certificate-chain"),
+    (&endpoints::VAULT_READ_CA_PEM.operation, "application/pem-certificate-chain"),
+    (&endpoints::VAULT_READ_CA_CHAIN.operation, "application/pem-certificate-chain"),
     (&endpoints::READ_AGENT_METRICS.operation, "application/openmetrics-text"),
     (&endpoints::READ_METRICS.operation, "application/openmetrics-text"),
     (&endpoints::SAVE_BACKUP.operation, "application/x-gzip"),

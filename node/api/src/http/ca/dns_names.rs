@@ -60,7 +60,7 @@ pub(crate) async fn change(request: RequestContext, body: ServiceNamesRequest) -
 
 /// `GET /v1/carrack/dns-delegation/<name>`
 pub(crate) async fn read_delegation(request: RequestContext) -> Reply<DnsDelegation> {
-    let namespace = parse_namespace(request.text())?;
+    let namespace = namespace_in_path(&request)?;
     let view = request.view().await?;
     authorize(&view, &namespace, OperatorRead, AclRead(&namespace))?;
 
@@ -69,8 +69,12 @@ pub(crate) async fn read_delegation(request: RequestContext) -> Reply<DnsDelegat
 
 /// `PUT /v1/carrack/dns-delegation/<name>`
 pub(crate) async fn change_delegation(request: RequestContext, body: DnsDelegationRequest) -> Reply<DnsDelegation> {
-    let namespace = parse_namespace(request.text())?;
+    let namespace = namespace_in_path(&request)?;
     let applied = NamesUpdate::for_delegation(&body, &namespace)?.commit(&request, Assigner::Operator).await?;
 
     request.json(&service_names::delegation(&applied.state, &namespace)?)
+}
+
+fn namespace_in_path(request: &RequestContext) -> Result<Name, HttpError> {
+    Name::parse_namespace(request.text()).map_err(|error| HttpError::BadRequest(error.to_string()))
 }
