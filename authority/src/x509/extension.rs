@@ -185,7 +185,7 @@ pub(crate) struct Extensions {
     pub(crate) name_constraints: Option<Vec<u8>>,
     /// Whether `nsCertType` includes a CA type.
     pub(crate) has_netscape_ca_type: bool,
-    /// The OID and criticality of each extension that is not parsed into a field of its own. Name constraints and
+    /// The OID and criticality of each extension that is not parsed into a dedicated field. Name constraints and
     /// `nsCertType` are listed here too.
     pub(crate) others: Vec<(String, bool)>,
     /// The OIDs of the critical extensions.

@@ -186,7 +186,7 @@ async fn repeated_change_waits_for_the_outcome_of_its_rotation() {
         if resumes {
             assert_eq!(response.header("x-carrack-rotation"), rotation.0.to_string());
         } else {
-            // This rotation has ended, although the previous one remains the last that can be rolled back.
+            // This rotation has finished, although the previous one remains the last that can be rolled back.
             response.assert_error("conflict", "rolled back");
             assert_eq!(response.reason(), "", "the CLI must not retry this conflict");
             let current = datacenter.get(PATH).managed().ok().await;

@@ -122,7 +122,7 @@ impl ManagedDirectory {
         }
 
         // Inode numbers can change on some file systems, where the old lock would conflict with the new one. An error
-        // means that the old directory is gone.
+        // means that the old directory was deleted.
         let _ = self.handle.unlock();
         *self = Self::open(&self.path, &self.access)?;
         Ok(())
