@@ -153,7 +153,7 @@ fn every_writing_route_declares_an_audit_action_that_the_manual_lists() {
         "permission.check",
         "policy.preview",
     ];
-    let manual = include_str!("../../../docs/operations/audit.md");
+    let manual = include_str!("../../../docs/reference/audit-log.md");
 
     for route in ROUTES.iter().filter(|route| route.method != "GET" || route.audit != AuditAction::READ) {
         let is_declared = match route.audit {
