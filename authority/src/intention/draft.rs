@@ -31,6 +31,7 @@ pub struct EntryDraft {
     /// The destination's Consul admin partition. Must be `default` or empty.
     #[serde(skip_serializing_if = "is_default")]
     pub partition: String,
+    /// The destination's intentions, one for each source. A write replaces all of them.
     pub sources: Vec<SourceDraft>,
     /// The JWT requirement for every request.
     #[serde(rename = "JWT", skip_serializing_if = "is_default")]
@@ -53,7 +54,7 @@ pub struct EntryDraft {
 pub struct SourceDraft {
     /// A service name or `*`.
     pub name: String,
-    /// `allow` or `deny`. Must be empty if `permissions` is set.
+    /// `allow` or `deny`. Must be empty if `Permissions` is set.
     #[serde(skip_serializing_if = "is_default")]
     pub action: String,
     /// The L7 rules for HTTP requests.
@@ -64,6 +65,7 @@ pub struct SourceDraft {
     /// The source's `Type` in Consul's format. Must be `consul` or empty.
     #[serde(rename = "Type")]
     pub kind: String,
+    /// A free-form note about the intention.
     #[serde(skip_serializing_if = "is_default")]
     pub description: String,
     /// The source's namespace, or `*`. Empty means the destination's namespace.
@@ -105,8 +107,11 @@ pub struct PermissionDraft {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct HttpDraft {
+    /// Matches if the normalized path, without the query string, equals this value. At most one of `PathExact`,
+    /// `PathPrefix` and `PathRegex` can be set.
     #[serde(skip_serializing_if = "is_default")]
     pub path_exact: String,
+    /// Matches if the normalized path starts with this value.
     #[serde(skip_serializing_if = "is_default")]
     pub path_prefix: String,
     /// A regular expression that must match the whole path.
@@ -124,16 +129,21 @@ pub struct HttpDraft {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct HeaderDraft {
+    /// The header's name, which is compared ignoring case.
     pub name: String,
     /// Matches if the header is present, with any value.
     #[serde(skip_serializing_if = "is_default")]
     pub present: bool,
+    /// Matches if the header's value equals this text.
     #[serde(skip_serializing_if = "is_default")]
     pub exact: String,
+    /// Matches if the header's value starts with this text.
     #[serde(skip_serializing_if = "is_default")]
     pub prefix: String,
+    /// Matches if the header's value ends with this text.
     #[serde(skip_serializing_if = "is_default")]
     pub suffix: String,
+    /// Matches if this text occurs anywhere in the header's value.
     #[serde(skip_serializing_if = "is_default")]
     pub contains: String,
     /// A regular expression that must match the whole value.
@@ -142,6 +152,7 @@ pub struct HeaderDraft {
     /// Whether to negate the match.
     #[serde(skip_serializing_if = "is_default")]
     pub invert: bool,
+    /// Whether `Exact`, `Prefix`, `Suffix` or `Contains` ignores case. It cannot be combined with `Present` or `Regex`.
     #[serde(skip_serializing_if = "is_default")]
     pub ignore_case: bool,
 }
@@ -158,6 +169,7 @@ pub struct JwtDraft {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, rename_all = "PascalCase", deny_unknown_fields)]
 pub struct JwtProviderDraft {
+    /// The name of the provider that must have verified the JWT.
     pub name: String,
     /// The claims that the JWT must contain.
     #[serde(skip_serializing_if = "is_default")]

@@ -5,11 +5,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{value::Secret, warning::Warnings};
 
+/// An ACME credential to create for external account binding (EAB).
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct AcmeCredentialRequest {
     /// The service whose identity and DNS names the credential grants, as `web` or `NAMESPACE/web`.
     pub service: Option<String>,
+    /// A free-form note about the credential.
     pub description: Option<String>,
     /// Adds the service's common name to every certificate, even if the CSR lacks it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -23,16 +25,21 @@ pub struct AcmeCredentialEntry {
     /// The EAB key ID. It is also the accessor ID of the credential's local token.
     #[serde(rename = "KeyID")]
     pub key_id: String,
+    /// The service whose identity and DNS names the credential grants, as `web` or `NAMESPACE/web`.
     pub service: String,
+    /// A free-form note about the credential.
     pub description: String,
+    /// When the credential was created, in RFC 3339 format.
     pub create_time: String,
     /// Whether every certificate gets the service's common name.
     pub include_common_name: bool,
+    /// The number of ACME accounts that are bound to the credential.
     pub accounts: usize,
     /// The number of unexpired certificates that are neither superseded nor revoked.
     pub certificates_in_use: usize,
 }
 
+/// A new credential for external account binding (EAB), with its secret key.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct NewAcmeCredential {

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct AuditServers {
+    /// The name of the responding datacenter.
     pub datacenter: String,
+    /// The names of the servers, for use in `GET /v1/carrack/audit/{server}`.
     pub servers: Vec<String>,
     /// The ID of each server, by name. Older releases omit it, and have no archive.
     #[serde(rename = "NodeIDs")]
@@ -24,6 +26,7 @@ pub struct AuditPage {
     pub lines: Vec<String>,
     /// The `cursor` parameter for the next page.
     pub cursor: String,
-    /// A page covers 1 MiB of the log, so it can be empty although this is true.
+    /// Whether the log continues after `Cursor`. A page covers 1 MiB of the log, so it can be empty although this is
+    /// true.
     pub has_more: bool,
 }

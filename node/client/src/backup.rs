@@ -9,6 +9,7 @@ use crate::warning::Warnings;
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RestoreResponse {
+    /// The datacenter in which the backup was taken.
     pub datacenter: String,
     /// The time at which the backup was taken.
     pub taken_at: String,
@@ -18,8 +19,11 @@ pub struct RestoreResponse {
     pub index: Option<u64>,
     /// The number of records that the restore creates.
     pub created: usize,
+    /// The number of records that the restore resets to their content in the backup.
     pub updated: usize,
+    /// The number of records that the restore deletes.
     pub deleted: usize,
+    /// The number of differences that the restore does not undo.
     pub skipped: usize,
     /// Up to 10,000 of the differences.
     pub differences: Vec<DifferenceEntry>,
@@ -31,7 +35,9 @@ pub struct RestoreResponse {
 pub struct DifferenceEntry {
     /// `create`, `update`, `delete` or `skip`.
     pub action: String,
+    /// The type of the record, such as `policy`, `intention` or `auth method`.
     pub kind: String,
+    /// A human-readable name that identifies the record.
     pub name: String,
     /// The reason for a skip, or a side effect of the change.
     pub note: Option<String>,
@@ -51,6 +57,7 @@ pub struct RecoveryKeyResponse {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct PromotionResponse {
+    /// The responding datacenter, which the promotion makes the primary.
     pub datacenter: String,
     /// The primary that this datacenter replaces.
     pub former_primary: String,
@@ -61,7 +68,7 @@ pub struct PromotionResponse {
     pub promoted: bool,
     /// In a plan, the time until which every table was in sync with the primary. Otherwise `null`.
     pub replicated_until: Option<String>,
-    /// The time of the last message from the former primary. `None` once the datacenter is promoted.
+    /// The time of the last message from the former primary. `null` once the datacenter is promoted.
     pub last_contact: Option<String>,
     /// Whether the plan cannot be carried out yet, because a server of the primary responds.
     #[serde(default)]
@@ -85,6 +92,7 @@ pub struct PromotionResponse {
     pub warnings: Warnings,
 }
 
+/// The recovery keys to which carrack encrypts the secrets in backups.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RecoveryKeyRequest {
@@ -92,6 +100,7 @@ pub struct RecoveryKeyRequest {
     pub recipients: Vec<String>,
 }
 
+/// The options for promoting a secondary datacenter after the primary is lost.
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PromotionRequest {

@@ -9,6 +9,7 @@ use crate::value::{GoDuration, Secret, is_default};
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 pub struct EmptyRequest {}
 
+/// A request for a one-time token with which a server or an agent joins.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JoinTokenRequest {
@@ -25,7 +26,9 @@ pub struct JoinTokenRequest {
 pub struct JoinToken {
     /// The token. It cannot be read again, because the servers store only its hash.
     pub token: Secret,
+    /// The name under which the server or agent joins.
     pub node_name: String,
+    /// When the token expires, in RFC 3339 format.
     pub expires_at: String,
     /// The command line that joins with the token.
     pub command: Secret,
@@ -34,10 +37,13 @@ pub struct JoinToken {
     pub warning: Option<String>,
 }
 
+/// The result of a transfer of Raft leadership.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LeadershipTransfer {
+    /// Always `true`, because a failed transfer has an error status.
     pub success: bool,
+    /// The name of the leader after the transfer.
     pub leader: String,
 }
 
@@ -55,14 +61,18 @@ pub struct Activity {
     pub denied_requests: Vec<u64>,
 }
 
+/// A link that signs in to the web UI once.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct SignInLink {
+    /// The value to send as `Link` to `POST /v1/carrack/ui/sign-in`.
     #[serde(rename = "ID")]
     pub id: String,
+    /// When the link expires, in RFC 3339 format. A link is valid for 15 minutes.
     pub expires_at: String,
 }
 
+/// A sign-in to the web UI, to be recorded in the audit log.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct SignInRequest {
@@ -70,10 +80,13 @@ pub struct SignInRequest {
     pub link: Option<String>,
 }
 
+/// An agent that has joined the datacenter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct AgentEntry {
+    /// The name under which the agent joined.
     pub node_name: String,
+    /// When the agent joined, in RFC 3339 format.
     pub joined_at: String,
     /// Whether the agent is connected to the responding server. Each agent connects to only one server.
     pub connected_here: bool,
@@ -106,45 +119,64 @@ pub struct ClockStatus {
     pub servers: Vec<ServerClockEntry>,
 }
 
+/// The reading of one server's clock.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerClockEntry {
+    /// The server's name, which is unique in its datacenter.
     pub node_name: String,
+    /// The time on the server's own clock, in RFC 3339 format.
     pub time: String,
     /// Whether the clock differs from the majority by more than 5 seconds.
     pub is_wrong: bool,
 }
 
+/// A one-time token that has not been used yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UnusedTokenEntry {
+    /// The ID with which the token can be revoked. It cannot be used to join.
     #[serde(rename = "ID")]
     pub id: String,
     /// `join`, `agent` or `federation`.
     pub kind: String,
     /// The server, agent or datacenter that the token admits.
     pub name: String,
+    /// When the token expires, in RFC 3339 format.
     pub expires_at: String,
+    /// The Raft index at which the token was created.
     pub create_index: u64,
 }
 
+/// The members of the Raft cluster, in Consul's format.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RaftConfiguration {
+    /// The voters and the learners.
     pub servers: Vec<RaftServer>,
+    /// The last Raft index that the responding server has applied.
     pub index: u64,
 }
 
+/// A member of the Raft cluster, in Consul's format.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RaftServer {
+    /// The server's node ID, as a decimal string.
     #[serde(rename = "ID")]
     pub id: String,
+    /// The server's node name.
     pub node: String,
+    /// The server's Raft address, as `HOST:PORT`.
     pub address: String,
+    /// Whether the responding server knows this server as the leader.
     pub leader: bool,
+    /// Always `3`, for compatibility with Consul.
     pub protocol_version: String,
+    /// Whether the server counts toward the quorum.
     pub voter: bool,
+    /// The index of the server's last log entry, or `null` if it is unknown. Only the leader knows this for other
+    /// servers.
     pub last_index: Option<u64>,
 }
 
@@ -154,5 +186,6 @@ pub struct RaftServer {
 pub struct UiLink {
     /// The link's path. The server does not know the address at which the user reaches it.
     pub path: String,
+    /// When the link expires, in RFC 3339 format.
     pub expires_at: String,
 }

@@ -16,6 +16,7 @@ pub struct FederationResponse {
     pub datacenter: String,
     /// The name of the primary datacenter.
     pub primary: String,
+    /// The host part of the SPIFFE IDs that the CA issues. All datacenters share it.
     pub trust_domain: String,
     /// The UUID of the responding datacenter's Raft cluster.
     #[serde(default)]
@@ -36,7 +37,9 @@ pub struct FederationResponse {
 #[derive(Default, Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct DatacenterEntry {
+    /// The datacenter's name, as in `?dc=`.
     pub name: String,
+    /// The UUID of the datacenter's Raft cluster.
     #[serde(default)]
     pub cluster_id: String,
     /// Whether the datacenter is the primary.
@@ -50,7 +53,7 @@ pub struct DatacenterEntry {
     pub known_since: String,
     /// The last contact with the datacenter. `null` between two secondaries, which exchange no reports.
     pub last_contact: Option<String>,
-    /// The age of `last_contact`.
+    /// The number of seconds since `LastContact`, or `null` if that is `null`.
     pub last_contact_seconds_ago: Option<u64>,
     /// In the primary, the number of unexpired issuers signed for the datacenter.
     pub issuers: Option<usize>,
@@ -72,8 +75,11 @@ pub struct DatacenterEntry {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct WithheldCounts {
+    /// The number of withheld records in the table of ACL policies and roles.
     pub policies: usize,
+    /// The number of withheld global tokens.
     pub tokens: usize,
+    /// The number of withheld intentions.
     pub intentions: usize,
 }
 
@@ -86,7 +92,7 @@ pub struct SecondaryEntry {
     /// The time until which this datacenter can issue without the primary. It is the expiry of its last live issuer, or
     /// the end of `ca.halt_staleness_max` if that comes first.
     pub issues_until: Option<String>,
-    /// The number of seconds until `issues_until`.
+    /// The number of seconds until `IssuesUntil`.
     #[serde(default)]
     pub issues_for_seconds: u64,
     /// How long global tokens are accepted after the last contact with the primary.
@@ -175,10 +181,13 @@ pub enum StreamErrorKind {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct UnsignedIssuer {
+    /// The server's name, which is unique in its datacenter.
     pub node_name: String,
+    /// The error from the last attempt to have the issuer signed.
     pub reason: String,
 }
 
+/// A request for a one-time token with which a secondary datacenter joins.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct FederationTokenRequest {
@@ -197,12 +206,15 @@ pub struct FederationTokenRequest {
     pub no_promotion: bool,
 }
 
+/// A one-time token with which a secondary datacenter joins.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct FederationToken {
     /// The token. It cannot be read again, because the servers store only its hash.
     pub token: Secret,
+    /// The name of the datacenter that the token admits.
     pub datacenter: String,
+    /// When the token expires, in RFC 3339 format.
     pub expires_at: String,
     /// The command that joins the new datacenter with the token.
     pub command: Secret,
@@ -210,6 +222,7 @@ pub struct FederationToken {
     pub promotion: PromotionPolicy,
 }
 
+/// The secondaries that have and have not applied a change by the primary.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ConfirmationResponse {
@@ -221,13 +234,17 @@ pub struct ConfirmationResponse {
     pub halted: Vec<String>,
 }
 
+/// A secondary that has not confirmed a change.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UnconfirmedDatacenter {
+    /// The datacenter's name, as in `?dc=`.
     pub name: String,
+    /// The primary's last contact with the datacenter, in RFC 3339 format. `null` if none is known.
     pub last_contact: Option<String>,
 }
 
+/// Forbids or allows the promotion of a secondary datacenter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PromotionPolicyRequest {
@@ -235,7 +252,7 @@ pub struct PromotionPolicyRequest {
     pub no_promotion: Option<bool>,
 }
 
-// A doc comment would become the description of each response that includes these fields.
+/// The policy on promoting a datacenter to be the primary.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PromotionPolicy {

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The report of an import from Consul, or of its plan.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImportReport {
-    /// `false` for a plan
+    /// Whether the import was carried out. `false` for a plan.
     pub applied: bool,
-    /// The status of Consul's root in carrack: `missing`, `pending`, `active` or `retired`
+    /// The status of Consul's active root in carrack.
     pub root: RootStatus,
-    /// `Create`, `Update`, `Delete`, `Unchanged` and `Skip`, for each kind of object
+    /// The numbers of objects for each kind, such as `policy` or `token`.
     pub counts: BTreeMap<String, ImportCounts>,
     /// The problems that stop the import.
     pub conflicts: Vec<Finding>,
@@ -20,7 +21,7 @@ pub struct ImportReport {
     pub losses: Vec<Finding>,
     /// The objects from an earlier import that are updated or deleted.
     pub changes: Vec<Finding>,
-    /// A list of messages
+    /// Human-readable descriptions of the problems that do not stop the import.
     pub warnings: Vec<String>,
 }
 
@@ -38,21 +39,31 @@ pub enum RootStatus {
     Retired,
 }
 
+/// The effect of an import on one kind of object.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImportCounts {
+    /// The number of objects that are new to carrack.
     pub create: u64,
+    /// The number of existing objects that the import changes.
     pub update: u64,
+    /// The number of objects from an earlier import that this import deletes.
     pub delete: u64,
+    /// The number of objects that already match Consul's.
     pub unchanged: u64,
+    /// The number of Consul's objects that are not imported.
     pub skip: u64,
 }
 
+/// A conflict, loss or change that an import reports for one object.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct Finding {
+    /// The type of the object, such as `policy`, `token` or `intention`.
     pub kind: String,
+    /// A human-readable name that identifies the object.
     pub name: String,
+    /// A human-readable description of the problem or the change.
     pub reason: String,
     /// The fields that an update changes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -70,6 +81,7 @@ impl Finding {
     }
 }
 
+/// A datacenter's record of its imports from Consul.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct MigrationStatus {
@@ -92,9 +104,12 @@ pub struct FinishedImport {
     pub unreached_datacenters: Vec<UnreachedSecondary>,
 }
 
+/// A secondary whose `LeafCertTTL` in Consul is unknown.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UnreachedSecondary {
+    /// The datacenter's name, as in `?dc=`.
     pub datacenter: String,
+    /// A human-readable explanation of why the value could not be read.
     pub reason: String,
 }

@@ -20,20 +20,26 @@ pub struct IntentionRequest {
     /// The ID that Consul's deprecated ID-based API assigns.
     #[serde(rename = "ID")]
     pub id: Option<String>,
+    /// The service that accepts the connections, or `*`. An update by ID cannot change it.
     pub destination_name: Option<String>,
+    /// The destination's namespace, or `*`. Default: the request's namespace.
     #[serde(rename = "DestinationNS")]
     pub destination_namespace: Option<String>,
+    /// The service that opens the connections, a SPIFFE ID, or `*`.
     pub source_name: String,
+    /// The namespace of `SourceName`, or `*` for all namespaces.
     #[serde(rename = "SourceNS")]
     pub source_namespace: String,
     /// `allow` or `deny`. It must be empty if `Permissions` is set.
     pub action: String,
     /// `consul`, or empty.
     pub source_type: String,
+    /// A free-form note about the intention.
     pub description: String,
     /// The L7 rules. As in Consul, their values are converted to the type of their field.
     #[schemars(with = "Vec<PermissionDraft>")]
     pub permissions: Vec<Value>,
+    /// User-defined metadata, which does not affect authorization.
     #[schemars(with = "Option<BTreeMap<String, String>>")]
     pub meta: Value,
     pub source_partition: Unsupported,
@@ -61,11 +67,14 @@ pub struct ConnectionRequest {
     /// Required. The client's SPIFFE ID.
     #[serde(rename = "ClientCertURI")]
     pub client_id: Option<String>,
+    /// The hexadecimal serial number to check for revocation. Default: the serial number of `ClientCert`, if that is
+    /// set.
     pub client_cert_serial: Option<String>,
     /// The client's certificate chain in PEM format.
     pub client_cert: Option<String>,
     /// `default`, or empty.
     pub partition: Option<String>,
+    /// The target's namespace. Default: the request's namespace.
     pub namespace: Option<String>,
 }
 
@@ -81,35 +90,54 @@ pub enum EntryDeletion {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IntentionEntry {
+    /// The intention's UUID. Omitted unless it was created through Consul's deprecated ID-based API.
     #[serde(rename = "ID", skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// A free-form note about the intention. Omitted if it is empty.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub description: String,
+    /// The namespace of `SourceName`, or `*` for all namespaces.
     #[serde(rename = "SourceNS")]
     pub source_namespace: String,
+    /// The service that opens the connections, a SPIFFE ID, or `*`.
     pub source_name: String,
+    /// The namespace of `DestinationName`, or `*` for all namespaces.
     #[serde(rename = "DestinationNS")]
     pub destination_namespace: String,
+    /// The service that accepts the connections, or `*`.
     pub destination_name: String,
+    /// Always `consul`.
     pub source_type: String,
+    /// `allow` or `deny`. Omitted if the intention has `Permissions`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub action: Option<String>,
+    /// The L7 rules, of which the first match decides a request. Omitted if the intention has an `Action`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub permissions: Vec<PermissionDraft>,
+    /// The JWT requirement for every request. Omitted if there is none.
     #[serde(rename = "JWT", skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtDraft>,
+    /// User-defined metadata. Omitted if it is empty.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub meta: BTreeMap<String, String>,
+    /// A rank from 1 to 9. Among the matching intentions, the highest rank decides. A more specific destination ranks
+    /// higher, followed by a more specific source.
     pub precedence: u8,
+    /// When the intention was created, in RFC 3339 format.
     pub created_at: String,
+    /// When the intention was last changed, in RFC 3339 format.
     pub updated_at: String,
+    /// The Raft index at which the intention was created.
     pub create_index: u64,
+    /// The Raft index at which the intention was last changed.
     pub modify_index: u64,
 }
 
+/// The result of a write through Consul's deprecated ID-based API.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct IntentionIdResponse {
+    /// The intention's UUID, for use in `/v1/connect/intentions/{id}`.
     #[serde(rename = "ID")]
     pub id: String,
 }
@@ -120,6 +148,7 @@ pub struct IntentionIdResponse {
 pub struct TrafficEdge {
     /// The client's service name, or its SPIFFE ID if it is not a service in this trust domain.
     pub source: String,
+    /// The service that received the traffic, as `web` or `NAMESPACE/web`.
     pub destination: String,
     /// The client's SPIFFE ID.
     #[serde(rename = "SourceID")]
@@ -142,9 +171,11 @@ pub struct TrafficEdge {
     pub by_default: bool,
 }
 
+/// The result of checking a source and a destination against the intentions.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CheckResponse {
+    /// Whether the source may connect to the destination.
     pub allowed: bool,
 }
 
@@ -152,6 +183,7 @@ pub struct CheckResponse {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ExplainResponse {
+    /// Whether the connection or request would be allowed.
     pub allowed: bool,
     /// The reason, in Consul's wording.
     pub reason: String,
@@ -173,11 +205,13 @@ pub struct ExplainResponse {
     pub similar_source: Option<String>,
 }
 
-/// The response body, in Consul's format.
+/// The authorization decision for a connection, in Consul's format.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct AuthorizeResponse {
+    /// Whether the target should accept the connection.
     pub authorized: bool,
+    /// A human-readable explanation, such as the intention that matched.
     pub reason: String,
 }
 

@@ -9,7 +9,9 @@ use super::federation::SecondaryEntry;
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct StatusResponse {
+    /// The name of the responding datacenter.
     pub datacenter: String,
+    /// The host part of the SPIFFE IDs that the CA issues. All datacenters share it.
     pub trust_domain: String,
     /// The UUID of the Raft cluster.
     #[serde(default)]
@@ -73,6 +75,7 @@ pub struct StatusResponse {
     pub secondary: Option<SecondaryEntry>,
     /// The progress of distributing the trust bundle to agents.
     pub bundle: Option<BundleStatus>,
+    /// A summary of the roots and issuers. `GET /v1/carrack/ca` has the details.
     pub ca: Option<CaSummary>,
     /// Human-readable problems that need an operator's attention. Empty if the server detects none.
     #[serde(default)]
@@ -82,11 +85,13 @@ pub struct StatusResponse {
     pub problem_details: Vec<ProblemEntry>,
 }
 
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct ProblemEntry {
     /// The stable code, which names a section of the troubleshooting page.
     pub code: String,
+    /// A human-readable description of the problem. Programs should use `Code` instead.
     pub message: String,
 }
 
@@ -94,7 +99,9 @@ pub struct ProblemEntry {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct LeaderEntry {
+    /// The server's Raft node ID.
     pub node_id: u64,
+    /// The server's name, which is unique in its datacenter.
     pub node_name: String,
 }
 
@@ -112,6 +119,7 @@ pub struct BundleStatus {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct BundleAcknowledgementEntry {
+    /// The server's name, which is unique in its datacenter.
     pub node_name: String,
     /// The newest bundle revision that the server's agents have acknowledged.
     pub acknowledged: Option<u64>,
@@ -130,12 +138,15 @@ pub struct BundleAcknowledgementEntry {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct CaSummary {
-    /// Whether there is an active root and an issuer.
+    /// Whether there is an active root.
     #[serde(default)]
     pub initialized: bool,
+    /// The key ID of the root under which new certificates are issued, or `null` if there is none yet.
     pub active_root_id: Option<String>,
+    /// The roots in the trust bundle.
     #[serde(default)]
     pub roots: Vec<RootSummary>,
+    /// This datacenter's issuers: the intermediate CAs with which its servers sign certificates.
     #[serde(default)]
     pub issuers: Vec<IssuerSummary>,
     /// The error of a background task that is failing on this server.
@@ -146,6 +157,7 @@ pub struct CaSummary {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RootSummary {
+    /// The root's key ID.
     pub id: String,
     /// `prepared`, `active` or `retired`.
     #[serde(default)]
@@ -159,6 +171,7 @@ pub struct RootSummary {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuerSummary {
+    /// The issuer's key ID.
     pub id: String,
     /// The server that holds the issuer's key.
     #[serde(default)]
@@ -166,6 +179,7 @@ pub struct IssuerSummary {
     /// The root that signed the issuer.
     #[serde(default)]
     pub root_id: String,
+    /// The start of the issuer's validity period, in RFC 3339 format.
     #[serde(default)]
     pub not_before: String,
     /// The expiry time.
@@ -180,11 +194,14 @@ pub struct IssuerSummary {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct MemberEntry {
+    /// The server's Raft node ID.
     pub node_id: u64,
+    /// The server's name, which is unique in its datacenter.
     pub node_name: String,
     /// The address at which other servers connect for Raft.
     #[serde(default)]
     pub raft_address: String,
+    /// The address at which agents connect, as `HOST:PORT`.
     #[serde(default)]
     pub grpc_address: String,
     /// `leader`, `follower`, `learner` or `unknown`.
@@ -224,7 +241,7 @@ pub struct SnapshotTransfer {
     pub last_index: u64,
     /// The bytes transferred so far.
     pub bytes: u64,
-    /// `null` on the receiver.
+    /// The size of the snapshot in bytes. `null` on the receiver.
     pub bytes_total: Option<u64>,
     /// The elapsed time.
     pub seconds: u64,
@@ -240,7 +257,7 @@ pub struct UpgradeStatus {
     pub newest_feature_level: u32,
     /// Whether the feature level can be raised now.
     pub can_finish: bool,
-    /// The servers that do not support `newest_feature_level`.
+    /// The servers that do not support `NewestFeatureLevel`.
     #[serde(default)]
     pub older_servers: Vec<OlderServer>,
 }
@@ -249,6 +266,7 @@ pub struct UpgradeStatus {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct OlderServer {
+    /// The server's name, which is unique in its datacenter.
     pub node_name: String,
     /// The highest feature level that the server supports.
     pub feature_level: u32,

@@ -26,6 +26,9 @@ pub struct SwitchoverStatus {
     pub awaited: Vec<String>,
 }
 
+/// A step of the old primary. `plan` only checks the switchover, and `freeze` stops changes to the replicated data.
+/// `fence` gives up the primary role once the target has all writes. `abandon` lifts the freeze, unless the primary is
+/// fenced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum PrimaryStep {
@@ -48,6 +51,8 @@ pub struct PrimaryStepRequest {
     pub backup_index: u64,
 }
 
+/// A step of the new primary. `plan` only checks the switchover, `verify` records that the datacenter is ready to take
+/// over, and `promote` makes it the primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TargetStep {

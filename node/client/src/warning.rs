@@ -30,10 +30,13 @@ pub enum WarningCode {
     Other,
 }
 
+/// A warning about a request that is allowed but may be harmful.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct Warning {
+    /// The cause of the warning, as a value that programs can compare.
     pub code: WarningCode,
+    /// The human-readable text, which also appears in `Warnings`.
     pub message: String,
     /// Whether an interactive client should require the user's confirmation before it sends the request.
     pub needs_confirmation: bool,

@@ -1,26 +1,31 @@
-//! The OpenAPI description, and the tables of `docs/reference/carrack-api.md` that are generated from it.
+//! The OpenAPI description, and the parts of the manual that are generated from it: the route tables of
+//! `docs/reference/carrack-api.md`, and the pages in `docs/reference/schemas/`.
 
-use std::{collections::BTreeSet, fmt::Write as _};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt::Write as _,
+    path::Path,
+};
 
 use carrack_api::http::openapi;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::manual_tables::{expect_tables, prose};
 
-/// The page's sections, in order. A type is described in the first section that uses it.
-const TAGS: [&str; 12] = [
-    "status",
-    "servers",
-    "datacenters",
-    "certificates",
-    "revocation",
-    "rotation",
-    "trust",
-    "intentions",
-    "access",
-    "logins",
-    "backups",
-    "audit",
+/// The tag and the heading of each section of the API reference, in order. Each section has a schema page.
+const SECTIONS: [(&str, &str); 12] = [
+    ("status", "Status"),
+    ("servers", "Servers and agents"),
+    ("datacenters", "Datacenters"),
+    ("certificates", "Certificates"),
+    ("revocation", "Revocation"),
+    ("rotation", "Roots and rotation"),
+    ("trust", "JWT-SVIDs and trust bundles"),
+    ("intentions", "Intentions"),
+    ("access", "Access control"),
+    ("logins", "Logins"),
+    ("backups", "Backups and imports"),
+    ("audit", "Audit log"),
 ];
 /// The parameters that the page describes once, under its conventions.
 const COMMON_PARAMETERS: [&str; 7] = ["dc", "stale", "ns", "filter", "index", "wait", "server"];
@@ -44,24 +49,44 @@ fn operations(document: &Value) -> impl Iterator<Item = (String, &Value)> {
     })
 }
 
-/// Formats the type of a schema, and adds the schemas that it refers to to `used`.
-fn type_name(schema: &Value, used: &mut Vec<String>) -> String {
+/// Assigns each named type to the schema page of the first section that links to it.
+#[derive(Default)]
+struct TypeIndex {
+    /// The tag of the section that is being generated.
+    current_tag: &'static str,
+    tags_by_type: BTreeMap<String, &'static str>,
+    /// The types that the current section's schema page has yet to describe.
+    pending: VecDeque<String>,
+}
+
+impl TypeIndex {
+    /// Returns a link to a type. `directory` is the path from the linking page to the schema pages.
+    fn link(&mut self, name: &str, directory: &str) -> String {
+        let tag = self.tags_by_type.entry(name.to_owned()).or_insert_with(|| {
+            self.pending.push_back(name.to_owned());
+            self.current_tag
+        });
+        format!("[{name}]({directory}{tag}.md#{})", name.to_lowercase())
+    }
+}
+
+/// Formats the type of a schema, with links to the schema pages in `directory`.
+fn type_name(schema: &Value, directory: &str, types: &mut TypeIndex) -> String {
     if let Some((_, name)) = text(&schema["$ref"]).rsplit_once('/') {
-        used.push(name.into());
-        return format!("[{name}](#{})", name.to_lowercase());
+        return types.link(name, directory);
     }
 
     let names: Vec<String> = match &schema["type"] {
         Value::Null => items(&schema["anyOf"])
             .iter()
-            .map(|variant| if variant["type"] == "null" { "null".into() } else { type_name(variant, used) })
+            .map(|variant| if variant["type"] == "null" { "null".into() } else { type_name(variant, directory, types) })
             .collect(),
         kinds => {
             let kinds = kinds.as_array().map_or(std::slice::from_ref(kinds), Vec::as_slice);
             let name = |kind| match text(kind) {
-                "array" => format!("list of {}", type_name(&schema["items"], used)),
+                "array" => format!("list of {}", type_name(&schema["items"], directory, types)),
                 "object" if schema["additionalProperties"].is_object() => {
-                    format!("map of {}", type_name(&schema["additionalProperties"], used))
+                    format!("map of {}", type_name(&schema["additionalProperties"], directory, types))
                 }
                 "string" if schema["format"] == "binary" => "file".into(),
                 kind => kind.into(),
@@ -79,7 +104,7 @@ fn type_name(schema: &Value, used: &mut Vec<String>) -> String {
     name + if null.is_empty() { "" } else { "?" }
 }
 
-fn route_row(route: &str, operation: &Value, used: &mut Vec<String>) -> String {
+fn route_row(route: &str, operation: &Value, types: &mut TypeIndex) -> String {
     let permissions = Vec::from_iter(
         items(&operation["x-carrack-permissions"]).iter().map(|permission| format!("`{}`", text(permission))),
     );
@@ -93,7 +118,7 @@ fn route_row(route: &str, operation: &Value, used: &mut Vec<String>) -> String {
         let schema = entries(&body["content"]).next().map(|(_, content)| &content["schema"]);
         schema
             .filter(|schema| !text(&schema["$ref"]).ends_with("/EmptyRequest"))
-            .map(|schema| type_name(schema, used))
+            .map(|schema| type_name(schema, "schemas/", types))
             .unwrap_or_default()
     });
 
@@ -113,8 +138,8 @@ fn route_row(route: &str, operation: &Value, used: &mut Vec<String>) -> String {
     )
 }
 
-fn type_table(name: &str, schema: &Value, is_request: bool, used: &mut Vec<String>) -> String {
-    let mut table = format!("\n### {name}\n\n");
+fn type_table(name: &str, schema: &Value, is_request: bool, types: &mut TypeIndex) -> String {
+    let mut table = format!("\n## {name}\n\n");
     if let Some(description) = schema["description"].as_str() {
         writeln!(table, "{description}\n").unwrap();
     }
@@ -137,7 +162,7 @@ fn type_table(name: &str, schema: &Value, is_request: bool, used: &mut Vec<Strin
     fields.sort_by_key(|(field, _)| position(field).unwrap_or(usize::MAX));
 
     let rows = fields.into_iter().map(|(field, property)| {
-        let kind = type_name(property, used);
+        let kind = type_name(property, "", types);
         let is_optional = !is_request && (position(field).is_none() || kind.ends_with('?'));
         (
             format!("`{field}`"),
@@ -153,15 +178,14 @@ fn type_table(name: &str, schema: &Value, is_request: bool, used: &mut Vec<Strin
     table
 }
 
-fn section(document: &Value, tag: &str, described: &mut BTreeSet<String>) -> String {
+fn route_tables(document: &Value, tag: &str, types: &mut TypeIndex) -> String {
     let mut routes = String::from("| route | permission | request | response | description |\n|---|---|---|---|---|\n");
     let mut parameters = String::new();
-    let mut used = Vec::new();
 
     for (route, operation) in
         operations(document).filter(|(route, operation)| route.contains(" /v1/carrack/") && operation["tags"][0] == tag)
     {
-        routes += &route_row(&route, operation, &mut used);
+        routes += &route_row(&route, operation, types);
 
         let is_own =
             |parameter: &&Value| parameter["in"] == "query" && !COMMON_PARAMETERS.contains(&text(&parameter["name"]));
@@ -180,26 +204,84 @@ fn section(document: &Value, tag: &str, described: &mut BTreeSet<String>) -> Str
         write!(routes, "\n| route | query parameter | description |\n|---|---|---|\n{parameters}").unwrap();
     }
 
-    while !used.is_empty() {
-        let name = used.remove(0);
-        if described.insert(name.clone()) {
-            let is_request = ["Request", "Options", "Input"].iter().any(|end| name.ends_with(end));
-            routes += &type_table(&name, &document["components"]["schemas"][&name], is_request, &mut used);
+    routes
+}
+
+/// Describes the pending types, and the types that they are the first to use.
+fn schema_page(document: &Value, heading: &str, types: &mut TypeIndex) -> String {
+    assert!(!types.pending.is_empty(), "the schema page for {heading} would be empty");
+
+    let anchor = heading.to_lowercase().replace(' ', "-");
+    let mut page = format!(
+        "# API schemas: {heading}\n\n\
+         This page is generated from the OpenAPI description. It lists the types of the routes under \
+         [{heading}](../carrack-api.md#{anchor}).\n\
+         A type followed by `?` can be `null` or omitted. The [conventions](../carrack-api.md#conventions) give the \
+         formats of times, durations and IDs.\n"
+    );
+
+    while let Some(name) = types.pending.pop_front() {
+        let is_request = ["Request", "Options", "Input"].iter().any(|end| name.ends_with(end));
+        page += &type_table(&name, &document["components"]["schemas"][&name], is_request, types);
+    }
+    page
+}
+
+/// Returns the locations of the properties and named schemas that have no description, at any depth of `value`.
+fn missing_descriptions(value: &Value, location: &str) -> Vec<String> {
+    let needs_descriptions = location.ends_with("/properties") || location == "/components/schemas";
+    let mut missing = Vec::new();
+
+    for (name, child) in entries(value) {
+        let child_location = format!("{location}/{name}");
+        missing.extend(missing_descriptions(child, &child_location));
+        if needs_descriptions && text(&child["description"]).trim().is_empty() {
+            missing.push(child_location);
         }
     }
 
-    routes
+    for (index, item) in items(value).iter().enumerate() {
+        missing.extend(missing_descriptions(item, &format!("{location}/{index}")));
+    }
+    missing
 }
 
 #[test]
 fn the_api_reference_matches_the_description() {
     let document = openapi::document();
-    let mut described = BTreeSet::new();
     for (route, operation) in operations(&document).filter(|(route, _)| route.contains(" /v1/carrack/")) {
-        assert!(TAGS.contains(&text(&operation["tags"][0])), "the page has no section for {route}");
+        assert!(SECTIONS.iter().any(|(tag, _)| operation["tags"][0] == *tag), "the page has no section for {route}");
     }
 
-    expect_tables("reference/carrack-api.md", &TAGS.map(|tag| (tag, section(&document, tag, &mut described))));
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/schemas");
+    let mut types = TypeIndex::default();
+    let mut tables = Vec::new();
+    for (tag, heading) in SECTIONS {
+        types.current_tag = tag;
+        tables.push((tag, route_tables(&document, tag, &mut types)));
+
+        let path = directory.join(format!("{tag}.md"));
+        expect_test::expect_file![path].assert_eq(&schema_page(&document, heading, &mut types));
+    }
+
+    expect_tables("reference/carrack-api.md", &tables);
+}
+
+#[test]
+fn every_property_and_named_schema_has_a_description() {
+    let missing = missing_descriptions(&openapi::document(), "");
+    assert!(missing.is_empty(), "add a doc comment to the Rust field or type of:\n{}", missing.join("\n"));
+}
+
+#[test]
+fn missing_descriptions_are_found_in_nested_schemas() {
+    let variant = json!({ "properties": { "ID": { "description": "A UUID." }, "Meta": true } });
+    let document = json!({ "components": { "schemas": { "Token": { "anyOf": [variant] } } } });
+
+    assert_eq!(
+        missing_descriptions(&document, ""),
+        ["/components/schemas/Token/anyOf/0/properties/Meta", "/components/schemas/Token"]
+    );
 }
 
 #[test]

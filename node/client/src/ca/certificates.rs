@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::value::{GoDuration, Secret};
 
+/// A request for a certificate whose private key the client holds.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct SignRequest {
@@ -19,6 +20,7 @@ pub struct SignRequest {
     pub ttl: GoDuration,
 }
 
+/// Halts or resumes certificate issuance.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct HaltRequest {
@@ -26,6 +28,7 @@ pub struct HaltRequest {
     pub halted: Option<bool>,
 }
 
+/// A change to the names, addresses or lifetime of a service's certificates.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceNamesRequest {
@@ -51,27 +54,37 @@ pub struct ServiceNamesRequest {
     pub take_over: bool,
 }
 
-/// A certificate with its private key, in Consul's format. No other response contains a private key.
+/// A certificate with its private key, in Consul's format.
 #[derive(Clone, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct AgentLeaf {
+    /// The certificate's serial number, as colon-separated hexadecimal.
     pub serial_number: String,
     /// The certificate and its chain.
     #[serde(rename = "CertPEM")]
     pub cert_pem: String,
+    /// The certificate's private key in PEM format.
     #[serde(rename = "PrivateKeyPEM")]
     pub private_key_pem: Secret,
+    /// The service's name, without its namespace.
     pub service: String,
+    /// The service's namespace. Omitted if it is `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
+    /// The SPIFFE ID in the certificate.
     #[serde(rename = "ServiceURI")]
     pub service_uri: String,
+    /// The start of the certificate's validity period, in RFC 3339 format.
     pub valid_after: String,
+    /// When the certificate expires, in RFC 3339 format.
     pub valid_before: String,
+    /// The Raft index at which the certificate was issued.
     pub create_index: u64,
+    /// The same as `CreateIndex`, because a renewal creates a new certificate.
     pub modify_index: u64,
 }
 
+/// A page of the issuance log, which records the certificates that the datacenter has issued.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct IssuanceLogPage<Record = IssuanceEntry> {
@@ -98,6 +111,7 @@ pub struct SignedCertificate {
     /// The trust bundle.
     #[serde(rename = "RootsPEM")]
     pub roots_pem: String,
+    /// The identity in the certificate's URI SAN.
     #[serde(rename = "SpiffeID")]
     pub spiffe_id: String,
     /// The certificate's `notBefore` time.
@@ -157,6 +171,7 @@ pub struct IssuanceEntry {
     pub hash: String,
 }
 
+/// A change to the DNS suffixes that are delegated to a namespace.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DnsDelegationRequest {
@@ -166,6 +181,7 @@ pub struct DnsDelegationRequest {
     pub remove: Vec<String>,
 }
 
+/// The DNS suffixes that are delegated to a namespace.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DnsDelegation {
@@ -180,12 +196,15 @@ pub struct DnsDelegation {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServiceNamesEntry {
+    /// The service name, as `web` or `NAMESPACE/web`.
     pub service: String,
+    /// The DNS names and wildcards that are assigned to the service.
     #[serde(rename = "DNSNames")]
     pub dns_names: Vec<String>,
     /// The IP addresses and ranges. Omitted if there are none.
     #[serde(rename = "IPAddresses", skip_serializing_if = "Vec::is_empty")]
     pub ip_addresses: Vec<String>,
+    /// The common name for the subject of the service's certificates. Omitted if there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub common_name: Option<String>,
     /// The service's own certificate lifetime.
@@ -194,43 +213,56 @@ pub struct ServiceNamesEntry {
     /// The removed names that the service's certificates may still contain.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub released: Vec<ReleasedDnsName>,
+    /// The Raft index at which the entry was created.
     pub create_index: u64,
+    /// The Raft index at which the entry was last changed.
     pub modify_index: u64,
 }
 
+/// A name that was removed from a service, but that its unexpired certificates may still contain.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ReleasedDnsName {
+    /// The removed DNS name, IP address or common name.
     #[serde(rename = "DNSName")]
     pub dns_name: String,
     /// Whether `DNSName` was the service's common name.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_common_name: bool,
+    /// The time until which a certificate may contain the name, in RFC 3339 format.
     pub until: String,
 }
 
+/// The result of a search for certificates in one datacenter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct LeavesResponse<Leaf = LeafEntry> {
+    /// The certificates that match the query. The list is incomplete if `IsCut` is true.
     pub leaves: Vec<Leaf>,
     /// Whether more certificates match than the response contains.
     #[serde(rename = "IsCut", default)]
     pub is_truncated: bool,
 }
 
+/// An issued certificate and its current status.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LeafEntry {
+    /// The certificate's serial number, as colon-separated hexadecimal.
     pub serial_number: String,
+    /// The certificate's SPIFFE ID or Linkerd DNS name.
     pub identity: String,
     /// As in the issuance log.
     pub grant: String,
     /// As in the issuance log.
     pub holder: String,
+    /// The key ID of the issuer that signed the certificate.
     pub issuer: String,
     /// The root that signed the issuer.
     pub root: Option<String>,
+    /// The start of the certificate's validity period, in RFC 3339 format.
     pub not_before: String,
+    /// When the certificate expires, in RFC 3339 format.
     pub not_after: String,
     /// The position in the issuance log.
     pub sequence: u64,
@@ -240,6 +272,6 @@ pub struct LeafEntry {
     /// newer certificate from another login. Omitted if `false`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub released: bool,
-    /// Whether the certificate's serial number is revoked.
+    /// Whether the certificate's serial number is revoked, or its issuer is withdrawn.
     pub revoked: bool,
 }

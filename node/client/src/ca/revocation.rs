@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Names one certificate to revoke.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LeafRevocationRequest {
@@ -15,6 +16,7 @@ pub struct LeafRevocationRequest {
     /// log. An earlier time is raised to that time, or to one `LeafCertTTL` after the revocation if the log lacks the
     /// leaf.
     pub not_after: Option<String>,
+    /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
 }
 
@@ -30,13 +32,17 @@ pub struct BulkRevocationRequest {
     pub accessor_id: Option<String>,
     /// Limits the revocation to the leaves of this namespace. Default: all.
     pub namespace: Option<String>,
+    /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
 }
 
+/// The revocation status of one certificate.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RevocationStatus {
+    /// The certificate's serial number, as colon-separated hexadecimal.
     pub serial_number: String,
+    /// Whether the responding datacenter knows the certificate to be revoked.
     pub revoked: bool,
     /// Whether the holder should renew the certificate now, because its issuer is being withdrawn or because it is not
     /// valid yet by the servers' clocks.
@@ -44,17 +50,20 @@ pub struct RevocationStatus {
     pub renewal_due: bool,
 }
 
+/// Names an issuer whose key is compromised.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IssuerRevocationRequest {
     /// Required. The issuer to revoke.
     #[serde(rename = "IssuerID")]
     pub issuer_id: Option<String>,
+    /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
     /// Required if the issuer has certificates in use, or belongs to a secondary.
     pub force: bool,
 }
 
+/// Names an issuer to take out of service, although its key is not compromised.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IssuerWithdrawalRequest {
@@ -65,6 +74,7 @@ pub struct IssuerWithdrawalRequest {
     pub force: bool,
 }
 
+/// The progress of an issuer's withdrawal.
 #[derive(Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct IssuerWithdrawalResponse {
@@ -85,6 +95,7 @@ pub struct RetiredRootRequest {
     /// Required. The retired root.
     #[serde(rename = "RootID")]
     pub root_id: Option<String>,
+    /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
     /// Required for a revocation if the root has certificates in use, or if a secondary has not confirmed that it has
     /// none in use.
@@ -100,15 +111,19 @@ pub struct ServerRevocationRequest {
     /// The compromised server. It takes precedence over `NodeName`, and one of them is required.
     #[serde(rename = "NodeID")]
     pub node: u64,
+    /// The name of the compromised server. Required unless `NodeID` is set.
     pub node_name: Option<String>,
+    /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
 }
 
+/// Names a compromised secondary datacenter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DatacenterRevocationRequest {
     /// Required. A current or removed secondary.
     pub datacenter: Option<String>,
+    /// An optional explanation for other operators, of at most 256 bytes.
     pub reason: String,
 }
 
@@ -141,18 +156,25 @@ pub struct LeafRevocations {
     pub newly_revoked: usize,
 }
 
+/// A certificate that a revocation or an issuer's withdrawal affects.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RevokedLeaf {
+    /// The certificate's serial number, as colon-separated hexadecimal.
     pub serial_number: String,
+    /// The certificate's SPIFFE ID or Linkerd DNS name.
     pub identity: String,
+    /// When the certificate expires, in RFC 3339 format.
     pub not_after: String,
 }
 
+/// A datacenter whose certificates a revocation could not search.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct UnreachedDatacenter {
+    /// The datacenter's name, as in `?dc=`.
     pub name: String,
+    /// A human-readable explanation of why the datacenter was not searched.
     pub reason: String,
 }
 
@@ -178,9 +200,11 @@ pub struct ServerRevocationResponse {
     pub had_provider_credentials: bool,
 }
 
+/// The effects of revoking a secondary datacenter.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DatacenterRevocationResponse {
+    /// The name of the revoked datacenter.
     pub datacenter: String,
     /// The revoked issuers.
     pub issuers: BTreeSet<String>,
@@ -188,31 +212,41 @@ pub struct DatacenterRevocationResponse {
     pub roots: BTreeSet<String>,
     /// The conditions that block the replacement of those roots.
     pub waits: BTreeSet<String>,
+    /// Human-readable descriptions of the consequences that need attention.
     pub warnings: Vec<String>,
 }
 
+/// An issuer that is revoked or withdrawn.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RevokedIssuerEntry {
+    /// The issuer's key ID.
     #[serde(rename = "IssuerID")]
     pub issuer: String,
+    /// The key ID of the root that signed the issuer.
     #[serde(rename = "RootID")]
     pub root: String,
     /// When carrack drops the revocation, because the certificate has expired.
     pub until: String,
+    /// The explanation that was recorded with the revocation. Can be empty.
     pub reason: String,
+    /// When the issuer was revoked or withdrawn, in RFC 3339 format.
     pub revoked_at: String,
     /// Whether the issuer was withdrawn with `carrack ca withdraw`, so that its key does not count as compromised.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub withdrawn: bool,
 }
 
+/// The revocation of one certificate.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RevocationEntry {
+    /// The certificate's serial number, as colon-separated hexadecimal.
     pub serial_number: String,
     /// When carrack drops the revocation, because the certificate has expired.
     pub until: String,
+    /// The explanation that was recorded with the revocation. Can be empty.
     pub reason: String,
+    /// When the certificate was revoked, in RFC 3339 format.
     pub revoked_at: String,
 }

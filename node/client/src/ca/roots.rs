@@ -10,6 +10,7 @@ use crate::{value::Ignored, warning::Warnings};
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CaConfigResponse {
+    /// The CA provider: `consul` (the built-in one), `vault`, `pkcs11` or `aws-pca`.
     pub provider: String,
     /// The settings exactly as they were last written, if that is stored and still current. Terraform compares them
     /// with what it wrote.
@@ -18,8 +19,11 @@ pub struct CaConfigResponse {
     pub effective: Option<Map<String, Value>>,
     /// Always `null`.
     pub state: (),
+    /// Always `false`, because the option applies only to the write that sets it.
     pub force_without_cross_signing: bool,
+    /// The Raft index at which the configuration was created.
     pub create_index: u64,
+    /// The Raft index at which the configuration was last changed.
     pub modify_index: u64,
 }
 
@@ -102,6 +106,7 @@ pub struct RootImportRequest {
     pub plan: bool,
 }
 
+/// The rotation that an imported root certificate starts, or its plan.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RootImportResponse {
@@ -119,9 +124,12 @@ pub struct RootImportResponse {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RootsResponse {
+    /// The key ID of the root under which new certificates are issued. Empty if there is none yet.
     #[serde(rename = "ActiveRootID")]
     pub active_root_id: String,
+    /// The host part of the SPIFFE IDs that the CA issues. All datacenters share it.
     pub trust_domain: String,
+    /// The roots in the trust bundle. A verifier must trust all of them.
     #[serde(default)]
     pub roots: Vec<RootEntry>,
 }
@@ -130,15 +138,19 @@ pub struct RootsResponse {
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct RootEntry {
+    /// The root's key ID.
     #[serde(rename = "ID")]
     pub id: String,
+    /// Always `carrack CA root`.
     #[serde(default)]
     pub name: String,
     /// The low 64 bits of the serial number, because Consul's field is a 64-bit integer.
     #[serde(default)]
     pub serial_number: u64,
+    /// The root certificate's subject key identifier, as colon-separated hexadecimal.
     #[serde(rename = "SigningKeyID", default)]
     pub signing_key_id: String,
+    /// The UUID of the datacenter's Raft cluster. Use `TrustDomain` to verify SPIFFE IDs.
     #[serde(default)]
     pub external_trust_domain: String,
     /// The start of the validity period.
@@ -155,12 +167,16 @@ pub struct RootEntry {
     /// Whether this is the active root.
     #[serde(default)]
     pub active: bool,
+    /// The algorithm of the root's key, such as `ec` or `rsa`.
     #[serde(default)]
     pub private_key_type: String,
+    /// The size of the root's key as in the CA configuration, such as 256 for P-256 or 2048 for RSA.
     #[serde(default)]
     pub private_key_bits: u32,
+    /// The Raft index at which the root was created.
     #[serde(default)]
     pub create_index: u64,
+    /// The Raft index at which the root was last changed.
     #[serde(default)]
     pub modify_index: u64,
 }
@@ -169,8 +185,10 @@ pub struct RootEntry {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RootCsrResponse {
+    /// The ID of the generated key, as colon-separated hexadecimal.
     #[serde(rename = "KeyID")]
     pub key: String,
+    /// The type of the generated key, such as `ec-p256`.
     pub key_type: String,
     /// The ID of the provider that holds the new key.
     pub provider: String,
@@ -186,6 +204,7 @@ pub struct RootCsrResponse {
     pub requested_at: String,
 }
 
+/// The active root, with its private key encrypted to the recovery keys.
 #[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase")]
 pub struct SealedRoot {

@@ -8,6 +8,7 @@ use crate::{
     warning::Warnings,
 };
 
+/// The options of a new root rotation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationOptions {
@@ -28,9 +29,11 @@ pub struct RotationOptions {
     pub allow_self_signed: bool,
 }
 
+/// A root rotation that has started. `GET /v1/carrack/ca` reports its progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationStartResponse {
+    /// The ID that identifies the rotation in the CA status and in a rollback request.
     #[serde(rename = "ID")]
     pub id: u64,
     /// How long the rotation waits for federated trust domains, if it does.
@@ -40,6 +43,7 @@ pub struct RotationStartResponse {
     pub warnings: Warnings,
 }
 
+/// The effect that a root rotation would have.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationPlan {
@@ -64,6 +68,7 @@ pub struct RotationPlan {
     pub warnings: Warnings,
 }
 
+/// An action on the rotation in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationControlRequest {
@@ -72,6 +77,7 @@ pub struct RotationControlRequest {
     pub action: Option<String>,
 }
 
+/// Names a root rotation to undo.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RollbackRequest {
@@ -84,6 +90,7 @@ pub struct RollbackRequest {
     pub cancels_rollback: bool,
 }
 
+/// The schedule of automatic root rotations.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ScheduleRequest {
@@ -92,6 +99,7 @@ pub struct ScheduleRequest {
     pub rotation_period: GoDuration,
 }
 
+/// Confirms that the proxies of Linkerd or Istio have restarted with new trust anchors.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct MeshConfirmationRequest {
@@ -102,6 +110,7 @@ pub struct MeshConfirmationRequest {
     pub anchors: Option<String>,
 }
 
+/// The options for replacing the root of the server CA, which signs the servers' TLS certificates.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerCaRotationRequest {
@@ -111,6 +120,7 @@ pub struct ServerCaRotationRequest {
     pub removed_node: u64,
 }
 
+/// The trust anchors that are confirmed for Linkerd or Istio.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct MeshConfirmationResponse {
@@ -119,6 +129,7 @@ pub struct MeshConfirmationResponse {
     pub roots: Vec<String>,
 }
 
+/// The result of a request to replace the root of the server CA.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerCaRotationResponse {

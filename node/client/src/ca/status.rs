@@ -32,7 +32,9 @@ pub fn describe_phase(phase: &str) -> &str {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationWait {
+    /// The cause of the wait, as a value that programs can compare.
     pub kind: WaitKind,
+    /// A human-readable description of the condition.
     pub message: String,
     /// The datacenter that is not ready. `null` means the responding datacenter.
     pub datacenter: Option<String>,
@@ -164,24 +166,31 @@ impl CaStatus {
     }
 }
 
+/// A removed datacenter that can still sign certificates that verify against the trust bundle.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RemovedDatacenterEntry {
+    /// The name that the datacenter had.
     pub name: String,
     /// `pending`, `dismissed` or `revoked`.
     pub decision: String,
+    /// The explanation that was recorded with the revocation. `null` unless `Decision` is `revoked`.
     pub reason: Option<String>,
     /// The time at which the datacenter's last issuer expires.
     pub until: String,
+    /// The key IDs of the datacenter's issuers.
     #[serde(rename = "IssuerIDs")]
     pub issuers: Vec<String>,
+    /// The key IDs of the trusted roots under which the datacenter can sign.
     #[serde(rename = "RootIDs")]
     pub roots: Vec<String>,
 }
 
+/// The status of the CA: its roots, the certificates under them, and the rotation in progress.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CaStatus {
+    /// The name of the responding datacenter.
     pub datacenter: String,
     /// The primary datacenter, which runs root rotations.
     pub primary: String,
@@ -211,6 +220,7 @@ pub struct CaStatus {
     pub schedule_held: Option<String>,
     /// The mesh CA's roots.
     pub roots: Vec<CaRoot>,
+    /// Each datacenter's progress in applying root changes, as known to the responding datacenter.
     pub datacenters: Vec<DatacenterProgress>,
     /// Compromised servers. A server stays listed until none of the keys that it held is trusted any more.
     pub compromised_servers: Vec<CompromisedEntry>,
@@ -232,35 +242,48 @@ pub struct CaStatus {
     pub log_time: String,
 }
 
+/// A server that was revoked as compromised.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CompromisedEntry {
+    /// The datacenter that the server belongs or belonged to.
     pub datacenter: String,
+    /// The server's Raft node ID in that datacenter.
     #[serde(rename = "NodeID")]
     pub node: u64,
+    /// The server's name, or `null` if it is unknown.
     pub node_name: Option<String>,
+    /// The explanation that was recorded with the revocation. Can be empty.
     pub reason: String,
+    /// When the compromise was reported, in RFC 3339 format.
     pub since: String,
-    /// The condition that blocks the recovery from this server's compromise. `None` if the leader is working on the
+    /// The condition that blocks the recovery from this server's compromise. `null` if the leader is working on the
     /// recovery.
     pub waits: Option<String>,
 }
 
+/// A root of the server CA, which signs the servers' TLS certificates.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ServerRootEntry {
+    /// The root's key ID.
     #[serde(rename = "ID")]
     pub id: String,
+    /// `prepared`, `active` or `retired`.
     pub phase: String,
+    /// When the root expires, in RFC 3339 format.
     pub not_after: String,
     /// The servers whose TLS certificate was issued under this root.
     pub servers: Vec<String>,
 }
 
+/// A root activation by the primary that a secondary has not applied yet.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PendingActivationEntry {
+    /// The sequence number of the primary's activation.
     pub activation: u64,
+    /// The key ID of the root that the primary has activated.
     #[serde(rename = "RootID")]
     pub root: String,
     /// The conditions that keep this datacenter from activating the root.
@@ -269,6 +292,7 @@ pub struct PendingActivationEntry {
     pub wait_details: Vec<RotationWait>,
 }
 
+/// A current or past root rotation.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct RotationEntry {
@@ -280,9 +304,10 @@ pub struct RotationEntry {
     /// A description of the current step. For a past rotation: `finished`, `rolled back`, or `abandoned` (canceled
     /// before activation).
     pub phase: String,
+    /// The key ID of the root that the rotation replaces.
     #[serde(rename = "FormerRootID")]
     pub former_root: String,
-    /// `null` until the new root exists.
+    /// The key ID of the new root. `null` until that root exists.
     #[serde(rename = "RootID")]
     pub root: Option<String>,
     /// Whether the old root cross-signs the new root.
@@ -292,8 +317,11 @@ pub struct RotationEntry {
     pub paused: bool,
     /// Whether an operator has forced the activation.
     pub forced: bool,
+    /// When the rotation started, in RFC 3339 format.
     pub began_at: String,
+    /// When the new root became active, in RFC 3339 format. `null` if it has not been activated.
     pub activated_at: Option<String>,
+    /// When the rotation finished or was rolled back, in RFC 3339 format. `null` while it is in progress.
     pub ended_at: Option<String>,
     /// The conditions that block the next step.
     pub waits: Vec<String>,
@@ -318,9 +346,11 @@ pub struct RotationEntry {
     pub resume_confirms_anchors: bool,
 }
 
+/// A root in the trust bundle, with the certificates that depend on it.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CaRoot {
+    /// The root's key ID.
     #[serde(rename = "ID")]
     pub id: String,
     /// `prepared`, `active` or `retired`.
@@ -329,10 +359,13 @@ pub struct CaRoot {
     pub since: String,
     /// The sequence number of the root's latest activation.
     pub activation: u64,
+    /// The type of the root's key, such as `ec-p256`.
     pub key_type: String,
     /// The ID of the CA provider that holds the key.
     pub provider: String,
+    /// The start of the root's validity period, in RFC 3339 format.
     pub not_before: String,
+    /// When the root expires, in RFC 3339 format.
     pub not_after: String,
     /// The certificate with which an earlier root has cross-signed this one.
     #[serde(rename = "Bridge")]
@@ -367,9 +400,13 @@ pub struct CaRoot {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct UnattendedEntry {
+    /// The certificate's SPIFFE ID or Linkerd DNS name.
     pub identity: String,
+    /// The certificate's serial number, as colon-separated hexadecimal.
     pub serial_number: String,
+    /// The label of the service instance. A new certificate with the same token, identity and slot supersedes this one.
     pub slot: String,
+    /// When the certificate expires, in RFC 3339 format.
     pub not_after: String,
     /// Whether the holder no longer renews the certificate, because it has restarted or lost the token.
     pub abandoned: bool,
@@ -379,11 +416,14 @@ pub struct UnattendedEntry {
     pub disconnected_holder: Option<String>,
 }
 
+/// A cross-signed certificate, which chains a root to an earlier one.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct CrossCertEntry {
+    /// The key ID of the earlier root.
     #[serde(rename = "SignedByRootID")]
     pub signed_by: String,
+    /// When the cross-signed certificate expires, in RFC 3339 format.
     pub not_after: String,
 }
 
@@ -391,19 +431,25 @@ pub struct CrossCertEntry {
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct LeafCounts {
+    /// The datacenter that issued the certificates.
     pub datacenter: String,
     /// The number in use.
     pub current: u64,
+    /// The number of unexpired certificates, including those that are no longer in use.
     pub unexpired: u64,
     /// The latest expiry time.
     pub last_not_after: Option<String>,
 }
 
+/// One datacenter's progress in applying root changes.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct DatacenterProgress {
+    /// The datacenter's name, as in `?dc=`.
     pub name: String,
+    /// The sequence number of the latest root activation that the datacenter has applied, or 0 if it has not reported.
     pub activation: u64,
+    /// Whether the datacenter has reported that issuance is halted.
     pub halted: bool,
     /// The number of unreachable servers.
     pub absent_servers: u64,

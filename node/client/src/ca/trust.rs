@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::value::GoDuration;
 
+/// A request for a JWT that proves a service's identity.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct JwtSvidRequest {
@@ -34,14 +35,17 @@ pub struct BundleRequest {
     pub spiffe_id: Option<String>,
 }
 
+/// A signed JWT-SVID.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(default)]
 pub struct JwtSvidResponse {
     /// The JWT.
     #[serde(rename = "SVID")]
     pub svid: String,
+    /// The service's identity, which is the JWT's `sub` claim.
     #[serde(rename = "SpiffeID")]
     pub spiffe_id: String,
+    /// The time in the JWT's `exp` claim, in RFC 3339 format.
     #[serde(rename = "ExpiresAt")]
     pub expires_at: String,
 }
@@ -53,6 +57,7 @@ pub struct JwtKeyEntry {
     /// The key's `kid`: 40 hexadecimal digits.
     #[serde(rename = "ID")]
     pub id: String,
+    /// The datacenter of the server that holds the private key.
     pub datacenter: String,
     /// The node ID of the server that holds the private key.
     #[serde(rename = "ServerID")]
@@ -65,7 +70,9 @@ pub struct JwtKeyEntry {
     pub published_until: String,
     /// The datacenters that do not publish the key yet.
     pub unconfirmed: Vec<String>,
+    /// The Raft index at which the key's record was created.
     pub create_index: u64,
+    /// The Raft index at which the key's record was last changed.
     pub modify_index: u64,
 }
 
@@ -100,6 +107,8 @@ pub struct FederatedBundleEntry {
     /// there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ignored: Vec<String>,
+    /// The Raft index at which the entry was created.
     pub create_index: u64,
+    /// The Raft index at which the entry was last changed.
     pub modify_index: u64,
 }

@@ -15,22 +15,27 @@ pub struct OpenWait {
     pub change: String,
     /// The effect on a party that stays behind: `none`, `rejects_valid`, `accepts_revoked` or `stops_issuing`.
     pub harm: String,
+    /// Whether the change waits for the parties. With `needs_decision`, it stays blocked past its deadline until they
+    /// catch up or an operator decides.
     pub state: OpenWaitState,
     /// Whether `status` reports the harm.
     pub harmed: bool,
     /// For example `agent`, `program`, `crl_subscriber`, `server` or `datacenter`.
     pub party_kind: String,
+    /// The total number of parties, including those that `Parties` omits.
     pub party_count: u64,
     /// Up to 16 of the parties.
     pub parties: Vec<String>,
     /// The root, issuer or JWT-SVID key that changes.
     #[serde(rename = "KeyID")]
     pub key: Option<String>,
+    /// When the wait began, in RFC 3339 format.
     pub since: String,
     /// The time at which the change proceeds without the parties, or an operator must decide.
     pub deadline: Option<String>,
     /// The expiry of the disconnected parties' last certificate. They are not listed after it.
     pub lease_expires_at: Option<String>,
+    /// A human-readable description of the wait. Programs should use `Kind` instead.
     pub message: String,
     /// A command that ends the wait.
     pub command: Option<String>,
@@ -49,6 +54,7 @@ pub enum OpenWaitState {
     Other,
 }
 
+/// Selects the parties that changes of trust must no longer wait for.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PartyDismissalRequest {
@@ -60,11 +66,13 @@ pub struct PartyDismissalRequest {
     pub plan: bool,
 }
 
+/// The parties that a dismissal, or its plan, has selected.
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PartyDismissalResponse {
     /// `false` for a plan.
     pub dismissed: bool,
+    /// The total number of selected parties, including those that `Parties` omits.
     pub party_count: u64,
     /// Up to 1,000 of the selected parties.
     pub parties: Vec<String>,
