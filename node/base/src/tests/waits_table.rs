@@ -31,5 +31,5 @@ fn the_manual_lists_every_wait() {
 
         writeln!(table, "| `{}` | {} | `{harm}` | {routine} | {emergency} |", rule.name, rule.description).unwrap();
     }
-    expect_tables("operations/waits.md", &[("waits", table)]);
+    expect_tables("reference/waits.md", &[("waits", table)]);
 }
