@@ -1,7 +1,9 @@
 """Follows the guides for the package, servers, agents and certificate files under a real systemd."""
 
 import json
+import re
 import shutil
+import textwrap
 from pathlib import Path
 
 from guest import PATIENCE, Guest, code_blocks, start
@@ -13,6 +15,13 @@ CERTIFICATES = "/var/lib/carrack-certs"
 OTHER_SERVERS = {"b": "10.0.0.2", "c": "10.0.0.3"}
 # Emulation delays Raft's heartbeats.
 RAFT = "--raft-heartbeat-interval 1s --raft-election-timeout-min 5s --raft-election-timeout-max 10s"
+
+
+def start_steps(page):
+    """Returns the shell blocks in the section "Steps" of a page of the starting path."""
+    text = (PACKAGING.parent / "docs/start" / page).read_text()
+    section = text.split("\n## Steps\n")[1].split("\n## ")[0]
+    return [textwrap.dedent(block) for block in re.findall(r"```sh\n(.*?) *```", section, re.DOTALL)]
 
 
 def wait(what, probe):
@@ -64,7 +73,9 @@ shutil.copy(package, guest.path("/srv"))
 guest.boot()
 
 print("form a datacenter")
-install, initialize, _copy, enable, first_certificate = code_blocks("guides/servers.md", "Three machines")
+_build, _upload, install = start_steps("install.md")
+initialize, _copy, enable, set_token, request_certificate = start_steps("servers.md")
+first_certificate = set_token + request_certificate
 guest.shell(install)
 guest.shell(f"{initialize.strip()} {RAFT}")
 run("mount", "-t", "tmpfs", "-o", "mode=755", "etc", "/mnt")

@@ -53,7 +53,7 @@ pub(super) fn isolated(scenario: fn()) {
     assert!(machines.count() > 0, "the scenario did not run");
 }
 
-/// A machine with carrack's package, and an operator's root shell on it.
+/// A machine, and an operator's root shell on it.
 pub(super) struct Machine {
     pub(super) name: String,
     /// The address of the HTTP API, in the machine's network.
@@ -66,7 +66,7 @@ impl Machine {
     /// Creates a machine with its own network and its own wrapping key.
     pub(super) fn for_server(address: &str) -> Self {
         let name = format!("ip-{}", address.replace('.', "-"));
-        let machine = Self::new(name, SocketAddr::from(([127, 0, 0, 1], 8500)));
+        let machine = Self::new("create", name, SocketAddr::from(([127, 0, 0, 1], 8500)));
         machine.call_script("connect", address).expect("failed to connect the machine");
 
         write_wrapping_key(&machine.path(WRAPPING_KEY));
@@ -76,17 +76,24 @@ impl Machine {
 
     /// Creates a machine in the test's network, because the workloads can reach an agent only on a loopback port.
     pub(super) fn for_agent(name: &str) -> Self {
-        let machine = Self::new(name.into(), free_address());
+        let machine = Self::new("create", name.into(), free_address());
         machine.run(&format!("umask 027; echo \"listen.http = '{}'\" > /etc/carrack/agent.toml", machine.http));
         machine
     }
 
-    fn new(name: String, http: SocketAddr) -> Self {
+    /// Creates a machine with its own network, on which the operator has yet to install the package.
+    pub(super) fn blank(name: &str, address: &str) -> Self {
+        let machine = Self::new("create-blank", name.into(), SocketAddr::from(([127, 0, 0, 1], 8500)));
+        machine.call_script("connect", address).expect("failed to connect the machine");
+        machine
+    }
+
+    fn new(action: &str, name: String, http: SocketAddr) -> Self {
         let machines = env::var_os(MACHINES).expect("a machine can exist only inside `isolated`");
         let root = Path::new(&machines).join(&name);
 
         let machine = Self { name, http, root, variables: RefCell::default() };
-        machine.call_script("create", &binary::carrack().to_string_lossy()).expect("failed to create the machine");
+        machine.call_script(action, &binary::carrack().to_string_lossy()).expect("failed to create the machine");
         machine
     }
 
