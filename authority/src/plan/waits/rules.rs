@@ -1,4 +1,4 @@
-//! Declares each kind of wait with its harm and its bounds. The table in docs/operations/waits.md is generated from
+//! Declares each kind of wait with its harm and its bounds. The table in docs/reference/waits.md is generated from
 //! these declarations.
 
 use std::time::Duration;

@@ -109,7 +109,7 @@ problems! {
         "Correct the clocks, and then [set cluster time back](clocks.md#set-cluster-time-back).";
     DiskFull = "disk_full", Critical, Datacenter, "30s":
         "Too few servers have free disk space, so new certificates and other records are rejected.",
-        "[Free disk space](../guides/servers.md#free-space) on a majority of the servers.";
+        "[Free disk space](../reference/servers.md#free-space) on a majority of the servers.";
     PrimarySuperseded = "primary_superseded", Critical, Datacenter, "0s":
         "Another datacenter was promoted, so this former primary accepts no changes or certificate requests.",
         "[Reattach it](../runbooks/reattach.md), or stop its servers. If no operator promoted \
@@ -142,13 +142,13 @@ problems! {
          states](data-directories.md#the-servers-states-have-diverged).";
     StorageNotDurable = "storage_not_durable", Warning, Server, "5m":
         "The server's storage can lose acknowledged data in a power failure.",
-        "Move the data directory to [suitable storage](../guides/servers.md#storage).";
+        "Move the data directory to [suitable storage](../reference/servers.md#storage).";
     DiskLow = "disk_low", Warning, Datacenter, "1m":
         "A server has less free disk space than its reserve.",
-        "[Free disk space](../guides/servers.md#free-space) on that server before its disk fills up.";
+        "[Free disk space](../reference/servers.md#free-space) on that server before its disk fills up.";
     LinkSlow = "link_slow", Warning, Datacenter, "5m":
         "The network latency between the servers is too high for the Raft timeouts.",
-        "Reduce [the latency](../guides/servers.md#latency-between-servers), or set the election timeouts that \
+        "Reduce [the latency](../reference/network.md#latency-between-servers), or set the election timeouts that \
          `carrack status` suggests.";
     ClockWrong = "clock_wrong", Warning, Datacenter, "5m":
         "The clock of a server differs from the others.",
@@ -162,7 +162,7 @@ problems! {
         "[Replace them](clocks.md#postdated-certificates).";
     SettingsMismatch = "settings_mismatch", Warning, Datacenter, "15m":
         "Servers have different values for a setting that must be the same everywhere.",
-        "Give [the setting](../guides/datacenters.md#settings-that-must-match) the same value on every server, and \
+        "Give [the setting](../reference/datacenters.md#settings-that-must-match) the same value on every server, and \
          restart the servers that you changed.";
     TaskFailing = "task_failing", Warning, Server, "5m":
         "A background task of the server keeps failing.",
@@ -269,7 +269,7 @@ problems! {
         "[Reattach the secondary](../runbooks/reattach.md), or remove it if it is lost.";
     PrimaryUnreachable = "primary_unreachable", Warning, Datacenter, "1m":
         "A secondary cannot replicate from the primary, or cannot report to it.",
-        "Check [the firewall rules](../guides/datacenters.md#firewall-rules) and the primary's status. `carrack \
+        "Check [the firewall rules](../reference/network.md#firewall-rules) and the primary's status. `carrack \
          federation show` on the secondary's leader has the error.";
     SecondaryUnreachable = "secondary_unreachable", Warning, Datacenter, "30s":
         "The primary has received no report from a secondary for 90 seconds.",

@@ -9,7 +9,7 @@ use crate::value::GoDuration;
 #[derive(Clone, Debug, Default, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct OpenWait {
-    /// One of the kinds in docs/operations/waits.md.
+    /// One of the kinds in docs/reference/waits.md.
     pub kind: String,
     /// `root`, `issuer`, `crl`, `jwt_key` or `revocation`.
     pub change: String,

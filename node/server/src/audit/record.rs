@@ -94,7 +94,7 @@ impl FromStr for LogName {
     }
 }
 
-/// An audit record. `docs/operations/audit.md` describes the fields.
+/// An audit record. `docs/reference/audit-log.md` describes the fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Record {

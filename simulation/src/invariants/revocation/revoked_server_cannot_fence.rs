@@ -1,5 +1,5 @@
 //! Invariant: a revoked server of a secondary cannot stop the primary by claiming that its datacenter was promoted.
-//! Source: docs/guides/datacenters.md, "Revoked servers".
+//! Source: docs/reference/datacenters.md, "Revoked servers".
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The definition of an emergency in docs/operations/waits.md, for the invariants whose deadlines depend on it.
+//! The definition of an emergency in docs/reference/waits.md, for the invariants whose deadlines depend on it.
 
 use std::time::Duration;
 

@@ -67,7 +67,7 @@ fn other_alerts() -> Vec<Alert> {
             [
                 "An agent has no connection to a server, so it cannot renew certificates or receive new intentions.",
                 "Read the agent's log, and check that it can reach port 8503 of the servers. See [while the servers are \
-             unreachable](../guides/agents.md#while-the-servers-are-unreachable).",
+             unreachable](../reference/agents.md#while-the-servers-are-unreachable).",
             ],
         ),
         alert(

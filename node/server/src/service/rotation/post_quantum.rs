@@ -16,7 +16,7 @@ pub const CONFIRMATION: &str = "allow-post-quantum";
 /// The number of this datacenter's certificates that one request examines.
 const RECORDS_MAX: usize = 250_000;
 
-/// A summary of the table in docs/operations/post-quantum.md.
+/// A summary of the table in docs/reference/ml-dsa.md.
 const COMPATIBILITY: [&str; 3] = [
     "TLS with an ML-DSA root fails in OpenSSL 3.0 (also under nginx, Python and Node.js), GnuTLS 3.7, Go 1.26, Java 25 \
      and Linkerd. The cross-signed certificate does not help them.",
