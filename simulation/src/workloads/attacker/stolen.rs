@@ -224,8 +224,8 @@ impl StolenMaterial {
         let facts = CertificateFacts::read(certificate.as_bytes()).expect("failed to parse a CA certificate");
         let signer = self.keys.signer(&facts.public_key.id).expect("failed to find the stolen CA key");
         let datacenter = id.datacenter().expect("the service's SPIFFE ID has no datacenter").clone();
-        let issuer =
-            LeafIssuer::new(certificate.clone(), &facts, Arc::clone(&signer), id.trust_domain.clone(), datacenter);
+        let disguised = with_false_key_identifier(certificate, &facts.key_identifier);
+        let issuer = LeafIssuer::new(disguised, &facts, Arc::clone(&signer), id.trust_domain.clone(), datacenter);
 
         let csr = VerifiedCsr::for_local_key(&*signer, Identity::Spiffe(id.clone()));
         let serial = Serial::from_random(facts.public_key.id.0);
@@ -246,6 +246,21 @@ impl StolenMaterial {
         let longer = Vec::from_iter(longer);
         if longer.is_empty() { vec![chain] } else { longer }
     }
+}
+
+/// Changes a CA certificate's key identifier, which forged leaves copy. The true identifier would reveal the revoked
+/// key, so `authorize` would reject those leaves without checking their chains.
+fn with_false_key_identifier(certificate: &Der, identifier: &[u8]) -> Der {
+    let original = certificate.as_bytes();
+    let mut changed = original.to_vec();
+
+    for (offset, window) in original.windows(identifier.len()).enumerate() {
+        if window == identifier {
+            changed[offset] ^= 1;
+        }
+    }
+
+    Der::from(changed.as_slice())
 }
 
 impl WorkloadRecord {
