@@ -239,7 +239,8 @@ impl CliError {
             Self::Usage { next, .. } | Self::NothingToDelete { next, .. } => next.clone(),
             Self::Import { next, .. } => (*next)?.into(),
             Self::Config(_) => {
-                "correct the settings above; `carrack config validate` checks them without starting a server or agent"
+                "correct the settings above; `carrack config validate` checks a server's settings, and `carrack \
+                 config validate --agent` checks an agent's"
                     .into()
             }
             Self::ConfigWithoutToken { token, .. } => {
