@@ -14,6 +14,7 @@ mod gateways;
 mod guest;
 mod host_life;
 mod identities;
+mod isolation;
 mod node_consul;
 mod node_pods;
 mod openapi;

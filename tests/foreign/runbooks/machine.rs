@@ -1,23 +1,15 @@
 //! Machines with their own host name, address, `/etc`, `/run` and `/var`. `machine.sh` creates the namespaces.
 
-use std::{
-    cell::RefCell,
-    collections::BTreeMap,
-    env, fs,
-    net::SocketAddr,
-    path::{Path, PathBuf},
-    process::Command,
-    thread,
-};
+use std::{cell::RefCell, collections::BTreeMap, fs, net::SocketAddr, path::PathBuf, process::Command, thread};
 
 use carrack_tests::{binary, key_encryption::write_wrapping_key, ports::free_address, wait};
 use serde_json::Value;
 
+use crate::isolation;
+
 pub(super) const WRAPPING_KEY: &str = "/run/secrets/carrack/wrapping-key";
 
 const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/foreign/runbooks/machine.sh");
-/// The variable that names the directory of the machines. It is set only inside the test's namespaces.
-const MACHINES: &str = "RUNBOOK_MACHINES";
 /// Ends a shell block that would wait forever.
 const COMMAND_TIMEOUT: &str = "300s";
 const LOG_LINES_SHOWN: usize = 20;
@@ -25,32 +17,12 @@ const LOG_LINES_SHOWN: usize = 20;
 /// Reruns the current test in new namespaces, and calls `scenario` there. The runbooks' example addresses then reach
 /// only the test's machines, and every process exits with the test.
 pub(super) fn isolated(scenario: fn()) {
-    if env::var_os(MACHINES).is_some() {
-        return scenario();
-    }
-
-    // The final `exit` keeps bash as the init process, which reaps the stopped servers.
-    let init = r#"
-        ip link set dev lo up
+    let create_bridge = "
         ip link add name lan address 02:00:00:00:00:01 type bridge
         ip address add 10.0.255.1/16 dev lan
-        ip link set dev lan up
-        "$0" --ignored --nocapture --exact "$1"
-        exit"#;
-    let directory = tempfile::tempdir().expect("failed to create a temporary directory");
+        ip link set dev lan up";
 
-    let status = Command::new("unshare")
-        .args(["--net", "--pid", "--mount-proc", "--kill-child", "bash", "-ec", init])
-        .arg(env::current_exe().expect("failed to find the test binary"))
-        .arg(thread::current().name().expect("the test's thread has no name"))
-        .env(MACHINES, directory.path())
-        .env("CARRACK_TEST_BINARY", binary::carrack())
-        .status()
-        .expect("failed to run `unshare` (from util-linux)");
-    assert!(status.success(), "the scenario failed");
-
-    let machines = fs::read_dir(directory.path()).expect("failed to list the machines");
-    assert!(machines.count() > 0, "the scenario did not run");
+    isolation::with_network(create_bridge, scenario);
 }
 
 /// A machine, and an operator's root shell on it.
@@ -89,8 +61,8 @@ impl Machine {
     }
 
     fn new(action: &str, name: String, http: SocketAddr) -> Self {
-        let machines = env::var_os(MACHINES).expect("a machine can exist only inside `isolated`");
-        let root = Path::new(&machines).join(&name);
+        let machines = isolation::directory();
+        let root = machines.join(&name);
 
         let machine = Self { name, http, root, variables: RefCell::default() };
         machine.call_script(action, &binary::carrack().to_string_lossy()).expect("failed to create the machine");
