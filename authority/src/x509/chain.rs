@@ -31,8 +31,11 @@ use crate::{
 /// operator-supplied: the root itself and three parents. [`crate::root::ROOT_CHAIN_MAX`] also counts the top CA, which
 /// is not served.
 pub const INTERMEDIATES_MAX: usize = 10;
-/// Maximum number of trust anchors. They are the bundle of one trust domain, and carrack's own has at most ten roots.
+/// Maximum number of trust anchors. carrack's own trust bundle has at most ten roots.
 pub const ANCHORS_MAX: usize = 32;
+/// Maximum number of trust anchors of a federated trust domain. Each SPIRE server has its own roots, and keeps them in
+/// the bundle for a day after they expire.
+pub const FEDERATED_ANCHORS_MAX: usize = 256;
 
 /// The peer's role in the TLS handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,6 +61,15 @@ pub(super) enum Profile {
     /// Only the rules of X509-SVID and RFC 5280, which allow a missing extended key usage and a leaf that outlives its
     /// issuer.
     Standard,
+}
+
+impl Profile {
+    const fn anchors_max(self) -> usize {
+        match self {
+            Self::Own => ANCHORS_MAX,
+            Self::Standard => FEDERATED_ANCHORS_MAX,
+        }
+    }
 }
 
 /// An error while verifying a certificate chain.
@@ -181,7 +193,7 @@ pub(super) fn verify_with_profile(
     cache: &SignatureCache,
 ) -> Result<CertificateFacts, ChainError> {
     expect_at_most("intermediate certificates", intermediates.len(), INTERMEDIATES_MAX)?;
-    expect_at_most("trusted roots", anchors.len(), ANCHORS_MAX)?;
+    expect_at_most("trusted roots", anchors.len(), profile.anchors_max())?;
 
     let facts = CertificateFacts::read(leaf)?;
     check_leaf(&facts, usage, profile)?;

@@ -6,6 +6,7 @@ use super::*;
 use crate::{
     key::Signer as _,
     x509::{
+        chain::FEDERATED_ANCHORS_MAX,
         request::ia5,
         signing::{SigningAdapter, SubjectKey},
         testing::{NOW, TestSigner},
@@ -146,4 +147,15 @@ fn an_empty_bundle_trusts_nothing_and_an_unusable_root_is_skipped() {
     assert!(matches!(verify(&chain, &[]), Err(SvidError::NoBundle(_))));
     assert_eq!(verify(&chain, &[unusable, root()]).as_deref(), Ok(ID));
     assert_eq!(verify(&[], &[root()]), Err(SvidError::NoCertificate));
+}
+
+#[test]
+fn the_last_root_of_the_largest_bundle_validates_a_leaf() {
+    let chain = [sign(leaf(&[ID]), LEAF, ROOT)];
+    let mut bundle = vec![sign(ca(INTERMEDIATE), INTERMEDIATE, INTERMEDIATE); FEDERATED_ANCHORS_MAX - 1];
+    bundle.push(root());
+    assert_eq!(verify(&chain, &bundle).as_deref(), Ok(ID));
+
+    bundle.push(root());
+    assert!(matches!(verify(&chain, &bundle), Err(SvidError::Chain(ChainError::TooMany { .. }))));
 }

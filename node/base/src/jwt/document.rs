@@ -12,6 +12,7 @@ use carrack_authority::{
     trust::BUNDLE_BYTES_MAX,
     x509::{
         CertificateError, CertificateFacts,
+        chain::FEDERATED_ANCHORS_MAX,
         pem::{self, PemError},
     },
 };
@@ -28,8 +29,8 @@ use crate::{
 
 /// The maximum size of a bundle before its whitespace and ignored entries are removed.
 pub const SOURCE_BYTES_MAX: usize = 4 * BUNDLE_BYTES_MAX;
-/// The maximum number of entries in a bundle, including unusable ones.
-const KEYS_MAX: usize = 256;
+/// The maximum number of entries in a bundle, including unusable ones. All of them may be roots.
+const KEYS_MAX: usize = FEDERATED_ANCHORS_MAX;
 
 /// The reason why a bundle cannot be parsed or stored.
 #[derive(Debug, thiserror::Error)]
