@@ -216,6 +216,18 @@ pub fn read_supplied(text: &str) -> Result<Bundle, BundleError> {
     parse(text, BundleSource::Operator)
 }
 
+/// Returns whether two stored bundles differ at most in the order of their entries. SPIRE lists its JWT-SVID keys in a
+/// random order in each response.
+pub fn is_equivalent(one: &str, other: &str) -> bool {
+    let sorted = |text: &str| {
+        let mut set: Value = serde_json::from_str(text).ok()?;
+        set.get_mut("keys")?.as_array_mut()?.sort_by_cached_key(Value::to_string);
+        Some(set)
+    };
+
+    one == other || sorted(one).is_some_and(|set| Some(set) == sorted(other))
+}
+
 /// Returns whether the text has a PEM block and is not a JSON object.
 pub fn is_pem(text: &str) -> bool {
     !text.trim_start_matches('\u{feff}').trim_start().starts_with('{') && text.contains("-----BEGIN ")

@@ -132,7 +132,7 @@ impl FederatedBundlesTask {
             let fetched = self.fetch(&observed.state, &endpoint).await?;
             check_sequence(&trust_domain, stored.sequence, fetched.sequence)?;
             let text = fetched.to_stored().map_err(|reason| format!("the endpoint's bundle is too large: {reason}"))?;
-            let is_stored = is_leader && text != bundle.document;
+            let is_stored = is_leader && !document::is_equivalent(&text, &bundle.document);
             let current = if is_stored { self.store(&bundle, text, &fetched).await? } else { bundle.clone() };
             Ok::<_, String>((current, poll_interval(fetched.refresh_hint)))
         };

@@ -212,3 +212,20 @@ fn a_supplied_private_key_or_leaf_is_an_error() {
     assert!(error(json!({ "keys": [root_entry(&leaf)] }).to_string()).contains("leaf certificate"));
     assert!(error(String::new()).contains("neither PEM nor valid JSON"));
 }
+
+#[test]
+fn reordering_the_entries_does_not_change_a_bundle() {
+    let stored = |entries: &[Value], sequence: u64| {
+        fetch(&json!({ "keys": entries, "spiffe_sequence": sequence })).to_stored().unwrap()
+    };
+    let mut entries = [root_entry(&root()), root_entry(&root()), key_entry(), key_entry()];
+    let original = stored(&entries, 1);
+
+    entries.reverse();
+    assert!(is_equivalent(&stored(&entries, 1), &original));
+
+    assert!(!is_equivalent(&stored(&entries, 2), &original));
+    assert!(!is_equivalent(&stored(&entries[1..], 1), &original));
+    assert!(!is_equivalent(&stored(&entries[..3], 1), &original));
+    assert!(!is_equivalent(&stored(&[], 1), ""), "the first fetch must be stored");
+}
