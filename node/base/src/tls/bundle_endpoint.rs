@@ -4,6 +4,7 @@
 use std::{error::Error as StdError, io, sync::Arc, time::Duration};
 
 use carrack_authority::{
+    error_text::path_error,
     key::Der,
     spiffe::SpiffeUri,
     x509::{
@@ -64,11 +65,15 @@ impl EndpointVerifier {
             SvidError::Chain(ChainError::Untrusted(
                 webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. },
             )) => OUTSIDE_VALIDITY.into(),
-            SvidError::Chain(ChainError::Untrusted(_)) => {
-                "the endpoint's certificate chain fails X.509 path validation; inspect it with `openssl s_client \
-                 -showcerts`"
-                    .into()
-            }
+            SvidError::Chain(ChainError::Untrusted(webpki::Error::NameConstraintViolation)) => format!(
+                "the endpoint's certificate violates the name constraints of a CA, or that CA has URI name \
+                 constraints, which carrack does not support; ask the operator of {domain} to check its CAs"
+            ),
+            SvidError::Chain(ChainError::Untrusted(cause)) => format!(
+                "the endpoint's certificate chain fails X.509 path validation: {}; inspect it with `openssl s_client \
+                 -showcerts`",
+                path_error(cause)
+            ),
             other => format!(
                 "the endpoint's certificate is not a valid X509-SVID: {other}; check the URL, and omit --spiffe-id \
                  if the endpoint has a Web PKI certificate"
@@ -194,5 +199,19 @@ fn explain_tls_error(error: &Error) -> String {
         _ => "the endpoint's certificate or its handshake signature is invalid; inspect it with `openssl s_client \
              -showcerts`"
             .into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_validation_error_names_its_cause() {
+        let verifier = EndpointVerifier { id: "spiffe://partner.test/server".parse().unwrap(), roots: Vec::new() };
+        let explain = |cause| verifier.explain(&SvidError::Chain(ChainError::Untrusted(cause)));
+
+        assert!(explain(webpki::Error::NameConstraintViolation).contains("URI name constraints"));
+        assert!(explain(webpki::Error::PathLenConstraintViolated).contains("path length"));
     }
 }
