@@ -159,7 +159,7 @@ pub struct CounterEntry {
     /// The name of the metric family in `/metrics`.
     pub name: String,
     /// The counter's total since the process started.
-    pub count: f64,
+    pub count: u64,
     /// The same as `Count`.
     pub sum: f64,
     /// The smallest increment: 1, or 0 if `Count` is 0.
@@ -181,7 +181,7 @@ pub struct SampleEntry {
     /// The name of the metric family in `/metrics`.
     pub name: String,
     /// The number of observations since the process started.
-    pub count: f64,
+    pub count: u64,
     /// The total of the observed values, in the metric's unit.
     pub sum: f64,
     /// `Sum` divided by `Count`, or 0 if there are no observations.

@@ -1,4 +1,5 @@
-//! Generates the tables of supported and unsupported routes in `docs/reference/consul-api.md`.
+//! Tests the details on which Consul's Go client depends.
+//! Also generates the tables of supported and unsupported routes in `docs/reference/consul-api.md`.
 
 use std::fmt::Write as _;
 
@@ -7,7 +8,9 @@ use carrack_api::http::{
     routes::{BOOTSTRAP, ROUTES},
     unsupported::UNSUPPORTED_PREFIXES,
 };
+use serde_json::json;
 
+use super::datacenter::Datacenter;
 use crate::{
     manual_tables::{expect_tables, prose},
     tests::manual::code,
@@ -38,4 +41,15 @@ fn consul_api_page_lists_supported_and_unsupported_routes() {
     }
 
     expect_tables("reference/consul-api.md", &[("routes", supported), ("missing", missing)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn metric_counts_are_json_integers() {
+    let datacenter = Datacenter::begin().await;
+    let metrics = datacenter.get("/v1/agent/metrics").managed().ok().await;
+
+    for kind in ["Counters", "Samples"] {
+        assert_ne!(metrics[kind], json!([]));
+        assert!(metrics[kind].as_array().unwrap().iter().all(|entry| entry["Count"].is_u64()), "{metrics}");
+    }
 }

@@ -70,7 +70,7 @@ fn counter(line: &MetricSample<'_>) -> CounterEntry {
     let increment = if count > 0.0 { 1.0 } else { 0.0 };
     CounterEntry {
         name: line.metric.into(),
-        count,
+        count: whole_count(count),
         sum: count,
         min: increment,
         max: increment,
@@ -80,6 +80,7 @@ fn counter(line: &MetricSample<'_>) -> CounterEntry {
     }
 }
 
+#[expect(clippy::cast_precision_loss, reason = "the count was parsed as an f64")]
 fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &MetricSample<'_>) {
     if line.suffix == "_bucket" {
         return;
@@ -91,10 +92,16 @@ fn add(samples: &mut BTreeMap<(String, Labels), SampleEntry>, line: &MetricSampl
     let entry = entry.or_insert_with(|| SampleEntry { name, labels, ..SampleEntry::default() });
 
     match line.suffix {
-        "_count" => entry.count = line.value,
+        "_count" => entry.count = whole_count(line.value),
         _ => entry.sum = line.value,
     }
-    entry.mean = if entry.count > 0.0 { entry.sum / entry.count } else { 0.0 };
+    entry.mean = if entry.count > 0 { entry.sum / entry.count as f64 } else { 0.0 };
+}
+
+/// Go clients decode `Count` into an integer, which fails for `2.0`.
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "counts are whole and not negative")]
+const fn whole_count(value: f64) -> u64 {
+    value as u64
 }
 
 /// Formats a time as Go does, for example `2017-08-08 02:55:10 +0000 UTC`.
@@ -134,10 +141,10 @@ mod tests {
             .iter()
             .find(|counter| counter.labels == recorded && counter.name == "carrack_issuances")
             .unwrap();
-        assert_eq!((found.count, found.sum, found.mean), (2.0, 2.0, 1.0));
+        assert_eq!((found.count, found.sum, found.mean), (2, 2.0, 1.0));
 
         let sign = summary.samples.iter().find(|sample| sample.name == "carrack_sign_seconds").unwrap();
-        assert_eq!(sign.count, 2.0);
+        assert_eq!(sign.count, 2);
         assert!((sign.mean - 0.003).abs() < 1e-9, "{}", sign.mean);
     }
 }
