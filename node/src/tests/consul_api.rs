@@ -53,3 +53,19 @@ async fn metric_counts_are_json_integers() {
         assert!(metrics[kind].as_array().unwrap().iter().all(|entry| entry["Count"].is_u64()), "{metrics}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn jwt_auth_methods_drop_empty_browser_settings() {
+    let datacenter = Datacenter::begin().await;
+    let key = rcgen::KeyPair::generate().unwrap().public_key_pem();
+    let mut method = json!({ "Name": "platform", "Type": "jwt", "Config": {
+        "JWTValidationPubKeys": [key], "OIDCClientID": "", "OIDCClientSecret": "", "OIDCClientAssertion": null,
+        "OIDCClientUsePKCE": false, "AllowedRedirectURIs": [],
+    }});
+
+    let stored = datacenter.put("/v1/acl/auth-method").managed().json(&method).ok().await;
+    assert_eq!(stored["Config"], json!({ "JWTValidationPubKeys": [key] }));
+
+    method["Config"]["OIDCClientSecret"] = json!("secret");
+    datacenter.put("/v1/acl/auth-method").managed().json(&method).expect(400).await;
+}

@@ -26,6 +26,9 @@ const DEFAULT_LEEWAY: Duration = Duration::from_secs(150);
 const DEFAULT_CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// The maximum number of audiences, and of claim mappings of each kind.
 pub(crate) const LIST_MAX: usize = 64;
+/// The settings of Consul's browser-based `oidc` auth methods that a `jwt` auth method must not set.
+const BROWSER_SETTINGS: [&str; 5] =
+    ["OIDCClientID", "OIDCClientSecret", "OIDCClientAssertion", "OIDCClientUsePKCE", "AllowedRedirectURIs"];
 
 pub(crate) fn invalid(reason: impl std::fmt::Display) -> ConfigError {
     ConfigError::Invalid(reason.to_string())
@@ -63,6 +66,22 @@ struct Config {
 }
 
 impl JwtMethod {
+    /// Removes the empty settings for browser-based logins that Consul's Go client sends. They must not be stored,
+    /// because [`Self::read`] rejects them, also on servers that run an earlier release.
+    pub fn remove_empty_browser_settings(config: &mut Value) {
+        let Value::Object(fields) = config else { return };
+
+        fields.retain(|name, value| {
+            let is_empty = match value {
+                Value::Null | Value::Bool(false) => true,
+                Value::String(text) => text.is_empty(),
+                Value::Array(items) => items.is_empty(),
+                _ => false,
+            };
+            !(is_empty && BROWSER_SETTINGS.iter().any(|setting| json_body::is_name(name, setting)))
+        });
+    }
+
     /// Validates settings that a client is writing.
     pub fn check(config: Value) -> Result<(), ConfigError> {
         match Self::read(config)?.keys {

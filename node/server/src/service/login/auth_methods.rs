@@ -158,7 +158,8 @@ impl MethodDraft {
 
     /// `existing_name` is the name of the auth method that the request updates, if any.
     pub fn new(request: AuthMethodRequest, existing_name: Option<&Name>) -> Result<Self, ServiceError> {
-        let AuthMethodRequest { name, kind, display_name, description, token_locality: locality, config, .. } = request;
+        let AuthMethodRequest { name, kind, display_name, description, token_locality: locality, mut config, .. } =
+            request;
         let form = written_form::new(written_form::names_default("Namespace", request.namespace)?, request.partition)?;
         let form = WrittenForm { names_locality: locality.as_deref() == Some("local"), ..form };
 
@@ -166,6 +167,10 @@ impl MethodDraft {
         let namespace_rules = namespace_rules(request.namespace_rules)?;
         let name = resolve_name(name.as_deref(), existing_name)?;
         let kind = known_kind(kind)?;
+        if !matches!(&*kind, KUBERNETES | UNIX) {
+            JwtMethod::remove_empty_browser_settings(&mut config);
+        }
+
         let method = AuthMethod {
             name,
             namespace_rules,
