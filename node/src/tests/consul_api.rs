@@ -69,3 +69,21 @@ async fn jwt_auth_methods_drop_empty_browser_settings() {
     method["Config"]["OIDCClientSecret"] = json!("secret");
     datacenter.put("/v1/acl/auth-method").managed().json(&method).expect(400).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_object_has_an_index_to_block_on() {
+    let datacenter = Datacenter::begin().await;
+
+    for path in [
+        "/v1/connect/intentions/exact?source=web&destination=db",
+        "/v1/config/service-intentions/db",
+        "/v1/acl/policy/name/missing",
+        "/v1/acl/role/name/missing",
+        "/v1/acl/auth-method/missing",
+        "/v1/namespace/missing",
+    ] {
+        let response = datacenter.get(path).managed().expect(404).await;
+        assert_eq!(response.code(), "not_found", "{path}");
+        assert!(response.index() > 0, "{path}");
+    }
+}

@@ -22,6 +22,8 @@ use carrack_base::json_body::BodyError;
 use carrack_client::error_reason::{ERROR_REASON, ErrorReason};
 use carrack_server::enroll::one_time_token::CreateTokenError;
 
+use super::response::INDEX;
+
 /// The response header that carries an error's stable machine-readable code.
 pub const ERROR_CODE: HeaderName = HeaderName::from_static(carrack_client::header::ERROR_CODE);
 /// Default `Retry-After` delay for a busy or temporarily unavailable server.
@@ -146,6 +148,9 @@ pub enum HttpError {
     /// Wraps an error that occurred before the request body was read. The connection is closed after the response.
     #[error("{0}")]
     BodyUnread(Box<HttpError>),
+    /// Wraps the error for a missing object with the index from which a blocking query can wait for its creation.
+    #[error("{error}")]
+    Indexed { error: Box<HttpError>, index: u64 },
 }
 
 /// Whether a request has a body that, if left unread, blocks the next request on its connection. This never applies to
@@ -223,7 +228,7 @@ impl HttpError {
             Self::Rejected(rejection) => rejection_status_and_code(rejection),
             Self::UnknownDatacenter(_) => (StatusCode::INTERNAL_SERVER_ERROR, "no_path_to_datacenter"),
             Self::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "internal"),
-            Self::BodyUnread(error) => error.status_and_code(),
+            Self::BodyUnread(error) | Self::Indexed { error, .. } => error.status_and_code(),
         }
     }
 
@@ -249,6 +254,12 @@ impl HttpError {
     /// Marks an error that occurred before the request body was read, so that the connection is closed if necessary.
     pub fn before_body(self, body: &UnreadBody) -> Self {
         if body.0 { Self::BodyUnread(Box::new(self)) } else { self }
+    }
+
+    /// Adds `X-Consul-Index` to a 404. Without it, a client that watches a missing object polls in a tight loop.
+    pub(crate) fn with_index_if_missing(self, index: u64) -> Self {
+        let is_missing = self.status_and_code().0 == StatusCode::NOT_FOUND;
+        if is_missing { Self::Indexed { error: Box::new(self), index: index.max(1) } } else { self }
     }
 
     fn retry_after(&self) -> Option<Duration> {
@@ -308,6 +319,11 @@ impl IntoResponse for HttpError {
         if let Self::BodyUnread(error) = self {
             let mut response = error.into_response();
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            return response;
+        }
+        if let Self::Indexed { error, index } = self {
+            let mut response = error.into_response();
+            response.headers_mut().insert(INDEX, HeaderValue::from(index));
             return response;
         }
 

@@ -37,7 +37,9 @@ pub(crate) async fn read(request: RequestContext) -> Reply<MethodEntry> {
     let name = request.name("auth method")?;
     let (view, index) = request.watched(WatchKey::Policies).await?;
     let method = view.state().access().logins().method(&name);
-    let method = method.ok_or_else(|| HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")))?;
+    let method = method.ok_or_else(|| {
+        HttpError::NotFound(format!("{ACL_NOT_FOUND}: no auth method has this name")).with_index_if_missing(index)
+    })?;
 
     let entry = entry_for_caller(&request, &view, method, view.state()).await?;
     Ok(request.json(&entry)?.with_index(index).with_freshness(view.freshness).with_no_store())

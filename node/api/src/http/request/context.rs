@@ -350,7 +350,8 @@ impl RequestContext {
         build: impl Fn(&StateView) -> Result<T, HttpError>,
     ) -> Reply<T> {
         let (view, index) = self.watched(key).await?;
-        Ok(self.json(&build(&view)?)?.with_index(index).with_freshness(view.freshness))
+        let value = build(&view).map_err(|error| error.with_index_if_missing(index))?;
+        Ok(self.json(&value)?.with_index(index).with_freshness(view.freshness))
     }
 
     /// Runs a possibly blocking query on one table. Returns the version of the state to respond from, and the table's
