@@ -87,3 +87,19 @@ async fn a_missing_object_has_an_index_to_block_on() {
         assert!(response.index() > 0, "{path}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn config_entries_can_be_filtered() {
+    let datacenter = Datacenter::begin().await;
+    for (name, source, meta) in [("db", "web", json!({ "owner": "sales" })), ("cache", "api", json!({}))] {
+        let sources = json!([{ "Name": source, "Action": "allow" }]);
+        let entry = json!({ "Kind": "service-intentions", "Name": name, "Sources": sources, "Meta": meta });
+        datacenter.put("/v1/config").managed().json(&entry).ok().await;
+    }
+    let expected = datacenter.get("/v1/config/service-intentions/db").managed().ok().await;
+
+    for filter in ["Name==db", "Meta.owner==sales", "Sources.Name==web"] {
+        let path = format!("/v1/config/service-intentions?filter={filter}");
+        assert_eq!(datacenter.get(&path).managed().ok().await, json!([expected]), "{filter}");
+    }
+}

@@ -140,6 +140,8 @@ const METHODS: &[&str] =
     &["Name", "Type", "DisplayName", "Description", "MaxTokenTTL", "TokenLocality", "CreateIndex", "ModifyIndex"];
 const RULES: &[&str] =
     &["ID", "Description", "AuthMethod", "Selector", "BindType", "BindName", "CreateIndex", "ModifyIndex"];
+const CONFIG_ENTRIES: &[&str] =
+    &["Kind", "Name", "Sources", "Sources.Name", "Sources.Action", "Meta", "Meta.<any>", "CreateIndex", "ModifyIndex"];
 const INTENTIONS: &[&str] = &[
     "ID",
     "Description",
@@ -303,7 +305,7 @@ pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
             .needs(&["intention:write"])
             .writes(Table::Intentions)
             .body_limit(body::CONFIG_ENTRY_BODY_BYTES_MAX),
-        route(&LIST_CONFIG_ENTRIES, AnyToken, config_entries::list).scoped(),
+        route(&LIST_CONFIG_ENTRIES, AnyToken, config_entries::list).scoped().lists(CONFIG_ENTRIES),
         route(&READ_CONFIG_ENTRY, IntentionRead, config_entries::read),
         route(&DELETE_CONFIG_ENTRY, IntentionWrite, config_entries::delete)
             .audited("intention.delete")
