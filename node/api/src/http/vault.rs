@@ -69,10 +69,14 @@ pub(crate) fn error_response(error: HttpError) -> Response {
     response
 }
 
+/// Adds the phrases that Vault's clients match. For example, Vault Agent logs in again after `invalid token`.
 fn error_message(error: &HttpError) -> String {
     match error {
         HttpError::BodyUnread(error) => error_message(error),
-        HttpError::AclNotFound => format!("{error}: this token does not exist, or has expired; log in again"),
+        HttpError::AclNotFound | HttpError::TokenGone => format!(
+            "{error}: this token does not exist, or has expired; log in again (permission denied, invalid token)"
+        ),
+        error if error.status_and_code().0 == StatusCode::FORBIDDEN => format!("{error} (permission denied)"),
         error => error.to_string(),
     }
 }
@@ -132,6 +136,19 @@ mod tests {
             let body = to_bytes(response.into_body(), 1024).await.unwrap();
             let body: Value = serde_json::from_slice(&body).unwrap();
             assert!(body["errors"][0].as_str().unwrap().contains(message), "{body}");
+        }
+    }
+
+    #[test]
+    fn denials_contain_the_phrases_that_vault_clients_match() {
+        for (error, is_token_invalid) in [
+            (HttpError::AclNotFound, true),
+            (HttpError::TokenGone, true),
+            (HttpError::PermissionDenied("the token lacks service:write".into()), false),
+        ] {
+            let message = error_message(&error);
+            assert!(message.contains("permission denied"), "{message}");
+            assert_eq!(message.contains("invalid token"), is_token_invalid, "{message}");
         }
     }
 
