@@ -1,5 +1,6 @@
 //! Linkerd and Istio proxies get certificates through their mesh's own CA protocol, authenticated by their pod's token.
 
+mod istio_listener;
 mod rotations;
 
 use std::{fs, net::SocketAddr, sync::Arc, time::Duration};

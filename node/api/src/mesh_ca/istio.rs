@@ -10,6 +10,7 @@ use carrack_authority::{
     spiffe::{Identity, Name, SpiffeId, SpiffePath},
     x509::{csr::CSR_BYTES_MAX, pem},
 };
+use carrack_base::tls::acceptor::{HandshakeObserver, HandshakeOutcome};
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::istio::{
     IstioCertificateRequest, IstioCertificateResponse,
@@ -34,6 +35,19 @@ pub struct IstioCa(Reviewer);
 pub fn service(context: Arc<ServerContext>, mesh: Arc<Mesh>) -> IstioCertificateServiceServer<IstioCa> {
     let reviewer = Reviewer { context, mesh, audience: AUDIENCE };
     IstioCertificateServiceServer::new(IstioCa(reviewer)).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+/// Returns the observer that records the handshakes in which a client rejects this server's certificate. Istio sends
+/// the same alert for an unknown CA and for a wrong name.
+pub fn handshake_observer(mesh: Arc<Mesh>) -> HandshakeObserver {
+    Arc::new(move |_, outcome| {
+        if outcome == HandshakeOutcome::CertificateRejected {
+            mesh.record_failed_handshake(
+                "the proxies reject this server's certificate; check that CA_ROOT_CA names a current copy of \
+                 server-ca.pem, and that https.names includes the host in Istio's caAddress",
+            );
+        }
+    })
 }
 
 impl IstioCertificateService for IstioCa {

@@ -8,7 +8,7 @@ use carrack_authority::{
     spiffe::Identity,
     x509::dns_name::{DnsName, LINKERD_SERVICE},
 };
-use carrack_base::tls::acceptor::HandshakeObserver;
+use carrack_base::tls::acceptor::{HandshakeObserver, HandshakeOutcome};
 use carrack_integrations::auth::kubernetes::{account::Account, mesh::Mesh};
 use carrack_proto::linkerd::{
     CertifyRequest, CertifyResponse, Timestamp,
@@ -47,7 +47,8 @@ pub fn handshake_observer(context: &ServerContext, linkerd: &LinkerdListener, me
     let trust_domain = context.identity.trust_domain.clone();
     let own_name = linkerd.name(LINKERD_SERVICE, &namespace, trust_domain.as_str()).ok();
 
-    Arc::new(move |name, is_completed| {
+    Arc::new(move |name, outcome| {
+        let Some(name) = name else { return };
         let labels = Vec::from_iter(name.split('.'));
         if !matches!(labels[..], [LINKERD_SERVICE, _, "serviceaccount", "identity", _, _, ..]) {
             return;
@@ -59,7 +60,7 @@ pub fn handshake_observer(context: &ServerContext, linkerd: &LinkerdListener, me
                 "Linkerd must use carrack's trust domain `{trust_domain}` and the namespace `{namespace}` \
                  (linkerd.namespace), but the proxies expect the name {name}"
             ));
-        } else if !is_completed {
+        } else if outcome != HandshakeOutcome::Completed {
             mesh.record_failed_handshake(
                 "the proxies probably reject this server's certificate; check that Linkerd's identityTrustAnchorsPEM \
                  is the output of `carrack ca roots --pem`",

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use carrack_authority::time::Timestamp;
 use carrack_ports::BoxedStream;
-use rustls::ServerConfig;
+use rustls::{AlertDescription, ServerConfig};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::mpsc,
@@ -108,8 +108,29 @@ enum ListenerSecurity {
     Mutual { tls: TlsAcceptor, rule: Arc<dyn LiveRule>, clock: TlsClock, taps: Option<TapFactory> },
 }
 
-/// A callback for each handshake with SNI. It receives the server name, and whether the handshake was completed.
-pub type HandshakeObserver = Arc<dyn Fn(&str, bool) + Send + Sync>;
+/// A callback for each handshake. It receives the server name from SNI, if any, and the outcome.
+pub type HandshakeObserver = Arc<dyn Fn(Option<&str>, HandshakeOutcome) + Send + Sync>;
+
+/// The result of an observed TLS handshake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandshakeOutcome {
+    Completed,
+    /// The client sent an alert that rejects the server's certificate.
+    CertificateRejected,
+    /// The handshake failed for another reason, or the client gave none.
+    Failed,
+}
+
+impl HandshakeOutcome {
+    fn from_error(error: &io::Error) -> Self {
+        match error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::AlertReceived(AlertDescription::BadCertificate | AlertDescription::UnknownCA)) => {
+                Self::CertificateRejected
+            }
+            _ => Self::Failed,
+        }
+    }
+}
 
 /// Accepts connections on one listener.
 pub struct Acceptor {
@@ -185,6 +206,17 @@ impl Acceptor {
     ) -> Self {
         let security = ListenerSecurity::Observed(public_server(identity, clock, Alpn::Http2), observer);
         Self::new(Port::Linkerd, security, ConnectionLimits::RPC, metrics)
+    }
+
+    /// Creates the acceptor for Istio's CA service, a public port whose handshakes are observed.
+    pub fn istio(
+        identity: Arc<ServerIdentity>,
+        clock: &TlsClock,
+        observer: HandshakeObserver,
+        metrics: Arc<Metrics>,
+    ) -> Self {
+        let config = public_server(identity, clock, Alpn::Http2);
+        Self::new(Port::Istio, ListenerSecurity::Observed(config, observer), ConnectionLimits::RPC, metrics)
     }
 
     /// Creates an acceptor for a client-facing HTTP port that also accepts TLS 1.2.
@@ -370,7 +402,10 @@ impl AcceptorShared {
                     let started = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), stream).await?;
                     let name = started.client_hello().server_name().map(str::to_owned);
                     let result = started.into_stream(config.clone()).await;
-                    name.iter().for_each(|name| observer(name, result.is_ok()));
+
+                    let outcome =
+                        result.as_ref().err().map_or(HandshakeOutcome::Completed, HandshakeOutcome::from_error);
+                    observer(name.as_deref(), outcome);
                     result
                 };
 
