@@ -1,8 +1,8 @@
-//! The setting `https.min_tls_version`.
+//! The TLS versions that listeners accept, and the setting `https.min_tls_version`.
 
 use std::net::SocketAddr;
 
-use carrack_tests::{cluster::Cluster, openssl::openssl};
+use carrack_tests::{cluster::Cluster, openssl::openssl, ports::free_address};
 
 #[track_caller]
 fn assert_handshake(address: SocketAddr, version: &str, succeeds: bool) {
@@ -26,4 +26,13 @@ fn min_tls_version_enables_tls_1_2_only_for_https() {
     assert_handshake(cluster.any().https, "-tls1_3", true);
     assert_handshake(cluster.any().https, "-tls1_2", true);
     assert_handshake(cluster.any().grpc, "-tls1_2", false);
+}
+
+#[test]
+fn the_istio_listener_accepts_tls_1_2() {
+    let address = free_address();
+    let _cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string()]);
+
+    assert_handshake(address, "-tls1_3", true);
+    assert_handshake(address, "-tls1_2", true);
 }

@@ -20,7 +20,7 @@ use super::{
     channel_binding::ChannelBinding,
     client::{Alpn, timed_out},
     clock::TlsClock,
-    config::{agents_server, mutual_server, public_server, public_server_with_tls12},
+    config::{agents_server, istio_server, mutual_server, public_server, public_server_with_tls12},
     connection::{Connection, Transport},
     connection_limits::{ConnectionPermit, ConnectionSlot, ConnectionTracker, ExceededLimit},
     identity::ServerIdentity,
@@ -215,7 +215,7 @@ impl Acceptor {
         observer: HandshakeObserver,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let config = public_server(identity, clock, Alpn::Http2);
+        let config = istio_server(identity, clock);
         Self::new(Port::Istio, ListenerSecurity::Observed(config, observer), ConnectionLimits::RPC, metrics)
     }
 
