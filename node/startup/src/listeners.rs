@@ -263,7 +263,12 @@ pub(super) async fn serve_routes(
     accepted: AcceptedConnections,
     stopped: watch::Receiver<bool>,
 ) {
-    let server = grpc::limited_server().add_routes(service);
+    let mut builder = grpc::limited_server();
+    if port == Port::Istio {
+        builder = builder.max_connection_age(mesh_ca::istio::CONNECTION_AGE_MAX);
+    }
+
+    let server = builder.add_routes(service);
     if let Err(error) = server.serve_with_incoming_shutdown(accepted, wait_for_stop(stopped)).await {
         log::error!(%port, %error, "a gRPC listener failed and no longer serves requests");
     }

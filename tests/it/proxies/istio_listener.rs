@@ -1,5 +1,7 @@
 //! Connections to the Istio listener.
 
+use carrack_base::tls::acceptor::ConnectionLimits;
+
 use super::*;
 
 /// Forms a datacenter, and returns it with the address of its Istio listener and its server CA.
@@ -28,4 +30,15 @@ fn proxies_that_reject_the_server_certificate_are_reported() {
         let reported = problems(&cluster);
         wait::holds(reported.contains("CA_ROOT_CA"), || reported.clone())
     });
+}
+
+#[test]
+fn idle_proxies_do_not_lock_out_others_with_the_same_address() {
+    let (_cluster, address, server_ca) = form();
+    let open = || runtime().block_on(connect(address, "localhost".into(), server_ca.clone()));
+
+    let limit = ConnectionLimits::RPC.connections_per_address;
+    let _idle: Vec<_> = (0..limit).map(|_| open().expect("failed to connect below the limit")).collect();
+
+    wait::until("a connection for one more proxy", open);
 }

@@ -23,6 +23,9 @@ use tonic::{Request, Response, Status};
 use super::{CATCH_UP_TIMEOUT, ReviewError, ReviewedAccount, Reviewer};
 use crate::{grpc::MESSAGE_BYTES_MAX, rpcs::rpcs};
 
+/// The age at which the listener closes a connection, once its requests have completed. A sidecar keeps its idle
+/// connection open, so the sidecars behind one NAT or load balancer would exhaust the connection limit per address.
+pub const CONNECTION_AGE_MAX: Duration = Duration::from_secs(10);
 /// The audience of the service account tokens that Istio's injector mounts into pods.
 const AUDIENCE: &str = "istio-ca";
 /// The prefix of the token in the request's `authorization` metadata.
