@@ -62,7 +62,10 @@ pub enum SpiffeError {
     #[error("SPIFFE ID must have 'spiffe' scheme: `{0}`")]
     BadScheme(String),
     /// The path is not in a format that this CA issues.
-    #[error("SPIFFE ID is not in the expected format: `{0}`")]
+    #[error(
+        "SPIFFE ID is not in the expected format: `{0}`; a service's ID has the form \
+         spiffe://<trust domain>/ns/<namespace>/dc/<datacenter>/svc/<service>"
+    )]
     UnknownPath(String),
 }
 
@@ -388,6 +391,14 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_error_for_a_free_form_path_shows_the_expected_format() {
+        for id in ["spiffe://example.org/web", "spiffe://example.org"] {
+            let error = id.parse::<SpiffeId>().unwrap_err().to_string();
+            assert!(error.ends_with("/ns/<namespace>/dc/<datacenter>/svc/<service>"), "{error}");
+        }
+    }
 
     #[test]
     fn supported_id_formats_round_trip() {
