@@ -4,6 +4,8 @@
 mod acme;
 pub(crate) mod host;
 mod logins;
+pub(crate) mod shell;
+pub(crate) mod tools_guide;
 
 use std::{
     fs,

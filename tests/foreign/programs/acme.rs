@@ -1,9 +1,8 @@
 //! certbot, lego, Caddy and Traefik obtain and renew certificates with the commands from `docs/guides/acme.md`.
 
-use std::{env, fs, net::SocketAddr, path::PathBuf, process::Command};
+use std::{fs, net::SocketAddr, path::PathBuf};
 
 use carrack_tests::{
-    binary,
     cluster::Cluster,
     command::Carrack,
     foreign::Python,
@@ -16,6 +15,7 @@ use carrack_tests::{
 use super::{
     code_blocks,
     host::{Host, Program},
+    shell::Shell,
     substitute,
 };
 
@@ -24,45 +24,6 @@ const CADDY: &str = "caddy=2.11.2";
 const TRAEFIK: &str = "traefik=3.7.1";
 const CERTBOT: &str = "certbot==5.9.0\n";
 const CLIENTS: [&str; 4] = ["certbot", "lego", "caddy", "traefik"];
-
-/// Runs shell commands in a host's directory, which is also their home directory.
-struct Shell {
-    host: Host,
-    programs: Vec<PathBuf>,
-}
-
-impl Shell {
-    fn command(&self, script: &str) -> Command {
-        let mut paths = self.programs.clone();
-        paths.extend(binary::carrack().parent().map(PathBuf::from));
-        paths.extend(env::split_paths(&env::var_os("PATH").unwrap_or_default()));
-
-        let mut command = Command::new("sh");
-        command.env_clear().env("PATH", env::join_paths(paths).expect("invalid PATH")).env("HOME", self.host.path(""));
-        command.current_dir(self.host.path("")).args(["-eac", script]);
-        command
-    }
-
-    fn run(&self, script: &str) -> Result<String, String> {
-        let output = self.command(script).output().map_err(|error| error.to_string())?;
-        let [out, errors] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let log = || fs::read_to_string(self.host.log()).unwrap_or_default();
-        if output.status.success() { Ok(out) } else { Err(format!("{script}\n{out}{errors}\n{}", log())) }
-    }
-
-    #[track_caller]
-    fn expect(&self, script: &str) -> String {
-        self.run(script).unwrap_or_else(|error| panic!("{error}"))
-    }
-
-    fn start(&self, setup: &str, command: &str) -> Program {
-        Program::start(&mut self.command(&format!("{setup}\nexec {command}")), &self.host.log(), "dash")
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        fs::write(self.host.path(name), text).expect("failed to write a test file");
-    }
-}
 
 fn conda(package: &str) -> PathBuf {
     program::install(package).expect("failed to install a client").join("bin")
