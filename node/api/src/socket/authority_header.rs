@@ -1,6 +1,7 @@
-//! Works around the `:authority` header of gRPC's C library, which the Python and C++ clients use. On a Unix socket,
-//! that library sends the socket path as the authority, with each `/` encoded as `%2F`. Our HTTP/2 library rejects `%`
-//! in an authority and would fail every request, so this module replaces each `%` with `-` in the received bytes.
+//! Works around gRPC clients that send the socket's path as the `:authority` header. grpc-java sends the path as it is.
+//! gRPC's C library, which the Python and C++ clients use, encodes each `/` as `%2F`. Our HTTP/2 library rejects both
+//! forms and would fail every request, so this module replaces the invalid characters in the received bytes. The agent
+//! never reads the header.
 
 mod fields;
 
@@ -154,6 +155,19 @@ mod tests {
             let frames = |path: &str| [first.clone(), frame(HEADERS, 4, &headers(path)), data.clone()];
 
             assert_rewritten(&frames(path), &frames(&path.replace('%', "-")));
+        }
+    }
+
+    #[test]
+    fn an_unescaped_socket_path_becomes_a_valid_authority() {
+        let frames = |path: &str| {
+            let length = u8::try_from(path.len()).unwrap();
+            [frame(HEADERS, 4, &[&[0x41, length], path.as_bytes(), b"\x44\x04/a/b"].concat())]
+        };
+
+        for (path, expected) in [("/run/agent.sock", "-run-agent.sock"), ("/a b/[c:d:é?#@", "-a-b--c-d------")] {
+            assert_rewritten(&frames(path), &frames(expected));
+            expected.parse::<axum::http::uri::Authority>().unwrap();
         }
     }
 

@@ -1,5 +1,6 @@
-//! Scans an HPACK header block (RFC 7541) byte by byte, and replaces each `%` in the value of `:authority` with `-`.
-//! Both characters have the same encoded length, also in the Huffman code, so the rewrite is done in place.
+//! Scans an HPACK header block (RFC 7541) byte by byte, and rewrites the value of `:authority` in place. A plain value
+//! keeps only its letters, digits and dots. In a Huffman-coded value, `%`, space and `/` become characters whose codes
+//! have the same length.
 
 /// The index of `:authority` in the static table (RFC 7541 appendix A).
 const AUTHORITY: u8 = 1;
@@ -17,6 +18,8 @@ const LAST_CODES: [(u8, u16); 8] =
 /// The common prefix of the Huffman codes for `%` (010101) and space (010100), as (length, bits). The code for `-` is
 /// 010110.
 const PERCENT_PREFIX: (u8, u16) = (5, 0b01010);
+/// The common prefix of the Huffman codes for `/` (011000) and its replacement `3` (011001).
+const SLASH_PREFIX: (u8, u16) = (5, 0b01100);
 
 /// The element that the scanner expects next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -118,7 +121,7 @@ impl HeaderScanner {
 
     fn rewrite_byte(&mut self, byte: &mut u8) {
         if !self.is_huffman {
-            if *byte == b'%' {
+            if !byte.is_ascii_alphanumeric() && *byte != b'.' {
                 *byte = b'-';
             }
             return;
@@ -136,6 +139,10 @@ impl HeaderScanner {
                 *byte |= 1 << position;
             } else if former == PERCENT_PREFIX {
                 *byte &= !(1 << position);
+            }
+
+            if former == SLASH_PREFIX {
+                *byte |= 1 << position;
             }
 
             if LAST_CODES.iter().any(|(bits, last)| self.code.0 == *bits && self.code.1 <= *last) {
@@ -165,6 +172,8 @@ mod tests {
                 '.' => "010111",
                 '%' => "010101",
                 '-' => "010110",
+                '/' => "011000",
+                '3' => "011001",
                 '~' => "1111111111101",
                 'X' => "11111100",
                 _ => unreachable!("{character} is not in the test's table"),
@@ -187,13 +196,13 @@ mod tests {
 
     #[test]
     fn huffman_coded_authority_is_rewritten() {
-        for text in ["%2Fa%2Fk.sock", "a%2Fk.sock", "ka%2F%2F%25.sock", "~X%2Fso", "so%%%", "%"] {
+        for text in ["%2Fa%2Fk.sock", "a%2Fk.sock", "ka%2F%2F%25.sock", "~X%2Fso", "so%%%", "%", "/a/k3//5.sock"] {
             for name in [b"\x41".as_slice(), b"\x01", b"\x11", b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f"] {
                 let field = |text: &str| {
                     let coded = coded(text);
                     [name, &[0x80 | u8::try_from(coded.len()).unwrap()], &*coded, b"\x04\x01%"].concat()
                 };
-                assert_eq!(read(&field(text)), field(&text.replace('%', "-")), "{text}");
+                assert_eq!(read(&field(text)), field(&text.replace('%', "-").replace('/', "3")), "{text}");
             }
         }
     }
