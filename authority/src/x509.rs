@@ -39,7 +39,7 @@ pub use chain::{ChainError, Usage, verify_chain, verify_server_chain};
 pub use csr::{CsrError, CsrLimits, VerifiedCsr, VerifiedIssuerCsr, VerifiedServerCsr};
 pub use der::DerError;
 pub use facts::{CertificateError, CertificateFacts};
-pub use name::{ca_common_name, common_name, name_text};
+pub use name::{ca_common_name, common_name, is_well_formed_name, name_text};
 pub use request::{RequestedName, build_cross_cert_csr, build_csr};
 pub use server::{HostNames, ServerId};
 pub use signing::SigningError;

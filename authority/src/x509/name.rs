@@ -13,6 +13,15 @@ const SHORT_KEY_ID_BYTES: usize = 8;
 /// The OID of the common name attribute (2.5.4.3).
 const COMMON_NAME: &[u8] = &[0x55, 4, 3];
 
+// The tags of ASN.1 string types (X.680 section 8.6).
+const UTF8_STRING: u8 = 0x0c;
+const NUMERIC_STRING: u8 = 0x12;
+const PRINTABLE_STRING: u8 = 0x13;
+const TELETEX_STRING: u8 = 0x14;
+const IA5_STRING: u8 = 0x16;
+const UNIVERSAL_STRING: u8 = 0x1c;
+const BMP_STRING: u8 = 0x1e;
+
 /// Returns a CA's common name: `label`, `location` and a short key ID, separated by spaces. If the name is too long,
 /// `location` is truncated and the key ID is kept.
 pub fn ca_common_name(label: &str, location: &str, key: &KeyId) -> String {
@@ -50,6 +59,44 @@ pub fn common_name(name: &Der) -> Option<String> {
     attributes.iter().find_map(|attribute| attribute.strip_prefix("CN=").map(str::to_owned))
 }
 
+/// Returns whether every attribute of a distinguished name is a valid string of a type that Go supports. Go cannot
+/// parse a certificate with any other name.
+pub fn is_well_formed_name(name: &Der) -> bool {
+    read_values(name).is_ok_and(|values| values.into_iter().all(is_well_formed_string))
+}
+
+fn read_values(name: &Der) -> Result<Vec<Element<'_>>, DerError> {
+    let mut values = Vec::new();
+
+    let mut sets = Reader::single(name.as_bytes(), tag::SEQUENCE, "name")?.inside();
+    while !sets.is_empty() {
+        let mut set = sets.expect(tag::SET, "name")?.inside();
+        while !set.is_empty() {
+            let mut attribute = set.expect(tag::SEQUENCE, "name")?.inside();
+            attribute.expect(tag::OBJECT_IDENTIFIER, "name")?;
+            values.push(attribute.any()?);
+        }
+    }
+    Ok(values)
+}
+
+fn is_well_formed_string(Element { tag, content, .. }: Element<'_>) -> bool {
+    // X.680 does not allow `*` and `&`, but CAs use them and Go accepts them.
+    let is_printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
+    // Excludes half a code unit, surrogates and noncharacters.
+    let is_bmp = |unit: &[u8]| !matches!(unit, [_] | [0xd8..=0xdf, _] | [0xfd, 0xd0..=0xef] | [0xff, 0xfe | 0xff]);
+
+    match tag {
+        UTF8_STRING => str::from_utf8(content).is_ok(),
+        NUMERIC_STRING => content.iter().all(|byte| byte.is_ascii_digit() || *byte == b' '),
+        PRINTABLE_STRING => content.iter().all(is_printable),
+        TELETEX_STRING => true,
+        IA5_STRING => content.is_ascii(),
+        BMP_STRING => content.chunks(2).all(is_bmp),
+        _ => false,
+    }
+}
+
 /// Formats the first [`ATTRIBUTES_SHOWN_MAX`] attributes, and the first common name wherever it is.
 fn read_attributes(name: &Der) -> Result<Vec<String>, DerError> {
     let mut attributes = Vec::new();
@@ -74,10 +121,6 @@ fn read_attributes(name: &Der) -> Result<Vec<String>, DerError> {
 
 /// Decodes a `DirectoryString`. AD CS uses BMPString for names with characters outside PrintableString.
 fn decode_string(Element { tag, content, .. }: Element<'_>) -> String {
-    const TELETEX_STRING: u8 = 0x14;
-    const UNIVERSAL_STRING: u8 = 0x1c;
-    const BMP_STRING: u8 = 0x1e;
-
     let unit_bytes = match tag {
         // CAs use TeletexString for Latin-1 text.
         TELETEX_STRING if str::from_utf8(content).is_err() => 1,

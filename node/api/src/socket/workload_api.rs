@@ -5,7 +5,11 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use async_stream::try_stream;
 use bytes::Bytes;
-use carrack_authority::key::Der;
+use carrack_authority::{
+    key::Der,
+    x509::{CertificateFacts, is_well_formed_name},
+};
+use carrack_base::{log, log_limiter::LogLimiter};
 use carrack_proto::workload::{
     JwtBundlesRequest, JwtBundlesResponse, JwtsvidRequest, JwtsvidResponse, ValidateJwtsvidRequest,
     ValidateJwtsvidResponse, X509BundlesRequest, X509BundlesResponse, X509svid, X509svidRequest, X509svidResponse,
@@ -22,11 +26,14 @@ use crate::rpcs::{RpcStream, rpcs};
 /// The metadata entry that every request must carry. A web page cannot set it, so browsers cannot call this API.
 const SECURITY_HEADER: (&str, &str) = ("workload.spiffe.io", "true");
 
-pub(super) struct WorkloadApi(Arc<Identities>);
+pub(super) struct WorkloadApi {
+    identities: Arc<Identities>,
+    log_limiter: Arc<LogLimiter>,
+}
 
 impl WorkloadApi {
     pub(super) fn new(identities: Arc<Identities>) -> Self {
-        Self(identities)
+        Self { identities, log_limiter: Arc::default() }
     }
 }
 
@@ -44,7 +51,7 @@ fn concat_der<'a>(certificates: impl IntoIterator<Item = &'a Der>) -> Bytes {
     certificates.into_iter().flat_map(|der| der.as_bytes().iter().copied()).collect()
 }
 
-fn svids(identity: &Identity) -> X509svidResponse {
+fn svids(identity: &Identity, log_limiter: &LogLimiter) -> X509svidResponse {
     let bundle = concat_der(identity.roots.anchors());
     let svids = identity.leaves.iter().map(|leaf| X509svid {
         spiffe_id: leaf.identity.to_string(),
@@ -54,18 +61,50 @@ fn svids(identity: &Identity) -> X509svidResponse {
         hint: leaf.service().map(ToString::to_string).unwrap_or_default(),
     });
 
-    X509svidResponse { svids: svids.collect(), crl: Vec::new(), federated_bundles: federated(&identity.roots) }
+    X509svidResponse {
+        svids: svids.collect(),
+        crl: Vec::new(),
+        federated_bundles: federated(&identity.roots, log_limiter),
+    }
 }
 
-fn bundles(roots: &Roots) -> X509BundlesResponse {
+fn bundles(roots: &Roots, log_limiter: &LogLimiter) -> X509BundlesResponse {
     let own = (format!("spiffe://{}", roots.trust_domain()), concat_der(roots.anchors()));
-    X509BundlesResponse { crl: Vec::new(), bundles: federated(roots).into_iter().chain([own]).collect() }
+    X509BundlesResponse { crl: Vec::new(), bundles: federated(roots, log_limiter).into_iter().chain([own]).collect() }
 }
 
 /// Returns the roots of the federated trust domains.
-fn federated(roots: &Roots) -> BTreeMap<String, Bytes> {
-    let others = roots.federated_anchors();
-    others.map(|(trust_domain, roots)| (format!("spiffe://{trust_domain}"), concat_der(&roots))).collect()
+fn federated(roots: &Roots, log_limiter: &LogLimiter) -> BTreeMap<String, Bytes> {
+    let mut bundles = BTreeMap::new();
+
+    for (trust_domain, anchors) in roots.federated_anchors() {
+        let (usable, malformed): (Vec<Der>, Vec<Der>) = anchors.into_iter().partition(has_well_formed_names);
+        if !malformed.is_empty()
+            && let Some(suppressed) = log_limiter.admit("malformed root")
+        {
+            log::warn!(
+                %trust_domain,
+                suppressed,
+                "the Workload API omits a federated root whose subject, issuer or URI is malformed; ask the partner \
+                 to replace that root"
+            );
+        }
+
+        if !usable.is_empty() {
+            bundles.insert(format!("spiffe://{trust_domain}"), concat_der(&usable));
+        }
+    }
+    bundles
+}
+
+/// Returns whether Go can parse a root's names. go-spiffe discards a whole response if it cannot parse one root, so a
+/// partner's root would stop the renewal of the program's own certificate.
+fn has_well_formed_names(root: &Der) -> bool {
+    let Ok(facts) = CertificateFacts::read(root.as_bytes()) else { return false };
+    let mut hosts = facts.uris.iter().filter_map(|uri| uri.split_once("://")?.1.split('/').next());
+    let has_empty_label = hosts.any(|host| !host.is_empty() && host.split('.').any(str::is_empty));
+
+    is_well_formed_name(&facts.subject) && is_well_formed_name(&facts.issuer) && !has_empty_label
 }
 
 impl spiffe_workload_api_server::SpiffeWorkloadApi for WorkloadApi {
@@ -89,20 +128,21 @@ impl WorkloadApi {
         request: Request<X509svidRequest>,
     ) -> Result<Response<RpcStream<X509svidResponse>>, Status> {
         check_security_header(&request)?;
-        let identities = self.0.clone();
+        let identities = self.identities.clone();
+        let log_limiter = self.log_limiter.clone();
         let caller = peer_caller(&request)?;
         let mut identity = identities.resolve(&caller).await?;
 
         Ok(Response::new(Box::pin(try_stream! {
             loop {
-                let sent = bundles(&identity.roots);
-                yield svids(&identity);
+                let sent = bundles(&identity.roots, &log_limiter);
+                yield svids(&identity, &log_limiter);
                 identities.renew(&caller, &mut identity).await?;
 
                 if let Some(error) = identity.error.take() {
                     // Clients keep their last response after an error, so it must not contain a revoked root.
-                    if bundles(&identity.roots) != sent {
-                        yield svids(&identity);
+                    if bundles(&identity.roots, &log_limiter) != sent {
+                        yield svids(&identity, &log_limiter);
                     }
                     Err(error)?;
                 }
@@ -115,14 +155,15 @@ impl WorkloadApi {
         request: Request<X509BundlesRequest>,
     ) -> Result<Response<RpcStream<X509BundlesResponse>>, Status> {
         check_security_header(&request)?;
-        let identities = self.0.clone();
+        let identities = self.identities.clone();
+        let log_limiter = self.log_limiter.clone();
         let mut roots = identities.roots().await?;
 
         Ok(Response::new(Box::pin(try_stream! {
             loop {
-                let sent = bundles(&roots);
+                let sent = bundles(&roots, &log_limiter);
                 yield sent.clone();
-                while bundles(&roots) == sent {
+                while bundles(&roots, &log_limiter) == sent {
                     roots.wait_for_change().await;
                     roots = identities.roots().await?;
                 }
@@ -133,7 +174,7 @@ impl WorkloadApi {
     async fn fetch_jwtsvid(&self, request: Request<JwtsvidRequest>) -> Result<Response<JwtsvidResponse>, Status> {
         check_security_header(&request)?;
         let caller = peer_caller(&request)?;
-        let svids = self.0.sign_svids(&caller, request.into_inner()).await?;
+        let svids = self.identities.sign_svids(&caller, request.into_inner()).await?;
         Ok(Response::new(JwtsvidResponse { svids }))
     }
 
@@ -142,7 +183,7 @@ impl WorkloadApi {
         request: Request<JwtBundlesRequest>,
     ) -> Result<Response<RpcStream<JwtBundlesResponse>>, Status> {
         check_security_header(&request)?;
-        let identities = self.0.clone();
+        let identities = self.identities.clone();
         let mut roots = identities.roots().await?;
 
         Ok(Response::new(Box::pin(try_stream! {
@@ -162,6 +203,6 @@ impl WorkloadApi {
         request: Request<ValidateJwtsvidRequest>,
     ) -> Result<Response<ValidateJwtsvidResponse>, Status> {
         check_security_header(&request)?;
-        self.0.validate_svid(request.into_inner()).await.map(Response::new)
+        self.identities.validate_svid(request.into_inner()).await.map(Response::new)
     }
 }
