@@ -62,6 +62,9 @@ pub struct RemoteLeafSource {
     pub key_factory: Arc<dyn KeyFactory>,
     /// The key type of leaves, regardless of the CA's key type.
     pub key_kind: KeyKind,
+    /// Whether the chain of each leaf ends at its issuer. java-spiffe builds no paths, so it rejects a chain unless a
+    /// root in the trust bundle has signed the last certificate.
+    pub has_short_chains: bool,
     pub entropy: Arc<dyn Entropy>,
     pub issuers: Mutex<BTreeSet<Der>>,
     pub signatures: SignatureCache,
@@ -207,9 +210,10 @@ impl RemoteLeafSource {
         let (issuer, root) = signed_by
             .ok_or_else(|| discarded("the issuer certificate is missing or has no authority key identifier".into()))?;
 
+        let served_count = if self.has_short_chains { 1 } else { signed.chain.len() };
         Ok(CachedLeaf {
             certificate: Der::from(&*signed.certificate),
-            chain: signed.chain.iter().map(|der| self.intern_issuer(Der::from(&**der))).collect(),
+            chain: signed.chain.iter().take(served_count).map(|der| self.intern_issuer(Der::from(&**der))).collect(),
             serial: facts.serial,
             identity: Arc::new(Identity::Spiffe(verified_id)),
             not_before: facts.not_before,

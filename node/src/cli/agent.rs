@@ -187,6 +187,7 @@ impl AgentArgs {
             http_names,
             staleness_max,
             leaf_key_kind,
+            has_short_chains: config.has_short_chains,
             servers,
             join,
         };

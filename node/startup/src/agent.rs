@@ -119,6 +119,8 @@ pub struct AgentOptions {
     /// How long the agent serves cached data after its last contact with a server. `None` means no limit.
     pub staleness_max: Option<Duration>,
     pub leaf_key_kind: carrack_authority::key::KeyKind,
+    /// Whether the chain of each leaf ends at its issuer.
+    pub has_short_chains: bool,
     /// Server addresses, as `host:port`, to use in addition to the ones that the agent has discovered.
     pub servers: Vec<String>,
     /// The token with which the agent joins on its first start.
@@ -242,6 +244,7 @@ impl Agent {
             key_factory: ports.key_factory.clone(),
             entropy: ports.entropy.clone(),
             key_kind: options.leaf_key_kind,
+            has_short_chains: options.has_short_chains,
             issuers: Mutex::default(),
             signatures: Default::default(),
             metrics: metrics.clone(),

@@ -303,6 +303,7 @@ impl AgentHost {
             http_names: Vec::new(),
             staleness_max: None,
             leaf_key_kind: Default::default(),
+            has_short_chains: false,
             servers: self.process().servers.clone(),
             join,
         };

@@ -46,6 +46,8 @@ pub struct AgentConfig {
     /// How long the agent serves cached data while no server is reachable. `None` means no limit.
     pub staleness_max: Option<Duration>,
     pub leaf_key_kind: KeyKind,
+    /// Whether the chain of each leaf ends at its issuer.
+    pub has_short_chains: bool,
     /// The Unix socket on which local workloads get their identity, or `None` if it is disabled.
     pub socket: Option<SocketSettings>,
     /// The certificates that the agent writes to files and renews.
@@ -104,8 +106,10 @@ impl AgentConfig {
         listeners::refuse_shared_ports(reader, &all);
 
         let leaf_key_kind = reader.read("leaf_key_type", "use ec-p256, which every peer supports", parse_leaf_key_type);
+        let has_short_chains = reader.switch("short_chains");
         Some(Self {
             leaf_key_kind: leaf_key_kind?,
+            has_short_chains: has_short_chains?,
             metrics: metrics?,
             data_dir: data_dir?,
             server_addresses: server_addresses?,
@@ -126,6 +130,7 @@ impl AgentConfig {
         values.extend(show::addresses(&self.server_addresses).map(|servers| ("server_address", servers)));
         values.push(("staleness_max", show::duration_limit(self.staleness_max)));
         values.push(("leaf_key_type", text(&self.leaf_key_kind)));
+        values.push(("short_chains", toml::Value::Boolean(self.has_short_chains)));
         values.extend(files::to_toml_value(&self.files).map(|files| (files::TABLES, files)));
 
         values.push(("listen.http", text(&self.http)));

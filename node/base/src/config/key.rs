@@ -142,6 +142,9 @@ keys! {
         "How long the agent keeps serving cached data while no server is reachable";
     "leaf_key_type", "leaf-key-type", "TYPE", "ec-p256":
         "Key type of the workloads' certificates: ec-p256, ec-p384, ed25519, ml-dsa-44, ml-dsa-65 or ml-dsa-87";
+    "short_chains", "short-chains", SWITCH, "false":
+        "Omit cross-signed and company CA certificates from the workloads' chains, as peers that use java-spiffe \
+         require; every peer then needs the current trust bundle";
     "listen.http", "listen-http", "IP:PORT", "127.0.0.1:8500":
         "Address of the HTTP API for local workloads; loopback only";
     "listen.http_connections", "http-connections", "NUMBER|auto", "auto":

@@ -141,6 +141,7 @@ impl Dev {
             http_names: Vec::new(),
             staleness_max: None,
             leaf_key_kind: Default::default(),
+            has_short_chains: false,
             servers: servers.iter().map(HostPort::to_string).collect(),
             join,
         };
