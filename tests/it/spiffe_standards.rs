@@ -1,6 +1,7 @@
 //! The requirements of the SPIFFE standards that need the real binary and real TLS. `docs/reference/spiffe.md` lists
 //! them.
 
+mod libraries;
 mod partner;
 
 use std::{fs, net::SocketAddr, process::Command};
