@@ -44,7 +44,7 @@ struct Arguments {
 /// The available benchmarks.
 #[derive(Subcommand)]
 enum Benchmark {
-    /// Issuing rate, latency, CPU and memory of carrack and of the Vault, OpenBao and Consul programs on PATH
+    /// Issuing rate, latency, CPU and memory of carrack and of Vault, OpenBao, Consul, SPIRE and step-ca, if on PATH
     Peers(peers::PeersArguments),
     /// Issuing rate, handshake time and chain size with ML-DSA-65, next to P-256
     PostQuantum(post_quantum::PostQuantumArguments),

@@ -1,26 +1,42 @@
-//! Compares carrack's issuance with that of Vault, OpenBao and Consul. Each run starts a new cluster of three servers
-//! on loopback. The products take turns, so that only one runs at a time and a drift in speed affects all of them.
+//! Compares carrack's issuance with that of Vault, OpenBao, Consul, SPIRE and step-ca. Each run starts new servers on
+//! loopback. The products take turns, so that only one runs at a time and a drift in speed affects all of them.
 
 mod chart;
 mod consul;
 mod rotation;
+mod spire;
+mod spire_messages;
+mod step_ca;
+mod tls_load;
 mod vault;
 
-use std::{any::Any, fs, num::NonZero, path::PathBuf, process::Command, sync::Arc, thread, time::Duration};
+use std::{
+    any::Any,
+    env, fs,
+    num::NonZero,
+    path::{Path, PathBuf},
+    process::{Command, Output},
+    sync::Arc,
+    thread,
+    time::Duration,
+};
 
 use anyhow::{Context, ensure};
-use carrack_tests::{binary, cluster::Cluster, load, program, server::Server};
+use carrack_tests::{binary, cluster::Cluster, http::Http, load, program, server::Server};
 use clap::{Args, ValueEnum};
+use rcgen::{CertificateParams, CertificateSigningRequest, DistinguishedName, KeyPair, SanType};
 use serde_json::json;
 
 use crate::{
     figures::{Figures, progress},
     http_load,
-    issuing::{CLIENTS, Workload, create_tokens, leaf_requests},
+    issuing::{CLIENTS, Workload, create_tokens, leaf_requests, new_service},
+    latencies::Latencies,
     limits,
     process::{cpu_seconds, mean_cpu_percent, mean_memory_mib},
 };
 
+/// The size of a cluster. SPIRE and step-ca run as one server, because they have no replication of their own.
 const SERVERS: usize = 3;
 /// The pause between forming a cluster and measuring its idle cost.
 const SETTLE: Duration = Duration::from_secs(2);
@@ -29,6 +45,9 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const CSRS: usize = 32;
 const NEW_KEY: &str = "new key";
 const CSR: &str = "CSR";
+/// The workload in which each request carries all [`CSRS`].
+const CSR_BATCH: &str = "batch of 32 CSRs";
+const TRUST_DOMAIN: &str = "bench.example";
 
 /// The products to compare, and the load.
 #[derive(Args)]
@@ -65,6 +84,8 @@ enum Product {
     Vault,
     Bao,
     Consul,
+    Spire,
+    StepCa,
 }
 
 /// A program to measure, and the heading of its column.
@@ -77,13 +98,39 @@ struct Contender {
 /// A running cluster of one product, such as carrack or Vault. Each workload lists the leader's address first.
 struct Deployment {
     processes: Vec<u32>,
-    new_key: Workload,
-    /// `None` if the product has no HTTP route that signs a CSR.
-    csr: Option<Workload>,
-    /// `None` if the product does not renew leaves after a root rotation.
-    management_token: Option<String>,
+    /// The workloads that the product supports, by name.
+    loads: Vec<(&'static str, Box<dyn Load>)>,
+    /// A client of each server, with a management token. `None` if the product lacks Consul's routes for a rotation.
+    rotation_clients: Option<Vec<Http>>,
     /// Stops the servers when it is dropped.
     _servers: Box<dyn Any>,
+}
+
+/// A kind of certificate request that concurrent clients can send.
+trait Load {
+    /// Applies the load, and measures the CPU time of `processes`. Fails if any request fails.
+    fn measure(&self, processes: &[u32], clients: usize, duration: Duration) -> anyhow::Result<Measurement>;
+}
+
+struct Measurement {
+    certificates: usize,
+    seconds: f64,
+    cpu_seconds: f64,
+    /// One sample per request, even if it carries several CSRs.
+    latencies: Latencies,
+}
+
+impl Load for Workload {
+    fn measure(&self, processes: &[u32], clients: usize, duration: Duration) -> anyhow::Result<Measurement> {
+        let cpu_before = cpu_seconds(processes)?;
+        let round = self.run(clients, duration)?.require_success()?;
+        Ok(Measurement {
+            certificates: round.latencies.count(),
+            seconds: round.seconds,
+            cpu_seconds: cpu_seconds(processes)? - cpu_before,
+            latencies: round.latencies,
+        })
+    }
 }
 
 pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
@@ -96,6 +143,8 @@ pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
                 Product::Carrack => start_carrack(program),
                 Product::Vault | Product::Bao => vault::start(program),
                 Product::Consul => consul::start(program),
+                Product::Spire => spire::start(program),
+                Product::StepCa => step_ca::start(program),
             };
             measure(&deployment?, arguments, &mut |row, value| figures.add(title, row, value))
                 .with_context(|| format!("cannot measure {title}"))?;
@@ -110,7 +159,8 @@ pub(crate) fn run(arguments: &PeersArguments) -> anyhow::Result<()> {
     figures.print(arguments.json)?;
     let Some(path) = &arguments.chart else { return Ok(()) };
     let clients = arguments.clients.first().map_or(CLIENTS, |clients| clients.get());
-    let chart = chart::render(&figures, &[NEW_KEY, CSR].map(|workload| row(workload, clients, "certificates/s")));
+    let rows = [NEW_KEY, CSR, CSR_BATCH].map(|workload| row(workload, clients, "certificates/s"));
+    let chart = chart::render(&figures, &rows);
     fs::write(path, chart).with_context(|| format!("cannot write the chart to {}", path.display()))
 }
 
@@ -127,7 +177,13 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
         contenders.push(Contender { product: Product::Carrack, title: program.display().to_string(), program });
     }
 
-    let peers = [(Product::Vault, "vault"), (Product::Bao, "bao"), (Product::Consul, "consul")];
+    let peers = [
+        (Product::Vault, "vault"),
+        (Product::Bao, "bao"),
+        (Product::Consul, "consul"),
+        (Product::Spire, "spire-server"),
+        (Product::StepCa, "step-ca"),
+    ];
     for (product, name) in peers.into_iter().filter(|(product, _)| is_selected(*product)) {
         let Some(program) = program::on_path(name) else {
             ensure!(arguments.only.is_empty(), "`{name}` is not on PATH; install it, or remove it from --only");
@@ -135,21 +191,55 @@ fn find_contenders(arguments: &PeersArguments) -> anyhow::Result<Vec<Contender>>
             continue;
         };
 
-        let output = Command::new(&program).arg("version").env("CHECKPOINT_DISABLE", "1").output();
-        let output = output.with_context(|| format!("cannot run {}", program.display()))?;
-        ensure!(output.status.success(), "`{name} version` failed: {}", String::from_utf8_lossy(&output.stderr));
-
-        // The output starts like "Vault v2.0.1, built".
-        let version = String::from_utf8_lossy(&output.stdout);
-        let title =
-            Vec::from_iter(version.split_whitespace().take(2).map(|word| word.trim_matches(['v', ',']))).join(" ");
+        let title = read_title(product, &program)?;
         contenders.push(Contender { product, program, title });
     }
 
     Ok(contenders)
 }
 
-fn start_carrack(program: &std::path::Path) -> anyhow::Result<Deployment> {
+/// Returns a product's name with the version that its program reports.
+fn read_title(product: Product, program: &Path) -> anyhow::Result<String> {
+    let output = run_program(program, &[if product == Product::Spire { "--version" } else { "version" }])?;
+    let output = String::from_utf8([output.stdout, output.stderr].concat())?;
+
+    // The output starts like "Vault v2.0.1, built", "Smallstep CA/0.30.2 (linux/amd64)" or "1.15.3-dev-unk".
+    let mut words = output.split([' ', '\n', ',', '/', '-']).map(|word| word.trim_start_matches('v'));
+    let name = words.clone().next().unwrap_or_default();
+    let version = words.find(|word| word.starts_with(char::is_numeric));
+    let version = version.with_context(|| format!("{} reports no version: {output}", program.display()))?;
+
+    Ok(match product {
+        Product::Spire => format!("SPIRE {version} (1 server)"),
+        Product::StepCa => format!("step-ca {version} (1 server)"),
+        _ => format!("{name} {version}"),
+    })
+}
+
+/// Runs a command that must succeed. Clears the environment, which may point the program at a real deployment.
+fn run_program(program: &Path, arguments: &[&str]) -> anyhow::Result<Output> {
+    let mut command = Command::new(program);
+    command.env_clear().envs(env::vars_os().filter(|(name, _)| name == "PATH" || name == "HOME"));
+    command.env("CHECKPOINT_DISABLE", "1").args(arguments);
+
+    let line = format!("{} {}", program.display(), arguments.join(" "));
+    let output = command.output().with_context(|| format!("cannot run `{line}`"))?;
+    ensure!(output.status.success(), "`{line}` failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(output)
+}
+
+fn new_spiffe_id() -> String {
+    format!("spiffe://{TRUST_DOMAIN}/ns/default/dc/dc1/svc/{}", new_service())
+}
+
+fn csr(spiffe_id: &str, key: &KeyPair) -> anyhow::Result<CertificateSigningRequest> {
+    let mut request = CertificateParams::default();
+    request.distinguished_name = DistinguishedName::new();
+    request.subject_alt_names = vec![SanType::URI(spiffe_id.try_into()?)];
+    Ok(request.serialize_request(key)?)
+}
+
+fn start_carrack(program: &Path) -> anyhow::Result<Deployment> {
     let cluster = Cluster::form_with_binary(program, SERVERS);
     let leader = cluster.leader_server();
     let mut addresses = Vec::from_iter(cluster.servers.iter().map(|server| server.http));
@@ -162,11 +252,14 @@ fn start_carrack(program: &std::path::Path) -> anyhow::Result<Deployment> {
     };
     let csrs = Vec::from_iter(tokens.iter().cycle().take(CSRS).map(encode));
 
+    let operators = addresses.iter().map(|address| Http::new(*address).with_token(&cluster.token)).collect();
+    let issue = Workload { addresses: addresses.clone(), requests: leaf_requests(tokens) };
+    let sign = Workload { addresses, requests: Arc::new(move |number| csrs[number % CSRS].clone()) };
+
     Ok(Deployment {
         processes: cluster.servers.iter().map(Server::process_id).collect(),
-        new_key: Workload { addresses: addresses.clone(), requests: leaf_requests(tokens) },
-        csr: Some(Workload { addresses, requests: Arc::new(move |number| csrs[number % CSRS].clone()) }),
-        management_token: Some(cluster.token.clone()),
+        loads: vec![(NEW_KEY, Box::new(issue)), (CSR, Box::new(sign))],
+        rotation_clients: Some(operators),
         _servers: Box::new(cluster),
     })
 }
@@ -182,17 +275,15 @@ fn measure(deployment: &Deployment, arguments: &PeersArguments, add: &mut dyn Fn
     add("idle CPU per server, %", mean_cpu_percent(processes, duration)?);
     add("idle memory per server, MiB", mean_memory_mib(processes)?);
 
-    for (name, workload) in [(NEW_KEY, Some(&deployment.new_key)), (CSR, deployment.csr.as_ref())] {
-        let Some(workload) = workload else { continue };
-        workload.run(CLIENTS, WARM_UP)?.require_success()?;
+    for (name, load) in &deployment.loads {
+        load.measure(processes, CLIENTS, WARM_UP)?;
         for clients in arguments.clients.iter().map(|clients| clients.get()) {
-            let before = cpu_seconds(processes)?;
-            let round = workload.run(clients, duration)?.require_success()?;
-            let cpu_micros = (cpu_seconds(processes)? - before) * 1e6 / round.latencies.count() as f64;
+            let measurement = load.measure(processes, clients, duration)?;
+            let certificates = measurement.certificates as f64;
 
-            add(&row(name, clients, "certificates/s"), round.rate());
-            add(&row(name, clients, "p99, ms"), round.latencies.percentile_ms(99));
-            add(&row(name, clients, "CPU per certificate, µs"), cpu_micros);
+            add(&row(name, clients, "certificates/s"), certificates / measurement.seconds);
+            add(&row(name, clients, "p99, ms"), measurement.latencies.percentile_ms(99));
+            add(&row(name, clients, "CPU per certificate, µs"), measurement.cpu_seconds * 1e6 / certificates);
         }
     }
     Ok(())

@@ -51,7 +51,8 @@ impl Credential {
     }
 }
 
-pub(crate) fn root_store(pem: &str) -> anyhow::Result<RootCertStore> {
+/// Parses a PEM trust bundle.
+pub fn root_store(pem: &str) -> anyhow::Result<RootCertStore> {
     let mut store = RootCertStore::empty();
     for root in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         store.add(root?)?;
@@ -201,10 +202,7 @@ fn config(credential: Option<&Credential>) -> Result<ClientConfig, Error> {
 
 /// Returns a verifier that checks the server's chain against `roots`. It ignores the host name, because SPIFFE
 /// certificates have no DNS name. Without roots, it accepts any certificate.
-pub(crate) fn verifier(
-    provider: Arc<CryptoProvider>,
-    roots: Option<Arc<RootCertStore>>,
-) -> Arc<dyn ServerCertVerifier> {
+pub fn verifier(provider: Arc<CryptoProvider>, roots: Option<Arc<RootCertStore>>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(ChainVerifier { provider, roots })
 }
 

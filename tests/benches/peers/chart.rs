@@ -1,10 +1,11 @@
 //! Draws rows of a results table as an SVG bar chart. A bar shows the median, and a line shows the range.
+//! All rows share one scale, and each row shows only the products that support its workload.
 
 use crate::figures::Figures;
 
 const WIDTH: f64 = 720.0;
-const LABEL_WIDTH: f64 = 130.0;
-const BAR_WIDTH_MAX: f64 = 520.0;
+const LABEL_WIDTH: f64 = 210.0;
+const BAR_WIDTH_MAX: f64 = 440.0;
 const LINE_HEIGHT: f64 = 28.0;
 
 pub(super) fn render(figures: &Figures, rows: &[String]) -> String {
@@ -14,7 +15,7 @@ pub(super) fn render(figures: &Figures, rows: &[String]) -> String {
 
     let mut elements = Vec::new();
     let mut y = 0.0;
-    for row in rows {
+    for row in rows.iter().filter(|row| bars(row).next().is_some()) {
         y += LINE_HEIGHT;
         elements.push(format!(r#"<text x="12" y="{y}" font-weight="bold">{row}</text>"#));
         for (title, samples) in bars(row) {

@@ -6,7 +6,7 @@ use anyhow::{Context, Error, ensure};
 use carrack_tests::{http::Http, ports::free_address, processes::ServerProcesses};
 use serde_json::json;
 
-use super::{Deployment, SERVERS};
+use super::{Deployment, NEW_KEY, SERVERS};
 use crate::issuing::{Workload, create_tokens, leaf_requests, put, text};
 
 pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
@@ -59,9 +59,8 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
 
     Ok(Deployment {
         processes: servers.ids(),
-        new_key: Workload { addresses: http.into(), requests: leaf_requests(tokens) },
-        csr: None,
-        management_token: Some(management),
+        loads: vec![(NEW_KEY, Box::new(Workload { addresses: http.into(), requests: leaf_requests(tokens) }))],
+        rotation_clients: Some(http.map(|address| Http::new(address).with_token(&management)).into()),
         _servers: Box::new(servers),
     })
 }

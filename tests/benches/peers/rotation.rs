@@ -34,9 +34,8 @@ async fn read_leaf(server: &Http, service: &str, index: &str) -> anyhow::Result<
 }
 
 pub(super) fn measure(deployment: &Deployment, leaves: usize, add: &mut dyn FnMut(&str, f64)) -> anyhow::Result<()> {
-    let token = deployment.management_token.as_ref().context("only carrack and Consul renew leaves; use --only")?;
     let servers =
-        Vec::from_iter(deployment.new_key.addresses.iter().map(|address| Http::new(*address).with_token(token)));
+        deployment.rotation_clients.as_ref().context("--rotation measures only carrack and Consul; use --only")?;
 
     let mut configuration = servers[0].read(CONFIGURATION).map_err(Error::msg)?;
     // A new key makes both products rotate their root.

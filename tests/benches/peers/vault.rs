@@ -5,13 +5,13 @@ use std::{path::Path, sync::Arc};
 
 use anyhow::{Error, ensure};
 use carrack_tests::{http::Http, ports::free_address, processes::ServerProcesses};
-use rcgen::{CertificateParams, DistinguishedName, KeyPair, SanType};
+use rcgen::KeyPair;
 use serde_json::{Value, json};
 
-use super::{CSRS, Deployment, SERVERS};
+use super::{CSR, CSRS, Deployment, NEW_KEY, SERVERS, csr, new_spiffe_id};
 use crate::{
     http_load::request_with_header,
-    issuing::{Workload, new_service, put, text},
+    issuing::{Workload, put, text},
 };
 
 const TOKEN_HEADER: &str = "X-Vault-Token";
@@ -55,16 +55,21 @@ pub(super) fn start(program: &Path) -> anyhow::Result<Deployment> {
 
     let token = configure_pki(&operator)?;
     let encode = move |path, body: Value| request_with_header("PUT", path, (TOKEN_HEADER, &token), &body.to_string());
-    let csrs = (0..CSRS).map(|_| Ok(encode("/v1/pki/sign/bench", json!({ "csr": csr()? }))));
+    let csrs = (0..CSRS).map(|_| {
+        let pem = csr(&new_spiffe_id(), &KeyPair::generate()?)?.pem()?;
+        Ok(encode("/v1/pki/sign/bench", json!({ "csr": pem })))
+    });
     let csrs = csrs.collect::<anyhow::Result<Vec<_>>>()?;
 
     // Vault's standby servers forward every write, so the active server is the fastest target.
     let workload = |requests| Workload { addresses: vec![addresses[0]], requests };
+    let issue = workload(Arc::new(move |_| encode("/v1/pki/issue/bench", json!({ "uri_sans": new_spiffe_id() }))));
+    let sign = workload(Arc::new(move |number| csrs[number % CSRS].clone()));
+
     Ok(Deployment {
         processes: servers.ids(),
-        new_key: workload(Arc::new(move |_| encode("/v1/pki/issue/bench", json!({ "uri_sans": spiffe_id() })))),
-        csr: Some(workload(Arc::new(move |number| csrs[number % CSRS].clone()))),
-        management_token: None,
+        loads: vec![(NEW_KEY, Box::new(issue)), (CSR, Box::new(sign))],
+        rotation_clients: None,
         _servers: Box::new(servers),
     })
 }
@@ -88,15 +93,4 @@ fn configure_pki(operator: &Http) -> anyhow::Result<String> {
 
     put(operator, "/v1/sys/policies/acl/bench", &json!({ "policy": r#"path "pki/*" { capabilities = ["update"] }"# }))?;
     text(&put(operator, "/v1/auth/token/create", &json!({ "policies": ["bench"] }))?, "/auth/client_token")
-}
-
-fn spiffe_id() -> String {
-    format!("spiffe://bench.example/ns/default/dc/dc1/svc/{}", new_service())
-}
-
-fn csr() -> anyhow::Result<String> {
-    let mut request = CertificateParams::default();
-    request.distinguished_name = DistinguishedName::new();
-    request.subject_alt_names = vec![SanType::URI(spiffe_id().try_into()?)];
-    Ok(request.serialize_request(&KeyPair::generate()?)?.pem()?)
 }
