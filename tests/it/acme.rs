@@ -43,9 +43,15 @@ fn is_due(client: &mut AcmeClient, facts: &CertificateFacts) -> bool {
     let issuer = facts.authority_key_id.expect("the leaf has no authority key identifier");
     let response = client.get(&format!("renewal-info/{}.{}", encode(issuer.0), encode(facts.serial.0)));
     assert_eq!(response.header("retry-after"), Some("3600"), "{}", response.body);
-    let end =
-        response.json()["suggestedWindow"]["end"].as_str().and_then(|text| OffsetDateTime::parse(text, &Rfc3339).ok());
-    end.expect("the window has no end") < OffsetDateTime::now_utc()
+
+    let window = &response.json()["suggestedWindow"];
+    let [start, end] = ["start", "end"].map(|field| {
+        OffsetDateTime::parse(window[field].as_str().unwrap_or_default(), &Rfc3339).expect("the window is malformed")
+    });
+
+    // cert-manager ignores a window unless it starts after `notBefore`.
+    assert!(facts.not_before.to_date_time() < Some(start) && start < end, "{window}");
+    end < OffsetDateTime::now_utc()
 }
 
 fn registered(cluster: &Cluster, credential: &Value) -> AcmeClient {

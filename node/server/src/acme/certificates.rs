@@ -146,6 +146,15 @@ fn needs_replacement(state: &State, leaf: &Issuance, now: Timestamp) -> bool {
         || state.revocation().revoked_issuers().find(&leaf.issuer).is_some()
 }
 
+/// Returns a renewal window that has ended. If possible, it starts after the leaf's `notBefore`, because cert-manager
+/// ignores an earlier window.
+fn past_window(leaf: Option<&Issuance>, wall_time: Timestamp) -> [Timestamp; 2] {
+    let window = [2 * HOUR, HOUR].map(|age| wall_time.minus(age));
+    let earliest = leaf.map(|leaf| [1, 2].map(|seconds| leaf.not_before.plus(Duration::from_secs(seconds))));
+
+    earliest.filter(|[start, end]| *start > window[0] && *end < wall_time).unwrap_or(window)
+}
+
 pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> Result<AcmeResponse, Problem> {
     let (issuer, serial) = parse_certificate_id(id).ok_or_else(|| {
         ProblemType::Malformed
@@ -162,7 +171,7 @@ pub(super) async fn renewal_information(request: &AcmeRequest<'_>, id: &str) -> 
     let window = match leaf.filter(|leaf| !needs_replacement(state, leaf, now)) {
         Some(leaf) => [45, 55].map(|percent| leaf.not_before.plus(lifetime * percent / 100)),
         // An unknown serial may have been lost in a recovery, together with its revocation.
-        None => [2 * HOUR, HOUR].map(|age| state.cluster().clock().to_wall_time(now).minus(age)),
+        None => past_window(leaf, state.cluster().clock().to_wall_time(now)),
     };
 
     let [start, end] = window.map(|at| at.floor_to_second().to_string());
