@@ -318,6 +318,24 @@ fn a_refusal_names_the_field_of_the_certificate_or_of_the_issuer() {
 }
 
 #[test]
+fn a_refusal_names_is_ca_and_common_name() {
+    /// The DER of a key usage extension with `digitalSignature`, `keyEncipherment` and `keyCertSign`.
+    const CA_KEY_USAGE: [u8; 13] = [0x30, 11, 6, 3, 0x55, 0x1d, 0x0f, 4, 4, 3, 2, 2, 0xa4];
+
+    let cluster = Cluster::form(1);
+    let key = CsrKey::generate();
+
+    for (extension, common_name, phrase) in [
+        (CA_KEY_USAGE.to_vec(), "", "remove `isCA`"),
+        (csr::alternative_names(&[]), "web", "leave it out of `dnsNames` and `commonName`"),
+        (csr::alternative_names(&[]), "My App", "the common name must be absent"),
+    ] {
+        let body = request(&csr::pem(&key.request_with(&key.spki(), &[extension])), common_name, "");
+        assert_refused(&vault_request(cluster.any(), Some(&cluster.token), "POST", SIGN, &body), 400, phrase);
+    }
+}
+
+#[test]
 fn health_distinguishes_the_leader_followers_and_a_server_without_quorum() {
     let mut cluster = Cluster::form(3);
     let leader = cluster.leader();

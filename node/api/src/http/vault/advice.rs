@@ -4,7 +4,10 @@
 use carrack_agent::issue_error::IssueError;
 use carrack_authority::{
     spiffe::{Identity, SpiffeId},
-    x509::{csr::CsrError, extension::AlternativeName},
+    x509::{
+        csr::CsrError,
+        extension::{AlternativeName, KeyUsages},
+    },
 };
 
 use super::super::{embedded_agent::map_issue_error, error::HttpError};
@@ -16,7 +19,7 @@ pub(super) fn map_issue_error_with_advice(error: IssueError, id: &SpiffeId) -> H
         IssueError::CsrRefused(refusal) => csr_advice(refusal, id),
         IssueError::IdentityMismatch { requested: Identity::LinkerdDns(_), .. } => uri_advice(id),
         IssueError::ForeignDnsName(_) => {
-            "or, if the DNS name is not needed, leave it out of `dnsNames` in the Certificate".into()
+            "or, if the DNS name is not needed, leave it out of `dnsNames` and `commonName` in the Certificate".into()
         }
         IssueError::IdentityMismatch { requested: Identity::Spiffe(_), .. } => format!(
             "write `uris: [{id}]` in the Certificate, or end the Issuer's `path` with the name of the service that \
@@ -39,6 +42,10 @@ fn csr_advice(refusal: &CsrError, id: &SpiffeId) -> String {
         CsrError::Dns(_) => "correct the DNS name, or leave it out of `dnsNames` in the Certificate".into(),
         CsrError::UriMissing { .. } | CsrError::UriCount { .. } | CsrError::Spiffe(_) => uri_advice(id),
         CsrError::CaRequested | CsrError::PathLength { .. } => "remove `isCA` from the cert-manager Certificate".into(),
+        // By default, `isCA` adds only this key usage to the CSR, and no basic constraints.
+        CsrError::KeyUsages { requested, .. } if requested.contains(KeyUsages::CERTIFICATE_SIGN) => {
+            "remove `isCA` from the cert-manager Certificate, and `cert sign` from its `usages`".into()
+        }
         CsrError::KeyUsages { .. } | CsrError::Purpose { .. } => {
             "leave `usages` out of the Certificate, or set it to `server auth` and `client auth`".into()
         }

@@ -54,7 +54,7 @@ impl RequestedNames {
         let record = state.issuance().named_services().for_identity(&Identity::Spiffe(id.clone()));
         for text in &self.common_names {
             let Some(own) = record.and_then(|record| record.common_name()).filter(|own| own.host() == text) else {
-                names.insert(parse(text)?);
+                names.insert(parse_common_name_as_host(text)?);
                 continue;
             };
 
@@ -65,6 +65,14 @@ impl RequestedNames {
         }
         Ok(names)
     }
+}
+
+fn parse_common_name_as_host(text: &str) -> Result<LeafName, HttpError> {
+    LeafName::parse_host(text).map_err(|error| {
+        HttpError::BadRequest(format!(
+            "the common name must be absent, the service's own common name, or one of its DNS names or addresses: {error}"
+        ))
+    })
 }
 
 /// Parses a list of names from a JSON array or a comma-separated string.
