@@ -246,6 +246,7 @@ fn bad_requests_get_problem_documents_and_accounts_are_deleted_with_their_creden
         cluster.carrack(&[command[0], command[1], "delete", credential["KeyID"].as_str().unwrap()]).expect_output();
         expect_problem(&client.order("db.internal", json!({})), 400, "accountDoesNotExist", "register again");
         client.account = None;
+        expect_problem(&client.order("db.internal", json!({})), 400, "malformed", "register again");
         expect_problem(&client.post("new-account", &client.registration(credential)), 403, "unauthorized", "key ID");
     }
 }

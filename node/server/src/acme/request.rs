@@ -86,7 +86,14 @@ impl AcmeRequest<'_> {
     }
 
     pub(super) async fn authenticate_account(&self, jws: &FlattenedJws) -> Result<AccountRequest, Problem> {
-        let no_kid = || ProblemType::Malformed.with("the JWS header must have the account's URL in `kid`");
+        // Go's client omits `kid` if its account lookup fails, and does not report that failure.
+        let no_kid = || {
+            ProblemType::Malformed.with(
+                "the JWS header must have the account's URL in `kid`; if the account or its credential was deleted, \
+                 delete the client's stored account, and register again with a valid credential",
+            )
+        };
+
         // The host is ignored, so an account works through every name of the datacenter.
         let id = jws.header("kid").as_str().ok_or_else(no_kid)?.rsplit_once("/acme/account/");
 
