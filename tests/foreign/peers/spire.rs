@@ -1,5 +1,5 @@
-//! Federates carrack with SPIRE as docs/guides/clouds.md describes. Needs `spire-server`, `spire-agent` and `ghostunnel`,
-//! which terminates mTLS for SPIRE's workload.
+//! Federates carrack with SPIRE as docs/guides/clouds.md describes. Needs `spire-server`, `spire-agent` and
+//! `ghostunnel`, which terminates mTLS for SPIRE's workload.
 
 mod domains;
 
@@ -44,7 +44,7 @@ fn rotate_both_sides(domains: &Domains) {
     expect_mutual_trust(domains);
 }
 
-/// Waits until each workload has exactly the other side's current roots, and mTLS and JWT-SVIDs work in both directions.
+/// Waits until each workload has exactly the other side's current roots, and mTLS and JWT-SVIDs work both ways.
 fn expect_mutual_trust(domains: &Domains) {
     for (socket, show) in [(CARRACK_SOCKET, "spire-server bundle show"), (SPIRE_SOCKET, "carrack bundle show --pem")] {
         domains.retry(&format!(
@@ -99,7 +99,7 @@ fn rotate_spire_jwt_key(domains: &Domains) {
     domains.run(&format!("spire-server localauthority jwt revoke -authorityID {old}"));
 }
 
-/// Activates a new authority once `counter` in `carrack bundle list` includes it. Taints the old one and returns its ID.
+/// Activates a new authority once `counter` in `carrack bundle list` counts it. Taints the old one and returns its ID.
 fn replace_spire_authority(domains: &Domains, kind: &str, counter: &str) -> String {
     let command = format!("spire-server localauthority {kind}");
     let old = domains.expect_field(&format!("{command} show -output json"), "/active/authority_id");
