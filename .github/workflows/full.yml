@@ -10,7 +10,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        stage: [rustdoc, site, fuzz, upgrade, providers, release, packaging, guest, openapi, chaos, runbooks, slow, regressions, seeds, mutants]
+        stage: [rustdoc, site, fuzz, upgrade, providers, release, packaging, guest, openapi, chaos, runbooks, libraries, slow, regressions, seeds, mutants]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:

@@ -8,7 +8,10 @@ use cargo_metadata::{MetadataCommand, Package};
 use super::{files::root, scan::tokens};
 
 /// The modules of `tests/foreign` that have a stage of the same name in `.ci/full`.
-const MODULE_STAGES: [&str; 7] = ["upgrade", "providers", "packaging", "guest", "openapi", "chaos", "runbooks"];
+const MODULE_STAGES: [&str; 9] =
+    ["upgrade", "providers", "packaging", "guest", "openapi", "chaos", "runbooks", "libraries", "peers"];
+/// The stage that runs only on request, because CI cannot install its programs.
+const OPTIONAL_STAGE: &str = "peers";
 
 pub(crate) fn packages() -> Vec<Package> {
     let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec();
@@ -42,7 +45,7 @@ pub(crate) fn unlisted_stages(full: &str, workflow: &str) -> Vec<String> {
     let lists = [(".ci/full", full, "readonly STAGES="), ("the full tier's workflow", workflow, "stage: [")];
 
     let mut violations = Vec::new();
-    for stage in stages {
+    for stage in stages.filter(|stage| *stage != OPTIONAL_STAGE) {
         for (name, text, marker) in lists {
             let list = text.lines().find(|line| line.contains(marker)).unwrap_or_default();
             if !list.split(['(', ')', '[', ']', ',', ' ']).any(|word| word == stage) {
