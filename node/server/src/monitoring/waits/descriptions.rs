@@ -175,7 +175,7 @@ fn describe_servers(wait: &Wait, servers: &str) -> String {
         // No agent is known to lag. The server is still counting its agents, or waiting for the agents that were
         // connected before it restarted.
         0 => format!(
-            "waiting for {servers} to report that all connected agents have the new root; a server that has just \
+            "{servers} must still report that all connected agents have the new root; a server that has just \
              restarted waits until every registered agent has it, for at most one minute"
         ),
         lagging => format!(
