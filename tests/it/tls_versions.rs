@@ -20,7 +20,7 @@ fn https_refuses_tls_1_2_by_default() {
 }
 
 #[test]
-fn min_tls_version_enables_tls_1_2_only_for_https() {
+fn min_tls_version_enables_tls_1_2_for_https_but_not_for_agents() {
     let cluster = Cluster::form_with(1, &["--https-min-tls-version", "1.2"]);
 
     assert_handshake(cluster.any().https, "-tls1_3", true);
@@ -29,10 +29,13 @@ fn min_tls_version_enables_tls_1_2_only_for_https() {
 }
 
 #[test]
-fn the_istio_listener_accepts_tls_1_2() {
-    let address = free_address();
-    let _cluster = Cluster::form_with(1, &["--listen-istio", &address.to_string()]);
+fn the_istio_listener_accepts_tls_1_2_only_on_request() {
+    for (flags, accepts_tls12) in [(vec![], false), (vec!["--https-min-tls-version", "1.2"], true)] {
+        let address = free_address();
+        let listener = address.to_string();
+        let _cluster = Cluster::form_with(1, &[vec!["--listen-istio", &listener], flags].concat());
 
-    assert_handshake(address, "-tls1_3", true);
-    assert_handshake(address, "-tls1_2", true);
+        assert_handshake(address, "-tls1_3", true);
+        assert_handshake(address, "-tls1_2", accepts_tls12);
+    }
 }

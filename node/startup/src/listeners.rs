@@ -162,7 +162,8 @@ impl BoundListeners {
 
         if let (Some(listener), Some(mesh)) = (self.istio, &meshes.istio) {
             let observer = mesh_ca::istio::handshake_observer(mesh.clone());
-            let acceptor = Acceptor::istio(identity.clone(), clock, observer, metrics.clone());
+            let acceptor =
+                Acceptor::istio(identity.clone(), clock, self.https_accepts_tls12, observer, metrics.clone());
             let accepted = accept(acceptor.with_fd_quota(quota.clone()), listener, tasks);
             let service = Routes::new(mesh_ca::istio::service(context.clone(), mesh.clone()));
             tasks.spawn(serve_routes(service, Port::Istio, accepted, stopped.clone()));

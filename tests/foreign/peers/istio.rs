@@ -35,7 +35,11 @@ struct Datacenter {
 
 impl Datacenter {
     fn primary() -> Self {
-        Self::form(|flags| Cluster::form_with(1, &[flags, &["--trust-domain", "cluster.local"]].concat()))
+        Self::primary_with(&[])
+    }
+
+    fn primary_with(settings: &[&str]) -> Self {
+        Self::form(|flags| Cluster::form_with(1, &[flags, settings, &["--trust-domain", "cluster.local"]].concat()))
     }
 
     fn form(form_cluster: impl FnOnce(&[&str]) -> Cluster) -> Self {
@@ -181,7 +185,7 @@ fn sidecars_get_certificates_with_other_keys_and_compliance_policies() {
     ];
 
     run_isolated(|| {
-        let datacenter = Datacenter::primary();
+        let datacenter = Datacenter::primary_with(&["--https-min-tls-version", "1.2"]);
         let (mut web, mut api) = Pod::pair();
         api.start(&datacenter, &[]);
 

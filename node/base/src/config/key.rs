@@ -246,7 +246,7 @@ keys! {
         "Additional DNS name or IP address for this server's certificate, such as that of a load balancer; may be \
          repeated";
     "https.min_tls_version", "https-min-tls-version", "1.2|1.3", "1.3":
-        "Oldest TLS version that listen.https accepts; other listeners are not affected";
+        "Oldest TLS version that listen.https and listen.istio accept; other listeners are not affected";
     "https.cert_file", "https-cert-file", "FILE", "":
         "PEM certificate chain for listen.https, instead of the certificate from the server CA; reloaded when it changes";
     "https.key_file", "https-key-file", "FILE", "":

@@ -12,7 +12,7 @@ pub(super) fn server_warnings(loaded: &LoadedConfig, layers: &Layers) -> Vec<Str
     let dependent = [
         ("listen.http_connections", "listen.http", listen.http),
         ("listen.http_names", "listen.http", listen.http),
-        ("https.min_tls_version", "listen.https", listen.https),
+        ("https.min_tls_version", "listen.https", listen.https.or(listen.istio)),
         ("https.cert_file", "listen.https", listen.https),
         ("linkerd.namespace", "listen.linkerd", listen.linkerd),
         ("linkerd.auth_method", "listen.linkerd", listen.linkerd),

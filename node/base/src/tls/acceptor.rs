@@ -212,10 +212,11 @@ impl Acceptor {
     pub fn istio(
         identity: Arc<ServerIdentity>,
         clock: &TlsClock,
+        accepts_tls12: bool,
         observer: HandshakeObserver,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let config = istio_server(identity, clock);
+        let config = istio_server(identity, clock, accepts_tls12);
         Self::new(Port::Istio, ListenerSecurity::Observed(config, observer), ConnectionLimits::RPC, metrics)
     }
 

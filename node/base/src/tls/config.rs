@@ -1,5 +1,5 @@
 //! Builds all rustls configurations in this module. They use no session resumption and a single crypto provider. TLS 1.3
-//! is required, except on bundle endpoints, on the Istio listener and where `https.min_tls_version` allows TLS 1.2.
+//! is required, except on bundle endpoints and where `https.min_tls_version` allows TLS 1.2.
 
 use std::sync::{Arc, LazyLock};
 
@@ -88,8 +88,12 @@ pub(super) fn public_server_with_tls12(identity: Arc<ServerIdentity>, clock: &Tl
 
 /// Builds the server configuration for the Istio listener. A sidecar with `COMPLIANCE_POLICY=fips-140-2` offers only
 /// TLS 1.2.
-pub(super) fn istio_server(identity: Arc<ServerIdentity>, clock: &TlsClock) -> Arc<Config> {
-    server_without_client_auth(identity, clock, Alpn::Http2, &[&TLS13, &TLS12])
+pub(super) fn istio_server(identity: Arc<ServerIdentity>, clock: &TlsClock, accepts_tls12: bool) -> Arc<Config> {
+    if accepts_tls12 {
+        server_without_client_auth(identity, clock, Alpn::Http2, &[&TLS13, &TLS12])
+    } else {
+        public_server(identity, clock, Alpn::Http2)
+    }
 }
 
 fn server_without_client_auth(
