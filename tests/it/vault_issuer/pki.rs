@@ -53,6 +53,16 @@ fn issue_and_plain_sign_need_assigned_names_and_permission() {
 }
 
 #[test]
+fn a_request_for_a_wrapped_key_is_refused() {
+    let cluster = Cluster::form(1);
+    let client = cluster.any().client().with_token(&cluster.token).with_header("X-Vault-Wrap-TTL", "5m");
+
+    let response = client.send("POST", "/v1/pki/issue/web", Some(&json!({}))).unwrap();
+
+    assert_refused(&response, 400, "response wrapping is not supported");
+}
+
+#[test]
 fn the_ca_routes_return_the_trust_bundle_without_a_token() {
     let cluster = Cluster::form(1);
     let get = |path: &str| vault_request(cluster.any(), None, "GET", path, &Value::Null);

@@ -459,6 +459,7 @@ pub(crate) async fn variable(request: &mut Request) -> Result<Option<String>, Ht
 fn read_parameters(api_state: &ApiState, uri: &Uri, headers: &HeaderMap) -> Result<Parameters, HttpError> {
     let mut parameters = Parameters::read(uri, headers, api_state.context.identity.datacenter.as_str())?;
     if is_vault_path(uri.path()) {
+        vault::refuse_wrapped_key(uri.path(), headers)?;
         vault::read_token(&mut parameters, headers)?;
     }
     Ok(parameters)

@@ -60,7 +60,7 @@ impl Route {
         self.permission.permission().into_iter().chain(self.named.iter().copied()).collect()
     }
 
-    fn matches_path(&self, path: &str) -> bool {
+    pub(super) fn matches_path(&self, path: &str) -> bool {
         let mut pattern = self.path.split('/');
         let mut requested = path.split('/');
         loop {

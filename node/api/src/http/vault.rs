@@ -15,7 +15,7 @@ use axum::{
     http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header},
     response::{IntoResponse, Response},
 };
-use carrack_client::vault::VaultResponse;
+use carrack_client::{endpoints::VAULT_ISSUE, vault::VaultResponse};
 use carrack_server::service::random_uuid;
 use serde::Serialize;
 use serde_json::json;
@@ -24,6 +24,7 @@ use super::{
     error::HttpError,
     request::{context::RequestContext, parameters::Parameters},
     response::ResponseBuilder,
+    routes::ROUTES,
 };
 use crate::http::response::Reply;
 
@@ -31,6 +32,8 @@ use crate::http::response::Reply;
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-vault-token");
 /// The header that selects a Vault Enterprise namespace.
 const NAMESPACE: HeaderName = HeaderName::from_static("x-vault-namespace");
+/// The header that requests a one-time token in place of the response.
+const WRAP_TTL: HeaderName = HeaderName::from_static("x-vault-wrap-ttl");
 /// The name of Vault's default namespace.
 const ROOT_NAMESPACE: &str = "root";
 
@@ -107,6 +110,19 @@ pub(crate) fn refuse_namespace(headers: &HeaderMap) -> Result<(), HttpError> {
     let text = "X-Vault-Namespace is not supported, because carrack uses the token's namespace; leave `namespace` out of \
          the Issuer, or unset VAULT_NAMESPACE";
     Err(HttpError::BadRequest(text.into()))
+}
+
+/// Rejects a request for a wrapped private key, because its client would handle the response as if it had no key.
+/// Released versions ignore the header on the other routes.
+pub(crate) fn refuse_wrapped_key(path: &str, headers: &HeaderMap) -> Result<(), HttpError> {
+    let generates_key = ROUTES.iter().any(|route| route.path == VAULT_ISSUE.operation.path && route.matches_path(path));
+    let requests_wrapping = headers.get(WRAP_TTL).is_some_and(|ttl| !ttl.is_empty());
+
+    if generates_key && requests_wrapping {
+        let text = "response wrapping is not supported; remove X-Vault-Wrap-TTL, or send a CSR to `sign` instead";
+        return Err(HttpError::BadRequest(text.into()));
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ use crate::http::{
         parameters::Parameters,
     },
     routes::is_vault_path,
-    vault::read_token,
+    vault::{read_token, refuse_wrapped_key},
 };
 
 /// Returns the limits on concurrent forwarded requests: 128 blocking queries, 64 other requests, and 32 requests of
@@ -56,6 +56,7 @@ fn check_request_head(api_state: &AgentApiState, request: &Request) -> Result<Pa
 
     let mut parameters = Parameters::read(request.uri(), request.headers(), api_state.identity.datacenter.as_str())?;
     if is_vault_path(request.uri().path()) {
+        refuse_wrapped_key(request.uri().path(), request.headers())?;
         read_token(&mut parameters, request.headers())?;
     }
     if parameters.secret.is_none() {
