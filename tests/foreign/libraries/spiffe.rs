@@ -117,7 +117,7 @@ impl Probe {
         let mut process = domain.spawn(command);
 
         let output = BufReader::new(process.0.stdout.take().expect("stdout is not piped"));
-        let (sender, responses) = mpsc::channel();
+        let (sender, responses) = mpsc::sync_channel(1);
         thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line)));
 
         let name = format!("{library} in {}", domain.name);
