@@ -1,12 +1,12 @@
 //! Follows carrack's guides with third-party programs that no package provides. The tests take those programs from
 //! `PATH`, so they run only on request. They need root.
 
-mod cert_manager;
+mod certmanager;
 mod ghostunnel;
 mod istio;
-mod spiffe_helper;
 mod spire;
 mod step;
+mod svid_files;
 
 use std::{env, path::PathBuf};
 
