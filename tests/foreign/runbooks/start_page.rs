@@ -8,7 +8,7 @@ use regex::Regex;
 #[derive(Default)]
 pub(super) struct Step {
     /// The machines on which the step runs, in the page's words.
-    pub(super) place: String,
+    pub(super) location: String,
     pub(super) commands: String,
     /// Whether the page tells the reader to repeat the commands. Other steps must succeed at the first attempt.
     pub(super) is_repeatable: bool,
@@ -53,8 +53,8 @@ pub(super) fn parse_steps(page: &str) -> Vec<Step> {
         }
         assert!(!line.starts_with("    ") && !line.contains("~~~"), "this block needs a fence of backticks: {line}");
 
-        if let Some((place, _)) = line.split_once("**On ").and_then(|(_, rest)| rest.split_once(",**")) {
-            steps.push(Step { place: place.replace('`', ""), ..Step::default() });
+        if let Some((location, _)) = line.split_once("**On ").and_then(|(_, rest)| rest.split_once(",**")) {
+            steps.push(Step { location: location.replace('`', ""), ..Step::default() });
         }
         if let Some(step) = steps.last_mut() {
             step.is_repeatable |= line.to_lowercase().contains("repeat");
@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn the_output_must_match_the_page() {
         let steps = parse_steps(PAGE);
-        assert_eq!(steps[0].place, "a");
+        assert_eq!(steps[0].location, "a");
         assert_eq!(steps[0].check_output("first\nuid=0 (root)\n"), Ok(()));
         assert!(steps[0].check_output("uid=1 (daemon)\n").is_err());
     }

@@ -70,7 +70,7 @@ impl Site {
 
     fn follow(&self, pages: &[&str]) {
         for step in pages.iter().flat_map(|page| parse_steps(&read_page(page))) {
-            for machine in self.machines(&step.place) {
+            for machine in self.machines(&step.location) {
                 if step.commands == BUILD {
                     machine.run(&format!("install -D /dev/null {PACKAGE}"));
                 } else {
@@ -80,14 +80,14 @@ impl Site {
         }
     }
 
-    fn machines(&self, place: &str) -> Vec<&Machine> {
-        match place {
+    fn machines(&self, location: &str) -> Vec<&Machine> {
+        match location {
             "ca-1" => vec![&self.servers[0]],
             "web-1" => vec![&self.web],
             "your workstation" => vec![&self.workstation],
             "all three servers" => self.servers.iter().collect(),
             "all four machines" => self.servers.iter().chain([&self.web]).collect(),
-            _ => panic!("`{place}` is not a known machine"),
+            _ => panic!("`{location}` is not a known machine"),
         }
     }
 
