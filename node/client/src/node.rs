@@ -159,6 +159,8 @@ pub struct CounterEntry {
     /// The name of the metric family in `/metrics`.
     pub name: String,
     /// The counter's total since the process started.
+    // Go clients need an integer, but the released schema has the type `number`.
+    #[schemars(with = "f64")]
     pub count: u64,
     /// The same as `Count`.
     pub sum: f64,
@@ -181,6 +183,8 @@ pub struct SampleEntry {
     /// The name of the metric family in `/metrics`.
     pub name: String,
     /// The number of observations since the process started.
+    // Go clients need an integer, but the released schema has the type `number`.
+    #[schemars(with = "f64")]
     pub count: u64,
     /// The total of the observed values, in the metric's unit.
     pub sum: f64,
