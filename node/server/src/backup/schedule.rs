@@ -1,4 +1,4 @@
-//! Saves a regular backup at a fixed interval, and an extra backup when the newest one lacks [`RecoveryData`].
+//! Saves a regular backup at a fixed interval, and an extra backup when the newest one lacks `RecoveryData`.
 //!
 //! The schedule is derived from the files in the directory, so a restart neither delays nor adds a backup.
 
