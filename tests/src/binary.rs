@@ -21,7 +21,7 @@ pub fn carrack() -> &'static Path {
     BUILT.get_or_init(build)
 }
 
-/// Returns whether [`carrack`] is the unoptimized binary that the tests build.
+/// Returns whether [`carrack()`] is the unoptimized binary that the tests build.
 pub fn is_test_build() -> bool {
     cfg!(debug_assertions) && std::env::var_os(TEST_BINARY).is_none()
 }
