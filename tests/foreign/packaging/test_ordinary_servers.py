@@ -80,7 +80,7 @@ def nginx_serial(roots):
 
 def check_vault_agent(operator):
     print("Vault Agent obtains nginx's certificate")
-    Path("token").write_text(query(example("vault-agent", "acl token create"), operator)["SecretID"])
+    shell(example("vault-agent", "acl token create"), operator)
     Path("bin/systemctl").write_text(SYSTEMCTL)
     Path("bin/systemctl").chmod(0o755)
 
