@@ -14,9 +14,13 @@ use serde_json::json;
 use super::{DOMAIN, put};
 use crate::trust::{agent, workload_request};
 
-fn fetch_svids(directory: &Path) -> Result<X509svidResponse, String> {
+const GO: &str = "grpc-go/1.79.0";
+const JAVA: &str = "grpc-java-netty/1.79.0";
+
+fn fetch_svids(directory: &Path, user_agent: &str) -> Result<X509svidResponse, String> {
     runtime().block_on(async {
-        let channel = socket::connect(&directory.join("agent.sock")).await.map_err(|error| error.to_string())?;
+        let channel =
+            socket::connect_as(&directory.join("agent.sock"), user_agent).await.map_err(|error| error.to_string())?;
         let stream = SpiffeWorkloadApiClient::new(channel).fetch_x509svid(workload_request(X509svidRequest {})).await;
         let mut stream = stream.map_err(|status| status.to_string())?.into_inner();
 
@@ -40,7 +44,7 @@ fn altered_root(original: &[u8], replacement: &[u8]) -> Der {
 }
 
 #[test]
-fn the_workload_api_omits_federated_roots_with_malformed_names() {
+fn the_workload_api_omits_malformed_federated_roots_only_for_go() {
     let cluster = Cluster::form(1);
     let directory = tempfile::tempdir().unwrap();
     let agent = agent(&cluster, directory.path(), &["web"]);
@@ -54,12 +58,16 @@ fn the_workload_api_omits_federated_roots_with_malformed_names() {
     }
 
     let bundles = wait::until("a federated bundle", || {
-        let bundles = fetch_svids(directory.path())?.federated_bundles;
+        let bundles = fetch_svids(directory.path(), GO)?.federated_bundles;
         wait::holds(!bundles.is_empty(), || agent.log()).map(|()| bundles)
     });
     assert_eq!(bundles.keys().collect::<Vec<_>>(), ["spiffe://partner.test"]);
     assert_eq!(der::split(&bundles["spiffe://partner.test"]).unwrap(), usable);
     wait::until("the warning", || wait::holds(agent.log().contains("omits a federated root"), || agent.log()));
+
+    let unfiltered = fetch_svids(directory.path(), JAVA).unwrap().federated_bundles;
+    assert_eq!(der::split(&unfiltered["spiffe://partner.test"]).unwrap().len(), 8);
+    assert!(unfiltered.contains_key("spiffe://other.test"));
 }
 
 #[test]
@@ -68,7 +76,7 @@ fn short_chains_omit_the_cross_signed_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let mut agent = agent(&cluster, directory.path(), &["web"]);
     let fetch_chain =
-        || fetch_svids(directory.path()).map(|response| der::split(&response.svids[0].x509_svid).unwrap());
+        || fetch_svids(directory.path(), JAVA).map(|response| der::split(&response.svids[0].x509_svid).unwrap());
 
     cluster.carrack(&["ca", "rotate", "--watch"]).expect_output();
     let full = wait::until("a cross-signed chain", || {

@@ -35,6 +35,25 @@ impl WorkloadApi {
     pub(super) fn new(identities: Arc<Identities>) -> Self {
         Self { identities, log_limiter: Arc::default() }
     }
+
+    fn root_filter<T>(&self, request: &Request<T>) -> RootFilter {
+        let user_agent = request.metadata().get("user-agent").and_then(|value| value.to_str().ok());
+        let is_go_client = user_agent.is_some_and(|text| text.contains("grpc-go/"));
+
+        RootFilter { is_go_client, log_limiter: self.log_limiter.clone() }
+    }
+}
+
+/// Selects the federated roots for one client. Other clients may rely on a root that Go cannot parse.
+struct RootFilter {
+    is_go_client: bool,
+    log_limiter: Arc<LogLimiter>,
+}
+
+impl RootFilter {
+    fn accepts(&self, root: &Der) -> bool {
+        !self.is_go_client || has_well_formed_names(root)
+    }
 }
 
 fn check_security_header<T>(request: &Request<T>) -> Result<(), Status> {
@@ -51,7 +70,7 @@ fn concat_der<'a>(certificates: impl IntoIterator<Item = &'a Der>) -> Bytes {
     certificates.into_iter().flat_map(|der| der.as_bytes().iter().copied()).collect()
 }
 
-fn svids(identity: &Identity, log_limiter: &LogLimiter) -> X509svidResponse {
+fn svids(identity: &Identity, filter: &RootFilter) -> X509svidResponse {
     let bundle = concat_der(identity.roots.anchors());
     let svids = identity.leaves.iter().map(|leaf| X509svid {
         spiffe_id: leaf.identity.to_string(),
@@ -61,32 +80,28 @@ fn svids(identity: &Identity, log_limiter: &LogLimiter) -> X509svidResponse {
         hint: leaf.service().map(ToString::to_string).unwrap_or_default(),
     });
 
-    X509svidResponse {
-        svids: svids.collect(),
-        crl: Vec::new(),
-        federated_bundles: federated(&identity.roots, log_limiter),
-    }
+    X509svidResponse { svids: svids.collect(), crl: Vec::new(), federated_bundles: federated(&identity.roots, filter) }
 }
 
-fn bundles(roots: &Roots, log_limiter: &LogLimiter) -> X509BundlesResponse {
+fn bundles(roots: &Roots, filter: &RootFilter) -> X509BundlesResponse {
     let own = (format!("spiffe://{}", roots.trust_domain()), concat_der(roots.anchors()));
-    X509BundlesResponse { crl: Vec::new(), bundles: federated(roots, log_limiter).into_iter().chain([own]).collect() }
+    X509BundlesResponse { crl: Vec::new(), bundles: federated(roots, filter).into_iter().chain([own]).collect() }
 }
 
 /// Returns the roots of the federated trust domains.
-fn federated(roots: &Roots, log_limiter: &LogLimiter) -> BTreeMap<String, Bytes> {
+fn federated(roots: &Roots, filter: &RootFilter) -> BTreeMap<String, Bytes> {
     let mut bundles = BTreeMap::new();
 
     for (trust_domain, anchors) in roots.federated_anchors() {
-        let (usable, malformed): (Vec<Der>, Vec<Der>) = anchors.into_iter().partition(has_well_formed_names);
+        let (usable, malformed): (Vec<Der>, Vec<Der>) = anchors.into_iter().partition(|root| filter.accepts(root));
         if !malformed.is_empty()
-            && let Some(suppressed) = log_limiter.admit("malformed root")
+            && let Some(suppressed) = filter.log_limiter.admit("malformed root")
         {
             log::warn!(
                 %trust_domain,
                 suppressed,
-                "the Workload API omits a federated root whose subject, issuer or URI is malformed; ask the partner \
-                 to replace that root"
+                "the Workload API omits a federated root for Go clients, because its subject, issuer or URI is \
+                 malformed; ask the partner to replace that root"
             );
         }
 
@@ -129,20 +144,20 @@ impl WorkloadApi {
     ) -> Result<Response<RpcStream<X509svidResponse>>, Status> {
         check_security_header(&request)?;
         let identities = self.identities.clone();
-        let log_limiter = self.log_limiter.clone();
+        let filter = self.root_filter(&request);
         let caller = peer_caller(&request)?;
         let mut identity = identities.resolve(&caller).await?;
 
         Ok(Response::new(Box::pin(try_stream! {
             loop {
-                let sent = bundles(&identity.roots, &log_limiter);
-                yield svids(&identity, &log_limiter);
+                let sent = bundles(&identity.roots, &filter);
+                yield svids(&identity, &filter);
                 identities.renew(&caller, &mut identity).await?;
 
                 if let Some(error) = identity.error.take() {
                     // Clients keep their last response after an error, so it must not contain a revoked root.
-                    if bundles(&identity.roots, &log_limiter) != sent {
-                        yield svids(&identity, &log_limiter);
+                    if bundles(&identity.roots, &filter) != sent {
+                        yield svids(&identity, &filter);
                     }
                     Err(error)?;
                 }
@@ -156,14 +171,14 @@ impl WorkloadApi {
     ) -> Result<Response<RpcStream<X509BundlesResponse>>, Status> {
         check_security_header(&request)?;
         let identities = self.identities.clone();
-        let log_limiter = self.log_limiter.clone();
+        let filter = self.root_filter(&request);
         let mut roots = identities.roots().await?;
 
         Ok(Response::new(Box::pin(try_stream! {
             loop {
-                let sent = bundles(&roots, &log_limiter);
+                let sent = bundles(&roots, &filter);
                 yield sent.clone();
-                while bundles(&roots, &log_limiter) == sent {
+                while bundles(&roots, &filter) == sent {
                     roots.wait_for_change().await;
                     roots = identities.roots().await?;
                 }
