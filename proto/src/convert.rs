@@ -2,6 +2,7 @@
 //! The code that consumes a value validates its meaning.
 
 pub mod agent;
+pub mod catalog;
 pub mod crl;
 pub mod envoy;
 pub mod party;

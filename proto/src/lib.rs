@@ -44,6 +44,11 @@ pub mod socket {
     tonic::include_proto!("carrack.socket.v1");
 }
 
+/// The messages of the service catalog, and the discovery service on the agent's Unix socket.
+pub mod catalog {
+    tonic::include_proto!("carrack.catalog.v1");
+}
+
 /// Envoy's Secret Discovery Service (SDS).
 pub mod envoy_secrets {
     tonic::include_proto!("envoy.service.secret.v3");

@@ -1,0 +1,213 @@
+//! Converts the service catalog's instances and endpoints. The receiver of an instance must also validate it.
+
+use std::net::{IpAddr, SocketAddr};
+
+use bytes::Bytes;
+use carrack_authority::{
+    catalog::{
+        Check, CheckKind, CheckStatus, Definition, Endpoint, EndpointHealth, Instance, InstanceKey, InstanceKind,
+        ProxyTarget,
+    },
+    spiffe::Name,
+};
+use prost::Message;
+
+use super::wan::{MalformedMessage, malformed_field, service_from_wire};
+use crate::{agent, catalog};
+
+/// Implements `From` in both directions between an enum and the protobuf enum with the same name and variants.
+macro_rules! convert_enum {
+    ($name:ident: $($variant:ident),+) => {
+        impl From<$name> for catalog::$name {
+            fn from(value: $name) -> Self {
+                match value {
+                    $($name::$variant => Self::$variant,)+
+                }
+            }
+        }
+
+        impl From<catalog::$name> for $name {
+            fn from(value: catalog::$name) -> Self {
+                match value {
+                    $(catalog::$name::$variant => Self::$variant,)+
+                }
+            }
+        }
+    };
+}
+
+convert_enum!(CheckKind: Ttl, Tcp, Http, Alias, Maintenance);
+convert_enum!(CheckStatus: Passing, Warning, Critical);
+convert_enum!(EndpointHealth: Passing, Warning, Unconfirmed, Critical);
+
+pub fn instance_to_wire(instance: &Instance) -> catalog::Instance {
+    let definition = &instance.definition;
+    let (kind, target) = match &definition.kind {
+        InstanceKind::Plain => (catalog::InstanceKind::Plain, None),
+        InstanceKind::Native => (catalog::InstanceKind::Native, None),
+        InstanceKind::Proxy(target) => (catalog::InstanceKind::Proxy, Some(target)),
+        InstanceKind::Gateway => (catalog::InstanceKind::Gateway, None),
+    };
+
+    catalog::Instance {
+        id: definition.id.to_string(),
+        service: definition.service.to_string(),
+        kind: kind.into(),
+        address: definition.address.clone(),
+        port: definition.port.into(),
+        tags: definition.tags.clone(),
+        meta: definition.meta.iter().cloned().collect(),
+        destination_service: target.map(|target| target.service.to_string()).unwrap_or_default(),
+        destination_instance: target.and_then(|target| target.instance.as_deref()).map(str::to_owned),
+        checks: instance.checks.iter().map(check_to_wire).collect(),
+    }
+}
+
+pub fn instance_from_wire(instance: catalog::Instance) -> Result<Instance, MalformedMessage> {
+    let kind = match enum_from_wire("kind of an instance", instance.kind)? {
+        catalog::InstanceKind::Plain => InstanceKind::Plain,
+        catalog::InstanceKind::Native => InstanceKind::Native,
+        catalog::InstanceKind::Proxy => InstanceKind::Proxy(ProxyTarget {
+            service: service_from_wire("destination service", &instance.destination_service)?,
+            instance: instance.destination_instance.map(Into::into),
+        }),
+        catalog::InstanceKind::Gateway => InstanceKind::Gateway,
+    };
+
+    let definition = Definition {
+        id: instance.id.into(),
+        service: service_from_wire("service", &instance.service)?,
+        kind,
+        address: instance.address,
+        port: port_from_wire(instance.port)?,
+        tags: instance.tags,
+        meta: instance.meta.into_iter().collect(),
+    };
+
+    let checks = instance.checks.into_iter().map(check_from_wire).collect::<Result<_, _>>()?;
+    Ok(Instance { definition, checks })
+}
+
+/// Encodes the `instance` field of [`agent::ReportedInstance`].
+pub fn encode_instance(instance: &Instance) -> Bytes {
+    instance_to_wire(instance).encode_to_vec().into()
+}
+
+pub fn decode_instance(bytes: &[u8]) -> Result<Instance, MalformedMessage> {
+    instance_from_wire(catalog::Instance::decode(bytes).map_err(|error| malformed_field("instance", error))?)
+}
+
+pub fn key_to_wire(key: &InstanceKey) -> agent::InstanceKey {
+    agent::InstanceKey { namespace: key.namespace.to_string(), id: key.id.to_string() }
+}
+
+pub fn key_from_wire(key: &agent::InstanceKey) -> Result<InstanceKey, MalformedMessage> {
+    let namespace = Name::parse_namespace(&key.namespace).map_err(|error| malformed_field("namespace", error))?;
+    Ok(InstanceKey { namespace, id: key.id.as_str().into() })
+}
+
+pub fn endpoints_to_wire(endpoints: &[Endpoint]) -> catalog::Endpoints {
+    catalog::Endpoints { endpoints: endpoints.iter().map(endpoint_to_wire).collect() }
+}
+
+pub fn endpoints_from_wire(message: &catalog::Endpoints) -> Result<Vec<Endpoint>, MalformedMessage> {
+    message.endpoints.iter().map(endpoint_from_wire).collect()
+}
+
+/// Encodes the `endpoints` field of [`agent::FollowResponse`].
+pub fn encode_endpoints(endpoints: &[Endpoint]) -> Bytes {
+    endpoints_to_wire(endpoints).encode_to_vec().into()
+}
+
+pub fn decode_endpoints(bytes: &[u8]) -> Result<Vec<Endpoint>, MalformedMessage> {
+    let message = catalog::Endpoints::decode(bytes).map_err(|error| malformed_field("list of endpoints", error))?;
+    endpoints_from_wire(&message)
+}
+
+fn check_to_wire(check: &Check) -> catalog::Check {
+    catalog::Check {
+        id: check.id.clone(),
+        name: check.name.clone(),
+        kind: catalog::CheckKind::from(check.kind).into(),
+        status: catalog::CheckStatus::from(check.status).into(),
+    }
+}
+
+fn check_from_wire(check: catalog::Check) -> Result<Check, MalformedMessage> {
+    let kind: catalog::CheckKind = enum_from_wire("kind of a check", check.kind)?;
+    let status: catalog::CheckStatus = enum_from_wire("status of a check", check.status)?;
+    Ok(Check { id: check.id, name: check.name, kind: kind.into(), status: status.into() })
+}
+
+fn endpoint_to_wire(endpoint: &Endpoint) -> catalog::Endpoint {
+    let ip = match endpoint.address.ip() {
+        IpAddr::V4(ip) => Bytes::copy_from_slice(&ip.octets()),
+        IpAddr::V6(ip) => Bytes::copy_from_slice(&ip.octets()),
+    };
+
+    let health = catalog::EndpointHealth::from(endpoint.health);
+    catalog::Endpoint { ip, port: endpoint.address.port().into(), health: health.into() }
+}
+
+fn endpoint_from_wire(endpoint: &catalog::Endpoint) -> Result<Endpoint, MalformedMessage> {
+    let address = SocketAddr::new(ip_from_wire(&endpoint.ip)?, port_from_wire(endpoint.port)?);
+    let health: catalog::EndpointHealth = enum_from_wire("health of an endpoint", endpoint.health)?;
+    Ok(Endpoint { address, health: health.into() })
+}
+
+fn ip_from_wire(octets: &[u8]) -> Result<IpAddr, MalformedMessage> {
+    <[u8; 4]>::try_from(octets)
+        .map(IpAddr::from)
+        .or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from))
+        .map_err(|_| malformed_field("IP address", format!("expected 4 or 16 bytes, but got {}", octets.len())))
+}
+
+fn port_from_wire(port: u32) -> Result<u16, MalformedMessage> {
+    u16::try_from(port).map_err(|_| malformed_field("port", format!("{port} is greater than {}", u16::MAX)))
+}
+
+fn enum_from_wire<T: TryFrom<i32>>(what: &'static str, value: i32) -> Result<T, MalformedMessage> {
+    T::try_from(value).map_err(|_| malformed_field(what, format!("unknown value {value}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sidecar() -> Instance {
+        let service = |name| Name::parse_service("service", name).unwrap();
+        let definition = Definition {
+            id: "web-1-sidecar-proxy".into(),
+            service: service("shop/web-sidecar-proxy"),
+            kind: InstanceKind::Proxy(ProxyTarget { service: service("shop/web"), instance: Some("web-1".into()) }),
+            address: Some("192.0.2.1".into()),
+            port: 21000,
+            tags: vec!["v2".into(), "canary".into()],
+            meta: vec![("rack".into(), "7".into()), ("zone".into(), "a".into())],
+        };
+
+        let check = Check { id: "tcp".into(), name: "Port".into(), kind: CheckKind::Tcp, status: CheckStatus::Warning };
+        Instance { definition, checks: vec![check] }
+    }
+
+    #[test]
+    fn instances_and_endpoints_round_trip() {
+        assert_eq!(decode_instance(&encode_instance(&sidecar())).unwrap(), sidecar());
+
+        let endpoints = [
+            Endpoint { address: "192.0.2.1:443".parse().unwrap(), health: EndpointHealth::Passing },
+            Endpoint { address: "[2001:db8::1]:65535".parse().unwrap(), health: EndpointHealth::Critical },
+        ];
+        assert_eq!(decode_endpoints(&encode_endpoints(&endpoints)).unwrap(), endpoints);
+    }
+
+    #[test]
+    fn malformed_fields_are_rejected_by_name() {
+        let valid = instance_to_wire(&sidecar());
+        let rejected_field = |instance| instance_from_wire(instance).unwrap_err().what;
+
+        assert_eq!(rejected_field(catalog::Instance { port: 65_536, ..valid.clone() }), "port");
+        assert_eq!(rejected_field(catalog::Instance { kind: 9, ..valid }), "kind of an instance");
+        assert_eq!(ip_from_wire(&[0; 5]).unwrap_err().what, "IP address");
+    }
+}
